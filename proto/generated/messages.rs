@@ -3343,7 +3343,7 @@ pub struct RetainedMessage {
     /// Earlier messages of the publisher and topic may be in the backlog of a group.
     #[prost(bool, tag = "6")]
     pub follows_backlog: bool,
-    /// It may wait for the next round of the cluster's rhythm.
+    /// It may wait for the next round.
     #[prost(bool, tag = "7")]
     pub may_wait: bool,
 }

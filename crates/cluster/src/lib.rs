@@ -64,5 +64,5 @@ pub use streams::{
     publication_of, record_body, record_of,
 };
 pub use ticket_keys::TicketKeys;
-pub use time::{BEAT, Clock, ClusterClock, CommitPace, ROUND, SinceBoot, SystemClock, next_tick};
+pub use time::{BEAT, Clock, ClusterClock, ROUND, RoundRole, SinceBoot, SystemClock, next_tick};
 pub use transport::PeerStats;

@@ -31,7 +31,7 @@ use crate::base::{NodeQueues, StartError, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
-use crate::time::Rhythm;
+use crate::time::Rounds;
 
 pub(crate) use body_cache::Bodies;
 pub(crate) use intake::{Arrival, propose_here};
@@ -56,7 +56,7 @@ pub struct Shards {
     pub(crate) log: Arc<RaftLog>,
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
-    rhythm: Rhythm,
+    rounds: Rounds,
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
@@ -77,7 +77,7 @@ impl Shards {
             log: Arc::new(log),
             context,
             remote_queues: RemoteQueues::default(),
-            rhythm: Rhythm::new(local.clock.clone(), local.config.faults),
+            rounds: Rounds::new(local.clock.clone(), local.config.faults),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),

@@ -18,7 +18,7 @@ pub use files::Files;
 pub use identity::{DataDir, Identity, LAYOUT};
 pub use kv::{Kv, MemoryKv, SharedKv, SledKv, verify_records};
 pub use log::{
-    Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, Turn, Urgency, Writing, finish_removals,
+    Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, SyncTime, Turn, Writing, finish_removals,
 };
 pub use reserve::DiskReserve;
 pub use segments::{SegmentDir, SegmentKey, SegmentWriter, Segments};

@@ -31,7 +31,7 @@ pub use removal::finish_removals;
 use truncation::TruncationRefused;
 use watermark::{SyncedFile, Watermark};
 use writer::{Kind, Operation, Writer};
-pub use writer::{Turn, Urgency};
+pub use writer::{SyncTime, Turn};
 
 use crate::error::is_full;
 use crate::files::{failed, open_unlocked};

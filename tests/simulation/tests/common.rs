@@ -8,7 +8,7 @@ use simulator::{Options, connect};
 
 /// Time for a cluster to form or to recover.
 pub(crate) const START: Duration = Duration::from_secs(60);
-/// After a pause of this length, a client's message may wait for the rhythm.
+/// After a pause of this length, a client's message may wait for rounds.
 pub(crate) const REPORT_PAUSE: Duration = Duration::from_millis(100);
 /// A DISCONNECT packet, for a client that must not wait for the end of its connection.
 pub(crate) const DISCONNECT: [u8; 2] = [0xe0, 0];

@@ -80,7 +80,7 @@ fn everything(seed: u64) -> Result<()> {
     };
     options.prefers_connected = !seed.is_multiple_of(8);
     // Half of the seeds, including the first with three and with five nodes.
-    options.faults.eager_rhythm = matches!(seed % 13, 1 | 2 | 8..);
+    options.faults.eager_rounds = matches!(seed % 13, 1 | 2 | 8..);
     let (procedures, crashes) = (Procedure::draw_with_sickness(seed, 2, machines), random.random());
     options.queues = draw_limits(options.features, &mut random);
     run(&options, |world| operate(world, procedures, crashes))
@@ -151,7 +151,7 @@ fn the_others_serve_beside_each_kind_of_sick_node() {
                 _ => three(seed),
             };
             options.features.patterns = true;
-            options.faults.eager_rhythm = seed % 4 >= 2;
+            options.faults.eager_rounds = seed % 4 >= 2;
             follow(&options, &[Suffer(sickness)])
         })
     });
@@ -159,13 +159,13 @@ fn the_others_serve_beside_each_kind_of_sick_node() {
 
 /// Two of the five nodes have no replica of a given shard.
 #[test]
-fn the_rhythm_survives_partitions_and_crashes() {
-    for_seeds_up_to(1, "the_rhythm_survives_partitions_and_crashes", |seed| {
+fn rounds_survive_partitions_and_crashes() {
+    for_seeds_up_to(1, "rounds_survive_partitions_and_crashes", |seed| {
         let mut options = plain(seed);
         options.nodes = 5;
         options.features.group = true;
         options.features.order = true;
-        options.faults.eager_rhythm = true;
+        options.faults.eager_rounds = true;
         options.pause = REPORT_PAUSE;
         follow(&options, &[Suffer(CutOff), PowerLoss])
     });

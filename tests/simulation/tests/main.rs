@@ -20,7 +20,7 @@ mod quick_restarts;
 mod remote_queues;
 mod retained;
 mod retained_filters;
-mod rhythm;
+mod rounds;
 mod routes;
 mod shared;
 mod slow_takeover;

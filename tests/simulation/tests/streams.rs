@@ -43,7 +43,7 @@ fn groups_and_streams_survive_power_failures_and_new_disks() {
                 (with.group, with.streams, with.order) = (true, true, true)
             });
             options.checkpoint_interval = Duration::from_millis([500, 5000][seed as usize % 2]);
-            options.faults.eager_rhythm = seed % 4 >= 2;
+            options.faults.eager_rounds = seed % 4 >= 2;
             run(&options, |world| {
                 operate(world, vec![PowerLoss, ReplaceDisks, PowerLoss], false)
             })
@@ -210,7 +210,7 @@ async fn beside_a_long_link(world: Arc<World>) -> Result<()> {
 fn mixed_qos_keeps_its_order_beside_a_long_link() {
     for_seeds("mixed_qos_keeps_its_order_beside_a_long_link", |seed| {
         let mut options = three(seed, |with| with.order = true);
-        options.faults.eager_rhythm = seed.is_multiple_of(2);
+        options.faults.eager_rounds = seed.is_multiple_of(2);
         run(&options, beside_a_long_link)
     });
 }

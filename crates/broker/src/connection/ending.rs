@@ -319,7 +319,7 @@ impl<S: Stream> Connection<S> {
             self.publishing.release_early(&self.client.handle);
             if !self.publishing.is_routed() {
                 // Otherwise the will would overtake messages that wait for a round.
-                self.client.handle.shards().hurry();
+                self.client.handle.shards().skip_round();
             }
         }
         let client = &mut self.client;

@@ -272,7 +272,7 @@ async fn retain(node: &Arc<Node>, shard: ShardId, run: Vec<OutboxMessage>) -> Re
         published(node, shard, message).map(|published| RetainedPublish {
             stored,
             published,
-            pace: cluster::CommitPace::AtOnce,
+            role: cluster::RoundRole::Skips,
         })
     };
     let messages = run.into_iter().filter_map(to_publish).collect();

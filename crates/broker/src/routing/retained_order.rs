@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::{self, RetainedMessage, ShardCommand, ShardResponse, shard_command::Command};
-use cluster::{CommitPace, ForwardedRetained, NodeId, ProposeError, RetainedDone, ShardId};
+use cluster::{ForwardedRetained, NodeId, ProposeError, RetainedDone, RoundRole, ShardId};
 use foldhash::HashMap;
 use futures_util::future::join_all;
 use mqtt_codec::{QoS, ReasonCode};
@@ -40,7 +40,7 @@ const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A retained message in both forms: as the shard stores it, and as subscribers get it.
 pub(crate) struct RetainedPublish {
-    pub(crate) pace: CommitPace,
+    pub(crate) role: RoundRole,
     pub(crate) stored: proto::Publication,
     pub(crate) published: PublishedMessage,
 }
@@ -131,7 +131,7 @@ async fn publish_there(
         source_shard: message.published.source.map(|source| u32::from(source.shard)),
         source_number: message.published.source.map_or(0, |source| source.number),
         follows: message.published.follows,
-        may_wait: message.pace != CommitPace::AtOnce,
+        may_wait: message.role != RoundRole::Skips,
         follows_backlog: message.published.follows_backlog,
         login: message.published.login.as_deref().cloned(),
     });
@@ -197,10 +197,10 @@ fn from_peer(message: RetainedMessage, place: usize) -> Option<RetainedPublish> 
     let stored = message.publication?;
     let shard = message.source_shard.and_then(ShardId::decode);
     Some(RetainedPublish {
-        pace: match (message.may_wait, place) {
-            (false, _) => CommitPace::AtOnce,
-            (true, 0) => CommitPace::Report,
-            (true, _) => CommitPace::Relaxed,
+        role: match (message.may_wait, place) {
+            (false, _) => RoundRole::Skips,
+            (true, 0) => RoundRole::Starts,
+            (true, _) => RoundRole::Joins,
         },
         published: PublishedMessage {
             publisher: stored.publisher.as_str().into(),
@@ -226,7 +226,7 @@ fn publish_here(
 ) -> impl Future<Output = Vec<RoutingResult>> + Send + use<> {
     let count = messages.len();
     let (routed, is_routed) = oneshot::channel();
-    let mut commands: Vec<(ShardId, CommitPace, Vec<ShardCommand>)> = Vec::new();
+    let mut commands: Vec<(ShardId, RoundRole, Vec<ShardCommand>)> = Vec::new();
     let mut published = Vec::with_capacity(count);
     for message in messages {
         let shard = dispatcher.cluster.shards().shard_of_topic(&message.stored.topic);
@@ -234,7 +234,7 @@ fn publish_here(
         published.push(message.published);
         match commands.iter_mut().find(|(known, ..)| *known == shard) {
             Some((.., commands)) => commands.push(command),
-            None => commands.push((shard, message.pace, vec![command])),
+            None => commands.push((shard, message.role, vec![command])),
         }
     }
     let order = &dispatcher.retained_order;
@@ -247,7 +247,7 @@ fn publish_here(
         failed: SmallVec::new(),
         routed,
     });
-    for (shard, pace, commands) in commands {
+    for (shard, role, commands) in commands {
         let later = Arc::clone(dispatcher);
         let stored = move |result: Result<Vec<ShardResponse>, ProposeError>| {
             later.retained_order.note_stored(id, shard, outcome(&result));
@@ -255,7 +255,7 @@ fn publish_here(
         dispatcher
             .cluster
             .shards()
-            .propose_paced(shard, commands, pace, Box::new(stored));
+            .propose_batch_as(shard, commands, role, Box::new(stored));
     }
     drop(proposing);
     async move {

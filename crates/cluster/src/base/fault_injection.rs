@@ -194,12 +194,12 @@ flags! {
     halves_delays,
     /// A timer does not replace or cancel the one with its key.
     ignores_timer_keys,
-    /// No proposal waits for a round of the rhythm.
-    no_rhythm,
-    /// Every proposal waits for a round of the rhythm.
+    /// No proposal waits for a round.
+    no_rounds,
+    /// Every proposal waits for a round.
     all_wait,
     /// Reports wait for a round however few they are. This must do no harm.
-    eager_rhythm,
+    eager_rounds,
     /// A node that has restarted counts as sick because it did not answer meanwhile.
     blames_restarts,
     /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.

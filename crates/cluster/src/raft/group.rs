@@ -146,7 +146,7 @@ impl<M: Machine> RaftGroup<M> {
             volume: volume.clone(),
             kept_log: kept_log.clone(),
             notices: notices.clone(),
-            last_urgent: log_store.last_urgent.clone(),
+            last_outside_round: log_store.last_outside_round.clone(),
             faults,
         };
         let node = volume.node;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::stream::{Stream, TryStreamExt, iter, try_unfold};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
-use storage::{Flushed, GroupLog, Urgency};
+use storage::{Flushed, GroupLog, SyncTime};
 
 use super::commit_notices::CommitNotices;
 use super::convert;
@@ -34,7 +34,7 @@ pub(crate) struct LogStore {
     log: GroupLog,
     pub(super) notices: Arc<CommitNotices>,
     /// The index of the last entry whose sync must not wait.
-    pub(super) last_urgent: Arc<AtomicU64>,
+    pub(super) last_outside_round: Arc<AtomicU64>,
 }
 
 impl LogStore {
@@ -42,7 +42,7 @@ impl LogStore {
         Self {
             log,
             notices: Arc::default(),
-            last_urgent: Arc::default(),
+            last_outside_round: Arc::default(),
         }
     }
 
@@ -153,15 +153,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut highest = Urgency::Transient;
+        let mut highest = SyncTime::Transient;
         let convert = |entry: Entry| {
-            let (urgency, is_for_leader) = match &entry.payload {
-                EntryPayload::Normal(payload) => (payload.urgency, payload.is_for_leader),
-                _ => (Urgency::AtOnce, false),
+            let (sync_time, is_for_leader) = match &entry.payload {
+                EntryPayload::Normal(payload) => (payload.sync_time, payload.is_for_leader),
+                _ => (SyncTime::AtOnce, false),
             };
-            highest = highest.max(urgency);
-            if urgency != Urgency::Soon {
-                self.last_urgent.store(entry.log_id.index, Ordering::Relaxed);
+            highest = highest.max(sync_time);
+            if sync_time != SyncTime::WithRound {
+                self.last_outside_round
+                    .store(entry.log_id.index, Ordering::Relaxed);
             }
             if !is_for_leader {
                 self.notices.note_entry(entry.log_id.index);

@@ -52,7 +52,7 @@ pub(crate) struct Network {
     pub(super) kept_log: Arc<KeptLog>,
     pub(super) notices: Arc<CommitNotices>,
     /// The index of the last entry whose sync must not wait.
-    pub(super) last_urgent: Arc<AtomicU64>,
+    pub(super) last_outside_round: Arc<AtomicU64>,
     pub(super) faults: FaultInjection,
 }
 
@@ -205,8 +205,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.check_volume()?;
-        let last_urgent = self.network.last_urgent.load(Ordering::Relaxed);
-        let request = rpc::append_to_proto(self.network.group, request, last_urgent);
+        let last_outside_round = self.network.last_outside_round.load(Ordering::Relaxed);
+        let request = rpc::append_to_proto(self.network.group, request, last_outside_round);
         let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
         let answer = match bytes {
             0 => self.heartbeat(request).await,

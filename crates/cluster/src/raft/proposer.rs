@@ -83,7 +83,7 @@ pub(crate) struct EntryNumber {
 struct Proposal {
     commands: Vec<ShardCommand>,
     bytes: usize,
-    is_urgent: bool,
+    skips_round: bool,
     done: BatchDone,
 }
 
@@ -92,7 +92,7 @@ impl Proposal {
         Self {
             bytes: command.encoded_len() + 64,
             commands: vec![command],
-            is_urgent: true,
+            skips_round: true,
             done: Box::new(drop),
         }
     }
@@ -103,7 +103,7 @@ impl Proposal {
 struct Batch {
     commands: Vec<ShardCommand>,
     bytes: usize,
-    is_urgent: bool,
+    skips_round: bool,
     /// Each proposal's number of commands, and its callback.
     waiting: Vec<(usize, BatchDone)>,
 }
@@ -162,7 +162,7 @@ impl Queue {
             && let Some(proposal) = self.waiting.pop_front()
         {
             batch.bytes += proposal.bytes;
-            batch.is_urgent |= proposal.is_urgent;
+            batch.skips_round |= proposal.skips_round;
             batch.waiting.push((proposal.commands.len(), proposal.done));
             if batch.commands.is_empty() {
                 batch.commands = proposal.commands;
@@ -270,7 +270,7 @@ impl Proposer {
         let proposal = Proposal {
             commands,
             bytes,
-            is_urgent: round.is_none(),
+            skips_round: round.is_none(),
             done,
         };
         self.enqueue(&mut queue, proposal, round.unwrap_or_else(Instant::now));
@@ -286,7 +286,7 @@ impl Proposer {
     /// Like `propose_soon`, but the command waits for `round`, if there is one.
     pub(crate) fn propose_soon_in(&self, round: Option<Instant>, command: ShardCommand) {
         let proposal = Proposal {
-            is_urgent: round.is_none(),
+            skips_round: round.is_none(),
             ..Proposal::without_response(command)
         };
         self.enqueue_unless_stopping(proposal, round.unwrap_or_else(Instant::now));
@@ -317,7 +317,7 @@ impl Proposer {
             let marker = Proposal {
                 commands: Vec::new(),
                 bytes: 0,
-                is_urgent: true,
+                skips_round: true,
                 done,
             };
             self.enqueue(&mut queue, marker, Instant::now());
@@ -467,7 +467,7 @@ impl Proposer {
         let Batch {
             commands,
             bytes,
-            is_urgent,
+            skips_round,
             waiting,
         } = queue.take_batch();
         let is_for_leader = commands.iter().all(is_for_leader);
@@ -501,7 +501,7 @@ impl Proposer {
             number,
             encoded,
             clean_clients,
-            may_wait: !is_urgent,
+            may_wait: !skips_round,
             is_for_leader,
         };
         let give_up_after = if queue.stopping {

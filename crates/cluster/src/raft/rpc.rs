@@ -10,7 +10,7 @@ use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
-use storage::Urgency;
+use storage::SyncTime;
 
 use super::convert::{entry, entry_to_proto, log_id, log_id_to_proto, vote, vote_to_proto};
 use super::types::TypeConfig;
@@ -18,12 +18,12 @@ use super::types::TypeConfig;
 pub(crate) fn append_to_proto(
     group: u64,
     request: AppendEntriesRequest<TypeConfig>,
-    last_urgent: u64,
+    last_outside_round: u64,
 ) -> AppendEntries {
     let first = request.entries.first();
     AppendEntries {
         group,
-        may_wait: first.is_some_and(|first| first.log_id.index > last_urgent),
+        may_wait: first.is_some_and(|first| first.log_id.index > last_outside_round),
         vote: Some(vote_to_proto(&request.vote)),
         previous: request.prev_log_id.as_ref().map(log_id_to_proto),
         entries: request.entries.into_iter().map(entry_to_proto).collect(),
@@ -38,7 +38,7 @@ pub(crate) fn append(request: AppendEntries) -> io::Result<AppendEntriesRequest<
         if request.may_wait
             && let EntryPayload::Normal(payload) = &mut entry.payload
         {
-            payload.urgency = Urgency::Soon;
+            payload.sync_time = SyncTime::WithRound;
         }
     }
     Ok(AppendEntriesRequest {

@@ -7,7 +7,7 @@ use cluster_proto::{MetaResponse, NodeId, ShardResponse};
 use openraft::impls::{BasicNode, BoxedErrorSource, InlineBatch, Vote, leader_id_std::LeaderId};
 use openraft::raft::responder::Responder;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
-use storage::Urgency;
+use storage::SyncTime;
 
 use super::runtime::Runtime;
 
@@ -50,7 +50,7 @@ pub(crate) type VoteOf = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) struct Payload {
     pub(crate) bytes: Bytes,
     /// The time at which the entry is synced. This is not stored.
-    pub(crate) urgency: Urgency,
+    pub(crate) sync_time: SyncTime,
     /// No follower reads the entry's effects. This is not stored either.
     pub(crate) is_for_leader: bool,
 }
@@ -59,7 +59,7 @@ impl From<Bytes> for Payload {
     fn from(bytes: Bytes) -> Self {
         Self {
             bytes,
-            urgency: Urgency::AtOnce,
+            sync_time: SyncTime::AtOnce,
             is_for_leader: false,
         }
     }

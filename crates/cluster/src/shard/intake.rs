@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cluster_proto::{Propose, Proposed, call_response, failed::Reason};
 use openraft::raft::ClientWriteResult;
-use storage::Urgency;
+use storage::SyncTime;
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 use transport::Reply;
@@ -52,12 +52,12 @@ impl Shards {
         }
     }
 
-    /// Adds the further entries of a round. An urgent entry ends the wait.
+    /// Adds the further entries of a round. An entry that skips the round ends the wait.
     async fn gather(&self, arrivals: &mut mpsc::Receiver<Arrival>, gathered: &mut Vec<Arrival>) {
         while gathered.last().is_some_and(Arrival::may_wait)
             && gathered.len() < ARRIVALS_MAX
             && !self.local.is_alone()
-            && let Some(until) = self.rhythm.gathers_until()
+            && let Some(until) = self.rounds.gathers_until()
             && let Ok(Some(next)) = timeout_at(until, arrivals.recv()).await
         {
             gathered.push(next);
@@ -76,10 +76,10 @@ impl Shards {
             .clean_clients
             .is_some_and(|clients| group.machine.is_transient(&clients));
         let payload = Payload {
-            urgency: if is_transient {
-                Urgency::Transient
+            sync_time: if is_transient {
+                SyncTime::Transient
             } else {
-                urgency_of(entry.may_wait)
+                sync_time_of(entry.may_wait)
             },
             is_for_leader: entry.is_for_leader,
             bytes: stamped(&entry.encoded, self.local.clock.now_ms()),
@@ -103,7 +103,7 @@ impl Shards {
             return reply.send(slot.refusal(Reason::NoQuorum));
         }
         let payload = Payload {
-            urgency: urgency_of(propose.may_wait),
+            sync_time: sync_time_of(propose.may_wait),
             is_for_leader: propose.is_for_leader,
             bytes: stamped(&propose.entry, self.local.clock.now_ms()),
         };
@@ -123,8 +123,12 @@ impl Shards {
     }
 }
 
-fn urgency_of(may_wait: bool) -> Urgency {
-    if may_wait { Urgency::Soon } else { Urgency::AtOnce }
+fn sync_time_of(may_wait: bool) -> SyncTime {
+    if may_wait {
+        SyncTime::WithRound
+    } else {
+        SyncTime::AtOnce
+    }
 }
 
 /// Proposes an entry to this node's replica. `ended` is called exactly once in any case.

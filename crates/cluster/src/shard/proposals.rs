@@ -7,7 +7,7 @@ use cluster_proto::{ShardCommand, ShardId, ShardResponse, shard_command};
 use super::Shards;
 use crate::base::ProposeError;
 use crate::raft::BatchDone;
-use crate::time::CommitPace;
+use crate::time::RoundRole;
 
 /// Called once with the response to a command, after the command is committed and applied.
 pub type Done = Box<dyn FnOnce(Result<ShardResponse, ProposeError>) + Send>;
@@ -37,16 +37,16 @@ impl Shards {
         }
     }
 
-    /// Like `propose_soon`, but the pace decides whether the command waits for the next round.
-    pub fn propose_soon_paced(&self, shard: ShardId, command: ShardCommand, pace: CommitPace) {
+    /// Like `propose_soon`, but the role decides whether the command waits for the next round.
+    pub fn propose_soon_as(&self, shard: ShardId, command: ShardCommand, role: RoundRole) {
         if let Some(slot) = self.slot(shard) {
             slot.proposer
-                .propose_soon_in(self.rhythm.round_for(pace), command);
+                .propose_soon_in(self.rounds.round_for(role), command);
         }
     }
 
     /// Proposes all commands that wait for a round now.
-    pub fn hurry(&self) {
+    pub fn skip_round(&self) {
         for slot in self.slots.iter() {
             drop(slot.proposer.flushed());
         }
@@ -54,21 +54,21 @@ impl Shards {
 
     /// Proposes commands in one log entry. They are applied in this order.
     pub fn propose_batch(&self, shard: ShardId, commands: Vec<ShardCommand>, done: BatchDone) {
-        self.propose_paced(shard, commands, CommitPace::AtOnce, done);
+        self.propose_batch_as(shard, commands, RoundRole::Skips, done);
     }
 
-    /// Like `propose_batch`, but the commands may wait for the next round of the rhythm.
-    pub fn propose_paced(
+    /// Like `propose_batch`, but the commands may wait for the next round.
+    pub fn propose_batch_as(
         &self,
         shard: ShardId,
         commands: Vec<ShardCommand>,
-        pace: CommitPace,
+        role: RoundRole,
         done: BatchDone,
     ) {
         match self.slot(shard) {
             Some(slot) => slot
                 .proposer
-                .propose_in(self.rhythm.round_for(pace), commands, done),
+                .propose_in(self.rounds.round_for(role), commands, done),
             None => done(Err(ProposeError::NoQuorum)),
         }
     }

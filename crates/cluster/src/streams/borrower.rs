@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::{Streams, record_body};
-use crate::time::CommitPace;
+use crate::time::RoundRole;
 
 /// Pause after a request without an answer.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -265,12 +265,12 @@ impl BorrowedPartition {
 
     /// Proposes the ended messages, as far as one log entry holds them. Requires `may_commit`.
     pub fn commit(&mut self) {
-        let pace = if self.has_dead_letters() {
-            CommitPace::AtOnce
+        let role = if self.has_dead_letters() {
+            RoundRole::Skips
         } else {
-            CommitPace::Relaxed
+            RoundRole::Joins
         };
-        self.propose(Vec::new(), pace);
+        self.propose(Vec::new(), role);
     }
 
     /// Proposes a member's last commit now, with its unacknowledged messages. It repeats the open
@@ -278,18 +278,18 @@ impl BorrowedPartition {
     pub fn commit_last(&mut self, attempts: Vec<Attempt>) {
         self.end_commit(false);
         if !self.ended.is_empty() || !attempts.is_empty() {
-            self.propose(attempts, CommitPace::AtOnce);
+            self.propose(attempts, RoundRole::Skips);
         }
     }
 
-    fn propose(&mut self, attempts: Vec<Attempt>, pace: CommitPace) {
+    fn propose(&mut self, attempts: Vec<Attempt>, role: RoundRole) {
         let ended = self.ended.take_entry();
         let commands = ended.commands(self.stream, self.rewinds, attempts);
         let (done, has_succeeded) = oneshot::channel();
-        self.streams.shards.propose_paced(
+        self.streams.shards.propose_batch_as(
             self.shard,
             commands,
-            pace,
+            role,
             // The member may have stopped waiting.
             Box::new(move |responses| _ = done.send(responses.is_ok())),
         );

@@ -9,7 +9,7 @@ use cluster_proto::raft::{Entry, LogId, Vote};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
-use super::writer::{END, Kind, Operation, PURGED, Queued, Urgency, VOTE, Writer};
+use super::writer::{END, Kind, Operation, PURGED, Queued, SyncTime, VOTE, Writer};
 use super::{Flushed, GroupId, LogEngine, payload};
 use crate::StorageError;
 
@@ -176,7 +176,7 @@ impl GroupLog {
 
     /// Appends entries. The first one must directly follow the last entry of the log.
     pub fn append(&self, entries: Vec<Entry>, flushed: Flushed) {
-        self.append_as(entries, Urgency::AtOnce, flushed);
+        self.append_as(entries, SyncTime::AtOnce, flushed);
     }
 
     /// Syncs the log, and treats later transient entries like all others. Call it before another
@@ -187,7 +187,7 @@ impl GroupLog {
     }
 
     /// Like `append`, with a choice of the time of the sync.
-    pub fn append_as(&self, entries: Vec<Entry>, urgency: Urgency, flushed: Flushed) {
+    pub fn append_as(&self, entries: Vec<Entry>, sync_time: SyncTime, flushed: Flushed) {
         let mut memory = self.group.memory.lock();
         let Some(last) = entries.last().and_then(|entry| entry.log_id) else {
             drop(memory);
@@ -207,9 +207,9 @@ impl GroupLog {
             group: self.group.clone(),
             entries,
             generation: memory.generation,
-            urgency: match urgency {
-                Urgency::Transient if memory.is_copied => Urgency::AtOnce,
-                urgency => urgency,
+            sync_time: match sync_time {
+                SyncTime::Transient if memory.is_copied => SyncTime::AtOnce,
+                sync_time => sync_time,
             },
         };
         self.push(memory, kind, flushed);

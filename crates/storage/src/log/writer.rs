@@ -40,13 +40,13 @@ const READERS: usize = 4;
 /// The time for which entries wait to share their sync with those of other groups.
 const SHARING_DELAY: Duration = Duration::from_micros(400);
 
-/// The time at which appended entries are synced. The variants are in order of urgency.
+/// The time at which appended entries are synced. The variants are in order, from latest to earliest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Urgency {
+pub enum SyncTime {
     /// The entries need no sync of their own, because nobody misses them after a power failure.
     Transient,
     /// The sync waits a fraction of a millisecond for the entries of other groups.
-    Soon,
+    WithRound,
     /// The entries are synced without delay.
     AtOnce,
 }
@@ -60,7 +60,7 @@ pub(super) struct Operation {
 
 impl Operation {
     fn may_wait(&self) -> bool {
-        matches!(self.kind, Kind::Append { urgency, .. } if urgency == Urgency::Soon)
+        matches!(self.kind, Kind::Append { sync_time, .. } if sync_time == SyncTime::WithRound)
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) enum Kind {
         group: Arc<OpenLog>,
         entries: Vec<Entry>,
         generation: u64,
-        urgency: Urgency,
+        sync_time: SyncTime,
     },
     /// Stores a small value of a group, such as its vote.
     Put {
@@ -384,11 +384,11 @@ impl Writer {
                 Kind::Append {
                     group,
                     entries,
-                    urgency,
+                    sync_time,
                     ..
                 } => {
                     self.append(&mut batch, &mut batch_bytes, group.id(), entries)?;
-                    sync |= *urgency != Urgency::Transient
+                    sync |= *sync_time != SyncTime::Transient
                         && (self.sync || self.forced_sync.load(Ordering::Acquire));
                 }
                 Kind::Put { group, key, value } => {

@@ -18,7 +18,7 @@ use crate::connection::next_commit_ms;
 use crate::routing::mailbox::DeliveryOptions;
 
 /// A member prefetches as many messages as it has finished in this time.
-const PACE_MS: u64 = 100;
+const RATE_PERIOD_MS: u64 = 100;
 const WAITING_MAX: usize = 2048;
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// Messages that a member has not sent in this time go back to its group.
@@ -46,7 +46,7 @@ pub(super) struct Membership {
     /// Messages that are not sent yet, with the time of their arrival.
     waiting: VecDeque<(u64, Loan)>,
     waiting_bytes: usize,
-    pace: FinishRate,
+    finish_rate: FinishRate,
     commit_at: Option<u64>,
     /// The end of the head start, while there is room, and whether it is over.
     head_start: Option<(u64, bool)>,
@@ -106,7 +106,7 @@ impl Membership {
             partitions: Vec::new(),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            pace: FinishRate::default(),
+            finish_rate: FinishRate::default(),
             commit_at: None,
             head_start: None,
             requests: 0,
@@ -234,7 +234,7 @@ impl Membership {
 
     /// Records what has become of a message.
     pub(super) fn end(&mut self, loan: &Loan, outcome: Outcome) {
-        self.pace.present += usize::from(outcome != Outcome::Returned);
+        self.finish_rate.present += usize::from(outcome != Outcome::Returned);
         self.has_declined |= outcome == Outcome::Declined;
         if let Some(partition) = lender_of(&mut self.partitions, loan) {
             let is_skipped = self.reader.is_some() && outcome != Outcome::Returned;
@@ -248,7 +248,7 @@ impl Membership {
         if self.reader.is_some() {
             return self.end(loan, Outcome::Finished);
         }
-        self.pace.present += 1;
+        self.finish_rate.present += 1;
         if let Some(partition) = lender_of(&mut self.partitions, loan) {
             partition.dead_letter(&self.borrower, loan, answer);
         }
@@ -269,7 +269,7 @@ impl Membership {
     /// client can be sent now. `has_rivals`: other subscriptions may take that room first. True:
     /// messages have arrived.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, room: usize, has_rivals: bool, steady: u64) -> bool {
-        self.pace.advance_to(steady / PACE_MS);
+        self.finish_rate.advance_to(steady / RATE_PERIOD_MS);
         if self.returns_at().is_some_and(|at| at <= steady) {
             self.return_waiting(self.is_held_back.into());
             self.has_returned = true;
@@ -284,7 +284,7 @@ impl Membership {
         let target = if self.is_retiring {
             0
         } else {
-            (room + self.pace.present.max(self.pace.previous)).clamp(least, WAITING_MAX)
+            (room + self.finish_rate.present.max(self.finish_rate.previous)).clamp(least, WAITING_MAX)
         };
         self.commit(cx, steady);
         let before = self.waiting.len();
@@ -376,7 +376,8 @@ impl Membership {
             membership: self.id,
             number: self.requests,
             credit,
-            run: (self.pace.previous as u64 * cluster::ROUND.as_millis() as u64 / PACE_MS) as u32,
+            run: (self.finish_rate.previous as u64 * cluster::ROUND.as_millis() as u64 / RATE_PERIOD_MS)
+                as u32,
             is_qos_0: self.grant.qos == QoS::AtMostOnce,
             is_retiring: self.is_retiring,
             since_ms: *since_ms,
@@ -431,7 +432,7 @@ impl Membership {
             };
             let (shard, command) = track(&self.borrower, position);
             let shards = self.borrower.node.cluster.shards();
-            shards.propose_soon_paced(shard, command, cluster::CommitPace::Relaxed);
+            shards.propose_soon_as(shard, command, cluster::RoundRole::Joins);
         }
     }
 

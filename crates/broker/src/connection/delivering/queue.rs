@@ -2,7 +2,7 @@
 //! acknowledgements.
 
 use cluster::proto::{self, ReceiptKind, SequenceRange, shard_command::Command};
-use cluster::{CommitPace, Fetch};
+use cluster::{Fetch, RoundRole};
 use mqtt_session::{Delivery, DeliveryEnd, DeliveryOutcome};
 use smallvec::SmallVec;
 
@@ -191,10 +191,10 @@ impl Delivering {
         }
         self.work.acknowledge_at = None;
         let are_many = client.session.finished_count() >= ACKNOWLEDGE_COUNT;
-        let pace = if are_many {
-            CommitPace::AtOnce
+        let role = if are_many {
+            RoundRole::Skips
         } else {
-            CommitPace::Relaxed
+            RoundRole::Joins
         };
         let finished = client.session.take_finished();
         let mut outcomes = Vec::new();
@@ -213,7 +213,7 @@ impl Delivering {
                 .collect(),
         }));
         let handle = &client.handle;
-        handle.shards().propose_soon_paced(handle.shard, command, pace);
+        handle.shards().propose_soon_as(handle.shard, command, role);
     }
 }
 

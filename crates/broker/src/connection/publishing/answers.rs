@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::order::{inbound_command, outbox_number, release_command};
-use super::{Cadence, HeldPublish, Publishing};
+use super::{HeldPublish, Publishing, ReportDetector};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
@@ -71,10 +71,10 @@ impl Publishing {
             let done = move |result: Result<Vec<ShardResponse>, ProposeError>| {
                 answer(&dispatcher, mailbox, acks, result, began);
             };
-            handle.shards().propose_paced(
+            handle.shards().propose_batch_as(
                 proposal.shard,
                 proposal.commands,
-                self.cadence.next_pace(),
+                self.reports.next_role(),
                 Box::new(done),
             );
         }
@@ -108,7 +108,7 @@ impl Publishing {
         began: Instant,
     ) -> Result<(), End> {
         self.work.batches_under_way -= 1;
-        self.cadence = Cadence::answered(client.steady);
+        self.reports = ReportDetector::answered(client.steady);
         // The first publish of a batch stands for all of them.
         let Some(first) = packet_ids.first() else {
             return Ok(());

@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::answers::conclude;
 use super::order::CONFIRM_TIMEOUT;
-use super::{Cadence, HeldPublish, Publishing};
+use super::{HeldPublish, Publishing, ReportDetector};
 use crate::connection::{Client, End};
 use crate::routing::distribute::{PublishedMessage, RoutingResult};
 use crate::routing::lookup::{LookedUp, look_up};
@@ -269,7 +269,7 @@ impl Publishing {
         self.note_login(client);
         let retained = run.into_iter().map(|held| RetainedPublish {
             stored: held.stored(&client_id),
-            pace: self.cadence.next_pace(),
+            role: self.reports.next_role(),
             published: PublishedMessage {
                 publisher: Arc::clone(&client_id),
                 login: self.work.publisher(client).login.clone(),
@@ -301,7 +301,7 @@ impl Publishing {
 
     /// Acknowledges or refuses a message whose result is known.
     fn published(&mut self, client: &mut Client, message: Summary, result: RoutingResult) -> Result<(), End> {
-        self.cadence = Cadence::answered(client.steady);
+        self.reports = ReportDetector::answered(client.steady);
         if result.is_failed() {
             if message.packet_id.is_none() {
                 client.node.metrics.dropped(message.qos, 1);

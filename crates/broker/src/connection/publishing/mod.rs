@@ -2,9 +2,9 @@
 
 mod answers;
 mod authorization;
-mod cadence;
 mod held;
 mod order;
+mod reports;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,15 +32,15 @@ use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
 use answers::{PartialAck, acknowledge, refuse};
 pub(super) use authorization::AskedPublish;
-use cadence::Cadence;
 use held::{RetainedRun, RouteLookup};
 use order::Order;
+use reports::ReportDetector;
 
 /// The messages that a client publishes.
 pub(super) struct Publishing {
     /// Made when the first limit applies.
     throttle: Option<Box<Throttle>>,
-    cadence: Cadence,
+    reports: ReportDetector,
     order: Order,
     /// Number of the client's last released QoS 2 message in the shard's outbox; 0: none.
     released: Arc<AtomicU64>,
@@ -136,7 +136,7 @@ impl Publishing {
         Self {
             throttle,
             order: Order::new(has_earlier, will_topic),
-            cadence: Cadence::answered(client.node.steady_ms()),
+            reports: ReportDetector::answered(client.node.steady_ms()),
             released: Arc::default(),
             work: Work {
                 publisher: None,
@@ -200,17 +200,17 @@ impl Publishing {
         }
     }
 
-    /// Keeps a possible reply out of the rhythm, if the client got messages in this turn.
+    /// Keeps a possible reply out of rounds, if the client got messages in this turn.
     pub(super) fn expect_reply(&mut self, client: &Client) {
         if client.tally.sent.messages.iter().any(|count| *count > 0) {
-            self.cadence = Cadence::answered(client.steady);
+            self.reports = ReportDetector::answered(client.steady);
         }
     }
 
     /// Counts a PUBLISH that was read, and charges the rate limits for it.
     #[inline]
     pub(super) fn count(&mut self, client: &mut Client, publish: &Publish) {
-        self.cadence.note_publish(client.steady, &publish.publication);
+        self.reports.note_publish(client.steady, &publish.publication);
         client.tally.received.messages[publish.qos as usize] += 1;
         client.tally.received.payload_bytes += publish.publication.payload_len() as u64;
         let level = client.node.overload.level();

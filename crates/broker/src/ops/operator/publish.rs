@@ -218,7 +218,7 @@ impl Operator {
             return distribute::publish(&self.node.dispatcher, &publisher, messages.collect()).await;
         }
         let messages = messages.map(|published| RetainedPublish {
-            pace: cluster::CommitPace::AtOnce,
+            role: cluster::RoundRole::Skips,
             stored: to_owned(&published.message, &publisher, &self.owner_of(&published.message)),
             published,
         });

@@ -48,7 +48,7 @@ fn a_takeover_finds_the_disconnect_behind_waiting_messages() {
         "a_takeover_finds_the_disconnect_behind_waiting_messages",
         |seed| {
             let mut options = three(seed);
-            options.faults.eager_rhythm = true;
+            options.faults.eager_rounds = true;
             run(&options, leave_and_return)
         },
     );

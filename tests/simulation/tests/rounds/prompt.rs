@@ -1,4 +1,4 @@
-//! Clients that wait for answers are as fast as on a quiet cluster that has no rhythm. Each time is
+//! Clients that wait for answers are as fast as on a quiet cluster that has no rounds. Each time is
 //! the mean over all nodes, so it includes the leader and both followers.
 
 use std::cell::Cell;
@@ -178,25 +178,23 @@ async fn compare(world: Arc<World>, usual: Times) -> Result<()> {
     Ok(())
 }
 
-/// Compares the times with and without the rhythm. One shard makes all clients share a log.
+/// Compares the times with and without rounds. One shard makes all clients share a log.
 fn check(seed: u64, inject: fn(&mut Options)) -> Result<()> {
     let mut options = Options {
         shards: 1,
         ..three(seed)
     };
-    let mut without_rhythm = options.clone();
-    without_rhythm.faults.no_rhythm = true;
+    let mut without_rounds = options.clone();
+    without_rounds.faults.no_rounds = true;
     let usual = Rc::new(Cell::new(Times::default()));
-    run(&without_rhythm, |world| measure_usual(world, usual.clone()))?;
+    run(&without_rounds, |world| measure_usual(world, usual.clone()))?;
     inject(&mut options);
     run(&options, |world| compare(world, usual.get()))
 }
 
 #[test]
-fn the_rhythm_delays_no_client_that_waits() {
-    for_seeds_up_to(1, "the_rhythm_delays_no_client_that_waits", |seed| {
-        check(seed, |_| {})
-    });
+fn rounds_delay_no_client_that_waits() {
+    for_seeds_up_to(1, "rounds_delay_no_client_that_waits", |seed| check(seed, |_| {}));
 }
 
 #[test]
@@ -206,10 +204,10 @@ fn a_publisher_that_waits_for_rounds_is_caught() {
     });
 }
 
-/// This also shows that `eager_rhythm` has an effect on the small loads of other tests.
+/// This also shows that `eager_rounds` has an effect on the small loads of other tests.
 #[test]
-fn a_rhythm_on_a_quiet_cluster_is_caught() {
+fn rounds_on_a_quiet_cluster_are_caught() {
     is_caught("a lone command is delayed", |seed| {
-        check(seed, |options| options.faults.eager_rhythm = true)
+        check(seed, |options| options.faults.eager_rounds = true)
     });
 }

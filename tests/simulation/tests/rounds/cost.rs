@@ -99,7 +99,7 @@ fn reports_share_entries_if_clocks_differ() {
 fn a_round_for_each_report_is_caught() {
     is_caught("reports cost too much", |seed| {
         let mut options = three(seed);
-        options.faults.no_rhythm = true;
+        options.faults.no_rounds = true;
         check(&options, EQUAL_CLOCKS)
     });
 }

@@ -1,4 +1,4 @@
-//! The common rhythm in which nodes commit while many devices report. A round of replication costs
+//! Group commit: the rounds in which nodes commit while many devices report. A round of replication costs
 //! nearly the same for one message as for a hundred, so reports wait for the next round.
 //!
 //! Rounds begin at multiples of `ROUND` on the wall clock. Nodes whose clocks agree thus send their
@@ -25,17 +25,17 @@ const REPORTS_MIN: u32 = 16;
 
 /// Whether a proposal may wait for the next round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommitPace {
+pub enum RoundRole {
     /// Further work waits for it.
-    AtOnce,
-    /// A message of a client that publishes now and then. Many of these start the rhythm.
-    Report,
-    /// It follows the rhythm if there is one.
-    Relaxed,
+    Skips,
+    /// A message of a client that publishes now and then. Many of these start rounds.
+    Starts,
+    /// It waits for a round only while reports do.
+    Joins,
 }
 
-/// The rhythm of one node.
-pub(crate) struct Rhythm {
+/// The rounds of one node.
+pub(crate) struct Rounds {
     clock: Arc<dyn Clock>,
     period: Mutex<Period>,
     faults: FaultInjection,
@@ -74,7 +74,7 @@ impl Period {
     }
 }
 
-impl Rhythm {
+impl Rounds {
     pub(crate) fn new(clock: Arc<dyn Clock>, faults: FaultInjection) -> Self {
         let period = Mutex::new(Period::begin(&*clock, Instant::now(), 0));
         Self {
@@ -85,17 +85,17 @@ impl Rhythm {
     }
 
     /// Counts a proposal, and returns the round for which it waits. `None`: it does not wait.
-    pub(crate) fn round_for(&self, pace: CommitPace) -> Option<Instant> {
-        let is_urgent = pace == CommitPace::AtOnce && !self.faults.all_wait();
-        if is_urgent || self.faults.no_rhythm() {
+    pub(crate) fn round_for(&self, role: RoundRole) -> Option<Instant> {
+        let skips_round = role == RoundRole::Skips && !self.faults.all_wait();
+        if skips_round || self.faults.no_rounds() {
             return None;
         }
         let mut period = self.period.lock();
         let now = Instant::now();
         period.advance(&*self.clock, now);
-        period.reports += u32::from(pace == CommitPace::Report);
+        period.reports += u32::from(role == RoundRole::Starts);
         let is_busy = period.reports.max(period.previous_reports) >= REPORTS_MIN;
-        let waits = is_busy || self.faults.eager_rhythm() || self.faults.all_wait();
+        let waits = is_busy || self.faults.eager_rounds() || self.faults.all_wait();
         waits.then(|| now + (ROUND - period.phase_at(now)))
     }
 
