@@ -120,9 +120,10 @@ impl StorageError {
     /// Converts an operating system error about a file.
     pub(crate) fn of_file(path: &Path, source: io::Error) -> Self {
         let path = path.to_path_buf();
-        match is_full(&source) {
-            true => Self::NoSpace { path },
-            false => Self::File { path, source },
+        if is_full(&source) {
+            Self::NoSpace { path }
+        } else {
+            Self::File { path, source }
         }
     }
 }

@@ -168,9 +168,10 @@ impl Mount {
     pub(crate) fn drop_cached(&self, directory: &Path) {
         let Self::Real = self else { return };
         for path in self.list(directory).unwrap_or_default() {
-            match path.is_dir() {
-                true => self.drop_cached(&path),
-                false => drop(File::open(path).map(|file| fadvise(file, 0, None, Advice::DontNeed))),
+            if path.is_dir() {
+                self.drop_cached(&path);
+            } else if let Ok(file) = File::open(path) {
+                let _ = fadvise(file, 0, None, Advice::DontNeed);
             }
         }
     }

@@ -267,9 +267,10 @@ fn config(files: &LogFiles, options: &LogOptions) -> Config {
     Config {
         dir: files.engine_directory().to_string_lossy().into_owned(),
         recovery_mode: RecoveryMode::TolerateTailCorruption,
-        recovery_threads: match files.is_simulated() {
-            true => 1,
-            false => defaults.recovery_threads,
+        recovery_threads: if files.is_simulated() {
+            1
+        } else {
+            defaults.recovery_threads
         },
         // Entries consist mostly of clients' payloads, which are not worth compressing.
         batch_compression_threshold: ReadableSize(0),

@@ -90,7 +90,8 @@ impl StateStore {
     /// Returns a function that reads records outside of segments. It may be used while checkpoints
     /// are written.
     pub fn reader(&self) -> impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError> + Send + Sync + 'static {
-        let (kv, tree) = (self.kv.clone(), self.tree);
+        let kv = self.kv.clone();
+        let tree = self.tree;
         move |key| read_record(kv.as_ref(), tree, key)
     }
 
@@ -115,7 +116,8 @@ impl StateStore {
 
     /// Writes a checkpoint atomically. Of several changes of a key, the last one counts.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> Result<(), StorageError> {
-        let (mut writes, mut records) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut records = Vec::new();
         for (key, value) in BTreeMap::from_iter(changes) {
             self.remove_pieces(&key, &mut writes)?;
             match value {
@@ -150,7 +152,9 @@ impl StateStore {
         if !self.has_unmoved() {
             return Ok(());
         }
-        let (mut keys, mut changes, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         self.kv.range(self.tree, &[], &mut |key, head| {
             if key.first() >= Some(&long_values::PREFIX) || keys.len() * VALUE_BYTES_MAX >= bytes_max {
                 return ControlFlow::Break(());
@@ -260,12 +264,13 @@ fn cut(key: Vec<u8>, value: &[u8], writes: &mut Vec<(Vec<u8>, Option<Vec<u8>>)>)
     let mut pieces = value.chunks(VALUE_BYTES_MAX);
     let first = pieces.next().unwrap_or_default();
     let mut head = Vec::with_capacity(first.len() + 5);
-    match continuations(value.len()) {
-        0 => head.push(WHOLE),
-        count => {
-            head.push(CUT);
-            head.extend_from_slice(&count.to_be_bytes());
-        }
+    let count = continuations(value.len());
+    debug_assert_eq!(count as usize, pieces.len(), "the head counts all pieces");
+    if count == 0 {
+        head.push(WHOLE);
+    } else {
+        head.push(CUT);
+        head.extend_from_slice(&count.to_be_bytes());
     }
     head.extend_from_slice(first);
     for (number, piece) in pieces.enumerate() {

@@ -364,7 +364,9 @@ proptest! {
             ..LogOptions::default()
         };
         let mut log = RaftLog::open(dir.path(), options.clone()).unwrap();
-        let (mut first, mut model, mut term) = (0, Vec::<Entry>::new(), 1);
+        let mut first = 0;
+        let mut model = Vec::<Entry>::new();
+        let mut term = 1;
         for step in steps {
             let group = log.group(1).unwrap();
             match step {

@@ -177,7 +177,8 @@ impl ShrinkingKv {
 
     /// Copies the store's files while nothing is written, and reads the copy.
     fn verify_copy(&self) -> Result<(), StorageError> {
-        let (_copying, copy) = (self.copying.lock(), copy_path(&self.path));
+        let _copying = self.copying.lock();
+        let copy = copy_path(&self.path);
         let bytes = self.with(Kv::size_on_disk)?;
         let space = Mount::Real.space(&self.path)?;
         if bytes > VERIFIED_BYTES_MAX {
@@ -269,7 +270,8 @@ fn copy_tree(
     tree: u64,
     check: &dyn Fn() -> Result<Option<GivenUp>, StorageError>,
 ) -> Result<Option<GivenUp>, StorageError> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     let mut ended = Ok(None);
     from.range(tree, &[], &mut |key, value| {
         bytes += key.len() + value.len();

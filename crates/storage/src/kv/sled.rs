@@ -189,10 +189,10 @@ fn damaged(path: &Path, detail: String) -> StorageError {
 fn remove_all(path: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => std::fs::remove_dir_all(entry.path())?,
-            false if entry.file_name() == CHECKPOINTS => {}
-            false => std::fs::remove_file(entry.path())?,
+        if entry.file_type()?.is_dir() {
+            std::fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != CHECKPOINTS {
+            std::fs::remove_file(entry.path())?;
         }
     }
     Ok(())
@@ -236,7 +236,8 @@ impl Kv for SledKv {
     }
 
     fn range(&self, tree: u64, prefix: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        let (tree, mut bytes) = (self.tree(tree)?, 0);
+        let tree = self.tree(tree)?;
+        let mut bytes = 0;
         let mut pairs = tree.scan_prefix(prefix);
         while let Some((key, value)) = self.guarded(|| pairs.next().transpose())? {
             // Each of the 256 parts of sled's cache evicts only after 64 accesses. A scan alone
@@ -254,7 +255,8 @@ impl Kv for SledKv {
     }
 
     fn apply_batch(&self, tree: u64, writes: Vec<Write>) -> Result<(), StorageError> {
-        let (count, mut bytes) = (writes.len(), 0);
+        let count = writes.len();
+        let mut bytes = 0;
         let mut batch = sled::Batch::default();
         for (key, value) in writes {
             bytes += key.len() + value.as_ref().map_or(0, Vec::len);
@@ -315,10 +317,10 @@ fn sync_new(directory: &Path, files: &BTreeSet<OsString>, synced: &BTreeSet<OsSt
         }
         is_synced = false;
     }
-    match is_synced {
-        true => Ok(()),
-        false => File::open(directory)?.sync_all(),
+    if !is_synced {
+        File::open(directory)?.sync_all()?;
     }
+    Ok(())
 }
 
 /// Total size of the files in a directory. A file that disappears meanwhile counts as empty.

@@ -140,8 +140,11 @@ impl GroupLog {
     /// Saves a note with the next write of any group, which costs no sync of its own. There is room
     /// for one such note in the whole log: another one replaces it, and `flushed` is dropped.
     pub fn save_note_with_next_write(&self, note: Note, value: &impl Message, flushed: Flushed) {
-        let (group, key, value) = (self.group.id, note.key(), value.encode_to_vec());
-        let kind = Kind::Put { group, key, value };
+        let kind = Kind::Put {
+            group: self.group.id,
+            key: note.key(),
+            value: value.encode_to_vec(),
+        };
         self.writer.push_passenger(Operation { kind, flushed });
     }
 
@@ -193,8 +196,11 @@ impl GroupLog {
             drop(memory);
             return flushed(Ok(()));
         };
+        let first = payload::index(&entries[0]);
         if memory.state.last.is_none() {
-            memory.begins_at = entries.first().map_or(0, payload::index);
+            memory.begins_at = first;
+        } else if !memory.removed {
+            debug_assert_eq!(first, memory.state.next_index(), "indexes are contiguous");
         }
         memory.state.last = Some(last);
         for entry in &entries {
@@ -224,14 +230,12 @@ impl GroupLog {
             drop(memory);
             return flushed(Ok(()));
         }
-        while memory
-            .cache
-            .back()
-            .is_some_and(|entry| payload::index(entry) >= next_index)
+        while let Some(entry) = memory.cache.back()
+            && payload::index(entry) >= next_index
         {
-            if let Some(entry) = memory.cache.pop_back() {
-                memory.cache_bytes -= entry.encoded_len();
-            }
+            let bytes = entry.encoded_len();
+            memory.cache_bytes -= bytes;
+            memory.cache.pop_back();
         }
         memory.state.last = last;
         memory.flushed_next = memory.flushed_next.min(next_index);
@@ -246,19 +250,12 @@ impl GroupLog {
     /// Removes the entries up to and including `upto`, which may be beyond the end of the log.
     pub fn purge(&self, upto: LogId, flushed: Flushed) {
         let mut memory = self.group.memory.lock();
-        while memory
-            .cache
-            .front()
-            .is_some_and(|entry| payload::index(entry) <= upto.index)
+        while let Some(oldest) = memory.cache.front()
+            && payload::index(oldest) <= upto.index
         {
             memory.evict_oldest();
         }
-        if memory
-            .state
-            .last
-            .as_ref()
-            .is_none_or(|last| last.index <= upto.index)
-        {
+        if memory.state.last.is_none_or(|last| last.index <= upto.index) {
             memory.state.last = Some(upto);
         }
         memory.state.purged = Some(upto);
@@ -330,13 +327,12 @@ impl GroupLog {
         let range = range.start.max(memory.first_index())..range.end.min(next);
         let cache_first = memory.cache.front().map_or(next, payload::index);
         let cached = range.start.max(cache_first)..range.end;
-        let entries = match cached.is_empty() {
-            true => Vec::new(),
-            false => {
-                let positions = (cached.start - cache_first) as usize..(cached.end - cache_first) as usize;
-                let cached = memory.cache.range(positions);
-                up_to_size(cached, bytes_max).cloned().collect()
-            }
+        let entries = if cached.is_empty() {
+            Vec::new()
+        } else {
+            let positions = (cached.start - cache_first) as usize..(cached.end - cache_first) as usize;
+            let cached = memory.cache.range(positions);
+            up_to_size(cached, bytes_max).cloned().collect()
         };
         (range.start..range.end.min(cache_first), entries)
     }
@@ -376,9 +372,11 @@ impl GroupLog {
     }
 
     fn push(&self, memory: MutexGuard<'_, GroupState>, kind: Kind, flushed: Flushed) {
-        let queued = match memory.removed {
-            true => Queued::Refused(flushed, "the group was removed from this node"),
-            false => self.writer.push(Operation { kind, flushed }),
+        let queued = if memory.removed {
+            Queued::Refused(flushed, "the group was removed from this node")
+        } else {
+            memory.assert_invariants();
+            self.writer.push(Operation { kind, flushed })
         };
         drop(memory);
         self.writer.settle(queued);
@@ -405,18 +403,18 @@ impl OpenLog {
         // The engine's recovery may miss compactions.
         engine.compact_to(id, first);
         let next = read_end(engine, id, first)?;
-        let last = match next > first {
-            true => {
-                let read = || writer.read(id, || last_log_id(engine, id, next - 1));
-                Some(read_repeatedly(id, read)?)
-            }
-            false => purged,
+        let last = if next > first {
+            let read = || writer.read(id, || last_log_id(engine, id, next - 1));
+            Some(read_repeatedly(id, read)?)
+        } else {
+            purged
         };
+        let state = LogState { purged, last };
         let memory = GroupState {
             vote,
-            flushed_next: last.as_ref().map_or(0, |last| last.index + 1),
+            flushed_next: state.next_index(),
             begins_at: engine.first_index(id).unwrap_or(0),
-            state: LogState { purged, last },
+            state,
             ..GroupState::default()
         };
         Ok(Self {
@@ -442,6 +440,7 @@ impl OpenLog {
     pub(super) fn flushed_to(&self, index: u64, generation: u64) {
         let mut memory = self.memory.lock();
         if memory.generation == generation {
+            debug_assert!(index >= memory.flushed_next, "appends are flushed in order");
             memory.flushed_next = memory.flushed_next.max(index + 1);
         }
         memory.evict_to(self.cache_bytes_max.load(Ordering::Relaxed));
@@ -466,6 +465,19 @@ impl LogState {
 }
 
 impl GroupState {
+    fn assert_invariants(&self) {
+        let next = self.state.next_index();
+        debug_assert!(
+            self.state.purged.is_none_or(|purged| purged.index < next),
+            "the log never ends before its purge point"
+        );
+        debug_assert!(self.flushed_next <= next, "only appended entries are flushed");
+        match self.cache.back() {
+            Some(last) => debug_assert_eq!(payload::index(last) + 1, next, "the cache ends with the log"),
+            None => debug_assert_eq!(self.cache_bytes, 0, "an empty cache has no bytes"),
+        }
+    }
+
     fn first_index(&self) -> u64 {
         let purged = self.state.purged.as_ref();
         purged.map_or(self.begins_at, |purged| purged.index + 1)
@@ -517,13 +529,13 @@ fn read_end(engine: &LogEngine, id: GroupId, first: u64) -> Result<u64, StorageE
     let Some(end) = index(END) else {
         return Ok(found.min(index(TRUNCATED).unwrap_or(u64::MAX)));
     };
-    match end <= found.max(first) {
-        true => Ok(end),
-        false => Err(StorageError::Damaged {
+    if end > found.max(first) {
+        return Err(StorageError::Damaged {
             what: "the Raft log",
             detail: format!("group {id} ends before index {found}, but should end before index {end}"),
-        }),
+        });
     }
+    Ok(end)
 }
 
 /// Repeats a failed read, because the entries may have moved meanwhile.

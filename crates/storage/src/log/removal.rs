@@ -38,9 +38,12 @@ pub(super) fn write(batch: &mut LogBatch, group: GroupId, removal: Removal) -> r
 /// Returns the groups whose state is still to be removed, and all groups that were ever removed
 /// from this node.
 pub(super) fn read(engine: &LogEngine) -> Result<(BTreeSet<GroupId>, BTreeSet<GroupId>), StorageError> {
-    let (mut left, mut removed) = (BTreeSet::new(), BTreeSet::new());
+    let mut left = BTreeSet::new();
+    let mut removed = BTreeSet::new();
     engine.scan_raw_messages(NODE, None, None, false, |key, mark| {
-        if let Some(group) = key.first_chunk().filter(|_| mark == LEFT || mark == DONE) {
+        if let Some(group) = key.first_chunk()
+            && (mark == LEFT || mark == DONE)
+        {
             let group = GroupId::from_be_bytes(*group);
             removed.insert(group);
             if mark == LEFT {

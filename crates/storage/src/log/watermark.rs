@@ -125,6 +125,7 @@ impl Watermark {
 
     /// Adds the record of the next write to its batch.
     pub(super) fn sign(&self, batch: &mut LogBatch) -> raft_engine::Result<()> {
+        debug_assert!(self.synced <= self.written, "only written data is synced");
         let mut words = self.nonce.to_vec();
         for number in [self.written + 1, self.synced, !self.synced] {
             words.extend_from_slice(&number.to_be_bytes());
@@ -197,7 +198,8 @@ fn newest_claim(nonce: &[u8; NONCE_BYTES], bytes: &[u8]) -> u64 {
 
 /// Reads a number that is followed by its inverse.
 fn checked_number(bytes: &[u8]) -> Option<u64> {
-    let (claim, inverse) = (number(bytes)?, number(bytes.get(8..)?)?);
+    let claim = number(bytes)?;
+    let inverse = number(bytes.get(8..)?)?;
     (claim == !inverse).then_some(claim)
 }
 

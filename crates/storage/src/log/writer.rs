@@ -200,10 +200,11 @@ impl Writer {
                 }
                 Queued::Waits
             }
-            Writing::Turns(_) => match std::mem::replace(&mut queue.turn_given, true) {
-                true => Queued::Waits,
-                false => Queued::GiveTurn,
-            },
+            Writing::Turns(_) if queue.turn_given => Queued::Waits,
+            Writing::Turns(_) => {
+                queue.turn_given = true;
+                Queued::GiveTurn
+            }
         }
     }
 
@@ -378,7 +379,8 @@ impl Writer {
 
     fn write(&self, operations: &[Operation]) -> raft_engine::Result<()> {
         let mut batch = self.spare_batch.lock().take().unwrap_or_default();
-        let (mut sync, mut batch_bytes) = (false, 0);
+        let mut sync = false;
+        let mut batch_bytes = 0;
         for operation in operations {
             match &operation.kind {
                 Kind::Append {

@@ -121,9 +121,12 @@ impl Segments {
         let is_small = |position: usize| {
             live[position].bytes * SPARSE <= file_bytes.max(self.list[position].length.into())
         };
-        let (mut runs, mut start) = (Vec::new(), 0);
+        let mut runs = Vec::new();
+        let mut start = 0;
         while start < live.len() {
-            let (mut end, mut needed, mut length) = (start, 0, 0);
+            let mut end = start;
+            let mut needed = 0;
+            let mut length = 0;
             while end < live.len() && is_small(end) && needed < file_bytes / 2 {
                 needed += live[end].bytes;
                 length += u64::from(self.list[end].length);

@@ -32,7 +32,8 @@ impl SegmentDir {
     /// Opens or creates the directory. A file gets no further records from `file_bytes` on, or from
     /// a lower size on a small disk.
     pub fn open(data_dir: Arc<DataDir>, file_bytes: u64) -> Result<Self, StorageError> {
-        let (mount, path) = (data_dir.mount(), data_dir.path().join("segments"));
+        let mount = data_dir.mount();
+        let path = data_dir.path().join("segments");
         mount.create_directory(&path)?;
         let files = mount.list(&path).map_err(failed(&path))?;
         let last = files.iter().filter_map(|file| Some(parse(file)?.1)).max();
@@ -155,10 +156,10 @@ impl SegmentDir {
         for file in files {
             self.0.data_dir.mount().remove(file).map_err(failed(file))?;
         }
-        match files.is_empty() {
-            true => Ok(()),
-            false => self.sync(),
+        if !files.is_empty() {
+            self.sync()?;
         }
+        Ok(())
     }
 }
 

@@ -101,7 +101,8 @@ impl OpenFile {
 
     /// Reads the places of all records in the first `length` bytes.
     pub(super) fn read_places(&mut self, length: u32) -> Result<Vec<Place>, StorageError> {
-        let (mut places, mut end) = (Vec::new(), length);
+        let mut places = Vec::new();
+        let mut end = length;
         while end > 0 || places.is_empty() {
             end = self.read_index(end, &mut places)?.ok_or_else(|| {
                 let detail = format!("the index that ends at offset {end} has a wrong checksum");

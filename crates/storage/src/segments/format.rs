@@ -55,7 +55,10 @@ pub(super) fn encode_index(places: &[Place], out: &mut Vec<u8>) {
 /// The length of a batch's entries and trailer, according to the trailer.
 pub(super) fn index_bytes(trailer: &[u8]) -> Option<u32> {
     let count = u32::from_be_bytes(*trailer.first_chunk()?);
-    let entries = count.checked_mul(ENTRY_BYTES as u32).filter(|_| count > 0)?;
+    if count == 0 {
+        return None;
+    }
+    let entries = count.checked_mul(ENTRY_BYTES as u32)?;
     entries.checked_add(TRAILER_BYTES as u32)
 }
 
@@ -67,7 +70,8 @@ pub(super) fn decode_index(index: &[u8], mut offset: u32, places: &mut Vec<Place
         return None;
     }
     for entry in covered.chunks_exact(ENTRY_BYTES).rev() {
-        let (key, length) = (*entry.first_chunk()?, u32::from_be_bytes(*entry.last_chunk()?));
+        let key = *entry.first_chunk()?;
+        let length = u32::from_be_bytes(*entry.last_chunk()?);
         offset = offset
             .checked_sub(length)?
             .checked_sub(RECORD_HEAD_BYTES as u32)?;

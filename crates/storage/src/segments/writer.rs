@@ -114,7 +114,9 @@ impl SegmentWriter {
         };
         let segment = &mut self.segments.list[batch.position];
         let buffered = batch.buffer.len();
-        format::encode_index(&segment.places[batch.records_before..], &mut batch.buffer);
+        let added = &segment.places[batch.records_before..];
+        debug_assert!(!added.is_empty(), "a batch has at least one record");
+        format::encode_index(added, &mut batch.buffer);
         segment.length += (batch.buffer.len() - buffered) as u32;
         Arc::make_mut(&mut segment.places).shrink_to_fit();
         batch.flush(segment.length)?;
@@ -124,6 +126,8 @@ impl SegmentWriter {
 
 impl Batch {
     fn put(&mut self, segment: &mut Segment, key: SegmentKey, value: &[u8]) -> Result<(), StorageError> {
+        debug_assert!(!segment.is_sealed, "a sealed segment never grows");
+        debug_assert!(segment.places.is_empty() || *segment.last() < key, "keys rise");
         let (offset, length) = (segment.length, value.len() as u32);
         let value_offset = offset + RECORD_HEAD_BYTES as u32;
         Arc::make_mut(&mut segment.places).push(Place { key, offset, length });

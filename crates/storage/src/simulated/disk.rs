@@ -81,10 +81,10 @@ impl Disk {
     }
 
     pub(super) fn require_power(&self, power: u64) -> io::Result<()> {
-        match self.has_power(power) {
-            true => Ok(()),
-            false => Err(io::Error::other("the simulated machine has no power")),
+        if !self.has_power(power) {
+            return Err(io::Error::other("the simulated machine has no power"));
         }
+        Ok(())
     }
 
     /// Counts an operation. Returns false if the power fails in it or has failed before.
@@ -98,10 +98,10 @@ impl Disk {
 
     fn require_space(&mut self) -> io::Result<()> {
         self.refused += u64::from(self.full);
-        match self.full {
-            true => Err(io::Error::from_raw_os_error(NO_SPACE)),
-            false => Ok(()),
+        if self.full {
+            return Err(io::Error::from_raw_os_error(NO_SPACE));
         }
+        Ok(())
     }
 
     pub(super) fn create(&mut self, path: &Path) -> io::Result<FileNumber> {

@@ -45,9 +45,10 @@ impl Mounted {
             hook();
         }
         let mut disk = self.disk.0.lock();
-        match disk.has_power(self.power) {
-            true => operation(&mut disk),
-            false => Ok(()),
+        if disk.has_power(self.power) {
+            operation(&mut disk)
+        } else {
+            Ok(())
         }
     }
 
@@ -87,10 +88,7 @@ impl Mounted {
     /// Returns the free space: all of the disk, or none if it is full.
     pub(crate) fn space(&self) -> DiskSpace {
         let total_bytes = 1 << 40;
-        let free_bytes = match self.disk.0.lock().full {
-            true => 0,
-            false => total_bytes,
-        };
+        let free_bytes = if self.disk.0.lock().full { 0 } else { total_bytes };
         DiskSpace {
             free_bytes,
             total_bytes,
@@ -209,7 +207,8 @@ impl Read for SimulatedFile {
         if let Some(hook) = hook {
             hook();
         }
-        let (file, position) = (self.file, self.position);
+        let file = self.file;
+        let position = self.position;
         let count = self
             .mounted
             .with(|disk| Ok(disk.content(file)?.read(position, buffer)))?;
@@ -220,7 +219,8 @@ impl Read for SimulatedFile {
 
 impl Write for SimulatedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (file, position) = (self.file, self.position);
+        let file = self.file;
+        let position = self.position;
         self.mounted.with(|disk| disk.write(file, position, bytes))?;
         self.position += bytes.len();
         Ok(bytes.len())
@@ -252,9 +252,10 @@ impl WriteExt for SimulatedFile {
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        match offset + size > self.length()? {
-            true => self.set_length(offset + size),
-            false => Ok(()),
+        if offset + size > self.length()? {
+            self.set_length(offset + size)
+        } else {
+            Ok(())
         }
     }
 }

@@ -14,7 +14,8 @@ const JOURNAL: u8 = 0xFE;
 
 /// Writes the pieces, and the mark after them.
 pub(super) fn write(kv: &dyn Kv, tree: u64, writes: &[Write]) -> Result<(), StorageError> {
-    let (mut number, mut piece) = (0u32, Vec::new());
+    let mut number = 0u32;
+    let mut piece = Vec::new();
     let mut put = |piece: Vec<u8>| {
         let key = [&[JOURNAL][..], &number.to_be_bytes()].concat();
         number += 1;

@@ -119,7 +119,9 @@ fn a_callback_may_use_the_log_and_reports_keep_their_order() {
     let log = RaftLog::open_on(&Files::Simulated(disk), Path::new("log"), options).unwrap();
     let group = log.group(1).unwrap();
     let reports = Arc::new(Mutex::new(Vec::new()));
-    let (again, first, second) = (group.clone(), reports.clone(), reports.clone());
+    let again = group.clone();
+    let first = reports.clone();
+    let second = reports.clone();
 
     group.append(
         vec![entry(1, 1, 0)],
@@ -154,7 +156,8 @@ fn entries_that_move_while_they_are_read_are_found() {
     let group = node.log().group(2).unwrap();
     let wanted = group.entries(0..99).unwrap();
     assert_eq!(wanted.len(), 30);
-    let (log, collected) = (node.shared_log(), Arc::new(AtomicBool::new(false)));
+    let log = node.shared_log();
+    let collected = Arc::new(AtomicBool::new(false));
     let done = collected.clone();
     node.disk.in_next_read(move || {
         log.collect_garbage().unwrap();

@@ -83,12 +83,13 @@ impl Content {
             .last()
             .and_then(|entry| entry.log_id)
             .or(state.purged);
-        match state.last == last {
-            true => Ok(content),
-            false => Err(format!(
+        if state.last == last {
+            Ok(content)
+        } else {
+            Err(format!(
                 "the log says that it ends at {:?} and ends at {last:?}",
                 state.last
-            )),
+            ))
         }
     }
 }
@@ -113,7 +114,8 @@ impl Node {
     pub(crate) fn new(seed: u64) -> Self {
         let turn = Arc::new(Mutex::new(None));
         let fatal = Arc::new(Mutex::new(Vec::new()));
-        let (given, reasons) = (turn.clone(), fatal.clone());
+        let given = turn.clone();
+        let reasons = fatal.clone();
         let options = LogOptions {
             file_bytes: 2048,
             collect_bytes: 4096,
@@ -204,7 +206,8 @@ impl Node {
         let content = contents.get_mut(&group).unwrap();
         match step {
             Step::Append(count) => {
-                let (term, next) = (content.term(), content.next());
+                let term = content.term();
+                let next = content.next();
                 let entries: Vec<_> = (next..next + count)
                     .map(|index| entry(group, term, index))
                     .collect();
@@ -248,7 +251,8 @@ impl Node {
 
     fn record(&mut self, contents: Contents) -> Flushed {
         self.history.push(contents);
-        let (number, flushed) = (self.history.len() - 1, self.flushed.clone());
+        let number = self.history.len() - 1;
+        let flushed = self.flushed.clone();
         Box::new(move |result| {
             if result.is_ok() {
                 flushed.fetch_max(number, Ordering::AcqRel);

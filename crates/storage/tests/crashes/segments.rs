@@ -18,7 +18,8 @@ pub(crate) fn segment_dir(disk: &SimulatedDisk) -> SegmentDir {
 }
 
 fn open(disk: &SimulatedDisk) -> Result<(StateStore, SegmentDir), StorageError> {
-    let (files, segments) = (Files::Simulated(disk.clone()), segment_dir(disk));
+    let files = Files::Simulated(disk.clone());
+    let segments = segment_dir(disk);
     let kv = files.open_kv(Path::new("data/state"), 0)?;
     Ok((StateStore::open_with_segments(kv, 1, &segments)?, segments))
 }
@@ -207,7 +208,8 @@ fn many_dead_small_records_are_given_up_beside_few_large_ones() {
         .unwrap()
         .writer();
     let keys = Vec::from_iter((0..20_000_u128).map(|number| *number.to_be_bytes().last_chunk().unwrap()));
-    let (mut blocks, block) = (Vec::new(), [7; 3000]);
+    let mut blocks = Vec::new();
+    let block = [7; 3000];
     for keys in keys.chunks(100) {
         blocks.push(keys[0]);
         writer.put(keys[0], &block).unwrap();
