@@ -84,6 +84,7 @@ impl Answers {
         if state.ended {
             return;
         }
+        debug_assert!(state.queue.len() < state.unanswered, "a call has one answer");
         state.queue.push_back(response);
         let waker = state.waker.take();
         drop(state);

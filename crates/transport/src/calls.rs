@@ -13,30 +13,33 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
 use crate::connection::BackOff;
-use crate::error::{PeerError, text_of};
+use crate::error::{PeerError, text_of, unreachable};
 use crate::generated::peer_client::PeerClient;
-use crate::limits::{CALL_BYTES_MAX, CALLS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, OPENING_TIMEOUT};
+use crate::limits::{CALL_BYTES_MAX, CALLS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::peers::{LinkStats, Peer};
 
 type CallResult = Result<call_response::Body, PeerError>;
 
 /// One stream of calls, opened on demand.
+#[derive(Default)]
 pub(crate) struct Calls {
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
     /// Requests that are not sent yet, ordered by id.
     queue: VecDeque<CallRequest>,
     /// Calls without an answer, sent or not.
     waiting: BTreeMap<u64, Waiting>,
     bytes: usize,
-    next_id: u64,
+    /// The id of the latest call. The opening has id 0.
+    last_id: u64,
     /// Number of the current stream. Older streams must not send any more.
     stream: u64,
     opened: bool,
@@ -58,25 +61,6 @@ struct Waiting {
 }
 
 impl Calls {
-    pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self {
-            state: Mutex::new(State {
-                queue: VecDeque::new(),
-                waiting: BTreeMap::new(),
-                bytes: 0,
-                next_id: 1,
-                stream: 0,
-                opened: false,
-                running: false,
-                gone: false,
-                back_off: BackOff::default(),
-                failing: None,
-                rtt: None,
-                waker: None,
-            }),
-        })
-    }
-
     /// Enqueues a call immediately. The returned future only waits for the answer.
     pub(crate) fn call(
         self: &Arc<Self>,
@@ -115,8 +99,8 @@ impl Calls {
         let (answer, answered) = oneshot::channel();
         let mut state = self.state.lock();
         state.check_limits(bytes, now)?;
-        let id = state.next_id;
-        state.next_id += 1;
+        state.last_id += 1;
+        let id = state.last_id;
         request.id = id;
         state.queue.push_back(request);
         state.bytes += bytes;
@@ -171,7 +155,8 @@ impl Calls {
 
     /// Runs one connection until it ends. The next call opens a new one.
     async fn run(self: Arc<Self>, peer: Arc<Peer>) {
-        let (begun, mut stalls) = (Instant::now(), peer.stalled_since.subscribe());
+        let begun = Instant::now();
+        let mut stalls = peer.stalled_since.subscribe();
         let ended = tokio::select! {
             biased;
             () = peer.gone.cancelled() => return self.fail(&PeerError::Gone, false),
@@ -197,10 +182,9 @@ impl Calls {
 
     async fn session(self: &Arc<Self>, peer: &Peer) -> Ended {
         // Dropping the channel would end the stream.
-        let (_channel, mut responses) = match timeout(OPENING_TIMEOUT * 2, self.open(peer)).await {
-            Ok(Ok(opened)) => opened,
-            Ok(Err(error)) => return Ended::Unopened(error),
-            Err(_) => return Ended::Unopened(unreachable("the peer did not accept the stream in time")),
+        let (_channel, mut responses) = match peer.open_stream(|channel| self.open(channel, peer)).await {
+            Ok(opened) => opened,
+            Err(error) => return Ended::Unopened(error),
         };
         loop {
             match responses.message().await {
@@ -211,18 +195,9 @@ impl Calls {
         }
     }
 
-    async fn open(self: &Arc<Self>, peer: &Peer) -> Result<(Channel, Streaming<CallResponse>), PeerError> {
-        let (channel, route) = peer.dial().await?;
-        let opened = timeout(OPENING_TIMEOUT, self.open_on(&channel, peer)).await;
-        let opened =
-            opened.unwrap_or_else(|_| Err(unreachable("the peer did not accept the stream in time")));
-        peer.location.lock().learn(route, opened.is_ok());
-        Ok((channel, opened?))
-    }
-
-    async fn open_on(
+    async fn open(
         self: &Arc<Self>,
-        channel: &Channel,
+        channel: Channel,
         peer: &Peer,
     ) -> Result<Streaming<CallResponse>, PeerError> {
         let opening = CallRequest {
@@ -234,7 +209,7 @@ impl Calls {
             stream: self.state.lock().stream,
             opening: Some(opening),
         };
-        let mut client = client(channel.clone());
+        let mut client = client(channel);
         let responses = client.calls(outgoing).await;
         let mut responses = responses
             .map_err(|status| unreachable(text_of(&status)))?
@@ -262,10 +237,9 @@ impl Calls {
     fn answer(&self, response: CallResponse) {
         let mut state = self.state.lock();
         // There is no entry if the caller has given up.
-        let Some(waiting) = state.waiting.remove(&response.id) else {
+        let Some(waiting) = state.remove(response.id) else {
             return;
         };
-        state.bytes -= waiting.bytes;
         state.rtt = Some(waiting.since.elapsed());
         drop(state);
         let answer = match response.body {
@@ -306,10 +280,7 @@ impl Calls {
     /// Removes a call whose caller no longer waits. If it is not sent yet, it never will be.
     fn give_up(&self, id: u64) {
         let mut state = self.state.lock();
-        let Some(waiting) = state.waiting.remove(&id) else {
-            return;
-        };
-        state.bytes -= waiting.bytes;
+        let Some(waiting) = state.remove(id) else { return };
         if !waiting.sent
             && let Ok(place) = state.queue.binary_search_by_key(&id, |request| request.id)
         {
@@ -319,6 +290,16 @@ impl Calls {
 }
 
 impl State {
+    fn remove(&mut self, id: u64) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&id)?;
+        self.bytes -= waiting.bytes;
+        debug_assert!(
+            !self.waiting.is_empty() || self.bytes == 0,
+            "only open calls take bytes"
+        );
+        Some(waiting)
+    }
+
     fn check_limits(&mut self, bytes: usize, now: Instant) -> Result<(), PeerError> {
         if self.gone {
             return Err(PeerError::Gone);
@@ -389,8 +370,4 @@ pub(crate) fn client(channel: Channel) -> PeerClient<Channel> {
     PeerClient::new(channel)
         .max_decoding_message_size(FRAME_BYTES_MAX)
         .max_encoding_message_size(FRAME_BYTES_MAX)
-}
-
-fn unreachable(reason: impl Into<String>) -> PeerError {
-    PeerError::Unreachable(reason.into())
 }

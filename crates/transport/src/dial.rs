@@ -9,13 +9,13 @@ use tonic::transport::Channel;
 
 use crate::connection::start_http2;
 use crate::error::PeerError;
-use crate::limits::HEAD_START;
+use crate::limits::{HEAD_START, OPENING_TIMEOUT};
 use crate::net::host_of;
 use crate::peers::Peer;
 
 /// The two routes to connect to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+enum Route {
     /// Resolve the name in the peer's address (`host:port`).
     Named,
     /// Use the IP address that the peer last connected from.
@@ -29,8 +29,10 @@ pub(crate) struct PeerLocation {
     pub(crate) name: String,
     /// `host:port`.
     address: String,
-    /// The IP address that the peer last connected from.
-    last_seen: Option<IpAddr>,
+    /// The `ip:port` that the peer last connected from.
+    last_seen: Option<SocketAddr>,
+    /// Whether `last_seen` is the report of another node.
+    is_reported: bool,
     /// The route to try first.
     first: Route,
 }
@@ -41,6 +43,7 @@ impl PeerLocation {
             address: address.to_owned(),
             name: String::new(),
             last_seen: None,
+            is_reported: false,
             first: Route::Named,
         }
     }
@@ -61,26 +64,36 @@ impl PeerLocation {
         let Ok(from) = from.parse::<SocketAddr>() else {
             return false;
         };
-        let place = Some(from.ip().to_canonical());
-        std::mem::replace(&mut self.last_seen, place) != place
+        self.is_reported = false;
+        let before = self.last_seen.replace(from);
+        before.is_none_or(|before| before.ip().to_canonical() != from.ip().to_canonical())
     }
 
     /// Like `saw`, for the report of another node. That may be older than a known IP address.
     pub(crate) fn heard_of(&mut self, from: &str) -> bool {
-        self.last_seen.is_none() && self.saw(from)
+        let is_new = self.last_seen.is_none() && self.saw(from);
+        self.is_reported |= is_new;
+        is_new
+    }
+
+    /// The `ip:port` that the peer last connected to this node from. Reports are not passed on.
+    pub(crate) fn sighting(&self) -> Option<SocketAddr> {
+        if self.is_reported { None } else { self.last_seen }
     }
 
     /// The IP address that the peer last connected from, with its listening port. `None` if it
     /// never connected, or if its address is an IP address: then there is only one address to try.
     fn last_seen(&self) -> Option<SocketAddr> {
         let (_, port) = self.address.rsplit_once(':')?;
-        let has_name = host_of(&self.address).parse::<IpAddr>().is_err();
-        let last_seen = self.last_seen.filter(|_| has_name)?;
+        if host_of(&self.address).parse::<IpAddr>().is_ok() {
+            return None;
+        }
+        let last_seen = self.last_seen?.ip().to_canonical();
         Some(SocketAddr::new(last_seen, port.parse().ok()?))
     }
 
     /// Records whether a route led to the right peer, and chooses the one to try first.
-    pub(crate) fn learn(&mut self, route: Route, is_peer: bool) {
+    fn learn(&mut self, route: Route, is_peer: bool) {
         self.first = match (route, is_peer) {
             (Route::Named, true) | (Route::Seen, false) => Route::Named,
             (Route::Seen, true) | (Route::Named, false) => Route::Seen,
@@ -89,9 +102,25 @@ impl PeerLocation {
 }
 
 impl Peer {
+    /// Connects to the peer, and opens a stream with `open`. Dropping the channel ends the stream.
+    pub(crate) async fn open_stream<T, F: Future<Output = Result<T, PeerError>>>(
+        &self,
+        open: impl FnOnce(Channel) -> F,
+    ) -> Result<(Channel, T), PeerError> {
+        let late = || PeerError::Unreachable("the peer did not accept the stream in time".to_owned());
+        let opening = async {
+            let (channel, route) = self.dial().await?;
+            let opened = timeout(OPENING_TIMEOUT, open(channel.clone())).await;
+            let opened = opened.unwrap_or_else(|_| Err(late()));
+            self.location.lock().learn(route, opened.is_ok());
+            Ok((channel, opened?))
+        };
+        timeout(OPENING_TIMEOUT * 2, opening).await.map_err(|_| late())?
+    }
+
     /// Connects to the peer. Starts again if the peer is seen at a new IP address, since the old
     /// one may never answer.
-    pub(crate) async fn dial(&self) -> Result<(Channel, Route), PeerError> {
+    async fn dial(&self) -> Result<(Channel, Route), PeerError> {
         loop {
             let moved = self.moved.notified();
             tokio::select! {
@@ -152,10 +181,7 @@ async fn first_success<T>(
 
 /// The error of two failed attempts. It is `NotRunning` only if both are.
 fn combined_error(one: PeerError, other: PeerError) -> PeerError {
-    match one.is_connection_refused() {
-        true => other,
-        false => one,
-    }
+    if one.is_connection_refused() { other } else { one }
 }
 
 #[cfg(test)]
@@ -189,6 +215,16 @@ mod tests {
             let last_seen = location.last_seen().map(|at| at.to_string());
             assert_eq!(last_seen.as_deref(), expected, "{address} from {from}");
         }
+    }
+
+    #[test]
+    fn reports_of_other_nodes_are_not_passed_on() {
+        let mut location = PeerLocation::new("node-0.peers:7883");
+        assert!(location.heard_of("10.0.0.7:1"));
+        assert_eq!(location.sighting(), None);
+        assert!(!location.saw("10.0.0.7:2"), "only the port is new");
+        assert!(!location.heard_of("10.0.0.8:3"));
+        assert_eq!(location.sighting(), "10.0.0.7:2".parse().ok());
     }
 
     #[test]

@@ -67,6 +67,10 @@ pub(crate) fn failed(reason: failed::Reason, detail: impl Into<String>) -> Faile
     }
 }
 
+pub(crate) fn unreachable(reason: impl Into<String>) -> PeerError {
+    PeerError::Unreachable(reason.into())
+}
+
 /// Short text for a gRPC status.
 pub(crate) fn text_of(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())

@@ -9,18 +9,18 @@ use std::task::{Context, Poll, Waker};
 use cluster_proto::{ForwardMessage, ForwardRequest, ForwardResponse, LaneOpening, forward_request};
 use futures_util::Stream;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 
 use crate::connection::BackOff;
-use crate::error::{PeerError, text_of};
+use crate::error::{PeerError, text_of, unreachable};
 use crate::frame::{EncodedMessages, LaneCodec, LaneRequest, split};
 use crate::limits::{
     FRAME_BYTES_MAX, JOIN_BYTES_MAX, JOIN_MESSAGES_MAX, LANE_BATCHES_UNCONGESTED, LANE_BYTES_MAX,
-    LANE_BYTES_REFUSED, LANE_MESSAGES_MAX, OPENING_TIMEOUT, STALL_TIMEOUT,
+    LANE_BYTES_REFUSED, LANE_MESSAGES_MAX, STALL_TIMEOUT,
 };
 use crate::peers::{LaneStats, Peer};
 
@@ -36,6 +36,7 @@ pub(crate) struct Lane {
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
     /// Unacknowledged messages in order, starting with `first_sequence`.
     pieces: VecDeque<EncodedMessages>,
@@ -65,20 +66,11 @@ impl Lane {
             number,
             series: rand::random(),
             state: Mutex::new(State {
-                pieces: VecDeque::new(),
                 first_sequence: 1,
                 next_sequence: 1,
-                sent: 0,
                 send_next: 1,
                 sent_until: 1,
-                bytes: 0,
-                messages: 0,
-                batches: VecDeque::new(),
-                stream: 0,
-                opened: false,
-                running: false,
-                gone: false,
-                waker: None,
+                ..State::default()
             }),
         })
     }
@@ -212,10 +204,9 @@ impl Lane {
     /// Runs one connection until it ends. Returns the reason.
     async fn session(self: &Arc<Self>, peer: &Peer) -> PeerError {
         // Dropping the channel would end the stream.
-        let (_channel, mut responses) = match timeout(OPENING_TIMEOUT * 2, self.open(peer)).await {
-            Ok(Ok(opened)) => opened,
-            Ok(Err(error)) => return error,
-            Err(_) => return PeerError::Unreachable("the peer did not accept the stream in time".to_owned()),
+        let (_channel, mut responses) = match peer.open_stream(|channel| self.open(channel, peer)).await {
+            Ok(opened) => opened,
+            Err(error) => return error,
         };
         loop {
             match responses.message().await {
@@ -229,24 +220,14 @@ impl Lane {
         }
     }
 
-    async fn open(self: &Arc<Self>, peer: &Peer) -> Result<(Channel, Streaming<ForwardResponse>), PeerError> {
-        let (channel, route) = peer.dial().await?;
-        let opened = timeout(OPENING_TIMEOUT, self.open_on(&channel, peer)).await;
-        let late = || PeerError::Unreachable("the peer did not accept the stream in time".to_owned());
-        let opened = opened.unwrap_or_else(|_| Err(late()));
-        peer.location.lock().learn(route, opened.is_ok());
-        Ok((channel, opened?))
-    }
-
-    async fn open_on(
+    async fn open(
         self: &Arc<Self>,
-        channel: &Channel,
+        channel: Channel,
         peer: &Peer,
     ) -> Result<Streaming<ForwardResponse>, PeerError> {
-        let mut grpc = Grpc::new(channel.clone())
+        let mut grpc = Grpc::new(channel)
             .max_decoding_message_size(FRAME_BYTES_MAX)
             .max_encoding_message_size(FRAME_BYTES_MAX);
-        let unreachable = |text: String| PeerError::Unreachable(text);
         grpc.ready()
             .await
             .map_err(|error| unreachable(error.to_string()))?;
@@ -276,14 +257,12 @@ impl Lane {
             .message()
             .await
             .map_err(|status| unreachable(text_of(&status)))?;
-        let first = first.ok_or_else(|| unreachable("the peer ended the stream".to_owned()))?;
+        let first = first.ok_or_else(|| unreachable("the peer ended the stream"))?;
         if let Some(failed) = first.refused {
             return Err(PeerError::Failed(failed));
         }
         if !self.acknowledge(first.next_sequence) {
-            return Err(unreachable(
-                "the peer acknowledged messages that were not sent".to_owned(),
-            ));
+            return Err(unreachable("the peer acknowledged messages that were not sent"));
         }
         let mut state = self.state.lock();
         state.opened = true;
@@ -316,6 +295,16 @@ impl Lane {
 }
 
 impl State {
+    fn assert_invariants(&self) {
+        debug_assert!(self.first_sequence <= self.send_next, "acknowledged <= sent");
+        debug_assert!(self.sent_until <= self.next_sequence, "sent <= numbered");
+        debug_assert!(
+            self.gone || self.first_sequence + self.messages as u64 == self.next_sequence,
+            "each unacknowledged number has a message"
+        );
+        debug_assert!(self.messages > 0 || self.bytes == 0, "an empty lane has no bytes");
+    }
+
     fn is_full(&self) -> bool {
         self.bytes >= LANE_BYTES_REFUSED || self.messages >= 2 * LANE_MESSAGES_MAX
     }
@@ -346,12 +335,15 @@ impl State {
             self.pieces.pop_front();
         }
         self.send_next = self.send_next.max(self.first_sequence);
+        self.assert_invariants();
     }
 
     /// The next frame, made of unsent pieces.
     fn next_frame(&mut self) -> Option<LaneRequest> {
         let waiting = self.pieces.range(self.sent..);
-        let (mut pieces, mut bytes, mut messages) = (Vec::new(), 0, 0);
+        let mut pieces = Vec::new();
+        let mut bytes = 0;
+        let mut messages = 0;
         for piece in waiting {
             bytes += piece.bytes.len();
             messages += piece.messages;
@@ -368,6 +360,7 @@ impl State {
         self.sent += pieces.len();
         self.send_next += messages as u64;
         self.sent_until = self.sent_until.max(self.send_next);
+        self.assert_invariants();
         Some(LaneRequest::Batch {
             first_sequence,
             pieces,

@@ -1,6 +1,5 @@
 //! Sends requests to the other nodes, and tracks their addresses and unfinished requests.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -80,8 +79,7 @@ pub struct LaneStats {
 }
 
 type Introduce = Arc<dyn Fn() -> Introduction + Send + Sync>;
-/// The `ip:port` that each node last connected from.
-type Sightings = Arc<Mutex<BTreeMap<NodeId, String>>>;
+type Nodes = RwLock<foldhash::HashMap<NodeId, Arc<Node>>>;
 
 /// The other nodes. Clones share the same state. When the last one is dropped, all waiting requests
 /// fail with `Gone`.
@@ -94,9 +92,8 @@ struct PeerTable {
     net: Arc<dyn Net>,
     introduction: Introduce,
     runtime: Handle,
-    nodes: RwLock<foldhash::HashMap<NodeId, Arc<Node>>>,
+    nodes: Arc<Nodes>,
     heartbeats: Heartbeats,
-    sightings: Sightings,
 }
 
 /// One other node.
@@ -121,7 +118,8 @@ pub(crate) struct Peer {
     /// Cancelled to end all streams to the node.
     pub(crate) gone: CancellationToken,
     introduction: Introduce,
-    sightings: Sightings,
+    /// All nodes, for the sightings in an opening. `PeerTable` breaks the cycle when it is dropped.
+    nodes: Arc<Nodes>,
     pub(crate) location: Mutex<PeerLocation>,
     /// Notified when the peer gets a new address, or connects from a new IP address.
     pub(crate) moved: Notify,
@@ -142,9 +140,8 @@ impl Peers {
                 net,
                 introduction,
                 runtime: Handle::current(),
-                nodes: RwLock::default(),
+                nodes: Arc::default(),
                 heartbeats: Heartbeats::default(),
-                sightings: Sightings::default(),
             }),
         }
     }
@@ -176,7 +173,6 @@ impl Peers {
     /// to it.
     pub fn saw(&self, node: NodeId, from: &str) {
         let Some(known) = self.node(node) else { return };
-        self.inner.sightings.lock().insert(node, from.to_owned());
         if known.peer.location.lock().saw(from) {
             known.peer.moved.notify_waiters();
         }
@@ -206,7 +202,6 @@ impl Peers {
 
     /// Removes a node. All waiting requests to it fail with `Gone`.
     pub fn forget(&self, node: NodeId) {
-        self.inner.sightings.lock().remove(&node);
         let known = self.inner.nodes.write().remove(&node);
         if let Some(known) = known {
             known.close();
@@ -225,10 +220,7 @@ impl Peers {
     ) -> Result<HelloResponse, PeerError> {
         with_deadline(within, async {
             let mut client = client(connect(&*self.inner.net, address).await?);
-            let answer = client.hello(request).await;
-            answer
-                .map(tonic::Response::into_inner)
-                .map_err(|status| PeerError::Lost(text_of(&status)))
+            client.hello(request).await.map_err(lost)
         })
         .await
     }
@@ -245,10 +237,7 @@ impl Peers {
     ) -> Result<AdoptResponse, PeerError> {
         with_deadline(within, async {
             let mut client = client(connect(&*self.inner.net, address).await?);
-            let answer = client.adopt(request).await;
-            answer
-                .map(tonic::Response::into_inner)
-                .map_err(|status| PeerError::Lost(text_of(&status)))
+            client.adopt(request).await.map_err(lost)
         })
         .await
     }
@@ -308,7 +297,8 @@ impl Peers {
         let node = self.node(node).ok_or(PeerError::Gone)?;
         let room = node.window.enter(bytes).await;
         let transfer = Duration::from_secs_f64(room.queued as f64 / BULK_RATE_MIN).min(BULK_TIMEOUT_MAX);
-        let (begun, round_trip) = (Instant::now(), node.round_trip());
+        let begun = Instant::now();
+        let round_trip = node.round_trip();
         let within = within + 2 * round_trip + transfer;
         let answer = node.bulk.call(&node.peer, body, within).await;
         if matches!(answer, Ok(_) | Err(PeerError::Late | PeerError::Lost(_))) {
@@ -385,9 +375,14 @@ impl Peers {
 /// Waits for an answer until the caller's deadline.
 async fn with_deadline<T>(
     within: Duration,
-    answer: impl Future<Output = Result<T, PeerError>>,
+    answer: impl Future<Output = Result<tonic::Response<T>, PeerError>>,
 ) -> Result<T, PeerError> {
-    timeout(within, answer).await.unwrap_or(Err(PeerError::Late))
+    let answer = timeout(within, answer).await.unwrap_or(Err(PeerError::Late));
+    answer.map(tonic::Response::into_inner)
+}
+
+fn lost(status: tonic::Status) -> PeerError {
+    PeerError::Lost(text_of(&status))
 }
 
 impl PeerTable {
@@ -398,7 +393,7 @@ impl PeerTable {
             runtime: self.runtime.clone(),
             gone: CancellationToken::new(),
             introduction: Arc::clone(&self.introduction),
-            sightings: Arc::clone(&self.sightings),
+            nodes: Arc::clone(&self.nodes),
             location: Mutex::new(location),
             moved: Notify::new(),
             stalled_since: watch::Sender::new(None),
@@ -426,7 +421,8 @@ async fn keep_streams_open(node: Weak<Node>) {
 
 impl Drop for PeerTable {
     fn drop(&mut self) {
-        for (_, node) in self.nodes.get_mut().drain() {
+        let nodes = std::mem::take(&mut *self.nodes.write());
+        for node in nodes.into_values() {
             node.close();
         }
     }
@@ -436,10 +432,10 @@ impl Node {
     fn new(peer: Peer) -> Self {
         Self {
             peer: Arc::new(peer),
-            raft: Calls::new(),
-            data: Calls::new(),
-            waiting: Calls::new(),
-            bulk: Calls::new(),
+            raft: Arc::default(),
+            data: Arc::default(),
+            waiting: Arc::default(),
+            bulk: Arc::default(),
             window: Window::new(),
             round_trip_us: AtomicU64::new(0),
             lanes: (0..LANES).map(Lane::new).collect(),
@@ -484,15 +480,20 @@ impl Peer {
     }
 
     pub(crate) fn opening(&self) -> Opening {
-        let mut others = self.sightings.lock().clone();
-        others.remove(&self.id);
+        let mut sightings = Vec::new();
+        for (id, other) in self.nodes.read().iter() {
+            if *id != self.id
+                && let Some(from) = other.peer.location.lock().sighting()
+            {
+                let from = from.to_string();
+                sightings.push(Sighting { node: id.0, from });
+            }
+        }
+        sightings.sort_unstable_by_key(|sighting| sighting.node);
         Opening {
             from: Some((self.introduction)()),
             to: self.id.0,
-            sightings: others
-                .into_iter()
-                .map(|(node, from)| Sighting { node: node.0, from })
-                .collect(),
+            sightings,
         }
     }
 }

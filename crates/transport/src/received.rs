@@ -83,7 +83,8 @@ impl Received {
         position.next = position.next.max(opening.first_sequence);
         position.stream += 1;
         position.open = true;
-        let (stream, next) = (position.stream, position.next);
+        let stream = position.stream;
+        let next = position.next;
         drop(position);
         Ok(LaneStream { lane, stream, next })
     }
@@ -234,7 +235,8 @@ mod tests {
 
     #[test]
     fn repeated_messages_are_skipped_and_a_gap_ends_the_stream() {
-        let (received, sink) = (Received::new(), Sink::default());
+        let received = Received::new();
+        let sink = Sink::default();
         let stream = received.open(NodeId(1), &opening(7, 1)).unwrap();
         assert_eq!(take(&stream, 1..=3, &sink), Some(4));
         assert_eq!(take(&stream, 2..=5, &sink), Some(6));
@@ -245,7 +247,8 @@ mod tests {
 
     #[test]
     fn only_the_latest_stream_of_a_lane_is_accepted() {
-        let (received, sink) = (Received::new(), Sink::default());
+        let received = Received::new();
+        let sink = Sink::default();
         let old = received.open(NodeId(1), &opening(7, 1)).unwrap();
         assert_eq!(take(&old, 1..=3, &sink), Some(4));
         let new = received.open(NodeId(1), &opening(7, 2)).unwrap();
@@ -258,7 +261,8 @@ mod tests {
 
     #[test]
     fn a_new_series_starts_at_the_first_sequence_of_its_sender() {
-        let (received, sink) = (Received::new(), Sink::default());
+        let received = Received::new();
+        let sink = Sink::default();
         let old = received.open(NodeId(1), &opening(7, 1)).unwrap();
         assert_eq!(take(&old, 1..=9, &sink), Some(10));
         assert_eq!(received.open(NodeId(1), &opening(8, 5)).unwrap().next, 5);

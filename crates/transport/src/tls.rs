@@ -49,7 +49,8 @@ impl TlsSettings {
     /// A file cannot be read or is not PEM, or the key does not belong to the certificate.
     pub fn read(files: &TlsFiles) -> Result<Self, PemError> {
         let ca = PemFile::read(&files.ca)?;
-        let (certificate, key) = (PemFile::read(&files.certificate)?, PemFile::read(&files.key)?);
+        let certificate = PemFile::read(&files.certificate)?;
+        let key = PemFile::read(&files.key)?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
         for authority in ca.certificates()? {

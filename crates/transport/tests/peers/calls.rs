@@ -142,7 +142,8 @@ async fn oversized_messages_are_refused_without_ending_the_stream() {
         let (fake, _server, peers) = pair(network).await;
         fake.hold(true);
         let other = peers.call(NodeId(2), Channel::Data, question(1), AMPLE);
-        let (large, too_large) = (6 << 20, MESSAGE_BYTES_MAX + 1);
+        let large = 6 << 20;
+        let too_large = MESSAGE_BYTES_MAX + 1;
         let call = |request, answer| peers.call(NodeId(2), Channel::Data, propose(request, answer), AMPLE);
 
         assert!(call(large, large).await.is_ok());

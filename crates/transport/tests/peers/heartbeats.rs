@@ -9,7 +9,8 @@ use transport::{MemoryNet, PeerError, Peers, Received};
 use crate::fake::{AMPLE, Fake, Running, peers, wait_for};
 
 async fn follower(net: &MemoryNet, peers: &Peers, node: u64) -> (Arc<Fake>, Running) {
-    let (fake, address) = (Fake::new(NodeId(node)), format!("node-{node}:1"));
+    let fake = Fake::new(NodeId(node));
+    let address = format!("node-{node}:1");
     let server = Running::start(&net.at(&address), &address, &fake, &Received::new()).await;
     peers.set_address(NodeId(node), &address);
     (fake, server)
@@ -70,7 +71,8 @@ async fn an_answer_with_another_number_of_heartbeats_confirms_none() {
     two.hold(true);
     let both = tokio::spawn(join_all([0, 2].map(|group| repeat(peers.clone(), 2, group))));
     wait_for("the call to arrive", || two.held() == 1).await;
-    let (accepted, (_, reply)) = (vec![true], two.take_held().remove(0));
+    let accepted = vec![true];
+    let (_, reply) = two.take_held().remove(0);
     reply.send(call_response::Body::HeartbeatsRepeated(HeartbeatsRepeated {
         accepted,
     }));

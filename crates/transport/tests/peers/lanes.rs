@@ -48,7 +48,8 @@ async fn cutting_the_link_under_load_loses_and_repeats_nothing() {
         for _ in 0..random.random_range(1..200) {
             let next = sent + random.random_range(1..40);
             done.forward(&peers, sent..next);
-            (sent, batches) = (next, batches + 1);
+            sent = next;
+            batches += 1;
             if random.random_bool(0.1) {
                 tokio::task::yield_now().await;
             }

@@ -28,7 +28,8 @@ async fn peers_with_certificates_of_their_authority_connect() {
 #[tokio::test]
 async fn a_certificate_of_another_authority_is_refused_on_both_sides() {
     let (authority, foreign) = (Authority::new(), Authority::new());
-    let (ours, theirs) = (authority.node("localhost"), foreign.node("localhost"));
+    let ours = authority.node("localhost");
+    let theirs = foreign.node("localhost");
     // The pretender has the certificate of our authority, which is public, but its own is from
     // another one.
     let pretender = authority.node("localhost");
@@ -67,7 +68,8 @@ async fn a_peer_at_a_last_seen_address_must_have_a_certificate_for_its_name() {
     let (one, two) = (authority.node("one.example"), authority.node("two.example"));
     let fake = Fake::new(NodeId(2));
     let server = Running::start(&two.net(), "127.0.0.1:0", &fake, &Received::new()).await;
-    let (net, at) = (one.net(), server.address.parse().unwrap());
+    let net = one.net();
+    let at = server.address.parse().unwrap();
     for (name, is_right) in [("two.example:7883", true), ("three.example:7883", false)] {
         let connected = net.connect_at(at, name).unwrap().await;
         assert_eq!(connected.is_ok(), is_right, "{name}");
@@ -94,26 +96,30 @@ async fn a_caller_may_only_use_addresses_that_its_certificate_names() {
     ] {
         fake.expect_from(address);
         let asked = ask(&known(authority.node(certificate).net(), &server), 1).await;
-        match covers {
-            true => assert_eq!(asked, Ok(answer(1)), "{certificate}, {address}"),
-            false => assert!(
+        if covers {
+            assert_eq!(asked, Ok(answer(1)), "{certificate}, {address}")
+        } else {
+            assert!(
                 matches!(&asked, Err(PeerError::Failed(failed)) if failed.detail == "not its certificate"),
                 "{certificate}, {address}: {asked:?}"
-            ),
+            )
         }
     }
 }
 
 /// Whether a connection between two nodes stays open when one of them trusts only `kept`.
 async fn stays_open(client: &Node, server: &Node, is_client_reloaded: bool, kept: &Authority) -> bool {
-    let (client_net, server_net) = (client.net(), server.net());
+    let client_net = client.net();
+    let server_net = server.net();
     let mut incoming = server_net.listen("127.0.0.1:0").await.unwrap();
     let address = incoming.local_address().replace("127.0.0.1", "localhost");
     let (dialled, accepted) = tokio::join!(client_net.connect(&address), incoming.accept());
-    let (dialled, accepted) = (dialled.unwrap(), accepted.unwrap().0);
-    let (node, net, mut own, mut other) = match is_client_reloaded {
-        true => (client, client_net, dialled, accepted),
-        false => (server, server_net, accepted, dialled),
+    let dialled = dialled.unwrap();
+    let accepted = accepted.unwrap().0;
+    let (node, net, mut own, mut other) = if is_client_reloaded {
+        (client, client_net, dialled, accepted)
+    } else {
+        (server, server_net, accepted, dialled)
     };
     assert_eq!(net.replace(node.settings()), None, "nothing has changed");
     node.trust(&[kept]);
@@ -130,7 +136,8 @@ async fn removing_an_authority_closes_its_connections_in_both_directions_and_no_
     let (old, new) = (Authority::new(), Authority::new());
     for is_client_reloaded in [true, false] {
         for (authority, expected) in [(&old, false), (&new, true)] {
-            let (own, other) = (new.node("localhost"), authority.node("localhost"));
+            let own = new.node("localhost");
+            let other = authority.node("localhost");
             own.trust(&[&old, &new]);
             other.trust(&[&old, &new]);
             let (client, server) = if is_client_reloaded {
