@@ -92,7 +92,8 @@ impl Offsets {
 
     /// Adds offsets. Returns how many of them are new.
     pub fn insert(&mut self, range: Range<u64>) -> u64 {
-        let (before, Range { mut start, mut end }) = (self.len, range);
+        let before = self.len;
+        let Range { mut start, mut end } = range;
         if start >= end {
             return 0;
         }
@@ -101,7 +102,8 @@ impl Offsets {
         {
             self.ranges.remove(&from);
             self.len -= to - from;
-            (start, end) = (start.min(from), end.max(to));
+            start = start.min(from);
+            end = end.max(to);
         }
         self.ranges.insert(start, end);
         self.len += end - start;
@@ -161,7 +163,9 @@ mod tests {
 
     #[test]
     fn ranges_behave_like_a_set_of_numbers() {
-        let (mut offsets, mut model, mut dice) = (Offsets::default(), BTreeSet::new(), 1_u64);
+        let mut offsets = Offsets::default();
+        let mut model = BTreeSet::new();
+        let mut dice = 1_u64;
         for step in 0..5000 {
             dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let start = (dice >> 33) % 60;

@@ -62,6 +62,18 @@ impl Fnv {
     }
 }
 
+/// Hash of the records of a state.
+pub(crate) fn digest_of(records: Vec<(Vec<u8>, Vec<u8>)>) -> u64 {
+    let mut digest = Fnv::default();
+    for (key, value) in records {
+        for part in [key, value] {
+            digest.update(&(part.len() as u64).to_le_bytes());
+            digest.update(&part);
+        }
+    }
+    digest.finish()
+}
+
 #[cfg(test)]
 mod tests {
     use super::{SLOTS, shard_of, slot_of};

@@ -95,7 +95,8 @@ fn shorter_ban_replaces_a_longer_one_only_on_request() {
     let mut meta = Meta::new();
     for (until_ms, keeps_longer, expected) in [(9, true, 9), (5, true, 9), (12, true, 12), (5, false, 5)] {
         assert!(change(&mut meta, |command| {
-            (command.bans, command.keeps_longer_bans) = (vec![ban(1, until_ms)], keeps_longer);
+            command.bans = vec![ban(1, until_ms)];
+            command.keeps_longer_bans = keeps_longer;
         }));
         let stored = meta.state.access().bans().get(BanKind::Address, "1/1", 0);
         assert_eq!(stored.unwrap().until_ms, Some(expected));

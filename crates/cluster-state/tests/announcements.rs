@@ -229,7 +229,9 @@ impl Model {
 
     /// Advances one subscriber by one step.
     fn step(&mut self, number: usize) {
-        let (client, filter, epoch) = (number.to_string(), Self::filter(number), self.epochs[number]);
+        let client = number.to_string();
+        let filter = Self::filter(number);
+        let epoch = self.epochs[number];
         let subscriber = std::mem::take(&mut self.subscribers[number]);
         self.subscribers[number] = match subscriber {
             Subscriber::Idle => {
@@ -258,7 +260,8 @@ impl Model {
         if let Subscriber::Routing(subscribed) = &self.subscribers[number] {
             self.late
                 .push(Late::Add(subscribed.unannounced.clone(), subscribed.index));
-            let (client, epoch) = (number.to_string(), self.epochs[number]);
+            let client = number.to_string();
+            let epoch = self.epochs[number];
             let command = unsubscribe(&client, epoch, Self::filter(number));
             self.batch.push((Some(number), command));
             self.subscribers[number] = Subscriber::Unsubscribing;

@@ -51,7 +51,8 @@ fn with_disconnected_client() -> Shard {
 
 /// The commands that restore a backup of the shard.
 fn backup(shard: &Shard) -> Vec<Command> {
-    let (mut commands, mut behind) = (Vec::new(), String::new());
+    let mut commands = Vec::new();
+    let mut behind = String::new();
     while let Some(copy) = shard.state.session_copy_after(&behind, shard.now_ms) {
         behind = copy.client.to_string();
         let left_ms = copy.expires_at_ms.map(|at| at - shard.now_ms);
@@ -131,7 +132,8 @@ fn a_restored_session_equals_the_original() {
         items
     };
     assert_eq!(without_names(&after), without_names(&before));
-    let (was, is) = (before.connect("c"), after.connect("c"));
+    let was = before.connect("c");
+    let is = after.connect("c");
     assert!(is.session_present && is.previous.is_none());
     assert_eq!(is.subscriptions, was.subscriptions);
     assert_eq!(
@@ -306,14 +308,14 @@ fn restoring_to_a_full_queue_drops_the_restored_message() {
 fn a_backup_has_persistent_sessions_only() {
     let mut shard = Shard::new();
     shard.connect_with(crate::common::clean("short"));
-    let kept = shard.connect("kept").epoch;
-    shard.subscribe("kept", kept, subscription("a", 1));
+    let epoch = shard.connect("persistent").epoch;
+    shard.subscribe("persistent", epoch, subscription("a", 1));
     shard.append(message("a", "x", 1));
     let commands = backup(&shard);
     let [Command::RestoreSession(session), Command::RestoreMessage(_)] = &commands[..] else {
         panic!("{commands:?}")
     };
-    assert_eq!(session.client, "kept");
+    assert_eq!(session.client, "persistent");
     // A connected client may have been sent any of its messages.
     assert_eq!((session.next_sequence, session.sent_before), (1, 1));
 }

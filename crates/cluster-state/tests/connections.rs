@@ -541,11 +541,11 @@ fn existing_only_rejects_clients_without_a_live_session() {
     assert_eq!(claim(&mut shard, persistent("t/new")), None);
     assert_eq!(shard.state.sessions_in("t"), 0);
 
-    let kept = Connect {
+    let resuming = Connect {
         session_expiry_s: 60,
-        ..persistent("t/kept")
+        ..persistent("t/persistent")
     };
-    let first = shard.connect_with(kept.clone());
+    let first = shard.connect_with(resuming.clone());
     assert!(!first.session_present);
     shard.connect("t/other");
     shard.connect("u/other");
@@ -554,16 +554,20 @@ fn existing_only_rejects_clients_without_a_live_session() {
         [shard.state.sessions_in("t"), shard.state.sessions_in("u")],
         [2, 1]
     );
-    assert_eq!(claim(&mut shard, kept.clone()), Some(true));
+    assert_eq!(claim(&mut shard, resuming.clone()), Some(true));
     // Clean Start replaces an existing session.
-    assert_eq!(claim(&mut shard, clean("t/kept")), Some(false));
-    let again = shard.connect_with(kept.clone());
-    shard.apply(Command::Disconnect(disconnect("t/kept", again.epoch)));
+    assert_eq!(claim(&mut shard, clean("t/persistent")), Some(false));
+    let again = shard.connect_with(resuming.clone());
+    shard.apply(Command::Disconnect(disconnect("t/persistent", again.epoch)));
     shard.now_ms += 61_000;
-    assert_eq!(claim(&mut shard, kept.clone()), None, "the session has expired");
+    assert_eq!(
+        claim(&mut shard, resuming.clone()),
+        None,
+        "the session has expired"
+    );
     shard.tick_after_s(0);
     assert_eq!(shard.state.sessions_in("t"), 1);
-    shard.connect_with(kept);
+    shard.connect_with(resuming);
     assert_eq!(shard.state.sessions_in("t"), 2);
 }
 

@@ -63,9 +63,12 @@ fn publication() -> impl Strategy<Value = Publication> {
 }
 
 fn connect() -> impl Strategy<Value = Command> {
-    let will = (select(vec![0, 1, 30]), any::<bool>()).prop_map(|(delay_s, is_judged)| match is_judged {
-        true => will_with_author("w", delay_s),
-        false => will("w", delay_s),
+    let will = (select(vec![0, 1, 30]), any::<bool>()).prop_map(|(delay_s, is_judged)| {
+        if is_judged {
+            will_with_author("w", delay_s)
+        } else {
+            will("w", delay_s)
+        }
     });
     let will = prop::option::of(will);
     let limits = (

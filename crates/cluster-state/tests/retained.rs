@@ -21,7 +21,8 @@ impl Shard {
     /// Searches in parts. Returns the topics in the order in which they were found, and the number
     /// of parts.
     fn in_parts(&self, filter: &str, looks_max: usize) -> (Vec<String>, usize) {
-        let (mut found, mut parts) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut parts = 0;
         let mut from = Some(String::new());
         while let Some(place) = from {
             parts += 1;

@@ -196,7 +196,8 @@ fn members_of_a_node_that_is_down_are_hidden_at_once_and_reported_in_steps() {
     meta.apply(share(2, persistent_member(&client(2_401), 0, 1), true, 9));
     assert_eq!(reported(&meta), [(0, true)], "it was last reported as connected");
     let whole = meta.state.digest();
-    let (mut effects, mut pieces) = (Vec::new(), 1);
+    let mut effects = Vec::new();
+    let mut pieces = 1;
     while meta.state.remove_gone(500, &mut effects) {
         pieces += 1;
         assert!(effects.len() <= pieces * 500);

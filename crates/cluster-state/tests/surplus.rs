@@ -37,7 +37,8 @@ fn length(shard: &Shard, client: &str) -> u64 {
 
 /// Trims all queues to a length, as a node does. Returns the number of dropped deliveries.
 fn trim(shard: &mut Shard, to: u64) -> u64 {
-    let (mut behind, mut gone) = (Some(Arc::<str>::from("")), 0);
+    let mut behind = Some(Arc::<str>::from(""));
+    let mut gone = 0;
     while let Some(client) = behind.take() {
         let Surplus {
             commands,
@@ -109,7 +110,8 @@ fn lengths_include_all_disconnected_clients() {
         with_queue(&mut shard, &format!("c-{number}"), number % 3, true);
     }
     shard.connect("c-2");
-    let (mut lengths, mut behind) = (Vec::new(), Some(Arc::<str>::from("")));
+    let mut lengths = Vec::new();
+    let mut behind = Some(Arc::<str>::from(""));
     while let Some(client) = behind {
         behind = shard.state.queue_lengths(&client, SLICE, &mut lengths);
     }

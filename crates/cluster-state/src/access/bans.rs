@@ -64,10 +64,10 @@ impl Bans {
             return Err(refusal::NO_BAN);
         }
         let new = added.iter().filter(|ban| !exists(ban)).count();
-        match new > 0 && self.count(now_ms) + new > BANS_MAX {
-            true => Err(refusal::TOO_MANY_BANS),
-            false => Ok(()),
+        if new > 0 && self.count(now_ms) + new > BANS_MAX {
+            return Err(refusal::TOO_MANY_BANS);
         }
+        Ok(())
     }
 
     pub(super) fn change(&mut self, added: Vec<Ban>, lifted: &[Ban], now_ms: u64, keeps_longer: bool) {
@@ -132,6 +132,9 @@ fn key_of(ban: &Ban) -> String {
 }
 
 fn prefix_length(ban: &Ban) -> Option<u8> {
+    if ban.kind() != BanKind::Address {
+        return None;
+    }
     let (_, length) = ban.value.split_once('/')?;
-    length.parse().ok().filter(|_| ban.kind() == BanKind::Address)
+    length.parse().ok()
 }

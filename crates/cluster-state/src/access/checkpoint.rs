@@ -52,7 +52,8 @@ impl AccessState {
 
     /// All records.
     pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        let (users, bans) = (self.users.by_name.iter(), self.bans.by_key.iter());
+        let users = self.users.by_name.iter();
+        let bans = self.bans.by_key.iter();
         let users = users.map(|(name, user)| (named(USER, name), user.record().encode_to_vec()));
         let bans = bans.map(|(key, ban)| (named(BAN, key), ban.encode_to_vec()));
         let rules = (self.rules.revision > 0).then(|| (vec![RULES], self.rules.encode_to_vec()));

@@ -95,10 +95,10 @@ impl Users {
         if count > USERS_MAX {
             return Err(refusal::TOO_MANY_USERS);
         }
-        match removed.iter().all(|name| self.get(name).is_some()) {
-            true => Ok(()),
-            false => Err(refusal::NO_USER),
+        if !removed.iter().all(|name| self.get(name).is_some()) {
+            return Err(refusal::NO_USER);
         }
+        Ok(())
     }
 
     pub(super) fn change(&mut self, change: UserChange) {

@@ -86,10 +86,12 @@ impl MetaState {
                 Ok(Change::AddNode(filter, node, qos_0_only))
             }
             Some(To::Shard(shard)) => {
-                let (filter, shard) = (parse_filter(change.filter)?, parse_shard(shard)?);
-                Ok(match added {
-                    true => Change::AddShard(filter, shard, version),
-                    false => Change::RemoveShard(filter, shard, version),
+                let filter = parse_filter(change.filter)?;
+                let shard = parse_shard(shard)?;
+                Ok(if added {
+                    Change::AddShard(filter, shard, version)
+                } else {
+                    Change::RemoveShard(filter, shard, version)
                 })
             }
             Some(To::Member(member)) => {

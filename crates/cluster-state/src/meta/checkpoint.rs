@@ -15,7 +15,7 @@ use super::routes::{Destination, Destinations};
 use super::shares::{Key, VersionedMember};
 use super::streams::STREAM;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of, named};
-use crate::placement::Fnv;
+use crate::placement::digest_of;
 
 const CLUSTER: u8 = b'c';
 const MEMBER: u8 = b'n';
@@ -110,14 +110,7 @@ impl MetaState {
 
     /// Hash of the state, equal on all replicas that have applied the same commands.
     pub fn digest(&self) -> u64 {
-        let mut digest = Fnv::default();
-        for (key, value) in self.records() {
-            for part in [key, value] {
-                digest.update(&(part.len() as u64).to_le_bytes());
-                digest.update(&part);
-            }
-        }
-        digest.finish()
+        digest_of(self.records())
     }
 
     /// Restores the state from records, in any order.
@@ -186,9 +179,10 @@ impl MetaState {
         let shard = shard.ok_or_else(|| fault(key, "no shard number in the key"))?;
         let record: PlacementRecord = decode(key, value)?;
         // `initial` is omitted if it equals the current placement.
-        let initial = match record.initial.is_empty() {
-            true => record.nodes.clone(),
-            false => record.initial,
+        let initial = if record.initial.is_empty() {
+            record.nodes.clone()
+        } else {
+            record.initial
         };
         self.initial.insert(shard, initial);
         self.voters.extend(record.voters.map(|voters| (shard, voters)));

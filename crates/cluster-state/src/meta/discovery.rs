@@ -38,9 +38,12 @@ impl Patterns {
                 .into_iter()
                 .find_map(|levels| self.fit_in(self.widen(levels)))
         };
+        if sample.len() < SAMPLE_MAX {
+            return find(TEXTS_MIN);
+        }
         // Several levels with few texts each can divide a full sample into sets that are too
         // small.
-        find(TEXTS_MIN).or_else(|| (sample.len() >= SAMPLE_MAX).then(|| find(2))?)
+        find(TEXTS_MIN).or_else(|| find(2))
     }
 
     /// A pattern for these levels that is within the limits. If they are used up, constants become

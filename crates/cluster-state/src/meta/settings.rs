@@ -43,7 +43,7 @@ impl MetaState {
             .map(|member| member.settings.as_ref()?.tenants.as_ref())
             .collect();
         let first = declared.first().copied().flatten();
-        let unanimous = first.filter(|_| declared.iter().all(|tenants| *tenants == first));
+        let unanimous = first.filter(|first| declared.iter().all(|tenants| *tenants == Some(*first)));
         let agreed = unanimous
             .or(self.tenants.as_ref().filter(is_on))
             .or_else(|| declared.iter().copied().flatten().find(is_on));

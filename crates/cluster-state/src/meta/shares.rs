@@ -28,7 +28,7 @@ impl VersionedMember {
         }
     }
 
-    fn is_durable(&self) -> bool {
+    fn is_persistent(&self) -> bool {
         self.member.shard.is_some()
     }
 
@@ -84,7 +84,7 @@ impl Shares {
         }
         let mut stays = entry.known.clone();
         stays.member.node = 0;
-        stays.is_durable().then_some(Cow::Owned(stays))
+        stays.is_persistent().then_some(Cow::Owned(stays))
     }
 
     pub(super) fn restore(&mut self, key: Key, known: VersionedMember) {
@@ -136,14 +136,19 @@ impl Shares {
         let Some((node, behind)) = self.searches.pop() else {
             return;
         };
-        let (mut seen, mut last, mut gone) = (0, None, Vec::new());
+        let mut seen = 0;
+        let mut last = None;
+        let mut gone = Vec::new();
         for (key, entry) in self.members.range((behind, Bound::Unbounded)).take(max) {
-            (seen, last) = (seen + 1, Some(key));
+            seen += 1;
+            last = Some(key);
             if entry.known.member.node == node && self.is_gone(entry) {
                 gone.push((key.clone(), self.view(entry).map(Cow::into_owned)));
             }
         }
-        if let Some(last) = last.filter(|_| seen == max) {
+        if let Some(last) = last
+            && seen == max
+        {
             self.searches.push((node, Bound::Excluded(last.clone())));
         }
         for (key, next) in gone {
@@ -192,7 +197,7 @@ fn add_transient(known: Option<&VersionedMember>, change: &MemberChange) -> Opti
 fn remove_transient(known: Option<&VersionedMember>, change: &MemberChange) -> Option<VersionedMember> {
     known
         .filter(|known| {
-            known.is_durable()
+            known.is_persistent()
                 || known.member.node != change.member.node
                 || known.is_later_than(&change.member)
         })
@@ -215,7 +220,7 @@ fn add_persistent(
         });
     };
     let late = known.is_later_than(&change.member);
-    if !known.is_durable() {
+    if !known.is_persistent() {
         let next = VersionedMember {
             member: change.member.clone(),
             version: change.version,
@@ -243,7 +248,7 @@ fn add_persistent(
 /// Removes a member with a persistent session if the change has a higher version.
 fn remove_persistent(known: Option<&VersionedMember>, change: &MemberChange) -> Option<VersionedMember> {
     known
-        .filter(|known| !known.is_durable() || known.version >= change.version)
+        .filter(|known| !known.is_persistent() || known.version >= change.version)
         .cloned()
 }
 
@@ -259,8 +264,8 @@ impl MetaState {
     /// shard.
     pub fn share_members_kept_in(&self, shard: u16) -> impl Iterator<Item = (&str, &str)> {
         let members = self.shares.iter();
-        let kept = members.filter(move |(_, known)| known.member.shard == Some(u32::from(shard)));
-        kept.map(|((filter, client), _)| (filter.as_str(), client.as_str()))
+        let stored = members.filter(move |(_, known)| known.member.shard == Some(u32::from(shard)));
+        stored.map(|((filter, client), _)| (filter.as_str(), client.as_str()))
     }
 
     /// The complete `$share/name/filter` and the client id of members that follow the given one, in

@@ -120,8 +120,10 @@ impl Catalog {
 }
 
 fn declared_filters(stream: &Stream) -> impl Iterator<Item = TopicFilter> {
-    let filters = stream.filters.iter().filter(|_| stream.is_declared);
-    filters.filter_map(|filter| TopicFilter::parse(filter.as_str().into()).ok())
+    let filters: &[String] = if stream.is_declared { &stream.filters } else { &[] };
+    filters
+        .iter()
+        .filter_map(|filter| TopicFilter::parse(filter.as_str().into()).ok())
 }
 
 impl MetaState {
@@ -180,7 +182,8 @@ impl MetaState {
         if !declaration_problems(name, &declare).is_empty() {
             return Err("the declaration is invalid");
         }
-        let (partitions, is_keyed_by_topic) = (declare.partitions, declare.is_keyed_by_topic);
+        let partitions = declare.partitions;
+        let is_keyed_by_topic = declare.is_keyed_by_topic;
         let mut stream = match known {
             Some(known) => known,
             None => self.new_stream(name, partitions.unwrap_or(0), is_keyed_by_topic == Some(true))?,
@@ -223,7 +226,8 @@ impl MetaState {
         if self.streams.get(name).is_none() && self.streams.iter().len() >= STREAMS_MAX {
             return Err("the cluster has 1,000 streams and groups, which is the limit: delete one");
         }
-        let (first, count) = (shard_of(name, self.shards), self.partitions(partitions));
+        let first = shard_of(name, self.shards);
+        let count = self.partitions(partitions);
         if count == 0 {
             return Err("the cluster is not founded yet");
         }
@@ -259,6 +263,7 @@ fn rewound(mut stream: Stream, rewind: &RewindGroup) -> Result<Stream, &'static 
     if !is_repeated && rewind.rewinds != stream.rewinds + 1 {
         return Err("the group was rewound meanwhile: try again");
     }
-    (stream.rewinds, stream.rewound_to_ms) = (rewind.rewinds, rewind.to_ms);
+    stream.rewinds = rewind.rewinds;
+    stream.rewound_to_ms = rewind.to_ms;
     Ok(stream)
 }

@@ -53,11 +53,11 @@ pub struct MessageCopy {
 impl ShardState {
     /// The next persistent session after a client id.
     pub fn session_copy_after(&self, client: &str, now_ms: u64) -> Option<SessionCopy> {
-        let mut kept = self.sessions.behind(client).filter(|(_, _, session)| {
+        let mut persistent = self.sessions.behind(client).filter(|(_, _, session)| {
             let ends = session.connected && session.expiry_s == 0;
             !ends && session.is_alive(now_ms)
         });
-        let (client, _, session) = kept.next()?;
+        let (client, _, session) = persistent.next()?;
         let subscriptions = session.subscriptions.iter();
         Some(SessionCopy {
             client: Arc::clone(client),
@@ -70,9 +70,10 @@ impl ShardState {
             streams: session.positions(),
             next_sequence: session.queue.next_sequence(),
             // A connected client may have been sent any of its messages.
-            sent_before: match session.connected {
-                true => session.queue.next_sequence(),
-                false => session.queue.sent_before(),
+            sent_before: if session.connected {
+                session.queue.next_sequence()
+            } else {
+                session.queue.sent_before()
             },
         })
     }
@@ -114,10 +115,12 @@ impl ShardState {
             ..
         } = &command;
         let name_fits = !client.is_empty() && client.len() <= record::NAME_BYTES_MAX;
-        let is_kept = command.session_expiry_s != 0 && *backup != 0;
-        let subscriptions = parse_subscriptions(&command.subscriptions).filter(|_| name_fits && is_kept);
+        let is_persistent = command.session_expiry_s != 0;
         let numbers_fit = sent_before <= next_sequence && *next_sequence <= SEQUENCE_MAX;
-        let Some(subscriptions) = subscriptions.filter(|_| numbers_fit) else {
+        if !name_fits || !numbers_fit || !is_persistent || *backup == 0 {
+            return answer::malformed();
+        }
+        let Some(subscriptions) = parse_subscriptions(&command.subscriptions) else {
             return answer::malformed();
         };
         if let Some(id) = self.sessions.find(client) {

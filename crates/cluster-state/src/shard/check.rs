@@ -213,7 +213,8 @@ impl ShardState {
         let mut owners: BTreeMap<String, (u64, u64)> = BTreeMap::new();
         for publication in self.retained.iter().filter(|one| !one.owner.is_empty()) {
             let (messages, bytes) = owners.entry(publication.owner.clone()).or_default();
-            (*messages, *bytes) = (*messages + 1, *bytes + size_of(publication));
+            *messages += 1;
+            *bytes += size_of(publication);
         }
         require(*self.retained.owners() == owners, || {
             format!("owners {:?}, expected {owners:?}", self.retained.owners())

@@ -21,7 +21,7 @@ use super::record;
 use super::session::{Options, QueueLimits, SessionId, StoredSession, Sweep};
 use super::sources::Sources;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of};
-use crate::placement::Fnv;
+use crate::placement::digest_of;
 
 impl ShardState {
     /// All changes since the last call. Writing them over the records of earlier calls gives the
@@ -70,14 +70,7 @@ impl ShardState {
     /// Hash of the state, equal on all replicas that have applied the same commands, and unchanged
     /// by a restart.
     pub fn digest(&self) -> u64 {
-        let mut digest = Fnv::default();
-        for (key, value) in self.records() {
-            for part in [key, value] {
-                digest.update(&(part.len() as u64).to_le_bytes());
-                digest.update(&part);
-            }
-        }
-        digest.finish()
+        digest_of(self.records())
     }
 
     fn encode_shard(&self) -> Vec<u8> {
@@ -310,7 +303,8 @@ impl ShardState {
         let Some((_, session)) = self.sessions.get_mut(id) else {
             return Ok(());
         };
-        let (messages_before, bytes_before) = (session.queue.len(), session.queue.bytes());
+        let messages_before = session.queue.len();
+        let bytes_before = session.queue.bytes();
         let refer = |message| {
             messages
                 .add_reference(message)

@@ -185,7 +185,8 @@ impl ShardState {
             Some(due_ms) => due_ms <= context.now_ms,
             None => session.will.as_ref().is_some_and(|will| will.delay_s == 0),
         };
-        if let Some(will) = self.sessions.replace_will(id, None).filter(|_| delay_over) {
+        let will = self.sessions.replace_will(id, None);
+        if delay_over && let Some(will) = will {
             self.publish_will(context, &client, will, effects);
         }
         Some(id)
@@ -225,7 +226,9 @@ impl ShardState {
             return answer::done();
         };
         // DISCONNECT cannot change an expiry of 0. [MQTT5 3.14.2.2.2]
-        if let Some(expiry_s) = command.session_expiry_s.filter(|_| session.expiry_s != 0) {
+        if let Some(expiry_s) = command.session_expiry_s
+            && session.expiry_s != 0
+        {
             session.expiry_s = expiry_s;
         }
         if !command.publish_will {

@@ -335,7 +335,8 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_map_by_sequence(steps in prop::collection::vec((any::<bool>(), 0..1500_u64, 0..9_u64), 1..400)) {
-            let (mut deliveries, mut model) = (Deliveries::default(), BTreeMap::new());
+            let mut deliveries = Deliveries::default();
+            let mut model = BTreeMap::new();
             for (insert, first, run) in steps {
                 for sequence in first..first + run {
                     if insert {

@@ -91,15 +91,12 @@ impl Messages {
         references: u64,
         effects: &mut Vec<Effect>,
     ) {
-        let (size, expires_at_ms) = (size_of(&publication), publication.expires_at_ms);
-        self.stored.insert(
-            id,
-            Stored {
-                size,
-                expires_at_ms,
-                references,
-            },
-        );
+        let stored = Stored {
+            size: size_of(&publication),
+            expires_at_ms: publication.expires_at_ms,
+            references,
+        };
+        self.stored.insert(id, stored);
         effects.push(Effect::MessageStored { id, publication });
     }
 
@@ -118,6 +115,7 @@ impl Messages {
         let Some(stored) = self.stored.get_mut(id) else {
             return;
         };
+        debug_assert!(stored.references > 0, "a reference is released once");
         stored.references -= 1;
         if stored.references > 0 {
             return;

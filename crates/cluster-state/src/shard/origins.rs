@@ -72,9 +72,10 @@ impl Origins {
         if self.is_gap(place, origin) {
             return EntryKind::Gap;
         }
-        let nodes_max = match origin.allows_many_nodes || self.nodes.len() > FEW_NODES_MAX {
-            true => NODES_MAX,
-            false => FEW_NODES_MAX,
+        let nodes_max = if origin.allows_many_nodes || self.nodes.len() > FEW_NODES_MAX {
+            NODES_MAX
+        } else {
+            FEW_NODES_MAX
         };
         let known = place.map(|place| self.nodes.remove(place));
         let same_series = known.filter(|applied| applied.series == origin.series);
@@ -94,9 +95,10 @@ impl Origins {
         if self.nodes.len() > nodes_max {
             self.nodes.remove(0);
         }
-        match repeated {
-            true => EntryKind::Repeated,
-            false => EntryKind::New,
+        if repeated {
+            EntryKind::Repeated
+        } else {
+            EntryKind::New
         }
     }
 

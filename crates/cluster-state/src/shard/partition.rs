@@ -204,10 +204,13 @@ impl Partitions {
     /// Checks that every unfinished message is stored, and that the totals are right.
     pub(super) fn check(&self) -> Result<(), String> {
         for (stream, partition) in &self.by_stream {
-            let (mut covered, mut messages, mut bytes) = (partition.finished.clone(), 0, 0);
+            let mut covered = partition.finished.clone();
+            let mut messages = 0;
+            let mut bytes = 0;
             for block in partition.blocks.from(0) {
                 covered.insert(block.first..block.end());
-                (messages, bytes) = (messages + u64::from(block.count), bytes + block.bytes);
+                messages += u64::from(block.count);
+                bytes += block.bytes;
             }
             let end = partition.end();
             let is_whole = covered.len() == end && covered.next_missing(0) == end;

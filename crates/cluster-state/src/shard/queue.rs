@@ -138,9 +138,11 @@ impl Queue {
 
     /// The shared subscription that selected the session for this delivery.
     pub(crate) fn share_of(&self, delivery: Delivery) -> Option<&str> {
-        let set =
-            (delivery.ids() & IN_SET != 0).then(|| self.id_sets.get((delivery.ids() & !IN_SET) as usize));
-        let share = set.flatten()?.share_filter.as_str();
+        if delivery.ids() & IN_SET == 0 {
+            return None;
+        }
+        let set = self.id_sets.get((delivery.ids() & !IN_SET) as usize)?;
+        let share = set.share_filter.as_str();
         (!share.is_empty()).then_some(share)
     }
 

@@ -90,7 +90,8 @@ impl Retained {
         let Some((messages, bytes)) = self.owners.get_mut(&publication.owner) else {
             return;
         };
-        (*messages, *bytes) = (*messages - 1, *bytes - size_of(publication));
+        *messages -= 1;
+        *bytes -= size_of(publication);
         if *messages == 0 {
             self.owners.remove(&publication.owner);
         }

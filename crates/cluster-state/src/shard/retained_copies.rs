@@ -81,9 +81,10 @@ impl ShardState {
         let bytes = messages.iter().map(|(_, stored)| stored.size).sum();
         // An empty queue takes one message of any size.
         let is_only_one = session.queue.len() == 0 && messages.len() == 1;
-        match is_only_one || session.has_room(messages.len() as u64, bytes) {
-            true => Ok((id, options.subscription_id, messages)),
-            false => Err(Reason::QueueFull),
+        if is_only_one || session.has_room(messages.len() as u64, bytes) {
+            Ok((id, options.subscription_id, messages))
+        } else {
+            Err(Reason::QueueFull)
         }
     }
 

@@ -98,6 +98,7 @@ impl<K: Ord + Copy, V> RisingMap<K, V> {
 
     fn insert_block(&mut self, number: usize, entries: VecDeque<(K, V)>) {
         if let Some((from, _)) = entries.front() {
+            debug_assert!(number == 0 || self.blocks[number - 1].from < *from, "keys rise");
             self.blocks.insert(number, Block { from: *from, entries });
         }
     }
@@ -113,6 +114,7 @@ impl<K: Ord + Copy, V> RisingMap<K, V> {
             self.blocks.remove(number);
             shrink(&mut self.blocks);
         }
+        debug_assert!(self.blocks.len() <= self.len, "no block is empty");
         Some(value)
     }
 
@@ -176,7 +178,8 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_map(steps in prop::collection::vec((any::<bool>(), 0..2000_u64, 1..300_u64), 1..60)) {
-            let (mut map, mut model) = (RisingMap::default(), BTreeMap::new());
+            let mut map = RisingMap::default();
+            let mut model = BTreeMap::new();
             for (insert, first, run) in steps {
                 for key in first..first + run {
                     if insert {

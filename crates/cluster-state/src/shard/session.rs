@@ -131,10 +131,12 @@ impl StoredSession {
     /// Takes in the window of a new connection.
     pub(crate) fn set_window(&mut self, window: u32) {
         let has_in_flight = self.queue.first_sequence() < self.queue.sent_before();
-        self.window = match has_in_flight {
-            true if self.window == 0 || window == 0 => 0,
-            true => self.window.max(window),
-            false => window,
+        self.window = if !has_in_flight {
+            window
+        } else if self.window == 0 || window == 0 {
+            0
+        } else {
+            self.window.max(window)
         };
     }
 

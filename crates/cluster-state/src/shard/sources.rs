@@ -41,7 +41,9 @@ struct Applied {
 impl Applied {
     /// Turns to another message, of which no command is applied yet.
     fn begin(&mut self, number: u64) {
-        (self.number, self.appended, self.retained) = (number, false, false);
+        self.number = number;
+        self.appended = false;
+        self.retained = false;
         self.shares.clear();
     }
 }
@@ -114,7 +116,8 @@ impl ShardState {
             applied.window.rewind(command.number);
             if applied.number > command.number {
                 applied.begin(command.number);
-                (applied.appended, applied.retained) = (true, true);
+                applied.appended = true;
+                applied.retained = true;
             }
         }
         answer::done()

@@ -1,6 +1,7 @@
 //! Trims the queues of disconnected clients when a node runs short of memory. Message bodies can
 //! move to disk, references to them cannot.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use cluster_proto::{Acknowledge, ReceiptKind, SequenceRange};
@@ -70,9 +71,7 @@ impl ShardState {
             let wanted = excess(session, length).min(left);
             let surplus = session.queue.droppable_range(wanted, session.limits.drop_oldest);
             if let Some((range, count)) = surplus {
-                found
-                    .commands
-                    .push(drop_command(client, session, range.into_inner()));
+                found.commands.push(drop_command(client, session, range));
                 found.deliveries.push(count);
                 left -= count;
             }
@@ -89,13 +88,15 @@ impl ShardState {
 }
 
 fn excess(session: &StoredSession, length: u64) -> u64 {
-    match session.connected {
-        true => 0,
-        false => session.queue.len().saturating_sub(length),
+    if session.connected {
+        0
+    } else {
+        session.queue.len().saturating_sub(length)
     }
 }
 
-fn drop_command(client: &str, session: &StoredSession, (first, last): (u64, u64)) -> Acknowledge {
+fn drop_command(client: &str, session: &StoredSession, range: RangeInclusive<u64>) -> Acknowledge {
+    let (first, last) = range.into_inner();
     Acknowledge {
         client: client.to_owned(),
         epoch: session.owner.epoch,

@@ -117,9 +117,10 @@ impl Graph {
         let mut in_zone = vec![0; zones.iter().max().map_or(0, |last| last + 1)];
         let mut free = Vec::new();
         for (node, (cell, zone)) in shard.iter().zip(zones).enumerate() {
-            let (from, to, sign) = match cell.chosen {
-                true => (1 + node, vertex + 1 + zone, -1),
-                false => (vertex + 1 + zone, 1 + node, 1),
+            let (from, to, sign) = if cell.chosen {
+                (1 + node, vertex + 1 + zone, -1)
+            } else {
+                (vertex + 1 + zone, 1 + node, 1)
             };
             let edge = Edge {
                 from,

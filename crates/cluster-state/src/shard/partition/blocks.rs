@@ -133,7 +133,8 @@ impl Blocks {
     /// Joins messages while there are enough for a block. The blocks get the ids from `id` on.
     pub(super) fn join(&mut self, id: &mut MessageId, wanted_by: Option<u64>, store: &mut Store<'_>) {
         while self.open_bytes >= BLOCK_BYTES || self.end - self.open_from >= BLOCK_MESSAGES {
-            let (mut parts, mut bytes) = (Vec::new(), 0);
+            let mut parts = Vec::new();
+            let mut bytes = 0;
             for part in self.from(self.open_from) {
                 // A large message stays alone, so that it is not copied.
                 if bytes >= BLOCK_BYTES
@@ -182,7 +183,8 @@ impl Blocks {
     /// The first offsets that have changed since the last call, and their blocks.
     pub(super) fn take_dirty(&mut self) -> impl Iterator<Item = (u64, Option<&Block>)> {
         let new_from = std::mem::replace(&mut self.checkpointed, self.end);
-        let (changed, all) = (std::mem::take(&mut self.changed), &self.by_first);
+        let changed = std::mem::take(&mut self.changed);
+        let all = &self.by_first;
         let new = all.range(new_from..).map(|(first, block)| (*first, Some(block)));
         changed
             .into_iter()

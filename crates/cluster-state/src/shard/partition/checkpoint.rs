@@ -159,7 +159,8 @@ impl Partition {
         };
         if key[0] == DEAD_LETTER {
             let record: DeadLetterRecord = decode(key, value)?;
-            let ((message, bytes), letter) = (refer(record.message)?, record.letter.unwrap_or_default());
+            let (message, bytes) = refer(record.message)?;
+            let letter = record.letter.unwrap_or_default();
             self.dead_letters.restore(Stored {
                 letter,
                 message,

@@ -85,7 +85,8 @@ impl ShardState {
         command: PartitionCommand,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
-        let (stream, body) = (command.stream, command.body.unwrap_or_default());
+        let stream = command.stream;
+        let body = command.body.unwrap_or_default();
         let Some(partition) = self.partitions.touch(stream) else {
             return answer::rejected(Reason::NoStream);
         };
@@ -190,7 +191,8 @@ impl Partition {
         body: Publication,
         store: &mut Store<'_>,
     ) -> ShardResponse {
-        let (count, bytes) = (append.more.saturating_add(1), size_of(&body));
+        let count = append.more.saturating_add(1);
+        let bytes = size_of(&body);
         if !self.make_room(append, bytes, context.now_ms, store) {
             self.count_dropped(StreamDrop::Refused(self.refusing_limit), count.into(), store);
             return appended(0, count);
@@ -279,7 +281,8 @@ fn dead_letter(
     body: Publication,
     store: &mut Store<'_>,
 ) -> Stored {
-    let (message, bytes) = (context.message(), size_of(&body));
+    let message = context.message();
+    let bytes = size_of(&body);
     store.messages.insert(message, body, 1, store.effects);
     Stored {
         letter,

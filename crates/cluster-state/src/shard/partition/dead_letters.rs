@@ -50,7 +50,8 @@ impl DeadLetters {
 
     /// The offsets that have changed since the last call, and their dead letters.
     pub(super) fn take_dirty(&mut self) -> impl Iterator<Item = (u64, Option<(&DeadLetter, MessageId)>)> {
-        let (changed, all) = (std::mem::take(&mut self.changed), &self.by_offset);
+        let changed = std::mem::take(&mut self.changed);
+        let all = &self.by_offset;
         let get = |offset| all.get(&offset).map(|stored| (&stored.letter, stored.message));
         changed.into_iter().map(move |offset| (offset, get(offset)))
     }
@@ -92,9 +93,10 @@ impl Partition {
             .iter()
             .filter_map(|offset| self.dead_letters.take(*offset))
         {
-            match command.discards {
-                true => store.release(stored.message),
-                false => self.blocks.push(stored.message, 1, stored.bytes, now_ms),
+            if command.discards {
+                store.release(stored.message);
+            } else {
+                self.blocks.push(stored.message, 1, stored.bytes, now_ms);
             }
             count += 1;
         }

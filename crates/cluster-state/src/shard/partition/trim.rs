@@ -47,7 +47,8 @@ impl Partition {
             return self.refuse(trim);
         }
         let bytes_max = trim.bytes_max.unwrap_or(u64::MAX);
-        let (mut next, mut left) = (self.blocks.at(0), TRIMMED_MAX);
+        let mut next = self.blocks.at(0);
+        let mut left = TRIMMED_MAX;
         while let Some(block) = next
             && (block.last_ms < trim.before_ms || self.bytes() > bytes_max)
             && left > 0
@@ -144,7 +145,8 @@ impl Partition {
 
     /// Makes the stored messages unfinished from the first block that reaches a time.
     fn rewind(&mut self, to_ms: u64) {
-        (self.finished, self.skips_before) = (Offsets::default(), 0);
+        self.finished = Offsets::default();
+        self.skips_before = 0;
         self.finished.insert(0..self.end());
         self.attempts.clear();
         for block in self.blocks.from(0).skip_while(|block| block.last_ms < to_ms) {
