@@ -12,7 +12,7 @@ use crate::fleet::{Fleet, RunTotals};
 use crate::offline::{drain, fill, leave_sessions, options};
 use crate::plan::Plan;
 use crate::process;
-use crate::report::{Phase, Report};
+use crate::report::{Phase, ProcessUse, Report};
 
 /// Writes the backlog and reads it, or does the one of both that `--phase` names.
 pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
@@ -34,7 +34,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     report.persistent = true;
     report.connections = plan.topics.len() + plan.subscribers.len();
     let own_after = process::sample(std::process::id())?;
-    report.generator = Some(Context::process_use(
+    report.generator = Some(ProcessUse::between(
         own_before,
         own_after,
         published.max(delivered),

@@ -9,7 +9,7 @@ use rustls::ClientConfig;
 
 use crate::args::{Args, Scenario};
 use crate::client::{Client, Identity};
-use crate::process::{self, ProcessSample};
+use crate::process::{self, ProcessSample, RunSample};
 use crate::report::ProcessUse;
 use crate::stats::Stats;
 use crate::workers::Workers;
@@ -81,6 +81,13 @@ impl Context {
         }
     }
 
+    pub(crate) fn sample(&self) -> anyhow::Result<RunSample> {
+        Ok(RunSample {
+            broker: self.sample_broker()?,
+            generator: process::sample(std::process::id())?,
+        })
+    }
+
     /// Total resource use of the broker's processes, if --pid is given.
     pub(crate) fn sample_broker(&self) -> anyhow::Result<Option<ProcessSample>> {
         let mut together: Option<ProcessSample> = None;
@@ -108,27 +115,7 @@ impl Context {
         messages: u64,
     ) -> anyhow::Result<Option<ProcessUse>> {
         let samples = before.zip(self.sample_broker()?);
-        Ok(samples.map(|(before, after)| Self::process_use(before, after, messages)))
-    }
-
-    /// Resource use between two samples.
-    pub(crate) fn process_use(before: ProcessSample, after: ProcessSample, messages: u64) -> ProcessUse {
-        let cpu_seconds = after.cpu_seconds - before.cpu_seconds;
-        ProcessUse {
-            cpu_seconds,
-            cpu_us_per_message: if messages > 0 {
-                cpu_seconds * 1e6 / messages as f64
-            } else {
-                0.0
-            },
-            resident_bytes_before: before.resident_bytes,
-            resident_bytes_after: after.resident_bytes,
-            resident_bytes_peak: after.resident_bytes_peak,
-            written_bytes: after
-                .written_bytes
-                .zip(before.written_bytes)
-                .map(|(after, before)| after - before),
-        }
+        Ok(samples.map(|(before, after)| ProcessUse::between(before, after, messages)))
     }
 
     /// Prints a progress line, unless --quiet is given.

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 
 use crate::context::Context;
-use crate::process;
 use crate::report::{Latency, Report};
 use crate::rounds::{self, Rounds};
 use crate::stats::{Stats, new_histogram};
@@ -31,21 +30,19 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     watch(context, Duration::from_secs_f64(context.args.warm_up), "warm-up").await?;
 
     let stats = &context.stats;
-    let (broker_before, own_before) = (context.sample_broker()?, process::sample(std::process::id())?);
-    let (cycles, began) = (stats.delivered(), Instant::now());
+    let before = context.sample()?;
+    let cycles = stats.delivered();
+    let began = Instant::now();
     let latencies = watch(context, Duration::from_secs_f64(context.args.seconds), "measured").await?;
     let cycles = stats.delivered() - cycles;
-    let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let after = context.sample()?;
 
     stopping.store(true, Ordering::Relaxed);
     let mut report = Report::new(&context.args);
     report.connections = count;
     report.set_throughput(began.elapsed(), cycles, cycles);
     report.latency_us = Some(Latency::from_histogram(&latencies));
-    report.broker = broker_before
-        .zip(broker_after)
-        .map(|(before, after)| Context::process_use(before, after, cycles));
-    report.generator = Some(Context::process_use(own_before, own_after, cycles));
+    report.set_resource_use(before, after, cycles);
     for task in tasks {
         report
             .failures
@@ -116,10 +113,12 @@ async fn watch(
     length: Duration,
     name: &str,
 ) -> anyhow::Result<hdrhistogram::Histogram<u64>> {
-    let (mut total, began) = (new_histogram(), Instant::now());
+    let mut total = new_histogram();
+    let began = Instant::now();
     context.stats.take_latencies();
     while began.elapsed() < length {
-        let (cycles, tick_began) = (context.stats.delivered(), Instant::now());
+        let cycles = context.stats.delivered();
+        let tick_began = Instant::now();
         tokio::time::sleep(Duration::from_secs(1).min(length.saturating_sub(began.elapsed()))).await;
         let latencies = context.stats.take_latencies();
         total.add(&latencies)?;

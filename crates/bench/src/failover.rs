@@ -49,7 +49,8 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let length = Duration::from_secs_f64(context.args.warm_up + context.args.seconds);
     let interval = Duration::from_secs_f64(1.0 / context.args.rate.unwrap_or(RATE));
     let mut publisher = Client::connect(&targets[count - 1], &context.identity('p', 0, false)).await?;
-    let (began, mut published) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut published = 0;
     while began.elapsed() < length {
         let sent = publish(context, &mut publisher, &topic, published).await;
         sent.context("the publisher at the last address failed")?;

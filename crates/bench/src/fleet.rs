@@ -317,10 +317,8 @@ pub(crate) async fn connect_all(
         .into_iter()
         .enumerate()
         .map(|(number, filters)| {
-            let (target, identity) = (
-                context.target(number + usize::from(role == 'p')),
-                context.identity(role, number, persistent),
-            );
+            let target = context.target(number + usize::from(role == 'p'));
+            let identity = context.identity(role, number, persistent);
             let permits = permits.clone();
             context.workers.handle(number).spawn(async move {
                 let _permit = permits.acquire().await?;

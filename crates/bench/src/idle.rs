@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::driver::{Driver, Stage};
 use crate::fleet::connect_all;
 use crate::process;
-use crate::report::{Phase, Report};
+use crate::report::{Phase, ProcessUse, Report};
 use crate::subscriber::Subscriber;
 
 /// Time after which the broker has released the buffers of the handshakes.
@@ -17,14 +17,14 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// Opens the connections, waits, and closes them.
 pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let count = context.args.connections.unwrap_or(1000);
-    let (broker_before, own_before) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let before = context.sample()?;
     let opening = Instant::now();
     let filters = (0..count).map(|number| idle_filters(context, number)).collect();
     let clients = connect_all(context, 'i', false, filters).await?;
     let mut report = Report::new(&context.args);
     report.connections = clients.len();
     let mut opened = Phase::new("opened", clients.len() as u64, opening.elapsed());
-    opened.broker = context.broker_use(broker_before, opened.count)?;
+    opened.broker = context.broker_use(before.broker, opened.count)?;
     report.phases.push(opened);
     context.progress(|| format!("{} connections are open", clients.len()));
 
@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let holding = Instant::now();
     tokio::time::sleep(Duration::from_secs_f64(context.args.seconds)).await;
     report.seconds = holding.elapsed().as_secs_f64();
-    let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let after = context.sample()?;
 
     // Sending fails only if all connections have ended; their outcomes contain the reasons.
     let _ = stage.send(Stage::Stop);
@@ -55,16 +55,16 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
             .extend(task.await?.error.map(|error| format!("{error:#}")));
     }
     report.failures.truncate(10);
-    if let (Some(before), Some(settled), Some(after)) = (broker_before, settled, broker_after) {
+    if let (Some(before), Some(settled), Some(after)) = (before.broker, settled, after.broker) {
         let holding = process::ProcessSample {
             resident_bytes: before.resident_bytes,
             ..settled
         };
-        report.broker = Some(Context::process_use(holding, after, 0));
+        report.broker = Some(ProcessUse::between(holding, after, 0));
         let grown = after.resident_bytes.saturating_sub(before.resident_bytes);
         report.resident_bytes_per_connection = Some(grown / count as u64);
     }
-    report.generator = Some(Context::process_use(own_before, own_after, 0));
+    report.generator = Some(ProcessUse::between(before.generator, after.generator, 0));
     Ok(report)
 }
 

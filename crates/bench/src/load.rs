@@ -10,7 +10,6 @@ use crate::cycle;
 use crate::driver::Stage;
 use crate::fleet::{Fleet, PublishOptions};
 use crate::plan::Plan;
-use crate::process;
 use crate::report::{Latency, Report};
 use crate::stats::new_histogram;
 
@@ -53,8 +52,10 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
 
 async fn measure(context: &Context, fleet: &Fleet) -> anyhow::Result<Report> {
     let stats = &context.stats;
-    let (broker_before, own_before) = (context.sample_broker()?, process::sample(std::process::id())?);
-    let (published, delivered, began) = (stats.published(), stats.delivered(), Instant::now());
+    let before = context.sample()?;
+    let published = stats.published();
+    let delivered = stats.delivered();
+    let began = Instant::now();
     let latencies = watch_load(
         context,
         fleet,
@@ -63,14 +64,11 @@ async fn measure(context: &Context, fleet: &Fleet) -> anyhow::Result<Report> {
     )
     .await?;
     let (published, delivered) = (stats.published() - published, stats.delivered() - delivered);
-    let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let after = context.sample()?;
     let mut report = Report::new(&context.args);
     report.set_throughput(began.elapsed(), published, delivered);
     report.latency_us = Some(Latency::from_histogram(&latencies));
-    report.broker = broker_before
-        .zip(broker_after)
-        .map(|(before, after)| Context::process_use(before, after, delivered));
-    report.generator = Some(Context::process_use(own_before, own_after, delivered));
+    report.set_resource_use(before, after, delivered);
     Ok(report)
 }
 
@@ -82,7 +80,8 @@ async fn watch_load(
     length: Duration,
     name: &str,
 ) -> anyhow::Result<hdrhistogram::Histogram<u64>> {
-    let (mut total, began) = (new_histogram(), Instant::now());
+    let mut total = new_histogram();
+    let began = Instant::now();
     context.stats.take_latencies();
     let (mut published, mut delivered) = (context.stats.published(), context.stats.delivered());
     while began.elapsed() < length {
@@ -122,7 +121,8 @@ async fn watch_load(
 /// met.
 pub(crate) async fn wait_until(context: &Context, mut condition: impl FnMut() -> bool) -> bool {
     let progress = || context.stats.delivered() + context.stats.published();
-    let (mut last, mut since) = (progress(), Instant::now());
+    let mut last = progress();
+    let mut since = Instant::now();
     while !condition() {
         tokio::time::sleep(Duration::from_millis(5)).await;
         let now = progress();

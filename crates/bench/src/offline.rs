@@ -9,32 +9,29 @@ use crate::context::Context;
 use crate::fleet::{Fleet, PublishOptions, connect_all};
 use crate::load::wait_until;
 use crate::plan::Plan;
-use crate::process;
 use crate::report::{Phase, Report};
 
 /// Queues the messages, and then has them delivered.
 pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let plan = Plan::new(&context.args, &context.root());
-    let (broker_before, own_before) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let before = context.sample()?;
     leave_sessions(context, &plan).await?;
 
     let mut fleet = Fleet::new(context, &plan, options(context));
-    let (queueing, before_queueing) = (Instant::now(), context.sample_broker()?);
+    let queueing = Instant::now();
+    let before_queueing = context.sample_broker()?;
     let mut queued = fill(context, &plan, &mut fleet, "queued").await?;
     queued.broker = context.broker_use(before_queueing, queued.count)?;
     let drained = drain(context, &plan, &mut fleet, "drained").await?;
     let delivered = drained.count;
-    let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let after = context.sample()?;
 
     let mut report = Report::new(&context.args);
     report.persistent = true;
     report.connections = plan.subscribers.len() + plan.topics.len();
     report.set_throughput(queueing.elapsed(), fleet.published(), delivered);
     report.phases = vec![queued, drained];
-    report.broker = broker_before
-        .zip(broker_after)
-        .map(|(before, after)| Context::process_use(before, after, delivered));
-    report.generator = Some(Context::process_use(own_before, own_after, delivered));
+    report.set_resource_use(before, after, delivered);
     let totals = fleet.stop(&plan).await?;
     context.forget_sessions('s', plan.subscribers.len()).await;
     Ok(report.with_totals(totals))

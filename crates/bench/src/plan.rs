@@ -146,15 +146,18 @@ fn workers(args: &Args, root: &str) -> Plan {
         worker * args.publishers / args.workers..(worker + 1) * args.publishers / args.workers
     };
     let topics = |worker| part(worker).map(move |index| format!("{root}/data/{worker}/{index}"));
-    let subscriber = |worker| match args.unshared {
-        true => SubscriberPlan {
-            filters: vec![format!("{root}/data/{worker}/#")],
-            sources: part(worker),
-        },
-        false => SubscriberPlan {
-            filters: vec![format!("$share/workers/{root}/data/#")],
-            sources: 0..args.publishers,
-        },
+    let subscriber = |worker| {
+        if args.unshared {
+            SubscriberPlan {
+                filters: vec![format!("{root}/data/{worker}/#")],
+                sources: part(worker),
+            }
+        } else {
+            SubscriberPlan {
+                filters: vec![format!("$share/workers/{root}/data/#")],
+                sources: 0..args.publishers,
+            }
+        }
     };
     Plan {
         topics: (0..args.workers).flat_map(topics).collect(),

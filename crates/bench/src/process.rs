@@ -20,6 +20,13 @@ pub(crate) struct ProcessSample {
     pub(crate) written_bytes: Option<u64>,
 }
 
+/// Resource use of both sides of a run at one time.
+#[derive(Clone, Copy)]
+pub(crate) struct RunSample {
+    pub(crate) broker: Option<ProcessSample>,
+    pub(crate) generator: ProcessSample,
+}
+
 /// Reads the resource use of a process.
 pub(crate) fn sample(pid: u32) -> anyhow::Result<ProcessSample> {
     let cpu = cpu_time(pid).with_context(|| format!("cannot read the CPU time of process {pid}"))?;

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::args::Args;
 use crate::fleet::RunTotals;
+use crate::process::{ProcessSample, RunSample};
 
 /// Settings and results of a run.
 #[derive(Clone, Debug, Serialize)]
@@ -117,6 +118,28 @@ pub struct ProcessUse {
     pub written_bytes: Option<u64>,
 }
 
+impl ProcessUse {
+    /// Resource use between two samples.
+    pub(crate) fn between(before: ProcessSample, after: ProcessSample, messages: u64) -> Self {
+        let cpu_seconds = after.cpu_seconds - before.cpu_seconds;
+        Self {
+            cpu_seconds,
+            cpu_us_per_message: if messages > 0 {
+                cpu_seconds * 1e6 / messages as f64
+            } else {
+                0.0
+            },
+            resident_bytes_before: before.resident_bytes,
+            resident_bytes_after: after.resident_bytes,
+            resident_bytes_peak: after.resident_bytes_peak,
+            written_bytes: after
+                .written_bytes
+                .zip(before.written_bytes)
+                .map(|(after, before)| after - before),
+        }
+    }
+}
+
 impl Latency {
     pub(crate) fn from_histogram(nanoseconds: &Histogram<u64>) -> Self {
         let micros = |value: u64| value as f64 / 1e3;
@@ -186,6 +209,12 @@ impl Report {
         (self.published, self.delivered) = (published, delivered);
         self.published_per_second = published as f64 / self.seconds;
         self.delivered_per_second = delivered as f64 / self.seconds;
+    }
+
+    pub(crate) fn set_resource_use(&mut self, before: RunSample, after: RunSample, messages: u64) {
+        let broker = before.broker.zip(after.broker);
+        self.broker = broker.map(|(before, after)| ProcessUse::between(before, after, messages));
+        self.generator = Some(ProcessUse::between(before.generator, after.generator, messages));
     }
 
     pub(crate) fn with_totals(mut self, totals: RunTotals) -> Self {

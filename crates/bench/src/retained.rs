@@ -13,7 +13,6 @@ use crate::context::Context;
 use crate::fleet::{Fleet, PublishOptions, connect_all};
 use crate::load::wait_until;
 use crate::plan::{Plan, SubscriberPlan};
-use crate::process;
 use crate::report::{Phase, Report};
 
 /// Stores, reads and removes the retained messages.
@@ -25,7 +24,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
         limit: Some(context.args.messages),
         ..PublishOptions::default()
     };
-    let (broker_before, own_before) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let before = context.sample()?;
 
     let mut fleet = Fleet::new(context, &plan, options);
     let storing = Instant::now();
@@ -41,7 +40,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     if context.args.qos() == QoS::AtMostOnce {
         await_last_stored(context, &plan).await?;
     }
-    stored.broker = context.broker_use(broker_before, stored.count)?;
+    stored.broker = context.broker_use(before.broker, stored.count)?;
 
     let reading = Instant::now();
     let mut clients = connect_all(context, 's', false, vec![Vec::new(); plan.subscribers.len()]).await?;
@@ -51,15 +50,12 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     fleet.drive_subscribers(context, clients, &plan.subscribers, options);
     wait_until(context, || fleet.has_all(&context.stats)).await;
     let read = Phase::new("read", context.stats.delivered(), reading.elapsed());
-    let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let after = context.sample()?;
 
     let mut report = Report::new(&context.args);
     report.connections = plan.subscribers.len() + plan.topics.len();
     report.set_throughput(storing.elapsed(), fleet.published(), context.stats.delivered());
-    report.broker = broker_before
-        .zip(broker_after)
-        .map(|(before, after)| Context::process_use(before, after, read.count));
-    report.generator = Some(Context::process_use(own_before, own_after, read.count));
+    report.set_resource_use(before, after, read.count);
     report.phases = vec![stored, read];
     let mut report = report.with_totals(fleet.stop(&plan).await?);
     // There is no defined order among retained messages of different topics.
@@ -87,8 +83,7 @@ fn plan(context: &Context) -> Plan {
     }
 }
 
-/// With QoS 0, there is no acknowledgement that the messages are stored. Waits for the last message
-/// of each publisher instead.
+/// Waits for the last message of each publisher, since QoS 0 has no acknowledgement of storage.
 async fn await_last_stored(context: &Context, plan: &Plan) -> anyhow::Result<()> {
     let last = context.args.messages.saturating_sub(1);
     let filters: Vec<_> = plan

@@ -13,7 +13,6 @@ use tokio::time::timeout;
 use crate::client::{Client, first_packet_id};
 use crate::context::Context;
 use crate::fleet::{OPENING_MAX, connect_all};
-use crate::process;
 use crate::report::{Phase, Report};
 
 /// Payloads that devices may be receiving at the same time. The generator holds each of them whole.
@@ -23,13 +22,15 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends one message in each way.
 pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
-    let (devices, mut report) = (context.args.subscribers, Report::new(&context.args));
+    let devices = context.args.subscribers;
+    let mut report = Report::new(&context.args);
     let [command, firmware] = ["command", "firmware"].map(|name| format!("{}/{name}", context.root()));
     let mut connected = connect_all(context, 's', true, vec![vec![command.clone()]; devices]).await?;
-    let (broker_before, own_before) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let before = context.sample()?;
     let began = Instant::now();
     for (number, name) in (1..).zip(["live", "queued", "retained"]) {
-        let (payload, began) = (Bytes::from(vec![number; context.args.payload]), Instant::now());
+        let payload = Bytes::from(vec![number; context.args.payload]);
+        let began = Instant::now();
         let filter = (name == "retained").then_some(&firmware);
         publish(
             context,
@@ -48,13 +49,10 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     report.failures.truncate(10);
     report.delivered_in_all = 3 * devices as u64 - report.lost;
     report.set_throughput(began.elapsed(), 3, report.delivered_in_all);
-    (report.persistent, report.connections) = (true, devices);
-    let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
-    let used = |(before, after)| Context::process_use(before, after, report.delivered);
-    (report.broker, report.generator) = (
-        broker_before.zip(broker_after).map(used),
-        Some(used((own_before, own_after))),
-    );
+    report.persistent = true;
+    report.connections = devices;
+    let after = context.sample()?;
+    report.set_resource_use(before, after, report.delivered);
     publish(context, &firmware, Bytes::new(), true).await?;
     context.forget_sessions('s', devices).await;
     Ok(report)
@@ -85,11 +83,14 @@ async fn receive_all(
     payload: &Bytes,
 ) -> anyhow::Result<Vec<String>> {
     let receiving = Arc::new(Semaphore::new((RECEIVING_BYTES_MAX / payload.len()).max(1)));
-    let (opening, mut connected) = (Arc::new(Semaphore::new(OPENING_MAX)), connected.into_iter());
+    let opening = Arc::new(Semaphore::new(OPENING_MAX));
+    let mut connected = connected.into_iter();
     let device = |number| {
         let (target, identity) = (context.target(number), context.identity('s', number, true));
         let (receiving, opening) = (Arc::clone(&receiving), Arc::clone(&opening));
-        let (client, filter, payload) = (connected.next(), filter.cloned(), payload.clone());
+        let client = connected.next();
+        let filter = filter.cloned();
+        let payload = payload.clone();
         context.workers.handle(number).spawn(async move {
             let _receiving = receiving.acquire().await?;
             let client = match client {
@@ -104,8 +105,8 @@ async fn receive_all(
                 .context("the message has not arrived")?
         })
     };
-    let (tasks, mut failures): (Vec<_>, _) =
-        ((0..context.args.subscribers).map(device).collect(), Vec::new());
+    let tasks: Vec<_> = (0..context.args.subscribers).map(device).collect();
+    let mut failures = Vec::new();
     for task in tasks {
         failures.extend(task.await?.err().map(|error| format!("{error:#}")));
     }
