@@ -33,6 +33,7 @@ use crate::health::Source;
 use crate::message::Message;
 use crate::pace::Backoff;
 use crate::target::{Context, Target};
+use crate::template::payload_of;
 use copy::Cursors;
 use link::Link;
 use mirror::Mirror;
@@ -90,13 +91,8 @@ impl Target for Bridge {
 
     fn preview(&self, message: &Message) -> Result<String, String> {
         let topic = self.settings.topics.outgoing(message)?;
-        let body = self
-            .settings
-            .body
-            .as_ref()
-            .map(|body| body.render(message))
-            .transpose()?;
-        let payload = String::from_utf8_lossy(body.as_deref().unwrap_or(&message.publication.payload));
+        let payload = payload_of(self.settings.body.as_ref(), message)?;
+        let payload = String::from_utf8_lossy(&payload);
         Ok(format!("PUBLISH {}\n\n{payload}", topic.as_str()))
     }
 

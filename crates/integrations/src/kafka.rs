@@ -17,7 +17,7 @@ use crate::definition::{Mistake, Open};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 use crate::target::Target;
-use crate::template::{Scope, unescaped};
+use crate::template::{Scope, payload_of, unescaped};
 use producer::Producer;
 use settings::{Settings, check_topic};
 
@@ -68,8 +68,8 @@ impl Target for Kafka {
         let Settings { topic, key, body, .. } = &*self.settings;
         let topic = topic.address(message, unescaped)?;
         let key = key.value(&Scope::of(message), unescaped)?.unwrap_or_default();
-        let body = body.as_ref().map(|body| body.render(message)).transpose()?;
-        let value = String::from_utf8_lossy(body.as_deref().unwrap_or(&message.publication.payload));
+        let payload = payload_of(body.as_ref(), message)?;
+        let value = String::from_utf8_lossy(&payload);
         Ok(format!(
             "topic: {topic}\nkey: {}\n\n{value}",
             String::from_utf8_lossy(&key)
@@ -145,16 +145,11 @@ impl Kafka {
             .value(&Scope::of(message), unescaped)
             .map_err(rejected)?
             .filter(|key| !key.is_empty());
-        let body = settings
-            .body
-            .as_ref()
-            .map(|body| body.render(message))
-            .transpose()
-            .map_err(rejected)?;
+        let payload = payload_of(settings.body.as_ref(), message).map_err(rejected)?;
         let record = FutureRecord {
             topic: &topic,
             partition: None,
-            payload: Some(body.as_deref().unwrap_or(&message.publication.payload)),
+            payload: Some(&*payload),
             key: key.as_deref(),
             timestamp: Some(message.time_ms() as i64),
             headers: Some(headers_of(message)),

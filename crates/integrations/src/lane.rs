@@ -171,7 +171,7 @@ impl Lane<'_> {
             for offset in returned.ranges().flatten() {
                 self.partition.release(offset);
             }
-            // Its answer would have later messages.
+            // The answer to the open request would have later messages.
             self.partition.cancel_request();
         }
     }

@@ -7,12 +7,12 @@ pub(crate) mod number;
 mod path;
 mod scope;
 
-pub(crate) use body::{with_json_payload, write_envelope};
+pub(crate) use body::{body_of, payload_of, with_json_payload, write_envelope};
 pub(crate) use field::Field;
 pub(crate) use influx::InfluxLine;
 pub(crate) use path::elements;
 pub(crate) use scope::{Each, ROWS_BYTES_MAX, Scope};
-pub(crate) use template::{Part, Value, unescaped};
+pub(crate) use template::{Part, Value, percent_encoded, unescaped};
 
 pub(crate) type Template = template::Template<Field>;
 pub(crate) type Body = template::Body<Field>;

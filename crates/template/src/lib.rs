@@ -10,7 +10,7 @@ pub use body::{Body, write_json};
 pub use value::Value;
 
 /// All characters but those that mean nothing in a URL or form. (RFC 3986, section 2.3)
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')

@@ -182,7 +182,7 @@ impl<'a> Link<'a> {
         if let Some(packet) = self.subscriptions.next_request(now) {
             self.queue(&packet)?;
         }
-        // With QoS 0, a written message is as good as an answer.
+        // A written QoS 0 message counts as an answer.
         if self.outbound.advance(&mut self.connection) {
             self.waiting_since = None;
         }

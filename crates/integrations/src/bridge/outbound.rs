@@ -162,7 +162,7 @@ impl<'a> Outbound<'a> {
                 Some(Kind::Rejected)
             }
             ReasonCode::NotAuthorized => Some(Kind::Refused),
-            // For a retained message, it may also be the quota of retained topics.
+            // A retained message may have exceeded the quota of retained topics instead.
             ReasonCode::QuotaExceeded if !is_retained => Some(Kind::Busy),
             _ => Some(Kind::Unclear),
         };

@@ -13,7 +13,7 @@ use super::topics::Topics;
 use crate::definition::{Mistake, or_default};
 use crate::secrets;
 use crate::target::BATCH_MESSAGES;
-use crate::template::Body;
+use crate::template::{Body, body_of};
 
 /// The default window without a Receive Maximum. It is that of Mosquitto.
 const IN_FLIGHT_BEFORE_V5: usize = 20;
@@ -72,12 +72,7 @@ impl Settings {
                 QoS::AtLeastOnce
             },
             topics: Topics::of(entry)?,
-            body: entry
-                .body
-                .as_deref()
-                .map(Body::parse)
-                .transpose()
-                .map_err(|message| ("body", message))?,
+            body: body_of(entry)?,
             state_topic: state_topic
                 .transpose()
                 .map_err(|error| ("state_topic", error.to_string()))?,

@@ -12,7 +12,7 @@ use flotilla_client::net::TlsOptions;
 use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Uri};
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use rustls::ClientConfig;
 
 use super::content::Content;
@@ -21,15 +21,10 @@ use super::signature;
 use crate::definition::{Mistake, or_default};
 use crate::message::Message;
 use crate::secrets;
-use crate::template::{Field, Scope, Template};
+use crate::template::{Field, Scope, Template, percent_encoded};
 
 const REQUESTS: usize = 32;
-/// The characters that a value has to escape in a URL, and in a header.
-pub(super) const IN_URL: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
+/// The characters that a value has to escape in a header.
 const IN_HEADER: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'%')
@@ -157,9 +152,7 @@ impl Endpoint {
     }
 
     pub(super) fn head(&self, message: &Message) -> Result<Head, String> {
-        let url = self
-            .url
-            .address(message, |_, value, out| escape(value, IN_URL, out))?;
+        let url = self.url.address(message, percent_encoded)?;
         // Servers resolve such segments, also if they are escaped.
         let path = url.split('?').next().unwrap_or(&url);
         if path.split('/').any(|segment| matches!(segment, "." | "..")) {
@@ -177,9 +170,7 @@ impl Endpoint {
             ));
         }
         for (name, template) in &self.varying {
-            let value = template.value(&Scope::of(message), |_: &Field, value, out| {
-                escape(value, IN_HEADER, out)
-            })?;
+            let value = template.value(&Scope::of(message), escape_in_header)?;
             headers.extend(value.map(|value| (name.clone(), value)));
         }
         Ok(Head { url, headers })
@@ -190,9 +181,7 @@ impl Endpoint {
         let origin = secrets::without_secrets(&self.head(message)?.url);
         let mut lines = vec![format!("{} {origin}", self.method)];
         if self.url.has_placeholders() {
-            let masked = self
-                .url
-                .masked(message, |_, value, out| escape(value, IN_URL, out))?;
+            let masked = self.url.masked(message, percent_encoded)?;
             lines[0] += masked.trim_start_matches('*');
         }
         for (name, value) in &self.constant {
@@ -210,10 +199,7 @@ impl Endpoint {
             lines.push(format!("{AUTHORIZATION}: ***"));
         }
         for (name, template) in &self.varying {
-            lines.push(format!(
-                "{name}: {}",
-                template.masked(message, |_, value, out| escape(value, IN_HEADER, out))?
-            ));
+            lines.push(format!("{name}: {}", template.masked(message, escape_in_header)?));
         }
         let part = self.content.part(message)?;
         Ok(format!(
@@ -254,8 +240,8 @@ impl Endpoint {
     }
 }
 
-fn escape(value: &[u8], set: &'static AsciiSet, out: &mut Vec<u8>) {
-    percent_encode(value, set).for_each(|text| out.extend_from_slice(text.as_bytes()));
+fn escape_in_header(_: &Field, value: &[u8], out: &mut Vec<u8>) {
+    percent_encode(value, IN_HEADER).for_each(|text| out.extend_from_slice(text.as_bytes()));
 }
 
 /// Errors do not repeat the text, which may have a secret.
@@ -310,7 +296,7 @@ fn credentials(entry: &Integration) -> Result<HeaderMap, Mistake> {
         )),
         (None, None) => None,
     };
-    // With OAuth, the login is only for the token endpoint.
+    // OAuth sends the login only to the token endpoint.
     let login = match login {
         Some(login) if entry.oauth_url.is_none() => Some((AUTHORIZATION, format!("Basic {login}"))),
         _ => None,

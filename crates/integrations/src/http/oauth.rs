@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::client::HttpClient;
-use super::endpoint::{IN_URL, parse_url};
+use super::endpoint::parse_url;
 use crate::definition::Mistake;
 use crate::failure::{Failure, Kind};
 use crate::pace::Backoff;
@@ -59,7 +59,7 @@ struct Renewal {
 }
 
 fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, IN_URL).to_string()
+    utf8_percent_encode(text, template::RESERVED).to_string()
 }
 
 impl Provider {

@@ -8,7 +8,7 @@ use super::producer::Producer;
 use crate::definition::{Mistake, or_default};
 use crate::secrets;
 use crate::target::BATCH_MESSAGES;
-use crate::template::{Body, Template};
+use crate::template::{Body, Template, body_of};
 
 const TOPIC_BYTES_MAX: usize = 249;
 const CREATES_TOPICS: &str = "allow.auto.create.topics";
@@ -93,12 +93,7 @@ impl Settings {
             client,
             topic,
             key: Template::parse(&entry.key).map_err(|message| ("key", message))?,
-            body: entry
-                .body
-                .as_deref()
-                .map(Body::parse)
-                .transpose()
-                .map_err(|message| ("body", message))?,
+            body: body_of(entry)?,
             batch_max: or_default(entry.batch_max, BATCH_MESSAGES),
         })
     }

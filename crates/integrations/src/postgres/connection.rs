@@ -85,7 +85,7 @@ impl PostgresConnection {
         if rows.len() == 0 || matches!(failure.kind, Kind::Retry | Kind::Busy) {
             return Err(failure);
         }
-        // A changed column may be the cause.
+        // A changed column may be the cause, so the rows are built again for the current types.
         self.describe(table).await?;
         match self.insert_one_by_one(table, batch, outcomes).await {
             // The server does not run the block, so the lane has to split the batch.

@@ -51,7 +51,7 @@ pub(super) struct UniqueKey {
     pub(super) expressions: Vec<String>,
     /// The condition of a partial index.
     pub(super) predicate: String,
-    /// `ON CONFLICT` can use it.
+    /// Whether `ON CONFLICT` can use this key.
     pub(super) is_arbiter: bool,
 }
 

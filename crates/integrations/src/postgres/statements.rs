@@ -86,7 +86,7 @@ fn literal(text: &str) -> String {
 }
 
 impl Filled<'_> {
-    /// Its value in the block's present row.
+    /// The column's value in the block's current row.
     fn value_as(&self, kind: &str) -> String {
         format!("(flotilla_c{}[flotilla_row])::{kind}", self.number)
     }

@@ -1,10 +1,27 @@
 //! The content of a message at its target: a template, or the standard JSON object.
 
+use std::borrow::Cow;
+
+use config::Integration;
 use template::write_json;
 
 use super::path::Path;
 use super::{Body, Field, Scope};
+use crate::definition::Mistake;
 use crate::message::Message;
+
+pub(crate) fn body_of(entry: &Integration) -> Result<Option<Body>, Mistake> {
+    let body = entry.body.as_deref().map(Body::parse).transpose();
+    body.map_err(|message| ("body", message))
+}
+
+/// The rendered `body`, or the message's own payload if there is none.
+pub(crate) fn payload_of<'a>(body: Option<&Body>, message: &'a Message) -> Result<Cow<'a, [u8]>, String> {
+    match body {
+        Some(body) => body.render(message).map(Cow::Owned),
+        None => Ok(Cow::Borrowed(&message.publication.payload)),
+    }
+}
 
 /// Makes a `${payload}` outside of quotes stand for its JSON, and not for a string.
 pub(crate) fn with_json_payload(mut body: Body) -> Body {
