@@ -118,11 +118,12 @@ pub(super) fn name(text: &str) -> Result<String, String> {
 /// Checks a host, and returns it in the form in which it is read back from a certificate.
 pub(super) fn host(text: &str) -> Result<String, String> {
     if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
-        return match address.is_unspecified() {
-            true => Err(format!(
+        return if address.is_unspecified() {
+            Err(format!(
                 "nobody can connect to {address}: use the machine's name or address"
-            )),
-            false => Ok(address.to_string()),
+            ))
+        } else {
+            Ok(address.to_string())
         };
     }
     match DnsName::try_from(text.strip_prefix("*.").unwrap_or(text)) {

@@ -89,7 +89,8 @@ impl<'a> Authority<'a> {
 
     /// Reads an authority that `create` has made.
     pub(super) fn open(directory: &'a Directory, entry: Entry, now: OffsetDateTime) -> Result<Self> {
-        let (fields, path) = (directory.read(&entry)?, directory.certificate(&entry));
+        let fields = directory.read(&entry)?;
+        let path = directory.certificate(&entry);
         ensure!(
             fields.subject.starts_with(name_prefix(&entry)),
             "{} was not made by `flotilla certs` for this purpose: use the tool that made it, or another \
@@ -137,9 +138,10 @@ impl<'a> Authority<'a> {
     ) -> Result<()> {
         let parameters = parameters(entry, request, self.now)?;
         let not_after_s = parameters.not_after.unix_timestamp();
-        match entry.is_authority() {
-            true => self.fields.not_after_s = not_after_s,
-            false => self.check_expiry(not_after_s)?,
+        if entry.is_authority() {
+            self.fields.not_after_s = not_after_s;
+        } else {
+            self.check_expiry(not_after_s)?;
         }
         let certificate = parameters.signed_by(request, &self.issuer)?;
         match new_key {
@@ -150,7 +152,8 @@ impl<'a> Authority<'a> {
 
     /// Fails if the authority has expired, and warns once if it expires before a new certificate.
     fn check_expiry(&mut self, needed_until_s: i64) -> Result<()> {
-        let (name, end_s) = (&self.entry, self.fields.not_after_s);
+        let name = &self.entry;
+        let end_s = self.fields.not_after_s;
         ensure!(
             end_s > self.now.unix_timestamp(),
             "the authority expired on {}: run `flotilla certs renew {name}` first",

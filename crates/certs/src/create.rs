@@ -133,9 +133,10 @@ fn add(
         return report("extended", directory, entry);
     }
     let has_key = is_present(&directory.key(entry));
-    let key = match has_key {
-        true => directory.read_key(entry)?,
-        false => KeyPair::generate()?,
+    let key = if has_key {
+        directory.read_key(entry)?
+    } else {
+        KeyPair::generate()?
     };
     let request = Request {
         subject: entry.short_name().to_owned(),

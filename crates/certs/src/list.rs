@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::{DAY_S, Directory, Entry, date, print};
-use terminal::EXIT_PROBLEM_FOUND;
 use terminal::Output;
+use terminal::exit_code;
 use terminal::{plain, table};
 
 pub(super) fn run(directory: &Directory, format: Output, now: OffsetDateTime) -> Result<ExitCode> {
@@ -36,10 +36,7 @@ pub(super) fn run(directory: &Directory, format: Output, now: OffsetDateTime) ->
     let are_valid = read
         .iter()
         .all(|(_, fields)| fields.as_ref().is_ok_and(|fields| fields.not_after_s > now_s));
-    Ok(match are_valid {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::from(EXIT_PROBLEM_FOUND),
-    })
+    Ok(exit_code(are_valid))
 }
 
 fn row(entry: &Entry, fields: &Result<CertificateFields>, now_s: i64) -> [String; 4] {

@@ -47,9 +47,10 @@ pub(super) fn run(directory: &Directory, arguments: &RenewArguments, now: Offset
 fn due_entries(directory: &Directory, arguments: &RenewArguments, now: OffsetDateTime) -> Result<Vec<Entry>> {
     let mut entries = directory.entries()?;
     ensure!(!entries.is_empty(), directory.no_certificates());
-    match arguments.names.is_empty() {
-        true => entries.retain(|entry| !entry.is_authority()),
-        false => entries = directory.select(&entries, &arguments.names)?,
+    if arguments.names.is_empty() {
+        entries.retain(|entry| !entry.is_authority());
+    } else {
+        entries = directory.select(&entries, &arguments.names)?;
     }
     let Some(within) = arguments.within else {
         return Ok(entries);

@@ -1,12 +1,13 @@
 //! The commands and flags of `flotilla ctl`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Subcommand};
 use cluster_proto::RefusalKind;
-use config::TimeSpan;
+use config::{TimeSpan, UnitError};
 use terminal::Output;
 
 use super::backup::{BackupFlags, RestoreFlags};
@@ -106,9 +107,9 @@ pub(crate) enum CtlAbout {
         /// after --within, or the drain was undone.
         #[arg(long)]
         wait: bool,
-        /// Longest time to wait, in seconds.
-        #[arg(long, value_name = "SECONDS", default_value_t = 3600, requires = "wait")]
-        within: u64,
+        /// Longest time to wait, such as 90s or 10m. A plain number means seconds.
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h", requires = "wait")]
+        within: Duration,
     },
     /// Put a drained node back into service. Not possible for a node that is leaving or has left.
     Undrain,
@@ -123,7 +124,7 @@ pub(crate) enum CtlAbout {
         #[command(flatten)]
         progress: ProgressFlag,
     },
-    /// List, show, disconnect and retire clients. Includes offline clients whose session is kept.
+    /// List, show, disconnect and retire clients. Includes offline ones with a persistent session.
     Clients(Noun<ClientFlags, ClientsCommand>),
     /// List sessions. Back up and restore them, together with streams and groups.
     Sessions(Noun<ClientFlags, SessionsCommand>),
@@ -297,7 +298,7 @@ pub(crate) struct ClientFlags {
     /// Only connected clients.
     #[arg(long)]
     pub(crate) connected: bool,
-    /// Only offline clients whose session is kept.
+    /// Only offline clients with a persistent session.
     #[arg(long, alias = "away", conflicts_with = "connected")]
     pub(crate) offline: bool,
     /// Only clients connected to this node, given by name or id.
@@ -526,12 +527,12 @@ pub(crate) enum ClusterCommand {
         /// Permit this while another member is down.
         #[arg(long)]
         beside_down: bool,
-        /// Stop watching after this many seconds without progress. The node goes on leaving.
-        #[arg(long, value_name = "SECONDS", default_value_t = 300)]
-        stalled_after: u64,
-        /// Stop watching after this many seconds in total. The node goes on leaving.
-        #[arg(long, value_name = "SECONDS", default_value_t = 86400)]
-        within: u64,
+        /// Stop watching after this time without progress. The node goes on leaving.
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "5m")]
+        stalled_after: Duration,
+        /// Stop watching after this time in total. The node goes on leaving.
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1d")]
+        within: Duration,
     },
     /// Shrink the cluster: remove nodes for good, one after the other, until --to are left. Nodes
     /// with the highest ordinal in their name go first, as in a StatefulSet; without ordinals, the
@@ -548,18 +549,37 @@ pub(crate) enum ClusterCommand {
         /// fewer replicas.
         #[arg(long)]
         fewer_copies: bool,
-        /// Stop after this many seconds. A node that is leaving goes on leaving.
-        #[arg(
-            long,
-            value_name = "SECONDS",
-            default_value_t = 3600,
-            conflicts_with = "dry_run"
-        )]
-        within: u64,
+        /// Stop after this time. A node that is leaving goes on leaving.
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
+        #[arg(conflicts_with = "dry_run")]
+        within: Duration,
     },
     /// Remove a node that is down and will never come back.
     Forget {
         /// Name or id of the node, as shown by `flotilla ctl cluster status`.
         node: String,
     },
+}
+
+/// Reads a duration with units, or a plain number of seconds.
+fn duration(text: &str) -> Result<Duration, UnitError> {
+    match text.parse() {
+        Ok(seconds) => Ok(Duration::from_secs(seconds)),
+        Err(_) => text.parse().map(TimeSpan::get),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_has_units_or_is_in_seconds() {
+        for (text, seconds) in [("0", 0), ("240", 240), ("90s", 90), ("1h30m", 5400)] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+        for text in ["-1", "soon", "5x"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+    }
 }

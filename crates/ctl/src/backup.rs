@@ -65,16 +65,13 @@ pub(super) struct Outcome {
 
 impl Outcome {
     pub(super) fn print(&self, ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
-        match ctl.is_json() {
-            true => ctl.write_json(&self.json)?,
-            false => ctl.write(&self.text)?,
-        };
+        ctl.print(&self.json, &self.text)?;
         Ok(exit_code(self.is_complete))
     }
 }
 
 /// The path, unless it stands for standard input or output.
-fn named(path: Option<&Path>) -> Option<&Path> {
+pub(super) fn named(path: Option<&Path>) -> Option<&Path> {
     path.filter(|path| path.as_os_str() != "-")
 }
 

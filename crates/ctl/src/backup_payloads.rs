@@ -51,7 +51,8 @@ impl Earlier {
         let Some(path) = backup.filter(|path| path.is_file()) else {
             return Ok(Self::default());
         };
-        let (mut lines, mut wanted) = (BackupLines::open(Some(path))?, HashSet::new());
+        let mut lines = BackupLines::open(Some(path))?;
+        let mut wanted = HashSet::new();
         while let Some(line) = lines.next_line()? {
             // An invalid line is reported when the restore reaches it.
             let value = line

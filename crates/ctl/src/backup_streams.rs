@@ -62,7 +62,8 @@ pub(super) fn back_up(
     count: &mut StreamCount,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
-    let (name, mut after) = (stream.name.clone(), Some(String::new()));
+    let name = stream.name.clone();
+    let mut after = Some(String::new());
     output.write_line(&json!(StreamLine::Stream(stream)))?;
     count.streams += 1;
     while let Some(position) = after {
@@ -196,7 +197,8 @@ impl<'a> StreamRestore<'a> {
         let Some((request, state)) = &mut self.current else {
             return Ok(());
         };
-        let (count, mut restored) = (request.items.len() as u64, 0);
+        let count = request.items.len() as u64;
+        let mut restored = 0;
         if *state == State::Restoring {
             pace.wait(request.items.len());
             (*state, restored) = post(self.ctl, request)?;

@@ -106,9 +106,7 @@ fn behind(ctl: &Ctl<'_>, limit: u16) -> anyhow::Result<ExitCode> {
 
 fn retire(ctl: &Ctl<'_>, client: &str, parts: &Retire) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/clients/{}/retire", escaped(client));
-    let mut request = ctl.request("POST", &path);
-    request.body = Some(serde_json::to_string(parts)?);
-    let json: Value = parse(&success_body(ctl.answer(&request)?)?)?;
+    let json: Value = parse(&ctl.send("POST", &path, parts)?)?;
     if ctl.is_json() {
         return ctl.write_json(&json);
     }

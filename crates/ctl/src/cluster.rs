@@ -2,7 +2,6 @@
 //! without one.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use api::{CanStop, ClusterStatus, Leave, LeaveState, MemberState};
 use terminal::table;
@@ -22,8 +21,8 @@ pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<Exi
             within,
         } => {
             let limits = leave::WatchLimits {
-                stalled: Duration::from_secs(*stalled_after),
-                within: Duration::from_secs(*within),
+                stalled: *stalled_after,
+                within: *within,
             };
             leave::run(ctl, *fewer_copies, *beside_down, &limits)
         }
@@ -32,10 +31,13 @@ pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<Exi
             dry_run,
             fewer_copies,
             within,
-        } => match dry_run {
-            true => scale_in::preview(ctl, *to, *fewer_copies),
-            false => scale_in::run(ctl, *to, *fewer_copies, Duration::from_secs(*within)),
-        },
+        } => {
+            if *dry_run {
+                scale_in::preview(ctl, *to, *fewer_copies)
+            } else {
+                scale_in::run(ctl, *to, *fewer_copies, *within)
+            }
+        }
         ClusterCommand::Forget { node } => {
             ctl.change("POST", &format!("/api/v1/cluster/forget/{}", escaped(node)))
         }
@@ -44,10 +46,7 @@ pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<Exi
 
 fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     let status: ClusterStatus = ctl.get("/api/v1/cluster")?;
-    match ctl.is_json() {
-        true => ctl.write(&(serde_json::to_string_pretty(&status)? + "\n"))?,
-        false => ctl.write(&shown(&status))?,
-    };
+    ctl.print(&status, &shown(&status))?;
     let leave = ctl.get::<Leave>("/api/v1/cluster/leave");
     let has_left = leave.is_ok_and(|leave| leave.state == LeaveState::Left);
     if has_left {
@@ -63,9 +62,12 @@ fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
 
 fn can_stop(ctl: &Ctl<'_>, node: &str) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/cluster/can-stop/{}", escaped(node));
-    let found = ctl.show("GET", &path, |found: &CanStop| match found.can_stop {
-        true => format!("{} can be stopped\n", found.node),
-        false => format!("do not stop {}: {}\n", found.node, found.reason),
+    let found = ctl.show("GET", &path, |found: &CanStop| {
+        if found.can_stop {
+            format!("{} can be stopped\n", found.node)
+        } else {
+            format!("do not stop {}: {}\n", found.node, found.reason)
+        }
     })?;
     Ok(exit_code(found.can_stop))
 }

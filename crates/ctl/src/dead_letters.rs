@@ -7,6 +7,7 @@ use api::{
     DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView, DeadLettersQuery, Encoding,
 };
 use clap::{Args, Subcommand};
+use serde_json::Value;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain, span};
 
 use super::arguments::Paging;
@@ -170,10 +171,7 @@ fn take_out(
         &request,
     )?;
     let DeadLetterCount { count } = parse(&body)?;
-    match ctl.is_json() {
-        true => ctl.write_json(&parse(&body)?)?,
-        false => ctl.write(&format!("{count} dead letters {done}\n"))?,
-    };
+    ctl.print(&parse::<Value>(&body)?, &format!("{count} dead letters {done}\n"))?;
     let named = BTreeSet::from_iter(&selection.ids).len() as u64;
     if count < named {
         eprintln!(

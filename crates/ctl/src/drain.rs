@@ -25,12 +25,11 @@ pub(super) fn run(ctl: &Ctl<'_>, rate: Option<u32>, wait: Option<Duration>) -> a
         Some(within) => watch_drain(ctl, within),
         None if ctl.is_json() => ctl.done(),
         None => {
-            match ctl
-                .get::<NodeView>("/api/v1/node")
-                .is_ok_and(|node| node.membership == LeaveState::Left)
-            {
-                true => eprintln!("the node has left the cluster for good: stop it"),
-                false => eprintln!("the drain has started: `flotilla ctl node` shows its progress"),
+            let node = ctl.get::<NodeView>("/api/v1/node");
+            if node.is_ok_and(|node| node.membership == LeaveState::Left) {
+                eprintln!("the node has left the cluster for good: stop it");
+            } else {
+                eprintln!("the drain has started: `flotilla ctl node` shows its progress");
             }
             ctl.done()
         }
@@ -65,7 +64,8 @@ fn show_moving_connections(
     shares: &[ShareView],
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
-    let (mut left, mut moved) = (u64::MAX, Instant::now());
+    let mut left = u64::MAX;
+    let mut moved = Instant::now();
     while left > 0 && moved.elapsed() < NO_PROGRESS_LIMIT {
         let overview: Overview = ctl.get("/api/v1/overview")?;
         let now = connections_to_move(shares, &overview.nodes);
@@ -98,10 +98,10 @@ fn watch_drain(ctl: &Ctl<'_>, within: Duration) -> anyhow::Result<ExitCode> {
         let drain = typed::<NodeView>(&node)?.drain;
         let is_drained = drain.as_ref().is_some_and(|drain| drain.phase == "drained");
         let is_over = is_drained || drain.is_none() || Instant::now() >= deadline;
-        match ctl.is_json() {
-            true if is_over => drop(ctl.write_json(&node)?),
-            false if drain != shown => drop(ctl.write(&line(drain.as_ref()))?),
-            _ => {}
+        if ctl.is_json() && is_over {
+            ctl.write_json(&node)?;
+        } else if !ctl.is_json() && drain != shown {
+            ctl.write(&line(drain.as_ref()))?;
         }
         if is_over {
             return Ok(exit_code(is_drained));

@@ -142,7 +142,8 @@ fn check_sender(response: &Response<Body>, path: &str) -> anyhow::Result<()> {
         let value = response.headers().get(name).map(|value| value.as_bytes());
         plain(&String::from_utf8_lossy(value.unwrap_or_default()))
     };
-    let (status, content) = (response.status().as_u16(), header("content-type"));
+    let status = response.status().as_u16();
+    let content = header("content-type");
     let is_data = ["json", "csv", "event-stream"]
         .iter()
         .any(|name| content.contains(name));

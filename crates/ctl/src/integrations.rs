@@ -218,7 +218,7 @@ fn skip(ctl: &Ctl<'_>, name: &str, id: Option<String>) -> anyhow::Result<ExitCod
     };
     let body = ctl.send("POST", "/api/v1/integrations/skip", &request)?;
     if ctl.is_json() {
-        return ctl.write_json(&parse(&body)?);
+        return ctl.write_json(&parse::<Value>(&body)?);
     }
     ctl.write(&facts(&message_facts("skipped message", &parse(&body)?)))
 }
@@ -240,7 +240,7 @@ fn try_message(ctl: &Ctl<'_>, message: &TrialMessage) -> anyhow::Result<ExitCode
         .map(|line| format!("> {}\n", terminal::plain(line)))
         .collect();
     match &result.error {
-        _ if ctl.is_json() => ctl.write_json(&parse(&body)?)?,
+        _ if ctl.is_json() => ctl.write_json(&parse::<Value>(&body)?)?,
         None => ctl.write(&format!("delivered with the id {}\n{sent}", cell(&result.id)))?,
         Some(error) => {
             ctl.write(&sent)?;

@@ -43,7 +43,7 @@ pub(super) fn run(
         let is_late = begun.elapsed() >= limits.within;
         if has_left || is_stalled || is_late {
             if ctl.is_json() {
-                ctl.write(&(serde_json::to_string_pretty(&found)? + "\n"))?;
+                ctl.write_json(&found)?;
             }
             if !has_left {
                 let reason = if is_stalled {

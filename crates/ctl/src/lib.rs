@@ -45,14 +45,13 @@ use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use access::secret_text::{secret_mistake, split_name};
 use anyhow::{Context, bail};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use terminal::{EXIT_NOT_FOUND, EXIT_NOT_PERMITTED, EXIT_PROBLEM_FOUND, Output};
+use terminal::{EXIT_NOT_FOUND, EXIT_NOT_PERMITTED, Output, exit_code};
 
 pub use arguments::CtlArguments;
 use arguments::{ClusterCommand, ConfigCommand, CtlAbout};
@@ -100,9 +99,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             cluster::run(&ctl, command.as_ref().unwrap_or(&ClusterCommand::Status))
         }
         CtlAbout::Node => node::show(&ctl),
-        CtlAbout::Drain { rate, wait, within } => {
-            drain::run(&ctl, *rate, wait.then(|| Duration::from_secs(*within)))
-        }
+        CtlAbout::Drain { rate, wait, within } => drain::run(&ctl, *rate, wait.then_some(*within)),
         CtlAbout::Rebalance { rate, progress } => {
             drain::rebalance(&ctl, *rate, Progress::new(progress.progress))
         }
@@ -145,7 +142,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             Some(ConfigCommand::Reload) => node::reload(&ctl),
         },
         CtlAbout::Certificates(_) => node::certificates(&ctl),
-        CtlAbout::Api => ctl.write_json(&ctl.get("/api/v1/openapi.json")?),
+        CtlAbout::Api => ctl.write_json(&ctl.get::<Value>("/api/v1/openapi.json")?),
     }
 }
 
@@ -251,10 +248,11 @@ impl<'a> Ctl<'a> {
     ) -> anyhow::Result<T> {
         let body = self.ask(method, path)?;
         let response = parse(&body)?;
-        match self.is_json() {
-            true => self.write_json(&parse(&body)?)?,
-            false => self.write(&text(&response))?,
-        };
+        if self.is_json() {
+            self.write_json(&parse::<Value>(&body)?)?;
+        } else {
+            self.write(&text(&response))?;
+        }
         Ok(response)
     }
 
@@ -272,15 +270,25 @@ impl<'a> Ctl<'a> {
         })
     }
 
-    fn write_json(&self, value: &Value) -> anyhow::Result<ExitCode> {
+    /// Prints the form that `--output` asks for.
+    fn print(&self, json: &impl Serialize, text: &str) -> anyhow::Result<ExitCode> {
+        if self.is_json() {
+            self.write_json(json)
+        } else {
+            self.write(text)
+        }
+    }
+
+    fn write_json(&self, value: &impl Serialize) -> anyhow::Result<ExitCode> {
         self.write(&(serde_json::to_string_pretty(value)? + "\n"))
     }
 
     /// Prints text, escaped for a terminal. A pipe gets a payload as it is, unless it is in JSON.
     fn write(&self, text: &str) -> anyhow::Result<ExitCode> {
-        let text = match self.is_json() || io::stdout().is_terminal() {
-            true => terminal::plain_lines(text),
-            false => text.into(),
+        let text = if self.is_json() || io::stdout().is_terminal() {
+            terminal::plain_lines(text)
+        } else {
+            text.into()
         };
         io::stdout().write_all(text.as_bytes())?;
         Ok(ExitCode::SUCCESS)
@@ -331,13 +339,5 @@ fn success_body(answer: http::Answer) -> anyhow::Result<String> {
             reason: answer.body.trim().to_owned(),
         }
         .into()),
-    }
-}
-
-/// Exit code 0, or 3 if the command found a problem.
-fn exit_code(is_ok: bool) -> ExitCode {
-    match is_ok {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::from(EXIT_PROBLEM_FOUND),
     }
 }

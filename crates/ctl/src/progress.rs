@@ -27,9 +27,10 @@ enum Display {
 impl Progress {
     /// Enabled in a terminal, or if `requested` by `--progress`.
     pub(super) fn new(requested: bool) -> Self {
-        let display = match stderr().is_terminal() {
-            true => Some(Display::Terminal),
-            false => requested.then_some(Display::Lines),
+        let display = if stderr().is_terminal() {
+            Some(Display::Terminal)
+        } else {
+            requested.then_some(Display::Lines)
         };
         Self {
             display,

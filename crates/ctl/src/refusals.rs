@@ -69,14 +69,14 @@ pub(super) fn recent(ctl: &Ctl<'_>, query: RefusalQuery) -> Vec<Value> {
 /// Formats refusals as a section below other output. Empty if there are none.
 pub(super) fn section(refusals: &[Value]) -> anyhow::Result<String> {
     let refusals: Vec<RefusalView> = refusals.iter().map(typed).collect::<Result<_, _>>()?;
-    Ok(match refusals.is_empty() {
-        true => String::new(),
-        false => format!(
-            "\nLatest refusals:\n{}{}",
-            refusal_table(&refusals),
-            advice(&refusals)
-        ),
-    })
+    if refusals.is_empty() {
+        return Ok(String::new());
+    }
+    Ok(format!(
+        "\nLatest refusals:\n{}{}",
+        refusal_table(&refusals),
+        advice(&refusals)
+    ))
 }
 
 fn refusal_table(refusals: &[RefusalView]) -> String {
@@ -111,8 +111,9 @@ fn advice(refusals: &[RefusalView]) -> String {
             lines.push(line);
         }
     }
-    match lines.is_empty() {
-        true => String::new(),
-        false => format!("\nWhat to do:\n{}", lines.concat()),
+    if lines.is_empty() {
+        String::new()
+    } else {
+        format!("\nWhat to do:\n{}", lines.concat())
     }
 }

@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Result<ExitCode> {
     let found = ask(ctl, "GET", to, fewer_copies)?;
     if ctl.is_json() {
-        return ctl.write(&(serde_json::to_string_pretty(&found)? + "\n"));
+        return ctl.write_json(&found);
     }
     let lines = found
         .going
@@ -41,7 +41,7 @@ pub(super) fn run(ctl: &Ctl<'_>, to: u32, fewer_copies: bool, within: Duration) 
         let is_over = is_done || Instant::now() >= deadline;
         if ctl.is_json() {
             if is_over {
-                ctl.write(&(serde_json::to_string_pretty(&found)? + "\n"))?;
+                ctl.write_json(&found)?;
             }
         } else {
             ctl.write(&changes(before.as_ref(), &found))?;

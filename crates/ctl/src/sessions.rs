@@ -43,10 +43,8 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
             Ok(ExitCode::SUCCESS)
         }
         SessionsCommand::Restore { rate, progress, file } => {
-            let (mut lines, earlier) = (
-                BackupLines::open(file.as_deref())?,
-                Earlier::new(file.as_deref())?,
-            );
+            let mut lines = BackupLines::open(file.as_deref())?;
+            let earlier = Earlier::new(file.as_deref())?;
             restore(ctl, *rate, &mut lines, earlier, Progress::new(progress.progress))?.print(ctl)
         }
     }
@@ -61,9 +59,10 @@ struct Count {
 
 impl Count {
     fn add(&mut self, is_session: bool) {
-        match is_session {
-            true => self.sessions += 1,
-            false => self.messages += 1,
+        if is_session {
+            self.sessions += 1;
+        } else {
+            self.messages += 1;
         }
     }
 
@@ -92,9 +91,10 @@ pub(super) fn write(
     mut progress: Progress,
 ) -> anyhow::Result<Vec<String>> {
     let definitions = backup_streams::definitions(ctl)?;
-    let version = match definitions.is_empty() {
-        true => VERSION_WITHOUT_STREAMS,
-        false => VERSION,
+    let version = if definitions.is_empty() {
+        VERSION_WITHOUT_STREAMS
+    } else {
+        VERSION
     };
     lines.write_line(&json!({ "flotilla_sessions": head(ctl, version)? }))?;
     let (declared, undeclared): (Vec<_>, Vec<_>) = definitions.into_iter().partition(|one| one.is_declared);
@@ -138,7 +138,9 @@ fn write_sessions(
     lines: &mut BackupOutput<'_>,
     progress: &mut Progress,
 ) -> anyhow::Result<Count> {
-    let (mut count, mut after, mut written) = (Count::default(), String::new(), Written::default());
+    let mut count = Count::default();
+    let mut after = String::new();
+    let mut written = Written::default();
     loop {
         let part: Value = ctl.get(&format!("/api/v1/sessions?after={}", escaped(&after)))?;
         for line in items(&part) {

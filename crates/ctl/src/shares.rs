@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use api::{Rewind, Rewound, StreamDeclaration, StreamKind, StreamView, SubscriptionView, TopicQuery};
 use clap::Subcommand;
+use serde_json::Value;
 use terminal::{cell, facts, span, table};
 
 use super::arguments::Noun;
@@ -155,18 +156,16 @@ fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
 pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<ExitCode> {
     let (name, to) = (name.to_owned(), to.to_owned());
     let body = ctl.send("POST", "/api/v1/streams/rewind", &Rewind { name, to })?;
-    match ctl.is_json() {
-        true => ctl.write_json(&parse(&body)?),
-        false => {
-            let rewound: Rewound = parse(&body)?;
-            let time = timestamp(rewound.to_ms);
-            let skipped = match rewound.skipped {
-                Some(count) => format!("a backlog of {count} messages"),
-                None => "any unfinished messages before that time".to_owned(),
-            };
-            ctl.write(&format!(
-                "the group continues with the messages from {time} on\nskipped: {skipped}\n"
-            ))
-        }
+    if ctl.is_json() {
+        return ctl.write_json(&parse::<Value>(&body)?);
     }
+    let rewound: Rewound = parse(&body)?;
+    let time = timestamp(rewound.to_ms);
+    let skipped = match rewound.skipped {
+        Some(count) => format!("a backlog of {count} messages"),
+        None => "any unfinished messages before that time".to_owned(),
+    };
+    ctl.write(&format!(
+        "the group continues with the messages from {time} on\nskipped: {skipped}\n"
+    ))
 }

@@ -61,11 +61,10 @@ pub(crate) struct GroupName {
 }
 
 fn group_name(text: &str) -> Result<String, &'static str> {
-    match text.starts_with("$share/") || text.starts_with("$queue/") {
-        true => Ok(text.to_owned()),
-        false => {
-            Err("write a group as '$share/NAME/FILTER', in single quotes so that the shell keeps `$share`")
-        }
+    if text.starts_with("$share/") || text.starts_with("$queue/") {
+        Ok(text.to_owned())
+    } else {
+        Err("write a group as '$share/NAME/FILTER', in single quotes so that the shell keeps `$share`")
     }
 }
 
@@ -101,10 +100,10 @@ impl StorageFlags {
 }
 
 fn stream_name(text: &str) -> Result<String, &'static str> {
-    match text.starts_with('$') {
-        true => Err("write a stream's name without `$stream/`, and use `flotilla ctl shares` for groups"),
-        false => Ok(text.to_owned()),
+    if text.starts_with('$') {
+        return Err("write a stream's name without `$stream/`, and use `flotilla ctl shares` for groups");
     }
+    Ok(text.to_owned())
 }
 
 pub(super) fn whole_seconds(text: &str) -> anyhow::Result<u64> {
@@ -175,10 +174,11 @@ pub(super) fn show(
         .get(0)
         .context("the node's response has no stream")?;
     let stream = typed(json)?;
-    match ctl.is_json() {
-        true => ctl.write_json(json)?,
-        false => ctl.write(&text(&stream)?)?,
-    };
+    if ctl.is_json() {
+        ctl.write_json(json)?;
+    } else {
+        ctl.write(&text(&stream)?)?;
+    }
     report_incomplete(&[stream]);
     Ok(ExitCode::SUCCESS)
 }

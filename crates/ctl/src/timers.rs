@@ -76,11 +76,10 @@ fn cancel(ctl: &Ctl<'_>, flags: &CancelFlags) -> anyhow::Result<ExitCode> {
         Some(filter) => cancel_matching(ctl, filter, flags.key.as_deref())?,
         None => cancel_ids(ctl, &flags.ids)?,
     };
-    if ctl.is_json() {
-        ctl.write_json(&json!(CancelledTimers { cancelled }))?;
-    } else {
-        ctl.write(&format!("{cancelled} timers cancelled\n"))?;
-    }
+    ctl.print(
+        &json!(CancelledTimers { cancelled }),
+        &format!("{cancelled} timers cancelled\n"),
+    )?;
     if cancelled < BTreeSet::from_iter(&flags.ids).len() {
         eprintln!("flotilla: an id has no pending timer: it may have been published or cancelled already");
         return Ok(ExitCode::from(EXIT_NOT_FOUND));

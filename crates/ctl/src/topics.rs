@@ -80,13 +80,11 @@ pub(super) fn explain(
 
 /// The decision of the access rules on publishing a message.
 fn access_line(access: &AccessView) -> String {
-    let verdict = match access.allowed {
-        true => "allowed",
-        false => "not allowed",
-    };
-    let caveat = match access.exact {
-        true => "",
-        false => " (judged by the user name only: certificate, token and address are unknown)",
+    let verdict = if access.allowed { "allowed" } else { "not allowed" };
+    let caveat = if access.exact {
+        ""
+    } else {
+        " (judged by the user name only: certificate, token and address are unknown)"
     };
     format!("{verdict}: {}{caveat}", cell(&access.reason))
 }
@@ -105,20 +103,22 @@ fn destination_lines(explained: &Explanation) -> Vec<String> {
     }
     for node in &explained.nodes {
         let name = cell(&node.name);
-        lines.push(match node.skipped {
-            true => format!("not to {name}: its sessions receive it through their shards"),
-            false => format!("to {name}, for its connections"),
+        lines.push(if node.skipped {
+            format!("not to {name}: its sessions receive it through their shards")
+        } else {
+            format!("to {name}, for its connections")
         });
     }
     for shard in &explained.shards {
         let number = cell(&shard.shard);
-        lines.push(match shard.skipped {
-            true => format!("not to shard {number}: QoS 0 messages are not queued"),
-            false => format!(
+        lines.push(if shard.skipped {
+            format!("not to shard {number}: QoS 0 messages are not queued")
+        } else {
+            format!(
                 "to shard {number}, for {} sessions: {}",
                 cell(&shard.sessions),
                 joined(shard.items.iter().map(|client| plain(client)))
-            ),
+            )
         });
     }
     for group in &explained.groups {

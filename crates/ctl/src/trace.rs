@@ -32,9 +32,10 @@ pub(super) fn run(
         };
         let line: TraceLine = parse(json)?;
         is_over |= line.event == "end";
-        match ctl.is_json() {
-            true => ctl.write(&format!("{json}\n")).map(drop),
-            false => ctl.write(&shown(&line)).map(drop),
+        if ctl.is_json() {
+            ctl.write(&format!("{json}\n")).map(drop)
+        } else {
+            ctl.write(&shown(&line)).map(drop)
         }
     })?;
     if !is_over {

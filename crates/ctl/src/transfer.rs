@@ -12,6 +12,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::arguments::ProgressFlag;
+use super::backup::named;
 use super::backup_output::BackupOutput;
 use super::http::escaped;
 use super::login_time;
@@ -50,11 +51,6 @@ pub(crate) struct ExportFlags {
     progress: ProgressFlag,
     /// Output file. Default: standard output.
     file: Option<PathBuf>,
-}
-
-/// The file, unless it stands for standard input or output.
-fn named(file: Option<&Path>) -> Option<&Path> {
-    file.filter(|path| path.as_os_str() != "-")
 }
 
 impl ImportFlags {
@@ -131,9 +127,10 @@ pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result
         return check_rules(ctl, lines);
     }
     let rows = lines.iter().map(|rule| json!({"rule": rule})).collect();
-    let before: Option<RulesView> = match lines.is_empty() {
-        true => None,
-        false => Some(ctl.get("/api/v1/rules")?),
+    let before: Option<RulesView> = if lines.is_empty() {
+        None
+    } else {
+        Some(ctl.get("/api/v1/rules")?)
     };
     let code = send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])?;
     if let Some(before) = &before {
@@ -144,7 +141,8 @@ pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result
 
 /// Reports that rules are valid, and their effect. A file can be checked without a node, too.
 fn check_rules(ctl: &Ctl<'_>, lines: Vec<String>) -> anyhow::Result<ExitCode> {
-    let (count, text) = (lines.len(), lines.join("\n"));
+    let count = lines.len();
+    let text = lines.join("\n");
     let preview = preview::fetch(ctl, Some(lines)).inspect_err(|error| {
         print_warnings(&rule_warnings::of_text(&text, "", false));
         eprintln!("the effect on clients is unknown: {error:#}");
@@ -193,7 +191,8 @@ fn send(
     count: usize,
     batches: impl IntoIterator<Item = anyhow::Result<Value>>,
 ) -> anyhow::Result<ExitCode> {
-    let (name, mut imported) = (list.as_str(), 0);
+    let name = list.as_str();
+    let mut imported = 0;
     if !flags.dry_run {
         let mut progress = Progress::new(flags.progress.progress);
         for batch in batches {
@@ -205,10 +204,10 @@ fn send(
             progress.update(|| format!("importing {name}: {imported} of {count}"));
         }
     }
-    match ctl.is_json() {
-        true => ctl.write_json(&json!({"valid": count, "imported": imported})),
-        false => ctl.write(&format!("{name}: {count} valid, {imported} imported\n")),
-    }
+    ctl.print(
+        &json!({"valid": count, "imported": imported}),
+        &format!("{name}: {count} valid, {imported} imported\n"),
+    )
 }
 
 /// Chooses the format: by `--format`, else by a known extension, else by `--output`.
@@ -227,7 +226,8 @@ fn start_export(list: List, format: Option<&str>, file: Option<&Path>, is_json_o
 }
 
 pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::Result<ExitCode> {
-    let (name, file) = (list.as_str(), named(flags.file.as_deref()));
+    let name = list.as_str();
+    let file = named(flags.file.as_deref());
     let mut export = start_export(list, flags.format.as_deref(), file, ctl.is_json());
     let hashes = if list == List::Users { "&hashes=true" } else { "" };
     let page = |after: &str| {

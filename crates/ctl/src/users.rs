@@ -231,15 +231,17 @@ fn remove_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> 
         ctl.send("PUT", &path(name), &change).with_context(context)?;
         if !groups.contains(group) {
             were_members = false;
-            let known = match groups.is_empty() {
-                true => "or in any other".to_owned(),
-                false => format!("but in: {}", plain(&groups.join(", "))),
+            let known = if groups.is_empty() {
+                "or in any other".to_owned()
+            } else {
+                format!("but in: {}", plain(&groups.join(", ")))
             };
             eprintln!("user {name:?} is not in the group {group:?}, {known}");
         }
     }
-    match were_members {
-        true => ctl.done(),
-        false => Ok(ExitCode::from(EXIT_NOT_FOUND)),
+    if were_members {
+        ctl.done()
+    } else {
+        Ok(ExitCode::from(EXIT_NOT_FOUND))
     }
 }

@@ -4,6 +4,8 @@ mod password;
 mod print;
 mod table;
 
+use std::process::ExitCode;
+
 pub use password::read_password;
 pub use print::plain_lines;
 pub use table::{Cell, cell, facts, plain, span, table};
@@ -25,4 +27,13 @@ pub enum Output {
     Table,
     /// JSON, for scripts.
     Json,
+}
+
+/// The exit code of a command that worked, and may have found a problem.
+pub fn exit_code(is_ok: bool) -> ExitCode {
+    if is_ok {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(EXIT_PROBLEM_FOUND)
+    }
 }

@@ -65,7 +65,8 @@ pub(super) fn write_list(
     lines: &mut BackupOutput<'_>,
     mut progress: Progress,
 ) -> anyhow::Result<String> {
-    let (name, mut export) = (list.as_str(), Export::new(list, Format::Json));
+    let name = list.as_str();
+    let mut export = Export::new(list, Format::Json);
     export.is_json_lines = true;
     while let Some(after) = export.wanted() {
         let page = ctl.get(&format!(
@@ -103,7 +104,8 @@ pub(super) fn restore_list(
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
-    let (name, mut count) = (list.as_str(), 0);
+    let name = list.as_str();
+    let mut count = 0;
     loop {
         let (mut batch, mut bytes) = (Vec::<Value>::new(), 0);
         while batch.len() < BATCH

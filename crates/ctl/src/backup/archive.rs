@@ -159,7 +159,8 @@ impl Archive {
         };
         let mut input = BackupLines::open(Some(source.path()))?;
         let mut last = input.next_line()?.with_context(|| format!("{name} is empty"))?;
-        let (head, mut earlier) = (head_of(&last).with_context(|| name.clone())?, Checksum::new());
+        let head = head_of(&last).with_context(|| name.clone())?;
+        let mut earlier = Checksum::new();
         while let Some(line) = input.next_line().with_context(|| format!("{name} is damaged"))? {
             earlier.add(last.text.as_bytes());
             earlier.add(b"\n");

@@ -12,7 +12,8 @@ use time::OffsetDateTime;
 pub(super) fn timestamp(head: &Value) -> Option<String> {
     let time = OffsetDateTime::from_unix_timestamp(head["taken_at_s"].as_i64()?).ok()?;
     let (year, month, day) = time.to_calendar_date();
-    let ((hour, minute, second), month) = (time.to_hms(), u8::from(month));
+    let (hour, minute, second) = time.to_hms();
+    let month = u8::from(month);
     Some(format!(
         "{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z"
     ))

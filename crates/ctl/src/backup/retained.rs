@@ -88,7 +88,9 @@ pub(super) fn restore_lines(
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
-    let (mut batch, mut bytes, mut tally) = (Vec::new(), 0, Tally::default());
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    let mut tally = Tally::default();
     while let Some(line) = lines.next_line()? {
         batch.push(message_of(&line)?);
         bytes += line.text.len();

@@ -13,9 +13,10 @@ use crate::{Ctl, Refused, parse, typed};
 /// Prints the effect of these rules. `None`: the rules are switched off.
 pub(super) fn show(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<ExitCode> {
     let preview = fetch(ctl, items)?;
-    match ctl.is_json() {
-        true => ctl.write_json(&preview),
-        false => print(ctl, &preview),
+    if ctl.is_json() {
+        ctl.write_json(&preview)
+    } else {
+        print(ctl, &preview)
     }
 }
 
@@ -40,9 +41,10 @@ pub(crate) fn print(ctl: &Ctl<'_>, preview: &Value) -> anyhow::Result<ExitCode> 
 /// Formats the affected sessions and users, and their numbers.
 fn text(preview: &RulesPreview) -> String {
     let rows: Vec<[String; 5]> = preview.items.iter().flat_map(rows).collect();
-    let mut text = match rows.is_empty() {
-        true => String::new(),
-        false => table(["CLIENT", "USER", "STATE", "WOULD", "TOPICS"], rows) + "\n",
+    let mut text = if rows.is_empty() {
+        String::new()
+    } else {
+        table(["CLIENT", "USER", "STATE", "WOULD", "TOPICS"], rows) + "\n"
     };
     for (name, counts) in [("sessions", &preview.sessions), ("stored users", &preview.users)] {
         let PreviewCounts {
