@@ -94,7 +94,7 @@ fn with_configuration(
     let is_open = |listener: &Listener<'_>| {
         listener.lines.get("allow_anonymous") == Some("true") && listener.lines.get("auth_order").is_none()
     };
-    // With users, a client that sends a name needs its password.
+    // A client that sends a name needs its password if there are users.
     if !authentication.has_logins() && checked.iter().any(is_open) {
         authorization.report_unverified_names(findings);
     }

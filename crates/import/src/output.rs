@@ -195,13 +195,14 @@ impl Output {
     pub(super) fn place_access(&mut self, destination: Destination, findings: &mut Findings) {
         let is_stored = destination == Destination::Cluster;
         let mut is_possible = |user: &User| {
-            let checked = match is_stored {
-                true => access_lists::users::check(&UserRequest {
+            let checked = if is_stored {
+                access_lists::users::check(&UserRequest {
                     name: user.name.clone(),
                     ..UserRequest::default()
                 })
-                .map_err(|error| error.to_string()),
-                false => check_user_name(&user.name).map_err(str::to_owned),
+                .map_err(|error| error.to_string())
+            } else {
+                check_user_name(&user.name).map_err(str::to_owned)
             };
             let reported = checked.map_err(|problem| {
                 findings.warning(
@@ -227,14 +228,16 @@ impl Output {
             .sections
             .iter()
             .any(|(_, lines)| lines.get("publish_url").is_some());
-        let text = match is_stored {
+        let text = if !is_stored {
+            self.rules.take()
+        } else if asks_service {
             // A denial of the rest would decide before the login service.
-            true if asks_service => None,
+            None
+        } else {
             // Without this file, a node of a cluster that lacks the rules would allow everything.
-            true => self.rules.as_ref().map(|_| {
+            self.rules.as_ref().map(|_| {
                 "# The rules are stored in the cluster: see `flotilla ctl rules`.\ndeny all #\n".to_owned()
-            }),
-            false => self.rules.take(),
+            })
         };
         if let Some(text) = text {
             let file = self.add_file("rules", text);

@@ -107,9 +107,10 @@ fn word(text: &str, plain: &str) -> Result<String, Unwritable> {
         )));
     }
     let is_plain = |sign: char| sign.is_alphanumeric() || "_-.@".contains(sign) || plain.contains(sign);
-    Ok(match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("\"{text}\""),
+    Ok(if !text.is_empty() && text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("\"{text}\"")
     })
 }
 

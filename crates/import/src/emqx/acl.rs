@@ -104,9 +104,10 @@ pub(super) fn convert(
 /// Reports a rule that cannot be converted. Without an `allow` rule, clients can do less than
 /// before; without a `deny` rule, more.
 pub(super) fn leave_out(allows: bool, place: &SourceLine, problem: &str, findings: &mut Findings) {
-    match allows {
-        true => findings.warning(place, "", format!("{problem}; the permission is left out")),
-        false => findings.error(place, "", problem),
+    if allows {
+        findings.warning(place, "", format!("{problem}; the permission is left out"));
+    } else {
+        findings.error(place, "", problem);
     }
 }
 
@@ -129,7 +130,8 @@ impl Reader {
                 );
             }
         };
-        let (clients, mut rules) = (read_who(who)?, Vec::new());
+        let clients = read_who(who)?;
+        let mut rules = Vec::new();
         for filter in filters {
             match self.topic(filter, action) {
                 Ok(Some(topic)) => rules.extend(clients.iter().map(|conditions| Rule {
@@ -165,14 +167,17 @@ impl Reader {
             _ => return Err("invalid topic: write \"a/b\" or {eq, \"a/b\"}".to_owned()),
         };
         check_literal(exact)?;
-        match exact.contains(['+', '#']) {
-            false => Ok(Some(Topic::Filter(exact.to_owned()))),
+        if !exact.contains(['+', '#']) {
+            Ok(Some(Topic::Filter(exact.to_owned())))
+        } else if action == Action::Publish {
             // The topic of a message has no wildcards.
-            true if action == Action::Publish => Ok(None),
-            true if self.allows => Err(format!(
+            Ok(None)
+        } else if self.allows {
+            Err(format!(
                 "`{{eq, \"{exact}\"}}` cannot be allowed without the filters within it: write \"{exact}\" for all of them"
-            )),
-            true => Ok(Some(Topic::Exact(exact.to_owned()))),
+            ))
+        } else {
+            Ok(Some(Topic::Exact(exact.to_owned())))
         }
     }
 
@@ -210,13 +215,13 @@ impl Reader {
 
 /// Refuses text that would be a placeholder in Flotilla, but is none or another one in EMQX.
 fn check_literal(text: &str) -> Result<(), String> {
-    match ["${", "%u", "%c"].iter().any(|begin| text.contains(begin)) {
-        true => Err(format!(
+    if ["${", "%u", "%c"].iter().any(|begin| text.contains(begin)) {
+        return Err(format!(
             "the placeholder in `{text}` is not supported here: EMQX 5 has `${{username}}`, `${{clientid}}` and \
              `${{cert_common_name}}`; `%u` and `%c` need the `--conf` of EMQX 4"
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 fn is_atom(term: &Term, name: &str) -> bool {
@@ -295,11 +300,11 @@ fn read_names(term: &Term) -> Result<Vec<String>, String> {
         (None, Some(name)) => vec![name],
         (None, None) => return Err(unsupported()),
     };
-    match names
+    if names
         .iter()
         .any(|name| name.contains(|sign| "\\.+*?()[]{}|^$".contains(sign)))
     {
-        true => Err(unsupported()),
-        false => Ok(names.into_iter().map(str::to_owned).collect()),
+        return Err(unsupported());
     }
+    Ok(names.into_iter().map(str::to_owned).collect())
 }

@@ -147,9 +147,10 @@ impl Authentication {
         output: &mut Output,
         findings: &mut Findings,
     ) -> bool {
-        let admission = match node.is_version_4 {
-            true => self.admission_in_version_4(listener, findings),
-            false => Ok(self.admission(listener, findings)),
+        let admission = if node.is_version_4 {
+            self.admission_in_version_4(listener, findings)
+        } else {
+            Ok(self.admission(listener, findings))
         };
         let admission = match self.methods.check_listener(listener).and(admission) {
             Ok(admission) => admission,

@@ -194,12 +194,13 @@ fn file_source(node: &Installation, acl: Option<&Path>, findings: &mut Findings)
 
 /// Whether operations without a matching rule are allowed. That is the default only in EMQX 5.
 fn allows_unmatched(node: &Installation, listeners: &[Listener<'_>], findings: &mut Findings) -> bool {
-    let settings: Vec<_> = match node.is_version_4 {
-        true => listeners
+    let settings: Vec<_> = if node.is_version_4 {
+        listeners
             .iter()
             .map(|listener| listener.mqtt("acl_nomatch"))
-            .collect(),
-        false => vec![node.settings.get("authorization.no_match")],
+            .collect()
+    } else {
+        vec![node.settings.get("authorization.no_match")]
     };
     let mut allows = true;
     for setting in &settings {

@@ -82,9 +82,10 @@ impl Reader<'_> {
                 let is_opened = self.next() == Some('<') && self.next() == Some('"');
                 let text = self.quoted('"')?;
                 while self.rest.next_if(|next| *next != '>' && *next != '\n').is_some() {}
-                match is_opened && self.next() == Some('>') && self.next() == Some('>') {
-                    true => Ok(Term::Text(text)),
-                    false => Err("invalid text: write \"text\"".to_owned()),
+                if is_opened && self.next() == Some('>') && self.next() == Some('>') {
+                    Ok(Term::Text(text))
+                } else {
+                    Err("invalid text: write \"text\"".to_owned())
                 }
             }
             first if first.is_alphanumeric() => {

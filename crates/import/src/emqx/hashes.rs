@@ -105,9 +105,10 @@ fn named(name: &str, salt_position: &str, hash: &str, salt: &[u8]) -> Result<Str
         "sha" => Ok(salted(&format!("sha1{ending}"), salt, hash)),
         "md5" | "sha1" | "sha256" | "sha512" => Ok(salted(&format!("{name}{ending}"), salt, hash)),
         "plain" => {
-            let password = match is_suffix {
-                true => hash.as_bytes().strip_suffix(salt),
-                false => hash.as_bytes().strip_prefix(salt),
+            let password = if is_suffix {
+                hash.as_bytes().strip_suffix(salt)
+            } else {
+                hash.as_bytes().strip_prefix(salt)
             };
             let problem = "the plain password does not contain its salt, so EMQX refuses it too";
             password.map(of_password).ok_or_else(|| problem.to_owned())

@@ -149,9 +149,10 @@ impl Reader<'_> {
             _ => {
                 let is_quoted = self.rest.peek() == Some(&'"');
                 let value = self.words(&[',', '}', ']', '\n'])?;
-                match value == "null" && !is_quoted {
-                    true => self.add(path, Statement::Null),
-                    false => self.add(path, Statement::Value(value)),
+                if value == "null" && !is_quoted {
+                    self.add(path, Statement::Null);
+                } else {
+                    self.add(path, Statement::Value(value));
                 }
                 Ok(())
             }

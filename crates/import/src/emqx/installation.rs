@@ -53,9 +53,10 @@ impl Installation {
             missing_includes: Vec::new(),
             check,
         };
-        match node.is_version_4 {
-            true => version_4::read(&mut node, conf, findings)?,
-            false => node.read_layers(conf, findings)?,
+        if node.is_version_4 {
+            version_4::read(&mut node, conf, findings)?;
+        } else {
+            node.read_layers(conf, findings)?;
         }
         let text = "`EMQX_…` environment variables override these files, and bans are in the database \
                     of EMQX: neither is imported";
@@ -65,10 +66,12 @@ impl Installation {
 
     fn read_layers(&mut self, conf: &Path, findings: &mut Findings) -> anyhow::Result<()> {
         let in_etc = |name: &str| Some(self.folders.etc.join(name)).filter(|path| path.exists());
-        let (base, named) = (in_etc("base.hocon"), Some(conf.to_owned()));
-        let (main, dashboard) = match conf.ends_with("cluster.hocon") {
-            true => (in_etc("emqx.conf"), named),
-            false => (named, None),
+        let base = in_etc("base.hocon");
+        let named = Some(conf.to_owned());
+        let (main, dashboard) = if conf.ends_with("cluster.hocon") {
+            (in_etc("emqx.conf"), named)
+        } else {
+            (named, None)
         };
         if let Some(main) = &main {
             // The place of the other files depends on `node.data_dir`.

@@ -157,9 +157,10 @@ pub(super) fn report_rest(settings: &Settings, findings: &mut Findings) {
             findings.error(&setting.place, &setting.key, text);
             continue;
         };
-        let key = match setting.key == path {
-            true => parts[..length].join("."),
-            false => setting.key.clone(),
+        let key = if setting.key == path {
+            parts[..length].join(".")
+        } else {
+            setting.key.clone()
         };
         let is_zero = ["0", "0s"].contains(&setting.value.as_str());
         // Below the key, such as in the options of a hook, `false` does not turn the feature off.
@@ -188,9 +189,10 @@ fn group_of(parts: &[&str]) -> Option<(&'static UnsupportedKeys, usize)> {
         _ => (0, false),
     };
     let covered = |key: &str| {
-        let names = match is_listener {
-            true => key.strip_prefix("L.")?.split('.'),
-            false => key.split('.'),
+        let names = if is_listener {
+            key.strip_prefix("L.")?.split('.')
+        } else {
+            key.split('.')
         };
         let own = parts.get(start..start + names.clone().count())?;
         let matches = names.zip(own).all(|(name, part)| name == "*" || name == *part);

@@ -30,7 +30,8 @@ pub(super) type Obstacle<'a> = (Option<&'a Setting>, &'static str);
 
 /// Converts the enabled listeners. EMQX 5 opens one of each type by default.
 pub(super) fn convert<'a>(node: &'a Installation, findings: &mut Findings) -> Vec<Listener<'a>> {
-    let (settings, mut listeners) = (&node.settings, Vec::new());
+    let settings = &node.settings;
+    let mut listeners = Vec::new();
     for (kind, protocol, port) in KINDS {
         let mut paths = settings.items(&format!("listeners.{kind}"));
         let default = format!("listeners.{kind}.default");
@@ -110,7 +111,8 @@ impl<'a> Listener<'a> {
 
     /// The values of a list, or of a text with commas.
     fn list(&self, key: &str) -> Vec<&'a str> {
-        let (settings, path) = (&self.node.settings, format!("{}.{key}", self.path));
+        let settings = &self.node.settings;
+        let path = format!("{}.{key}", self.path);
         let items = settings.items(&path).into_iter().chain([path]);
         let values = items.filter_map(|item| settings.value(&item));
         let values = values.flat_map(|value| value.split(',')).map(str::trim);

@@ -89,7 +89,8 @@ impl Users {
         skipped: &HashSet<String>,
         findings: &mut Findings,
     ) -> anyhow::Result<()> {
-        let (file, mut has_hashes) = (SourceLine::new(path, 0), false);
+        let file = SourceLine::new(path, 0);
+        let mut has_hashes = false;
         let read = rows::for_each(text, &["user_id"], |mut row| {
             if row.is_csv {
                 row.values
@@ -103,10 +104,8 @@ impl Users {
                 let text = "unknown column, so it may restrict users: remove it from a copy of the file";
                 findings.error(&file, column, text);
             }
-            let (name, place) = (
-                value(&row, "user_id").unwrap_or_default(),
-                SourceLine::new(path, row.line),
-            );
+            let name = value(&row, "user_id").unwrap_or_default();
+            let place = SourceLine::new(path, row.line);
             if skipped.contains(name) {
                 return Ok(());
             }

@@ -118,7 +118,8 @@ fn read_list(node: &mut Installation, path: &Path, findings: &mut Findings) -> a
 
 fn read_file(node: &mut Installation, file: &Path, depth: usize) -> anyhow::Result<()> {
     for (number, line) in text_file::lines(&text_file::read(file)?) {
-        let (line, place) = (without_comment(line), SourceLine::new(file, number));
+        let line = without_comment(line);
+        let place = SourceLine::new(file, number);
         if let Some(name) = line.strip_prefix("include ") {
             ensure!(
                 depth < INCLUDES_MAX,

@@ -42,9 +42,10 @@ impl Import {
         if line.key == "per_listener_settings" {
             return self.per_listener_settings(line.boolean()?).map(|()| true);
         }
-        let security = match self.per_listener {
-            true => &mut self.listeners[listener].security,
-            false => &mut self.security,
+        let security = if self.per_listener {
+            &mut self.listeners[listener].security
+        } else {
+            &mut self.security
         };
         match line.key {
             "allow_anonymous" => security.allow_anonymous = Some(line.boolean()?),

@@ -117,12 +117,13 @@ impl Bridge {
         if self.address.is_none() {
             self.address = Some(socket_address(line.word())?);
         }
-        Ok(match has_further {
-            true => Counterpart::Missing(
+        Ok(if has_further {
+            Counterpart::Missing(
                 "only the first address is converted: for failover, use a load balancer in front of \
                  the remote brokers",
-            ),
-            false => Counterpart::Same,
+            )
+        } else {
+            Counterpart::Same
         })
     }
 

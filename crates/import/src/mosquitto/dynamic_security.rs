@@ -104,10 +104,8 @@ pub(super) fn import(path: &Path, output: &mut Output, findings: &mut Findings) 
     let mut users = Vec::new();
     let mut lines = LineFinder::new(&text);
     for client in &file.clients {
-        let (name, place) = (
-            &client.username,
-            SourceLine::new(path, lines.find(&client.username)),
-        );
+        let name = &client.username;
+        let place = SourceLine::new(path, lines.find(&client.username));
         match client.hash() {
             Ok(hash) => users.push(User::new(name, hash, &place)),
             Err(problem) => findings.warning(&place, name, problem),
@@ -142,16 +140,14 @@ impl Acl {
     /// The finding for an ACL that no rule can express.
     fn difference(&self) -> Option<(Severity, &'static str)> {
         match self.acltype.as_str() {
-            "subscribeLiteral" if self.topic.contains(['+', '#']) => Some(match self.allow {
-                true => (
-                    Severity::Warning,
-                    "`subscribeLiteral` with wildcards also allows the filters within it",
-                ),
-                false => (
-                    Severity::Error,
-                    "`subscribeLiteral` cannot deny a filter without its topics: use `subscribePattern`",
-                ),
-            }),
+            "subscribeLiteral" if self.topic.contains(['+', '#']) && self.allow => Some((
+                Severity::Warning,
+                "`subscribeLiteral` with wildcards also allows the filters within it",
+            )),
+            "subscribeLiteral" if self.topic.contains(['+', '#']) => Some((
+                Severity::Error,
+                "`subscribeLiteral` cannot deny a filter without its topics: use `subscribePattern`",
+            )),
             "unsubscribeLiteral" | "unsubscribePattern" if !self.allow => {
                 Some((Severity::Warning, "clients can always unsubscribe"))
             }

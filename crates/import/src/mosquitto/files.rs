@@ -13,23 +13,20 @@ use super::super::rules_text::{Action, RulesText};
 
 /// Adds a copy of a password file to the output, and returns its name. `None`: it is unusable.
 pub(super) fn copy_passwords(path: &Path, output: &mut Output, findings: &mut Findings) -> Option<PathBuf> {
-    let text = read(
-        path,
-        |text| PasswordFile::parse(text, [0; 32]).map(drop),
-        findings,
-    )?;
+    let text = read_passwords(path, findings)?;
     let note = "copied: later changes to this file do not reach Flotilla";
     findings.note(&SourceLine::new(path, 0), "", note);
     Some(output.add_file("users", format!("{OWN_FILE_LINE}\n{text}")))
 }
 
+fn read_passwords(path: &Path, findings: &mut Findings) -> Option<String> {
+    let check = |text: &str| PasswordFile::parse(text, [0; 32]).map(drop);
+    read(path, check, findings)
+}
+
 /// The users of a password file.
 pub(super) fn users(path: &Path, findings: &mut Findings) -> Option<Vec<User>> {
-    let text = read(
-        path,
-        |text| PasswordFile::parse(text, [0; 32]).map(drop),
-        findings,
-    )?;
+    let text = read_passwords(path, findings)?;
     let user = |(number, line): (usize, &str)| {
         let (name, hash) = line
             .split_once(':')

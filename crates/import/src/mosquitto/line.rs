@@ -84,9 +84,10 @@ impl<'a> Line<'a> {
 fn before_comment(text: &str) -> &str {
     let end = text.find(" #").or_else(|| text.find("\t#"));
     let text = end.map_or(text, |end| &text[..end]);
-    match text.starts_with('#') {
-        true => "",
-        false => text.trim_end(),
+    if text.starts_with('#') {
+        ""
+    } else {
+        text.trim_end()
     }
 }
 

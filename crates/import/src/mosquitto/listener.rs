@@ -177,21 +177,20 @@ impl Listener {
         );
         lines.set("bind", address.to_string());
         if self.is_websocket {
-            match self.origins.is_empty() {
-                true => findings.note(
+            if self.origins.is_empty() {
+                findings.note(
                     place,
                     "protocol",
                     "web pages from other hosts cannot connect: add them to `allowed_origins` of \
                      the listener",
-                ),
-                false => {
-                    lines.set("allowed_origins", self.origins.clone());
-                    findings.warning(
-                        place,
-                        "websockets_origin",
-                        "pages from the broker's own host can connect as well",
-                    );
-                }
+                );
+            } else {
+                lines.set("allowed_origins", self.origins.clone());
+                findings.warning(
+                    place,
+                    "websockets_origin",
+                    "pages from the broker's own host can connect as well",
+                );
             }
         }
         self.certificate_lines(&mut lines, findings);
@@ -273,9 +272,10 @@ impl Listener {
     /// IPv6.
     fn unspecified_address(&self) -> IpAddr {
         let has_ipv6 = || TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
-        match self.is_ipv6.unwrap_or_else(has_ipv6) {
-            true => Ipv6Addr::UNSPECIFIED.into(),
-            false => Ipv4Addr::UNSPECIFIED.into(),
+        if self.is_ipv6.unwrap_or_else(has_ipv6) {
+            Ipv6Addr::UNSPECIFIED.into()
+        } else {
+            Ipv4Addr::UNSPECIFIED.into()
         }
     }
 }

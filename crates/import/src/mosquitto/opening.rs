@@ -68,9 +68,10 @@ impl Import {
                 self.findings.warning(place, key, text);
                 continue;
             }
-            let mut security = match self.per_listener {
-                true => listener.security.clone(),
-                false => self.security.clone(),
+            let mut security = if self.per_listener {
+                listener.security.clone()
+            } else {
+                self.security.clone()
             };
             security.allow_anonymous = listener.allows_anonymous.or(security.allow_anonymous);
             opened.push(Convertible {

@@ -153,10 +153,8 @@ impl TopicLine {
     fn parent_difference(&self, table: &[Prefixes], direction: Direction) -> Option<String> {
         let filter = self.filter(direction);
         let parent = filter.strip_suffix("/#")?;
-        let (before, now) = (
-            self.prefixes.replace(parent, direction)?,
-            translate(table, parent, direction),
-        );
+        let before = self.prefixes.replace(parent, direction)?;
+        let now = translate(table, parent, direction);
         (before != now).then(|| {
             format!(
                 "the topic `{parent}` itself becomes `{now}` instead of `{before}`; those below it are exact"
@@ -196,9 +194,10 @@ impl<'a> Mapping<'a> {
         let mut mapping = Self::default();
         for line in lines {
             let mut entries = line.possible_entries();
-            match prefers_long {
-                true => entries.reverse(),
-                false => entries.sort_by_key(|entry| entry.local.len() < line.prefixes.local.len()),
+            if prefers_long {
+                entries.reverse();
+            } else {
+                entries.sort_by_key(|entry| entry.local.len() < line.prefixes.local.len());
             }
             if let Err(reason) = mapping.add(line, entries) {
                 mapping.left_out.push((line, reason));
@@ -210,7 +209,8 @@ impl<'a> Mapping<'a> {
     /// Adds a line, with the first of these entries that changes no other line, if it needs one.
     fn add(&mut self, line: &'a TopicLine, entries: Vec<Prefixes>) -> Result<(), String> {
         for &direction in line.directions {
-            let (filters, (key, max)) = (self.filters(direction), key_and_limit(direction));
+            let filters = self.filters(direction);
+            let (key, max) = key_and_limit(direction);
             if filters.len() >= max && !filters.contains(&line.filter(direction)) {
                 return Err(format!(
                     "`{key}` has room for {max} filters: combine some with wildcards"
