@@ -73,9 +73,10 @@ cargo xtask COMMAND
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let done = match fuzz::is_compiling() {
-        true => fuzz::compile(&args),
-        false => dispatch(&args),
+    let done = if fuzz::is_compiling() {
+        fuzz::compile(&args)
+    } else {
+        dispatch(&args)
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -94,7 +94,8 @@ fn from_row(row: &Row, now_ms: u64) -> anyhow::Result<Ban> {
             .map_err(|error| anyhow!("`duration`: {error}"))?
             .map(|span| span.get().as_secs()),
     };
-    let (ban, until_ms) = (checked(&request, now_ms)?, time_ms(row, "until")?);
+    let ban = checked(&request, now_ms)?;
+    let until_ms = time_ms(row, "until")?;
     ensure!(
         ban.until_ms.and(until_ms).is_none(),
         "give either `duration` or `until`"

@@ -246,7 +246,8 @@ fn lifted(old: &Rules, new: &Rules, file: Option<&Rules>) -> Vec<String> {
 fn review_bans(in_force: Vec<Ban>, change: &mut ChangeAccess) -> Option<String> {
     let target = |ban: &Ban| (ban.kind, ban.value.clone());
     let mut known: HashMap<_, Ban> = in_force.into_iter().map(|ban| (target(&ban), ban)).collect();
-    let (keeps_longer, mut shorter) = (change.keeps_longer_bans, Vec::new());
+    let keeps_longer = change.keeps_longer_bans;
+    let mut shorter = Vec::new();
     change.bans.retain(|ban| {
         let longer = known.get(&target(ban)).filter(|known| outlasts(known, ban));
         // Files have whole seconds.
@@ -260,12 +261,16 @@ fn review_bans(in_force: Vec<Ban>, change: &mut ChangeAccess) -> Option<String> 
         }
         is_stored
     });
-    let targets = some_of(Some(shorter).filter(|shorter| !shorter.is_empty())?.into_iter());
-    Some(match keeps_longer {
-        true => format!(
+    if shorter.is_empty() {
+        return None;
+    }
+    let targets = some_of(shorter.into_iter());
+    Some(if keeps_longer {
+        format!(
             "the longer ban of {targets} stays in force: to shorten it, edit it in the dashboard, or use `bans add --replace`"
-        ),
-        false => format!("the ban of {targets} now ends earlier"),
+        )
+    } else {
+        format!("the ban of {targets} now ends earlier")
     })
 }
 

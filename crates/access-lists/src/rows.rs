@@ -135,9 +135,10 @@ pub fn for_each(
         let line = row.line;
         visit(row).with_context(|| format!("line {line}"))
     };
-    match is_json(text) {
-        true => from_json(text, &mut visit),
-        false => from_csv(text, key_columns, &mut visit),
+    if is_json(text) {
+        from_json(text, &mut visit)
+    } else {
+        from_csv(text, key_columns, &mut visit)
     }
 }
 
@@ -189,9 +190,10 @@ fn column_name(text: &str) -> String {
 }
 
 fn from_json(text: &str, visit: Visit<'_>) -> anyhow::Result<()> {
-    let objects: Result<Vec<&RawValue>, _> = match text.trim_start().starts_with('[') {
-        true => serde_json::from_str(text),
-        false => serde_json::Deserializer::from_str(text).into_iter().collect(),
+    let objects: Result<Vec<&RawValue>, _> = if text.trim_start().starts_with('[') {
+        serde_json::from_str(text)
+    } else {
+        serde_json::Deserializer::from_str(text).into_iter().collect()
     };
     let (mut line, mut counted) = (1, 0);
     for object in objects.context("invalid JSON")? {
@@ -224,9 +226,10 @@ fn json_values(object: &RawValue) -> serde_json::Result<BTreeMap<String, String>
     let mut values = BTreeMap::new();
     for (name, value) in fields {
         let Some(value) = value else { continue };
-        let items: Vec<&RawValue> = match value.get().starts_with('[') {
-            true => serde_json::from_str(value.get())?,
-            false => vec![value],
+        let items: Vec<&RawValue> = if value.get().starts_with('[') {
+            serde_json::from_str(value.get())?
+        } else {
+            vec![value]
         };
         let texts: serde_json::Result<Vec<String>> = items.into_iter().map(text).collect();
         values.insert(column_name(&name), texts?.join(","));

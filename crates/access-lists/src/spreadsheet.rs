@@ -56,9 +56,10 @@ pub(crate) fn mark(value: String) -> String {
             text_file::escape(&serde_json::json!(value).to_string(), &[])
         );
     }
-    match needs_mark(&value) {
-        true => format!("'{value}"),
-        false => value,
+    if needs_mark(&value) {
+        format!("'{value}")
+    } else {
+        value
     }
 }
 

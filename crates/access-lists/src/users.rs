@@ -58,9 +58,10 @@ pub fn hash_password(user: &mut UserRequest, fast: bool) -> anyhow::Result<()> {
     let Some(password) = user.password.take() else {
         return Ok(());
     };
-    let hashes = match fast {
-        true => vec![PasswordHash::sha256(password.as_bytes(), rand::random())],
-        false => passwords::hashes(&password, user.scram == Some(true))?,
+    let hashes = if fast {
+        vec![PasswordHash::sha256(password.as_bytes(), rand::random())]
+    } else {
+        passwords::hashes(&password, user.scram == Some(true))?
     };
     let hashes: Vec<String> = hashes.iter().map(PasswordHash::to_string).collect();
     user.password_hash = Some(hashes.join(" "));

@@ -42,9 +42,10 @@ impl Cidr {
     /// A text that is the same for equal blocks: without host bits, and without a prefix length if
     /// the block is a single address.
     pub fn canonical(&self) -> String {
-        match self.0.prefix_len() == self.0.max_prefix_len() {
-            true => self.0.addr().to_string(),
-            false => self.0.trunc().to_string(),
+        if self.0.prefix_len() == self.0.max_prefix_len() {
+            self.0.addr().to_string()
+        } else {
+            self.0.trunc().to_string()
         }
     }
 

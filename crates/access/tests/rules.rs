@@ -408,10 +408,11 @@ fn model_subscribes(rules: &[(bool, String)], wanted: &str, world: &[TopicName])
         let set = of(filter);
         let touches = wanted.iter().zip(&set).any(|(a, b)| *a && *b);
         let holds = wanted.iter().zip(&set).all(|(a, b)| !*a || *b);
-        match is_allowed {
-            false if touches => return false,
-            true if holds => return true,
-            _ => {}
+        if !*is_allowed && touches {
+            return false;
+        }
+        if *is_allowed && holds {
+            return true;
         }
     }
     false
@@ -455,10 +456,12 @@ proptest! {
         let world = world();
         let permissions = permissions(&text_of(&rules), &anna());
         let mut matched = world.iter().filter(|topic| is_in(&wanted, topic.as_str()));
-        let expected = match matched.any(|topic| model_allows(&rules, topic.as_str())) {
-            _ if model_subscribes(&rules, &wanted, &world) => Coverage::Whole,
-            true => Coverage::Part,
-            false => Coverage::Nothing,
+        let expected = if model_subscribes(&rules, &wanted, &world) {
+            Coverage::Whole
+        } else if matched.any(|topic| model_allows(&rules, topic.as_str())) {
+            Coverage::Part
+        } else {
+            Coverage::Nothing
         };
         prop_assert_eq!(permissions.coverage(&filter(&wanted)), expected, "{:?} {}", rules, wanted);
     }

@@ -49,7 +49,7 @@ pub struct ClientView {
     pub shard: u32,
     /// User name of the client. Empty if anonymous.
     pub user: String,
-    /// Whether the session is kept after a disconnect.
+    /// Whether the session is persistent: it outlives the connection.
     #[serde(default)]
     #[schema(required)]
     pub persistent: bool,
@@ -188,7 +188,7 @@ pub struct ConnectionView {
     pub keep_alive_s: u32,
     /// Seconds since the client connected.
     pub connected_for_s: u64,
-    /// Whether the session is kept after a disconnect.
+    /// Whether the session is persistent: it outlives the connection.
     pub persistent: bool,
     /// Number of unacknowledged messages.
     pub in_flight: u32,

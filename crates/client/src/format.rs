@@ -62,9 +62,12 @@ impl Format {
             Self::Template(parts) => parts,
         };
         let mut text = Vec::new();
-        let mut add = |bytes: &[u8], kept: &[char]| match is_terminal {
-            true => text.extend_from_slice(printable(bytes, kept).as_bytes()),
-            false => text.extend_from_slice(bytes),
+        let mut add = |bytes: &[u8], kept: &[char]| {
+            if is_terminal {
+                text.extend_from_slice(printable(bytes, kept).as_bytes());
+            } else {
+                text.extend_from_slice(bytes);
+            }
         };
         for part in parts {
             match *part {

@@ -96,8 +96,8 @@ fn output_ended(error: &io::Error) -> Result<(), Failure> {
 }
 
 impl Subscriber<'_> {
-    /// Whether more is left than printing. An open QoS 2 flow counts in a kept session, whose next
-    /// subscriber would print the message again.
+    /// Whether more is left than printing. An open QoS 2 flow counts in a persistent session, whose
+    /// next subscriber would print the message again.
     fn needs_broker(&self) -> bool {
         !self.is_ending
             || self.subscriptions.awaits_answer()
@@ -229,9 +229,10 @@ impl Job for Subscriber<'_> {
         }
         // A retained message is removed only after it is written.
         self.removals.send(link)?;
-        match self.is_ending && !self.awaits_answer() && self.removals.is_done() {
-            true => Poll::Ready(Ok(())),
-            false => Poll::Pending,
+        if self.is_ending && !self.awaits_answer() && self.removals.is_done() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
         }
     }
 

@@ -162,7 +162,8 @@ impl Reservation {
 
     /// Changes the number of bytes at once, even above the pool's limit.
     pub fn resize(&mut self, bytes: usize) {
-        let (before, bytes) = (self.bytes, bytes as u64);
+        let before = self.bytes;
+        let bytes = bytes as u64;
         self.bytes = bytes;
         match bytes.checked_sub(before) {
             Some(0) => {}

@@ -106,10 +106,10 @@ impl PemFile {
             .filter(|block| labels.contains(&block.label.as_str()));
         let found = found.map(|block| self.decoded(block).map(CertificateDer::from));
         let found = found.collect::<Result<Vec<_>, _>>()?;
-        match found.is_empty() {
-            true => Err(self.wrong(format!("the file has no certificate{}", held(&blocks)))),
-            false => Ok(found),
+        if found.is_empty() {
+            return Err(self.wrong(format!("the file has no certificate{}", held(&blocks))));
         }
+        Ok(found)
     }
 
     /// The fields of all certificates, in the order of the file.
@@ -134,13 +134,13 @@ impl PemFile {
         let found = blocks.iter().filter(|block| block.label == "X509 CRL");
         let found = found.map(|block| self.decoded(block).map(CertificateRevocationListDer::from));
         let found = found.collect::<Result<Vec<_>, _>>()?;
-        match found.is_empty() {
-            true => Err(self.wrong(format!(
+        if found.is_empty() {
+            return Err(self.wrong(format!(
                 "the file has no revocation list: expected `-----BEGIN X509 CRL-----`{}",
                 held(&blocks)
-            ))),
-            false => Ok(found),
+            )));
         }
+        Ok(found)
     }
 
     /// The first private key.

@@ -29,10 +29,11 @@ pub fn escape<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     }
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        match is_escaped(character) {
+        if is_escaped(character) {
             // Writing to a String cannot fail.
-            true => _ = write!(escaped, "\\u{:04x}", u32::from(character)),
-            false => escaped.push(character),
+            _ = write!(escaped, "\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
         }
     }
     Cow::Owned(escaped)

@@ -85,9 +85,10 @@ impl StagedFile {
     /// The old file has an owner or group that this user cannot assign.
     pub fn require_same_owner(self) -> io::Result<Self> {
         let refusal = "its owner and group cannot be kept: run this as its owner, or with sudo";
-        match self.keeps_owner {
-            true => Ok(self),
-            false => Err(io::Error::new(ErrorKind::PermissionDenied, refusal)),
+        if self.keeps_owner {
+            Ok(self)
+        } else {
+            Err(io::Error::new(ErrorKind::PermissionDenied, refusal))
         }
     }
 

@@ -89,10 +89,10 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
 async fn measure(flotilla: &Path, kind: Kind, size: u64, within: Duration) -> Result<String> {
     let node = Nodes::start(flotilla, 1, CONFIG)?.cluster;
     let address = node.mqtt_addr(0);
-    let persistent = ConnectOptions::v311("bystander-kept").persistent();
+    let persistent = ConnectOptions::v311("bystander-persistent").persistent();
     let mut watched = Watched {
         live: Bystander::connect(address, ConnectOptions::v311("bystander-live"), LIMIT).await?,
-        kept: Bystander::connect(address, persistent, LIMIT).await?,
+        persistent: Bystander::connect(address, persistent, LIMIT).await?,
         node,
     };
     let load = Load::new(address, size)?;
@@ -107,7 +107,7 @@ async fn measure(flotilla: &Path, kind: Kind, size: u64, within: Duration) -> Re
 struct Watched {
     live: Bystander,
     /// Has a persistent session, so its messages go through the log of a shard.
-    kept: Bystander,
+    persistent: Bystander,
     node: Cluster,
 }
 
@@ -127,7 +127,7 @@ impl Watched {
         let cells = format!(
             "{seconds:.1} s | {} / {} ms | {} / {} MB",
             self.live.take_longest().await?.as_millis(),
-            self.kept.take_longest().await?.as_millis(),
+            self.persistent.take_longest().await?.as_millis(),
             usage.memory / 1_000_000,
             usage.disk / 1_000_000,
         );

@@ -22,7 +22,7 @@ pub(crate) struct Part {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PartKind {
     Tests,
-    /// Its tests get the program and the commit of the last release, and also run if ignored.
+    /// The tests get the program and the commit of the last release, and also run if ignored.
     Upgrade,
     /// It runs the fuzzer instead of tests.
     Fuzz,

@@ -238,9 +238,12 @@ impl KeySet {
     /// # Errors
     /// The text is not a key set, or has no usable key.
     pub fn add_jwks(&mut self, text: &str) -> Result<(), KeysError> {
-        let set: Map<String, Value> = serde_json::from_str(text).map_err(|error| match error.is_data() {
-            true => KeysError::Jwks,
-            false => KeysError::Json(error.line()),
+        let set: Map<String, Value> = serde_json::from_str(text).map_err(|error| {
+            if error.is_data() {
+                KeysError::Jwks
+            } else {
+                KeysError::Json(error.line())
+            }
         })?;
         let keys = set.get("keys").and_then(Value::as_array).ok_or(KeysError::Jwks)?;
         let mut usable = keys

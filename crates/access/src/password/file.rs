@@ -231,10 +231,10 @@ impl Entry {
             PasswordHash::Scram(verifier) => self.scram.replace(verifier).is_some(),
             hash => self.hash.replace(hash).is_some(),
         };
-        match is_second {
-            true => Err("this user already has a hash of this kind"),
-            false => Ok(()),
+        if is_second {
+            return Err("this user already has a hash of this kind");
         }
+        Ok(())
     }
 
     /// The lines of the user without the name.

@@ -23,7 +23,7 @@ impl VerifiedPasswords {
     /// Whether this is the user's verified password.
     pub fn matches(&mut self, user: &str, revision: u64, password: &[u8]) -> bool {
         let (key, digest) = self.entry(user, revision, password);
-        // Nobody can predict a digest, so the time of this comparison reveals nothing.
+        // Digests are unpredictable, so the time of this comparison reveals nothing.
         let is_same = self.digests.get(&key) == Some(&digest);
         if is_same {
             self.digests.insert(key, digest);

@@ -75,7 +75,7 @@ impl Condition {
             // Clients with a token have a user name.
             Self::Group(_) | Self::Claim { .. } if principal.user.is_none() => Some(false),
             // The client's token may have contained further groups.
-            Self::Group(_) => Some(true).filter(|_| self.holds(principal, groups)),
+            Self::Group(_) => self.holds(principal, groups).then_some(true),
             _ => None,
         }
     }

@@ -74,12 +74,12 @@ fn read_group(group: &Word, members: &[Word], rules: &mut Rules) -> Result<(), S
 /// Refuses names with wildcards or brackets, which would match no client.
 fn check_name(name: &str) -> Result<(), String> {
     let is_other = name.contains('*') || name.starts_with(['[', '(', '<']) || name.starts_with("user=");
-    match is_other {
-        true => Err(format!(
+    if is_other {
+        return Err(format!(
             "`{name}` is not a name: write plain names, as in `anna,dora`, and put names with special characters in double quotes"
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// The word itself as a name, and all names if it is a list.
@@ -143,9 +143,12 @@ fn read_alternatives(word: &Word, effect: Effect) -> Result<Vec<Condition>, Stri
         // The quotes may enclose the whole list.
         Effect::Deny => word.possible_items(),
     };
-    let whole = |item: &&str| match item.starts_with(&prefix) {
-        true => (*item).to_owned(),
-        false => format!("{prefix}{item}"),
+    let whole = |item: &&str| {
+        if item.starts_with(&prefix) {
+            (*item).to_owned()
+        } else {
+            format!("{prefix}{item}")
+        }
     };
     let items: Vec<String> = items.iter().map(whole).collect();
     let items: Vec<&str> = items.iter().map(String::as_str).collect();

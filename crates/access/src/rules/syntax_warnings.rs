@@ -59,9 +59,10 @@ fn of_own_topic(topic: &Word, allows: bool) -> Option<String> {
             "`{text}` has mosquitto's %u or %c, which is replaced even within a word: write ${{user}} or ${{client}}"
         ));
     }
-    let warning = match allows && topic.items().len() > 1 {
-        true => "is one topic, and not a list: write one rule for each",
-        false => of_topic(text)?,
+    let warning = if allows && topic.items().len() > 1 {
+        "is one topic, and not a list: write one rule for each"
+    } else {
+        of_topic(text)?
     };
     (!topic.is_quoted).then(|| format!("`{text}` {warning}, or put it in double quotes if it is meant"))
 }

@@ -152,9 +152,12 @@ impl Template {
             Self::Places(levels) if !levels.iter().flatten().all(is_known) => levels,
             _ => return Some((self.fill(principal, effect, &[])?, true)),
         };
-        let any = |level: &Vec<Part>| match level.iter().all(is_known) {
-            true => level.clone(),
-            false => vec![Part::Text("+".to_owned())],
+        let any = |level: &Vec<Part>| {
+            if level.iter().all(is_known) {
+                level.clone()
+            } else {
+                vec![Part::Text("+".to_owned())]
+            }
         };
         let widened = Self::Places(levels.iter().map(any).collect());
         Some((widened.fill(principal, effect, &[])?, false))

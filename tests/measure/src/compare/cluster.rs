@@ -204,7 +204,7 @@ impl Row {
         format!("{reached} | {}", verdict(is_met))
     }
 
-    /// In seconds. `None` if a run has no gap, because the subscriber was not disconnected.
+    /// The longest gap in seconds. `None` if a run did not disconnect the subscriber.
     fn longest_gap(&self) -> Option<f64> {
         let gaps: Option<Vec<f64>> = self.own.runs.iter().map(|run| run.latency_max_seconds).collect();
         gaps?.into_iter().reduce(f64::max)
