@@ -7,6 +7,7 @@ mod encoding;
 pub mod meta;
 mod offsets;
 pub mod placement;
+pub mod protocol;
 pub mod shard;
 mod spread;
 

@@ -3,7 +3,7 @@
 use cluster_proto::meta_command::Command;
 use cluster_proto::route_change::Destination;
 use cluster_proto::{ChangeRoutes, RaiseProtocol, RouteChange, RoutePattern};
-use cluster_state::meta::{FILTERS_MIN, RETIREMENT_PROTOCOL, SAMPLE_MAX};
+use cluster_state::meta::{FILTERS_MIN, SAMPLE_MAX};
 use mqtt_topic::{TopicFilter, TopicName};
 use proptest::prelude::*;
 
@@ -98,7 +98,7 @@ fn a_fleet_that_comes_online_site_by_site_needs_few_patterns() {
 fn patterns_get_wider_at_their_limit_and_spare_the_reports() {
     for (site, kinds) in [("site-N", 5), ("site-N", 12), ("city-N/street-N", 5)] {
         let mut meta = Meta::new();
-        let version = RETIREMENT_PROTOCOL;
+        let version = cluster_state::protocol::PATTERN_RETIREMENT;
         assert!(meta.apply(Command::RaiseProtocol(RaiseProtocol { version })));
         let mut all = Vec::new();
         for number in 0..40 {

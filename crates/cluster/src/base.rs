@@ -6,12 +6,14 @@ mod errors;
 mod fault_injection;
 mod node_queues;
 mod observer;
-pub(crate) mod protocol;
 mod refusal_page;
 pub(crate) mod simulation_env;
 mod status_log;
+pub(crate) mod times;
 mod view;
 
+pub(crate) use crate::fault;
+pub(crate) use cluster_state::protocol;
 pub(crate) use config::STATE_CACHE_BYTES;
 pub use config::{AckLevel, Config, PeerConfig};
 pub use ending::{Ended, Ending};

@@ -20,16 +20,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::local::LocalNode;
+use crate::base::fault;
+use crate::base::times::RENEWAL_GAP;
+use crate::local::{LocalNode, Phase};
 use crate::meta::MetaGroup;
 
 use diagnosis::{Observations, finding};
 use probation::Probation;
 use stalls::Stalls;
-
-/// Time in which all members have reported to a new leader. Until then its findings are incomplete,
-/// and sick nodes would pass their leaderships to each other.
-const REPORT_GRACE_PERIOD: Duration = Duration::from_millis(1500);
+use watch::Watch;
 
 /// This node's health, and what it knows of the others'.
 pub(crate) struct Health {
@@ -55,8 +54,6 @@ struct State {
     is_deaf: bool,
     stalls: Stalls,
     probation: Probation,
-    /// This incarnation has stopped serving for good.
-    is_out: bool,
     /// The time of the leader's last answer.
     heard: Option<Instant>,
     findings: Vec<Finding>,
@@ -66,12 +63,13 @@ struct State {
 }
 
 impl State {
-    /// Replaces the findings. Those about other nodes stay for a moment after their last mention.
+    /// Replaces the findings. Those about other nodes stay until a new leader has heard all members.
+    /// Otherwise sick nodes would pass their leaderships to each other.
     fn take_findings(&mut self, latest: &[Finding], own: NodeId, now: Instant) {
         self.named
             .extend(latest.iter().map(|finding| (finding.node_id(), now)));
         self.named
-            .retain(|node, at| *at == now || *node != own && now < *at + REPORT_GRACE_PERIOD);
+            .retain(|node, at| *at == now || *node != own && now < *at + RENEWAL_GAP);
         let is_kept = |old: &Finding| {
             self.named.contains_key(&old.node_id()) && latest.iter().all(|new| new.node != old.node)
         };
@@ -92,7 +90,8 @@ impl Health {
         }
     }
 
-    fn observed(&self, report: HealthReport, serving: Vec<NodeId>, is_deaf: bool, lease: Duration) {
+    fn observed(&self, watch: &Watch, is_deaf: bool, lease: Duration) {
+        let serving = watch.serving();
         let mut state = self.state.lock();
         let now = Instant::now();
         // A node that has lost its lease while others serve is the sick one.
@@ -100,7 +99,8 @@ impl Health {
             let cut_off = finding(self.local.id, Symptom::Unreachable, Restriction::Leadership);
             state.probation.note(cut_off, now);
         }
-        state.observed = report;
+        state.observed = watch.report();
+        state.silent = watch.silent(lease);
         state.serving = serving;
         state.is_deaf = is_deaf;
     }
@@ -119,7 +119,7 @@ impl Health {
     /// Whether this node is on its way into service. It is expected to be behind, and nobody waits
     /// for it.
     fn is_catching_up(&self) -> bool {
-        !self.local.lease.is_ready() && !self.state.lock().is_out
+        !self.local.lease.keeps_clients() && !self.local.lease.is_in(Phase::Sick)
     }
 
     /// The report for a renewal.
@@ -128,7 +128,7 @@ impl Health {
         let state = self.state.lock();
         let mut report = HealthReport {
             recovering: state.probation.finding(Instant::now()),
-            is_out: state.is_out,
+            is_out: self.local.lease.is_in(Phase::Sick),
             ..state.observed.clone()
         };
         report.is_late |= state.stalls.are_recent();
@@ -142,7 +142,7 @@ impl Health {
     }
 
     /// Takes in the leader's findings. Returns this node's restriction.
-    pub(crate) fn apply_lease(&self, lease: &Lease, is_ready: bool) -> Restriction {
+    pub(crate) fn apply_lease(&self, lease: &Lease) -> Restriction {
         let mut state = self.state.lock();
         let now = Instant::now();
         let own = |findings: &[Finding]| {
@@ -158,7 +158,7 @@ impl Health {
         state.take_findings(&lease.findings, self.local.id, now);
         let restriction = own.map_or(Restriction::None, |own| own.restriction());
         // A node that has not served yet has harmed nobody. It only waits for the symptom to end.
-        let is_on_probation = is_ready || state.probation.finding(now).is_some();
+        let is_on_probation = self.local.lease.keeps_clients() || state.probation.finding(now).is_some();
         match own {
             Some(_) if restriction == Restriction::None => state.probation.end(),
             Some(own) if !own.is_recovering && is_on_probation => state.probation.note(own, now),
@@ -167,11 +167,6 @@ impl Health {
         drop(state);
         log_change(before, own);
         restriction
-    }
-
-    /// Records whether this incarnation has stopped serving for good. Returns the value before.
-    pub(crate) fn set_out(&self, is_out: bool) -> bool {
-        std::mem::replace(&mut self.state.lock().is_out, is_out)
     }
 
     /// The leader's last finding about a node.
@@ -221,6 +216,7 @@ impl Health {
 
     /// Records that a new incarnation of a node has joined.
     pub(crate) fn note_join(&self, node: NodeId) {
+        fault!(self.local.config.faults, blames_restarts => return);
         self.joined.lock().insert(node, Instant::now());
     }
 
@@ -236,7 +232,8 @@ impl Health {
 
     /// Takes in a member's report, and names the sick nodes. Called on the meta group's leader.
     pub(crate) fn diagnose(&self, request: &RenewLease) -> Vec<Finding> {
-        if self.local.is_alone() || self.local.config.faults.ignores_symptoms() {
+        fault!(self.local.config.faults, ignores_symptoms => return Vec::new());
+        if self.local.is_alone() {
             return Vec::new();
         }
         let members: Vec<(NodeId, bool)> = self.meta.read(|state| {
@@ -249,9 +246,7 @@ impl Health {
         let age_max = self.meta.agreed().lease;
         let mut reports = self.reports.lock();
         if let Some(mut report) = request.health.clone() {
-            if let Some((_, previous)) = reports.get(&request.node_id())
-                && !self.local.config.faults.blames_restarts()
-            {
+            if let Some((_, previous)) = reports.get(&request.node_id()) {
                 self.drop_outdated_complaints(&mut report, previous, age_max);
             }
             reports.insert(request.node_id(), (now, report));
@@ -265,11 +260,7 @@ impl Health {
             members: members.len() - self.meta.replaced_members().len(),
             leader: self.local.id,
         };
-        if self.local.config.faults.restricts_without_majority() {
-            observations.suspects()
-        } else {
-            observations.findings()
-        }
+        observations.findings()
     }
 }
 

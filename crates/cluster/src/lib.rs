@@ -27,7 +27,7 @@ pub mod access {
     pub use cluster_state::access::*;
 }
 
-pub use base::protocol::LATEST as PROTOCOL;
+pub use base::times::{BEAT, LEASE_MIN, OVERLAP, TAKEOVER_WAIT};
 pub use base::{
     AckLevel, Config, ConnectionSummary, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute, Observer,
     OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo, SessionWaker,
@@ -39,6 +39,7 @@ pub use cluster_proto as proto;
 pub use cluster_proto::{Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
 pub use cluster_state::meta::{GroupLimit, GroupRoom, STREAMS_MAX, declaration_problems};
 pub use cluster_state::placement::{key_of, rank};
+pub use cluster_state::protocol::LATEST as PROTOCOL;
 pub use cluster_state::{
     Offsets, REFERENCE_BYTES, Receipt, SettingDifference, is_other_user, shard_of, source_number,
 };
@@ -51,9 +52,7 @@ pub use ops::{
 };
 pub use raft::BatchDone;
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
-pub use sessions::{
-    ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom, TAKEOVER_WAIT,
-};
+pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{
     Done, ForwardedRetained, NamedBody, OUTBOX_BATCH_MAX, RetainedBarrier, RetainedRead, RetainedRoom,
     Shards, command, retained_source,
@@ -64,5 +63,5 @@ pub use streams::{
     publication_of, record_body, record_of,
 };
 pub use ticket_keys::TicketKeys;
-pub use time::{BEAT, Clock, ClusterClock, ROUND, RoundRole, SinceBoot, SystemClock, next_tick};
+pub use time::{Clock, ClusterClock, ROUND, RoundRole, SinceBoot, SystemClock, next_tick};
 pub use transport::PeerStats;

@@ -1,8 +1,8 @@
 //! Membership: forming and joining a cluster, leases, and readiness.
 
+mod actions;
 mod clocks;
 mod drain;
-mod fence;
 mod formation;
 mod grants;
 mod greetings;
@@ -17,25 +17,23 @@ mod voters;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use cluster_proto::{Incarnation, NodeId};
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tracing::info;
+use tokio::sync::{Notify, watch};
 use transport::Peers;
 
 use crate::base::StatusLog;
 use crate::health::Health;
-use crate::local::LocalNode;
+use crate::local::{CatchUp, LifeEvent, LocalNode, Phase};
 use crate::meta::MetaGroup;
 use crate::routes::Routes;
 use crate::shard::Shards;
 
 pub(crate) use drain::Draining;
 pub(crate) use formation::random_cluster_id;
-pub(crate) use heartbeats::{ExpiredLeases, Heartbeats};
+pub(crate) use heartbeats::Heartbeats;
 pub use hold::Hold;
 pub(crate) use other_cluster::OtherCluster;
 pub use planned_size::is_surplus_pod;
@@ -48,7 +46,8 @@ pub(crate) struct Membership {
     routes: Arc<Routes>,
     health: Arc<Health>,
     pub(crate) heartbeats: Heartbeats,
-    pub(crate) expired: ExpiredLeases,
+    /// The members that have not answered a takeover since the last renewal.
+    pub(crate) awaited: Mutex<BTreeSet<NodeId>>,
     /// Notified when this node leads the meta group, but its quorum is too old for a lease.
     pub(crate) missed_grant: Notify,
     pub(crate) draining: Draining,
@@ -58,9 +57,8 @@ pub(crate) struct Membership {
     /// The addresses that the other members had before this start. A node that has any never founds
     /// a cluster.
     pub(crate) recorded_peers: Vec<String>,
-    /// This process has joined or founded its cluster.
-    pub(crate) has_joined: AtomicBool,
-    retired: AtomicBool,
+    /// The latest attempt to catch up that the node's life has asked for.
+    catch_ups: watch::Sender<CatchUp>,
     /// Nodes that are down, with their incarnations, whose pending calls have been answered.
     given_up: Mutex<BTreeSet<(NodeId, Incarnation)>>,
     /// Limits the warnings that the cluster rejects this node.
@@ -84,15 +82,14 @@ impl Membership {
             routes: routes.clone(),
             health: health.clone(),
             heartbeats: Heartbeats::default(),
-            expired: ExpiredLeases::default(),
+            awaited: Mutex::default(),
             missed_grant: Notify::new(),
             draining: Draining::default(),
             other_cluster,
             outdated: outdated::OutdatedPeers::default(),
             planned_size: planned_size::PlannedSize::default(),
             recorded_peers,
-            has_joined: AtomicBool::new(false),
-            retired: AtomicBool::new(false),
+            catch_ups: watch::Sender::default(),
             given_up: Mutex::default(),
             rejections: Mutex::default(),
         }
@@ -100,7 +97,7 @@ impl Membership {
 
     /// Whether this node has left its cluster for good.
     pub(crate) fn is_retired(&self) -> bool {
-        self.retired.load(Ordering::Acquire)
+        self.local.lease.is_in(Phase::Left)
     }
 
     /// Updates everything that depends on the list of members: whether this node is alone,
@@ -113,12 +110,9 @@ impl Membership {
         let raft = self.meta.group.members();
         let alone = count == 1 && me && raft.voters.len() + raft.learners.len() == 1;
         if self.local.is_alone() && !alone {
-            self.local.lease.set_alone(false);
-            info!("this node is no longer the only member of its cluster");
-            self.routes.announcer.announce_all();
+            self.handle(LifeEvent::GotPeers);
         } else if alone && !self.local.is_alone() && self.meta.group.leads() {
-            self.local.lease.set_alone(true);
-            self.routes.announcer.sleep();
+            self.handle(LifeEvent::BecameAlone);
         }
         self.update_log_sync();
         let Some(peers) = &self.local.links.peers else {
@@ -168,6 +162,6 @@ impl Membership {
             .read(|state| state.needs_synced_logs(&self.meta.settings));
         self.shards
             .log
-            .force_sync(is_needed || !self.local.lease.is_ready());
+            .force_sync(is_needed || !self.local.lease.keeps_clients());
     }
 }

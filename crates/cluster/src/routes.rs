@@ -27,7 +27,8 @@ use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
 
-use crate::base::ProposeError;
+use crate::base::times::announce_timeout;
+use crate::base::{ProposeError, fault};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::shard::Shards;
@@ -43,8 +44,6 @@ use pushes::Pushes;
 use shard_routes::Comparison;
 use table::Table;
 
-/// Time limit for announcing a subscription. Longer than it takes to declare a silent node down.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for which a resumed session waits for its routes. A dead node must not delay it for long.
 const RESUME_TIMEOUT: Duration = Duration::from_millis(250);
 /// Filters in one command or call. Even the longest ones stay below the limit for a message.
@@ -108,11 +107,12 @@ impl Routes {
     /// # Errors
     /// The meta group has no leader with a quorum, so the state of the routes is unknown.
     pub async fn announced(&self, filters: &[&str], shard: Option<Unannounced>) -> Result<(), ProposeError> {
-        if self.local.is_alone() || self.local.config.faults.no_route_wait() {
+        fault!(self.local.config.faults, no_route_wait => return Ok(()));
+        if self.local.is_alone() {
             return Ok(());
         }
         let shard = shard.unwrap_or_default();
-        within(ANNOUNCE_TIMEOUT, async {
+        within(announce_timeout(self.meta.agreed().down_after), async {
             self.local.lease.outlast_pause().await;
             let index = self.add_shard_routes(&shard).await?;
             let index = index.max(self.announcer.announced().await);
@@ -128,10 +128,9 @@ impl Routes {
     /// Waits for a moment until every live node routes by the filters of a resumed session. Until
     /// then it misses QoS 0 messages. The others reach it through its shard.
     pub async fn resumed(&self, filters: &[&str]) {
-        if !self.local.config.faults.resumes_at_once() {
-            // The announcement goes on after the time limit.
-            let _ = within(RESUME_TIMEOUT, self.announced(filters, None)).await;
-        }
+        fault!(self.local.config.faults, resumes_at_once => return);
+        // The announcement goes on after the time limit.
+        let _ = within(RESUME_TIMEOUT, self.announced(filters, None)).await;
     }
 
     /// Waits until all live nodes route by the changes that were sent for keyed filters, and by the
@@ -141,9 +140,7 @@ impl Routes {
         filters: &[impl AsRef<str>],
         index: LogIndex,
     ) -> Result<(), ProposeError> {
-        if !self.local.config.faults.no_holder_wait() {
-            self.pushed(filters).await;
-        }
+        self.pushed(filters).await;
         // Include all that this node has applied: routes that existed before, the patterns, and
         // the end of earlier holders. Without new entries, this needs no call.
         let index = index.max(self.meta.applied_index());

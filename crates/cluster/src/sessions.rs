@@ -17,7 +17,7 @@ use crate::shard::Shards;
 
 pub use admission::{ConnectTicket, ConnectTurn, NotAdmitted, SubscribeRoom};
 pub(crate) use dead_nodes::SESSIONS_PER_BATCH;
-pub use takeover::{PreviousConnection, TAKEOVER_WAIT};
+pub use takeover::PreviousConnection;
 
 /// The sessions of all shards.
 pub struct Sessions {
@@ -61,11 +61,6 @@ impl Sessions {
         }
         let owner = self.owner(client)?;
         (owner.node_id() != self.local.id).then_some(owner)
-    }
-
-    /// The injected fault of this name. Always false outside of simulations.
-    pub fn deletes_denied(&self) -> bool {
-        self.local.config.faults.deletes_denied()
     }
 
     /// State of a client's session, according to this node's replica of its shard.

@@ -27,7 +27,7 @@ use cluster_proto::ShardId;
 use cluster_state::shard_of;
 use storage::{GroupId, GroupLog, RaftLog};
 
-use crate::base::{NodeQueues, StartError, simulation_env, storage_failed};
+use crate::base::{NodeQueues, StartError, fault, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
@@ -142,9 +142,10 @@ impl Shards {
 
     /// The empty log of a shard whose earlier replica was removed from this node.
     pub(crate) fn erased_log(&self, shard: ShardId) -> Result<Option<GroupLog>, StartError> {
+        fault!(self.local.config.faults, founds_again => return Ok(None));
         let log = &self.log;
         let id = group_of(shard);
-        if !log.was_removed(id) || self.local.config.faults.founds_again() {
+        if !log.was_removed(id) {
             return Ok(None);
         }
         let log = log.group(id).map_err(storage_failed)?;

@@ -34,9 +34,6 @@ use crate::meta::MetaGroup;
 use crate::routes::Routes;
 use crate::shard::Shards;
 
-/// The protocol that has `Trim.limit` and `OpenGroup.obeys_tenant_share`.
-const LIMITS_PROTOCOL: u32 = 5;
-
 /// The reason why a request for a stream has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
@@ -126,16 +123,6 @@ impl Streams {
         if self.generation() == generation {
             changed.await;
         }
-    }
-
-    /// Whether QoS 0 messages keep their order behind stored ones. Only tests turn that off.
-    pub fn orders_qos_0(&self) -> bool {
-        !self.faults().overtakes_queues()
-    }
-
-    /// Whether a QoS 2 message goes to one member only. Only tests turn that off.
-    pub fn transfers_once(&self) -> bool {
-        !self.faults().transfers_twice()
     }
 
     fn faults(&self) -> FaultInjection {

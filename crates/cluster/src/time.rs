@@ -13,4 +13,4 @@ pub(crate) use record::ClockRecord;
 pub(crate) use rounds::Rounds;
 pub use rounds::{ROUND, RoundRole};
 pub(crate) use ticks::Ticks;
-pub use ticks::{BEAT, next_tick};
+pub use ticks::next_tick;

@@ -536,13 +536,9 @@ async fn a_protocol_version_is_used_once_all_nodes_support_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_groups_that_are_declared_with_protocol_5_raise_qos_0_by_default() {
+async fn only_the_first_declaration_of_a_group_raises_qos_0_by_default() {
     let fleet = Fleet::new(3);
-    let mut nodes = Vec::new();
-    for (number, protocol) in [(1, 5), (2, 5), (3, 4)] {
-        let dir = tempfile::tempdir().unwrap();
-        nodes.push(fleet.start_as(protocol, number, dir).await.unwrap());
-    }
+    let nodes = [fleet.start(1).await, fleet.start(2).await, fleet.start(3).await];
     for node in &nodes {
         ready(&node.cluster).await;
     }
@@ -555,17 +551,7 @@ async fn only_groups_that_are_declared_with_protocol_5_raise_qos_0_by_default() 
         let declared = streams.declare(name, declare).await;
         declared.map(|group| group.raises_qos_0)
     };
-    let refused = raises("$share/old/a", Some(true)).await.unwrap_err();
-    assert!(refused.to_string().contains("finish the upgrade"), "{refused}");
-    assert!(!raises("$share/old/a", None).await.unwrap());
     assert!(!raises("$share/old/a", Some(false)).await.unwrap());
-
-    let last = nodes.pop().unwrap();
-    last.cluster.shutdown().await;
-    drop(last.cluster);
-    nodes.push(fleet.start_as(5, 3, last.dir).await.unwrap());
-    ready(&nodes[2].cluster).await;
-    wait_for("the protocol is raised", || streams.can_raise_qos_0()).await;
     assert!(!raises("$share/old/a", None).await.unwrap());
     assert!(raises("$share/old/a", Some(true)).await.unwrap());
     assert!(raises("$share/new/a", None).await.unwrap());
@@ -607,13 +593,21 @@ async fn a_moved_node_is_found_despite_outdated_name_resolution() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_cluster_is_founded_until_a_seed_of_the_first_version_is_upgraded() {
+async fn no_cluster_is_founded_until_an_outdated_seed_is_upgraded() {
+    await_upgrade(3, "node-3 runs Flotilla 0.1.0").await;
+    await_upgrade(4, "node-3 runs Flotilla 0.2.0").await;
+}
+
+async fn await_upgrade(protocol: u32, reason: &str) {
     let fleet = Fleet::new(3);
     let nodes = [fleet.start(1).await, fleet.start(2).await];
-    let old = fleet.start_as(3, 3, tempfile::tempdir().unwrap()).await.unwrap();
+    let old = fleet
+        .start_as(protocol, 3, tempfile::tempdir().unwrap())
+        .await
+        .unwrap();
     let is_named = |node: &common::Node| {
         let hold = node.cluster.hold();
-        hold.is_some_and(|hold| hold.reason().starts_with("node-3 runs Flotilla 0.1.0"))
+        hold.is_some_and(|hold| hold.reason().starts_with(reason))
     };
     wait_for("both name the old node", || nodes.iter().all(is_named)).await;
     assert!(nodes.iter().all(|node| node.cluster.cluster_id().is_empty()));

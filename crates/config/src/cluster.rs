@@ -15,7 +15,7 @@ pub const PEER_PORT: u16 = 7883;
 const LOOKED_UP: &str = "dns:";
 /// Minimum time between the end of a node's lease and its declaration as down; allows for clocks
 /// that run at different speeds.
-const DOWN_MARGIN: Duration = Duration::from_secs(1);
+pub const DOWN_MARGIN: Duration = Duration::from_secs(1);
 
 section! {
     /// Other nodes. A node without `listen` is a cluster of one. A node with `listen` and without

@@ -35,7 +35,7 @@ pub use choices::{
     SaslMechanism, ServiceMethod, ServicePreset, SharedStrategy, StreamKey, TenantSource, WhenFull,
     WideSubscriptions, WithoutTenant,
 };
-pub use cluster::{Cluster, ClusterTls, PEER_PORT};
+pub use cluster::{Cluster, ClusterTls, DOWN_MARGIN, PEER_PORT};
 pub use integrations::Integration;
 pub use listener::Listener;
 pub use overload::Overload;

@@ -15,6 +15,7 @@ mod keys;
 mod paths;
 mod show;
 mod suggest;
+mod times;
 
 use std::error::Error;
 use std::fmt;

@@ -88,31 +88,11 @@ async fn run(mut configured: watch::Receiver<Vec<Stream>>, broker: SharedBroker)
     }
 }
 
-/// Declares one stream after the other. One that is refused, or that waits for an upgrade, does not
-/// hold up the others. `None`: the node has stopped.
+/// Declares one stream after the other. One that is refused does not hold up the others.
+/// `None`: the node has stopped.
 async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gauge) -> Option<()> {
     let mut declared = 0;
-    let mut postponed = Vec::new();
     for stream in streams {
-        if stream.raise_qos_0 == Some(true) && !can_raise_qos_0(broker).await? {
-            warn!(stream = ?stream.name, "raise_qos_0 takes effect when all nodes run Flotilla 0.3.0 or later");
-            // The group collects messages meanwhile.
-            let for_now = Stream {
-                raise_qos_0: None,
-                ..stream.clone()
-            };
-            if declare_when_possible(&for_now, broker).await? {
-                postponed.push(stream);
-            }
-        } else if declare_when_possible(stream, broker).await? {
-            declared += 1;
-            undeclared.decrement(1.0);
-        }
-    }
-    for stream in postponed {
-        while !can_raise_qos_0(broker).await? {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
         if declare_when_possible(stream, broker).await? {
             declared += 1;
             undeclared.decrement(1.0);
@@ -123,10 +103,6 @@ async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gau
         info!(declared, refused, "streams of the configuration declared");
     }
     Some(())
-}
-
-async fn can_raise_qos_0(broker: &SharedBroker) -> Option<bool> {
-    Some(ready_cluster(broker).await?.streams().can_raise_qos_0())
 }
 
 /// Retries while the cluster is unavailable. False: the cluster has refused it. `None`: the node has

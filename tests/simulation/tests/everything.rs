@@ -260,26 +260,6 @@ fn waiting_across_a_broken_link_is_caught() {
     });
 }
 
-#[test]
-fn taking_nodes_out_for_a_shared_fault_is_caught() {
-    catches(
-        "has dropped its clients",
-        three,
-        &[Suffer(AllDisksStalled)],
-        |options| options.faults.restricts_without_majority = true,
-    );
-}
-
-#[test]
-fn heartbeats_that_wait_for_the_disk_are_caught() {
-    catches(
-        "has dropped its clients",
-        three,
-        &[Suffer(AllDisksStalled)],
-        |options| options.faults.heartbeats_wait = true,
-    );
-}
-
 /// The election of a meta group leader takes longer than a lease, and a node without a lease must
 /// not serve. So if that leader dies, healthy nodes may drop their clients, but have to return.
 #[test]
@@ -287,16 +267,6 @@ fn elections_succeed_over_slow_links() {
     for_seeds("elections_succeed_over_slow_links", |seed| {
         follow(&three(seed), &[Suffer(DeadBesideSlowLinks)])
     });
-}
-
-#[test]
-fn deadlines_below_the_round_trip_are_caught() {
-    catches(
-        "a healthy node does not serve",
-        three,
-        &[Suffer(DeadBesideSlowLinks)],
-        |options| options.faults.short_deadlines = true,
-    );
 }
 
 #[test]
@@ -425,15 +395,15 @@ fn replicas_that_use_their_own_time_are_caught() {
 }
 
 #[test]
-fn a_node_that_ignores_takeovers_is_caught() {
-    catches("has taken over", three, &[], |options| options.deaf = true);
+fn a_fault_that_all_replicas_share_is_caught() {
+    catches("breaks an invariant of shard", plain, &[], |options| {
+        options.faults.corrupts_shards = true
+    });
 }
 
 #[test]
-fn a_takeover_before_the_end_of_the_lease_is_caught() {
-    catches("has taken over", plain, &[Suffer(CutOff); 3], |options| {
-        (options.features.twins, options.faults.no_lease_wait) = (true, true)
-    });
+fn a_node_that_ignores_takeovers_is_caught() {
+    catches("has taken over", three, &[], |options| options.deaf = true);
 }
 
 #[test]

@@ -292,12 +292,3 @@ fn an_unused_pattern_goes_without_a_gap() {
         run(&five(seed), async |world| passing_client(&world).await)
     });
 }
-
-#[test]
-fn removing_a_pattern_before_its_routes_are_copied_is_caught() {
-    is_caught("a command is lost", |seed| {
-        let mut options = five(seed);
-        options.faults.removes_patterns_early = true;
-        run(&options, async |world| passing_client(&world).await)
-    });
-}

@@ -183,12 +183,3 @@ fn entries_in_the_memory_of_a_quorum_survive_one_crash() {
         run(&unsynced(seed), async |world| one_loss(&world).await)
     });
 }
-
-#[test]
-fn a_vote_without_the_lost_entries_is_caught() {
-    is_caught("applied entries that a majority has lost", |seed| {
-        let mut options = unsynced(seed);
-        options.faults.votes_at_once = true;
-        run(&options, async |world| one_loss(&world).await)
-    });
-}

@@ -205,23 +205,9 @@ fn forgetting_a_majority_is_caught() {
 }
 
 #[test]
-fn seeds_that_are_asked_only_once_are_caught() {
-    catches("all nodes are ready", &[Grow(3), MoveAll], |faults| {
-        faults.no_greetings = true
-    });
-}
-
-#[test]
 fn trust_in_volumes_of_different_moments_is_caught() {
     catches("volumes of different moments", &[RestoreAll], |faults| {
         faults.trusts_older_volumes = true
-    });
-}
-
-#[test]
-fn outbox_numbers_that_a_recovery_has_lost_are_caught() {
-    catches("Lost(Arrival", &[Recover; 4], |faults| {
-        faults.keeps_lost_numbers = true
     });
 }
 

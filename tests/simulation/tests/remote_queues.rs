@@ -134,18 +134,6 @@ fn catches(danger: Danger, disable: fn(&mut Options)) {
 }
 
 #[test]
-fn forgetting_a_notice_during_a_read_is_caught() {
-    catches(Danger::NoticeDuringRead, |options| {
-        options.faults.forgets_notices = true
-    });
-}
-
-#[test]
-fn notice_that_is_not_repeated_is_caught() {
-    catches(Danger::LostNotice, |options| options.faults.notifies_once = true);
-}
-
-#[test]
 fn new_leader_without_a_notice_is_caught() {
     catches(Danger::LeaderFailsBeforeNotice, |options| {
         options.faults.leads_silently = true

@@ -66,9 +66,9 @@ fn a_suback_before_the_routes_are_known_is_caught() {
 }
 
 /// The same rounds on five nodes, after their filters have become keyed.
-fn keyed_rounds(seed: u64, no_holder_wait: bool) -> Result<()> {
+fn keyed_rounds(seed: u64) -> Result<()> {
     let mut options = sound(seed, 4200);
-    (options.nodes, options.faults.no_holder_wait) = (5, no_holder_wait);
+    options.nodes = 5;
     run(&options, async |world| {
         world.settled(START).await?;
         let (mut gateway, _) = connect(1, ConnectOptions::v5("gateway")).await?;
@@ -80,14 +80,7 @@ fn keyed_rounds(seed: u64, no_holder_wait: bool) -> Result<()> {
 
 #[test]
 fn messages_for_a_keyed_filter_arrive_after_suback() {
-    for_seeds("messages_for_a_keyed_filter_arrive_after_suback", |seed| {
-        keyed_rounds(seed, false)
-    });
-}
-
-#[test]
-fn a_suback_before_the_holders_have_the_route_is_caught() {
-    is_caught("not received", |seed| keyed_rounds(seed, true));
+    for_seeds("messages_for_a_keyed_filter_arrive_after_suback", keyed_rounds);
 }
 
 /// A subscription survives the crash and restart of every other node.

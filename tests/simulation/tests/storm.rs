@@ -317,12 +317,3 @@ fn connected_clients_stay_served_in_a_wave_of_wills() {
         })
     });
 }
-
-#[test]
-fn publishing_all_wills_at_once_is_caught() {
-    is_caught("a connected client was not served", |seed| {
-        let mut options = two_shards_on_five(seed);
-        options.faults.wills_at_once = true;
-        run(&options, async |world| wave_of_wills(&world).await)
-    });
-}

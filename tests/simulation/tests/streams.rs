@@ -240,11 +240,6 @@ const PASSED_QOS_0: [&str; 2] = [
 ];
 
 #[test]
-fn a_queue_that_overtakes_held_qos_0_is_caught() {
-    catches_overtaking(PASSED_QOS_0, |options| options.faults.omits_positions = true);
-}
-
-#[test]
 fn a_commit_that_overtakes_a_lane_is_caught() {
     catches_overtaking(PASSED_QOS_0, |options| options.faults.overtakes_lanes = true);
 }

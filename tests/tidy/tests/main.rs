@@ -6,3 +6,4 @@ mod files;
 mod generated;
 mod layers;
 mod links;
+mod switches;

@@ -7,14 +7,11 @@ use anyhow::{Context, Result, ensure};
 use cluster_tests::RECOVERY;
 use harness::{Cluster, ClusterOptions, ctl, wait_for};
 use tokio::task::block_in_place;
-use upgrade_tests::{old_program, protocol_of, raises_qos_0};
+use upgrade_tests::{old_program, raises_qos_0};
 
 const KEPT: &str = "$share/kept/jobs";
 const SWITCHED: &str = "$share/switched/jobs";
 const DECLARED: &str = "declared=2 refused=0";
-const POSTPONED: &str = "raise_qos_0 takes effect when";
-/// The first protocol with `raise_qos_0`.
-const RAISING_PROTOCOL: u32 = 5;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
@@ -32,33 +29,22 @@ async fn groups_keep_qos_0_unless_switched_when_nodes_are_upgraded_one_by_one() 
     for node in cluster.all() {
         has_declared(&cluster, node, 1).await?;
     }
-    let old_has_setting = protocol_of(&old)? >= RAISING_PROTOCOL;
     for group in [KEPT, SWITCHED] {
-        if old_has_setting {
-            let switch_off = format!("shares declare {group} --raise-qos-0 false");
-            block_in_place(|| ctl(cluster.admin_addr(0), &switch_off, ""))?;
-        }
+        let switch_off = format!("shares declare {group} --raise-qos-0 false");
+        block_in_place(|| ctl(cluster.admin_addr(0), &switch_off, ""))?;
         ensure!(!raises_qos_0(&cluster, group)?, "{group}");
     }
 
-    // The first node asks for the setting. It has to wait only if the others are too old for it.
+    // The first node asks for the setting.
     let config = std::fs::read_to_string(cluster.config_path(0))?;
     let switched = config.replace(&block(SWITCHED), &(block(SWITCHED) + "raise_qos_0 = true\n"));
     std::fs::write(cluster.config_path(0), switched)?;
     restart_as_new(&mut cluster, 0)?;
-    if old_has_setting {
-        has_declared(&cluster, 0, 2).await?;
-    } else {
-        has_logged(&cluster, 0, POSTPONED, 1).await?;
-    }
+    has_declared(&cluster, 0, 2).await?;
     for node in cluster.others(0) {
-        ensure!(
-            raises_qos_0(&cluster, SWITCHED)? == old_has_setting,
-            "before node {node}"
-        );
+        ensure!(raises_qos_0(&cluster, SWITCHED)?, "before node {node}");
         restart_as_new(&mut cluster, node)?;
     }
-    has_declared(&cluster, 0, 2).await?;
 
     // This node declares both groups again, now among new nodes and without the setting.
     let earlier = cluster.log(1).matches(DECLARED).count();
@@ -75,11 +61,7 @@ fn restart_as_new(cluster: &mut Cluster, node: usize) -> Result<()> {
 }
 
 async fn has_declared(cluster: &Cluster, node: usize, times: usize) -> Result<()> {
-    has_logged(cluster, node, DECLARED, times).await
-}
-
-async fn has_logged(cluster: &Cluster, node: usize, text: &str, times: usize) -> Result<()> {
-    let is_logged = async || cluster.log(node).matches(text).count() >= times;
+    let is_logged = async || cluster.log(node).matches(DECLARED).count() >= times;
     wait_for(is_logged, RECOVERY)
         .await
         .with_context(|| cluster.log(node))

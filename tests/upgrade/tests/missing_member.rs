@@ -1,4 +1,4 @@
-//! A cluster with data of version 0.1.0 serves once all its members have run a later version.
+//! A cluster with data of version 0.1.0 or 0.2.0 serves once all its members have run a later version.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,14 +12,14 @@ const LIMIT: Duration = Duration::from_secs(60);
 const CONFIG: &str = "[limits]\nsession_expiry_max = '49710d6h28m14s'\n[[streams]]\nname = '$queue/other'\n";
 const REMEDY: &str = "flotilla ctl cluster forget node-3";
 
-/// Starts two of three nodes, and waits until both name the third.
-async fn two_of_three() -> Result<Cluster> {
+/// Starts two of three nodes from an archive, and waits until both name the third.
+async fn two_of_three(layout: u32, archive: &str) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(ClusterOptions {
         movable: true,
         config: CONFIG.to_owned(),
         ..ClusterOptions::default()
     })?;
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/layout-2-protocol-3/three.tar.gz");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/{archive}/three.tar.gz"));
     unpack(&cluster, &archive)?.opened_after(&cluster, Duration::from_secs(60))?;
     cluster.launch(0)?;
     cluster.launch(1)?;
@@ -31,8 +31,8 @@ async fn two_of_three() -> Result<Cluster> {
         ensure!(is_explained, "{probe:?}");
         let identity = std::fs::read_to_string(cluster.data_dir(node).join("IDENTITY"))?;
         ensure!(
-            identity.contains("layout = 2"),
-            "0.1.0 cannot open this: {identity}"
+            identity.contains(&format!("layout = {layout}")),
+            "the old version cannot open this: {identity}"
         );
     }
     Ok(cluster)
@@ -40,7 +40,7 @@ async fn two_of_three() -> Result<Cluster> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_serve_when_the_last_member_has_started() -> Result<()> {
-    let mut cluster = two_of_three().await?;
+    let mut cluster = two_of_three(2, "layout-2-protocol-3").await?;
     cluster.launch(2)?;
     block_in_place(|| cluster.wait_ready(&[0, 1, 2], LIMIT))?;
     let declared = wait_for(async || cluster.log(0).contains("declared=1 refused=0"), LIMIT).await;
@@ -50,7 +50,7 @@ async fn nodes_serve_when_the_last_member_has_started() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_serve_when_the_last_member_is_forgotten() -> Result<()> {
-    let mut cluster = two_of_three().await?;
+    let mut cluster = two_of_three(2, "layout-2-protocol-3").await?;
     block_in_place(|| {
         ctl(cluster.admin_addr(0), "cluster forget node-3", "")?;
         cluster.wait_ready(&[0, 1], LIMIT)?;
@@ -62,7 +62,7 @@ async fn nodes_serve_when_the_last_member_is_forgotten() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_node_serves_after_a_recovery() -> Result<()> {
-    let mut cluster = two_of_three().await?;
+    let mut cluster = two_of_three(2, "layout-2-protocol-3").await?;
     block_in_place(|| {
         cluster.stop(1)?;
         cluster.stop(0)?;
@@ -80,4 +80,17 @@ async fn a_waiting_node_serves_after_a_recovery() -> Result<()> {
         Ok(())
     })?;
     check(&cluster, Away::AMinute).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_protocol_4_stays_unchanged_until_the_last_member_has_started() -> Result<()> {
+    let mut cluster = two_of_three(3, "layout-3").await?;
+    let declare = "shares declare $share/early/jobs";
+    let refused = block_in_place(|| ctl(cluster.admin_addr(0), declare, ""));
+    let is_explained = matches!(&refused, Err(error) if format!("{error:#}").contains("upgrade of a member"));
+    ensure!(is_explained, "{refused:?}");
+    cluster.launch(2)?;
+    block_in_place(|| cluster.wait_ready(&[0, 1, 2], LIMIT))?;
+    check(&cluster, Away::AMinute).await?;
+    block_in_place(|| ctl(cluster.admin_addr(0), declare, "")).map(drop)
 }

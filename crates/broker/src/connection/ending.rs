@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cluster::TAKEOVER_WAIT;
 use cluster::proto::DisconnectReason as Reason;
+use cluster::{TAKEOVER_WAIT, fault};
 use mqtt_codec::{Disconnect, ReasonCode, WriteQueue};
 use mqtt_session::{Delivery, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -201,11 +201,11 @@ impl<S: Stream> Connection<S> {
     /// Whether the next connection has to wait for packets that are held up. Ending now would
     /// drop them, including a DISCONNECT that cancels the will.
     fn delays_successor(&self) -> bool {
+        fault!(self.client.node.cluster.faults(), cuts_takeovers_short => return false);
         let is_awaited = self.client.handle.mailbox.taken_by().is_some();
         let has_blocked_input = self.operation.is_running() && self.socket.buffered() > 0;
         is_awaited
             && (self.publishing.has_unpublished() || self.operation.holds_message() || has_blocked_input)
-            && !self.client.node.cluster.sessions().cuts_takeovers_short()
     }
 
     /// Ready when everything is delivered, or when a takeover begins.

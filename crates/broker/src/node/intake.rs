@@ -78,9 +78,6 @@ impl Node {
             );
             return Ok(None);
         }
-        if !self.cluster.ops().uses_protocol(5) {
-            return Err("delayed messages need version 0.3.0 or later on all nodes");
-        }
         timer::take(publication, self.clock.as_ref(), &self.wall_offset).map(Some)
     }
 
@@ -89,7 +86,7 @@ impl Node {
     #[inline]
     pub(crate) fn complete(&self, message: &mut LiveMessage, sender: Sender<'_>, owner: Option<&Owner>) {
         self.sender_properties.stamp(&mut message.publication, sender);
-        if self.dispatcher.tracked.covers(&self.cluster, message) {
+        if self.dispatcher.tracked.covers(message) {
             replace(
                 &mut message.publication,
                 &[(ID_PROPERTY, Some(&self.unique_id()))],
@@ -158,7 +155,7 @@ impl Node {
         if message.qos == QoS::AtMostOnce && owner.is_none() || message.frees_room() {
             return Ok(());
         }
-        let has_receipts = message.timer.is_none() && self.dispatcher.tracked.covers(&self.cluster, message);
+        let has_receipts = message.timer.is_none() && self.dispatcher.tracked.covers(message);
         // Refusing to replace a timer would make it fire.
         let room = if self.cluster.is_short_of_disk() && !self.replaces_timer(message) {
             Err(Limited::Disk)

@@ -207,7 +207,7 @@ impl Operator {
             Some(session) if session.facts.connected => {
                 let owner = session.facts.owner.unwrap_or_default();
                 let previous = cluster.sessions().kick(&owner, client, KickedBy::Operator).await;
-                if !previous.is_closed() && !end_session {
+                if previous == cluster::PreviousConnection::MayBeOpen && !end_session {
                     return Ok(Disconnected::Unanswered);
                 }
             }

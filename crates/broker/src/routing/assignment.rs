@@ -2,7 +2,7 @@
 //! committed before a message is sent, so that a repetition on any node reaches the same member.
 
 use cluster::proto::{Assignment, Assignments, shard_command::Command, shard_response::Response};
-use cluster::{OutboxMessage, ProposeError, ShardId};
+use cluster::{OutboxMessage, ProposeError, ShardId, fault};
 
 use crate::routing::backlog::GroupRoute;
 use crate::routing::dispatcher::Dispatcher;
@@ -16,8 +16,9 @@ pub(crate) async fn assign(
     shard: ShardId,
     messages: &[OutboxMessage],
 ) -> Result<(), ProposeError> {
+    fault!(dispatcher.cluster.faults(), chooses_again => return Ok(()));
     let has_groups = dispatcher.router.groups() > 0 || messages.iter().any(|message| message.share.is_some());
-    if !has_groups || !dispatcher.cluster.shards().records_assignments() {
+    if !has_groups {
         return Ok(());
     }
     let messages = messages

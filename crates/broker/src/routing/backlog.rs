@@ -64,7 +64,7 @@ impl Appending {
         source: Option<OutboxId>,
     ) -> Self {
         let record = cluster::record_of(&to_stored(message, publisher), 0);
-        let floor = source.and_then(|source| dispatcher.cluster.shards().source_floor(source.number));
+        let floor = source.map(|source| dispatcher.cluster.shards().source_floor(source.number));
         let append = AppendRecord {
             source_shard: source.map(|source| source.shard.into()),
             source_number: source.map_or(0, |source| cluster::source_number(source.number)),

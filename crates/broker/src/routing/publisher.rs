@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use cluster::proto::{self, ShardCommand, shard_command::Command};
-use cluster::{NodeId, ShardId};
+use cluster::{NodeId, ShardId, fault};
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 use smallvec::SmallVec;
@@ -143,7 +143,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
 
     /// Makes the following QoS 0 messages wait for all that this node has proposed so far.
     pub(crate) fn follow_earlier(&mut self, dispatcher: &Dispatcher) {
-        self.local.follows = dispatcher.cluster.streams().orders_qos_0().then(|| Follows {
+        fault!(dispatcher.cluster.faults(), overtakes_queues => return);
+        self.local.follows = Some(Follows {
             node: dispatcher.cluster.node_id(),
             at: Instant::now(),
         });
@@ -193,10 +194,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         let mut pending = PendingRoute::new(message, ticket, source);
         let above_0 = pending.message.qos > QoS::AtMostOnce;
         if above_0 && !route.shards.is_empty() {
-            let tracking = dispatcher
-                .tracked
-                .tracking(&dispatcher.cluster, &pending.message)
-                .into();
+            let tracking = dispatcher.tracked.tracking(&pending.message).into();
             for shard in &route.shards {
                 let append = cluster::command(Command::Append(proto::Append {
                     tracking,
@@ -435,7 +433,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             share_filter: group.name.to_string(),
             source_floor: pending
                 .source
-                .and_then(|source| dispatcher.cluster.shards().source_floor(source.number)),
+                .map(|source| dispatcher.cluster.shards().source_floor(source.number)),
             ..self.append(pending)
         };
         let handover = self.handover(pending, group, Some(client));

@@ -1,6 +1,5 @@
 //! Selects the messages that have receipts, and reads their ids.
 
-use cluster::Cluster;
 use cluster::proto::Tracking;
 use config::Mqtt;
 use mqtt_codec::{Publication, QoS};
@@ -31,19 +30,18 @@ impl TrackedTopics {
 
     /// Whether a message has receipts. The broker's own events never have any.
     #[inline]
-    pub(crate) fn covers(&self, cluster: &Cluster, message: &LiveMessage) -> bool {
+    pub(crate) fn covers(&self, message: &LiveMessage) -> bool {
         let topic = message.publication.topic();
         message.qos > QoS::AtMostOnce
             && self.filters.iter().any(|filter| filter.matches(topic))
             && !topic.is_reserved()
-            && cluster.ops().uses_protocol(5)
     }
 
     /// The receipts of a message's deliveries. One from before the setting has no id, and gets
     /// none.
     #[inline]
-    pub(crate) fn tracking(&self, cluster: &Cluster, message: &LiveMessage) -> Tracking {
-        if self.covers(cluster, message) && id_of(&message.publication).is_some() {
+    pub(crate) fn tracking(&self, message: &LiveMessage) -> Tracking {
+        if self.covers(message) && id_of(&message.publication).is_some() {
             self.tracking
         } else {
             Tracking::None

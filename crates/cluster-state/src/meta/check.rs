@@ -1,7 +1,7 @@
 //! Invariants that hold between any two commands. Tests check them after each command; the check
 //! reads the whole state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::MetaState;
 use crate::meta::{Destination, RouteTarget};
@@ -40,24 +40,21 @@ impl MetaState {
 
     fn check_routes(&self) -> Result<(), String> {
         let mut routes = 0;
+        let mut indexes: BTreeMap<RouteTarget, BTreeSet<&str>> = BTreeMap::new();
         for (filter, destinations) in self.routes.iter() {
             require(destinations.iter().next().is_some(), || {
                 format!("{filter} has no destination")
             })?;
             for destination in destinations.iter() {
                 routes += 1;
-                let listed = match destination {
-                    Destination::Node { node, .. } => {
-                        self.is_live(node)
-                            && self
-                                .routes_to(RouteTarget::Node(node), "")
-                                .any(|route| route == filter)
-                    }
-                    Destination::Shard(shard) => self
-                        .routes_to(RouteTarget::Shard(shard), "")
-                        .any(|route| route == filter),
+                let (target, is_live) = match destination {
+                    Destination::Node { node, .. } => (RouteTarget::Node(node), self.is_live(node)),
+                    Destination::Shard(shard) => (RouteTarget::Shard(shard), true),
                 };
-                require(listed, || {
+                let index = indexes
+                    .entry(target)
+                    .or_insert_with(|| self.routes_to(target, "").collect());
+                require(is_live && index.contains(filter.as_str()), || {
                     format!("{filter}: {destination:?} is missing from the index, or not live")
                 })?;
             }

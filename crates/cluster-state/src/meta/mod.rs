@@ -25,7 +25,7 @@ use cluster_proto::{
 pub use declaration::{PARTITIONS_MAX, declaration_problems};
 pub use discovery::{FILTERS_MIN, SAMPLE_MAX};
 pub use group_room::{GroupLimit, GroupRoom, tenant_of};
-pub use patterns::{Pattern, Patterns, RETIREMENT_PROTOCOL};
+pub use patterns::{Pattern, Patterns};
 pub use routes::{Destination, Destinations, RouteTarget};
 pub use settings::SettingDifference;
 pub use streams::{Catalog, NO_SUCH_STREAM, STREAMS_MAX};

@@ -13,9 +13,8 @@ use cluster_proto::RoutePattern;
 use mqtt_topic::{FilterTree, TopicFilter};
 
 use super::MetaState;
+use crate::protocol;
 
-/// The protocol from which on patterns are replaced and removed.
-pub const RETIREMENT_PROTOCOL: u32 = 5;
 /// Patterns in a cluster.
 const PATTERNS_MAX: usize = 1024;
 /// Patterns with the same first level. That level is the name of a tenant, if there are tenants.
@@ -259,7 +258,7 @@ impl MetaState {
     pub(super) fn add_pattern(&mut self, pattern: RoutePattern) -> Result<(), &'static str> {
         const NO_ROOM: &str = "the route pattern exists, or there are too many";
         let pattern = Pattern::decode(pattern).ok_or("invalid route pattern")?;
-        if self.protocol() < RETIREMENT_PROTOCOL && !has_room(&self.patterns.list, &pattern) {
+        if self.protocol() < protocol::PATTERN_RETIREMENT && !has_room(&self.patterns.list, &pattern) {
             return Err(NO_ROOM);
         }
         self.set_patterns(self.patterns.with(&pattern).ok_or(NO_ROOM)?);

@@ -29,6 +29,12 @@ impl ShardState {
         self.check_totals()
     }
 
+    /// Forgets which nodes own connections, so that a test can show that `check` is called.
+    #[doc(hidden)]
+    pub fn break_invariant(&mut self) {
+        self.owners.clear();
+    }
+
     fn check_references(&self) -> Result<(), String> {
         let mut references: BTreeMap<MessageId, u64> = BTreeMap::new();
         let queued = self
@@ -128,12 +134,12 @@ impl ShardState {
     fn check_filters(&self) -> Result<(), String> {
         let mut expected = BTreeMap::new();
         let mut shares: BTreeMap<Arc<str>, BTreeSet<_>> = BTreeMap::new();
-        for (client, id, session) in self.sessions.iter() {
+        for (_, id, session) in self.sessions.iter() {
             for (filter, options) in &session.subscriptions {
                 if filter.starts_with("$share/") {
                     shares.entry(Arc::clone(filter)).or_default().insert(id);
                 } else {
-                    expected.insert((filter.to_string(), Arc::clone(client)), (id, *options));
+                    expected.insert((filter.to_string(), id), *options);
                 }
             }
         }
@@ -149,10 +155,8 @@ impl ShardState {
             require(queueing == subscribers.is_route(), || {
                 format!("{filter}: the number of subscriptions above QoS 0 is wrong")
             })?;
-            for (client, id, _) in self.sessions.iter() {
-                for (_, options) in subscribers.iter().filter(|(subscriber, _)| *subscriber == id) {
-                    found.insert((filter.clone(), Arc::clone(client)), (id, *options));
-                }
+            for (id, options) in subscribers.iter() {
+                found.insert((filter.clone(), id), *options);
             }
         }
         require(found == expected, || {

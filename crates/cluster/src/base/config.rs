@@ -11,7 +11,7 @@ use storage::{DataDir, Files, LogOptions, OnFatal, Writing};
 use transport::Net;
 
 use super::fault_injection::FaultInjection;
-use crate::base::protocol;
+use crate::base::{protocol, times};
 
 /// The guarantee that a publisher gets with an acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -143,8 +143,8 @@ impl PeerConfig {
             expect: 0,
             replication_factor: 3,
             meta_voters_max: 5,
-            lease: Duration::from_secs(3),
-            down_after: Duration::from_secs(5),
+            lease: times::DEFAULT_LEASE,
+            down_after: times::DEFAULT_DOWN_AFTER,
             replace_after: Duration::from_secs(600),
         }
     }

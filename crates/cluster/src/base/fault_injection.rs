@@ -6,6 +6,18 @@
 //! `false`. A build with `--workspace` compiles the flags in, but no option of the server sets
 //! them.
 
+/// Runs a statement if a flag is set: `fault!(faults, flag => statement);`. Flags are read only in
+/// such lines, so a reader of the product can skip them.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! fault {
+    ($faults:expr, $flag:ident => $broken:expr) => {
+        if $faults.$flag() {
+            $broken;
+        }
+    };
+}
+
 /// Defines [`FaultInjection`] with a public field for each flag, and a method of the same name that
 /// reads it.
 macro_rules! flags {
@@ -22,13 +34,13 @@ macro_rules! flags {
             $(
                 $(#[$doc])+
                 #[cfg(feature = "fault-injection")]
-                pub(crate) const fn $flag(self) -> bool {
+                pub const fn $flag(self) -> bool {
                     self.$flag
                 }
 
                 $(#[$doc])+
                 #[cfg(not(feature = "fault-injection"))]
-                pub(crate) const fn $flag(self) -> bool {
+                pub const fn $flag(self) -> bool {
                     false
                 }
             )+
@@ -45,12 +57,12 @@ pub struct FaultInjection {}
 flags! {
     /// SUBACK does not wait until the other nodes have applied the subscription's route.
     no_route_wait,
-    /// SUBACK does not wait until the holders of a keyed route have it.
-    no_holder_wait,
     /// A new holder of keyed routes answers without reading the existing ones.
     holds_without_filling,
     /// Replicas apply entries at a time of their own instead of the leader's timestamp.
     own_time,
+    /// All replicas of a shard break an invariant in the same way.
+    corrupts_shards,
     /// A connection that has lost its session may still change it.
     no_epochs,
     /// Entries and forwarded messages carry no sequence numbers, so repetitions are not recognized.
@@ -61,8 +73,6 @@ flags! {
     leads_on,
     /// A session is taken over without closing its previous connection.
     no_kicks,
-    /// A session is taken over although an unreachable node may still hold its lease.
-    no_lease_wait,
     /// A node that cannot be reached is assumed to lose its lease, although it may renew it.
     assumes_lease_ends,
     /// Each node routes its publishers' retained messages itself, in any order relative to the
@@ -82,8 +92,6 @@ flags! {
     moves_once,
     /// A follower that has lost entries is not sent them again.
     no_reversion,
-    /// A restarted replica votes at once, although it may have forgotten a lease or entries.
-    votes_at_once,
     /// The log is purged while a follower still needs it after a snapshot.
     keeps_no_log,
     /// A replica that is being filled votes and campaigns, as its replayed log says.
@@ -96,14 +104,10 @@ flags! {
     drops_absent_voters,
     /// A member is forgotten without asking whether the groups have a majority.
     forgets_unasked,
-    /// The seeds are asked only until the node belongs to a cluster.
-    no_greetings,
     /// An older copy of a volume votes before it has caught up.
     trusts_older_volumes,
     /// Each node goes by its own settings, and does not declare them.
     own_settings,
-    /// After a recovery, shards remember outbox numbers that the sending shard uses again.
-    keeps_lost_numbers,
     /// The ends of connections are abandoned with the other proposals of a node that is cut off.
     drops_ends,
     /// A leader of the meta group counts the members' silence while it has no quorum itself.
@@ -116,12 +120,6 @@ flags! {
     cuts_takeovers_short,
     /// The meta group's leader finds no node sick.
     ignores_symptoms,
-    /// A node is taken out although the others are no healthy majority.
-    restricts_without_majority,
-    /// Heartbeats and votes time out after 200 ms, however slow the link is.
-    short_deadlines,
-    /// A heartbeat is answered only when all earlier entries are synced.
-    heartbeats_wait,
     /// A replica votes although it has answered a heartbeat that openraft has not seen.
     breaks_promises,
     /// A node does not repair its damaged files.
@@ -140,10 +138,6 @@ flags! {
     leaves_changes_joint,
     /// A restarted leader of a shard changes its voters by the placement in its last checkpoint.
     trusts_old_placement,
-    /// A notice that a queue has grown is forgotten if the queue is being read from the leader.
-    forgets_notices,
-    /// A lost notice that a queue has grown is not repeated.
-    notifies_once,
     /// A new leader does not tell the owners of its sessions to read their queues.
     leads_silently,
     /// A resumed session loses the subscriptions that the access rules deny.
@@ -160,8 +154,6 @@ flags! {
     skips_blocks,
     /// A QoS 0 message does not wait for its publisher's messages in the subscriber's queue.
     overtakes_queues,
-    /// Messages have no positions, so later ones pass a QoS 0 message that waits for a queue.
-    omits_positions,
     /// A message or will does not wait until other nodes have its client's QoS 0 messages.
     overtakes_lanes,
     /// Every CONNECT is proposed at once, however many are under way.
@@ -170,9 +162,7 @@ flags! {
     admits_gone_clients,
     /// The CONNECTs for all shards wait in one queue.
     one_connect_queue,
-    /// The wills of a dead node's clients enter the outbox all at once, in any order.
-    wills_at_once,
-    /// The meta group's voters are chosen without zones, and dead members count for their number.
+    /// The meta group's voters never change.
     fixes_voters,
     /// A read fails if this node's replica does not catch up, although the leader could answer it.
     reads_only_here,
@@ -182,8 +172,6 @@ flags! {
     closes_at_lapse,
     /// The meta group's leader goes on leading after it was too slow to grant a lease.
     leads_slowly,
-    /// A pattern is removed before the meta group has the routes of its last filters.
-    removes_patterns_early,
     /// Every finished delivery is reported as delivered.
     forgets_outcomes,
     /// Messages are queued without their tracking, so they have no receipts.
@@ -196,7 +184,7 @@ flags! {
     ignores_timer_keys,
     /// No proposal waits for a round.
     no_rounds,
-    /// Every proposal waits for a round.
+    /// Every proposal counts as a report.
     all_wait,
     /// Reports wait for a round however few they are. This must do no harm.
     eager_rounds,

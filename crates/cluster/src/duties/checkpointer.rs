@@ -7,7 +7,7 @@ use storage::{GroupId, RaftLog};
 use tokio::time::Instant;
 
 use super::damage::may_repair;
-use crate::base::{protocol, simulation_env};
+use crate::base::{fault, protocol, simulation_env};
 use crate::local::{Disk, LocalNode};
 use crate::meta::{Meta, MetaGroup};
 use crate::raft::RaftGroup;
@@ -94,11 +94,9 @@ impl Checkpointer<'_> {
 
     /// Raises the layout of the data directory, once no member can go back to version 0.1.0.
     async fn enable_segments(&self) {
-        if self.local.config.faults.keeps_layout_2() {
-            return;
-        }
+        fault!(self.local.config.faults, keeps_layout_2 => return);
         let segments = self.shards.context.segments.clone();
-        if segments.is_enabled() || !self.meta.uses_protocol(protocol::OLDEST) {
+        if segments.is_enabled() || !self.meta.uses_protocol(protocol::SEGMENTS) {
             return;
         }
         if let Ok(Err(error)) = simulation_env::blocking(move || segments.enable()).await

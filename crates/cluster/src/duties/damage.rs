@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, warn};
 use transport::Peers;
 
-use crate::base::{Config, StartError, StatusLog, protocol, simulation_env, storage_failed};
+use crate::base::{Config, StartError, StatusLog, fault, protocol, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::membership::Membership;
 use crate::meta::MetaGroup;
@@ -48,9 +48,7 @@ pub(crate) fn recorded_peers(data_dir: &DataDir) -> Result<Vec<String>, StorageE
 
 /// The nodes to ask for the confirmation. None for a node without a cluster.
 fn addresses(data_dir: &DataDir, config: &Config) -> Result<BTreeSet<String>, StorageError> {
-    if config.faults.ignores_damage() {
-        return Ok(BTreeSet::new());
-    }
+    fault!(config.faults, ignores_damage => return Ok(BTreeSet::new()));
     let Some(peers) = &config.peers else {
         return Ok(BTreeSet::new());
     };
@@ -133,7 +131,8 @@ async fn confirm_at_start(data_dir: &DataDir, config: &Config) -> Result<Result<
     let begun = Instant::now();
     loop {
         let confirmed = confirm(&peers, &addresses, &me).await;
-        if confirmed.is_ok() || config.faults.repairs_unasked() {
+        fault!(config.faults, repairs_unasked => return Ok(Ok(())));
+        if confirmed.is_ok() {
             return Ok(Ok(()));
         }
         if begun.elapsed() > CONFIRM_TIMEOUT {
@@ -193,7 +192,7 @@ impl Repair<'_> {
             looks.tick().await;
             found.set(f64::from(u8::from(self.shards.log.damage().is_some())));
             let peers = self.local.links.addresses();
-            let should_log = self.local.lease.is_ready() && peers != recorded;
+            let should_log = self.local.lease.keeps_clients() && peers != recorded;
             if !should_log && !may_have_set_aside {
                 continue;
             }
@@ -255,7 +254,8 @@ impl Repair<'_> {
         else {
             return Err("no other node has its data: save what can be read, and restore a backup".to_owned());
         };
-        if self.shards.failure().is_some() || self.local.config.faults.repairs_unasked() {
+        fault!(self.local.config.faults, repairs_unasked => return Ok(()));
+        if self.shards.failure().is_some() {
             return Ok(());
         }
         confirm(
@@ -269,7 +269,8 @@ impl Repair<'_> {
 
 /// Whether damage was found that other nodes may repair.
 pub(crate) fn may_repair(local: &LocalNode, shards: &Shards) -> bool {
-    shards.log.damage().is_some() && !local.is_alone() && !local.config.faults.ignores_damage()
+    fault!(local.config.faults, ignores_damage => return false);
+    shards.log.damage().is_some() && !local.is_alone()
 }
 
 fn damage_gauge(state: &'static str) -> metrics::Gauge {

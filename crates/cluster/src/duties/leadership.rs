@@ -9,6 +9,7 @@ use foldhash::HashMap;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
+use crate::base::fault;
 use crate::health::Health;
 use crate::local::{LocalNode, retry};
 use crate::membership::Membership;
@@ -90,9 +91,7 @@ impl Leadership {
     /// Transfers the meta group after this leader had no recent quorum for a lease. Its heartbeats may
     /// be frequent enough to prevent an election, and all leases would lapse.
     async fn step_down_when_slow(&self) {
-        if self.local.config.faults.leads_slowly() {
-            return;
-        }
+        fault!(self.local.config.faults, leads_slowly => return);
         let group = &self.meta.group;
         loop {
             self.membership.missed_grant.notified().await;
@@ -159,9 +158,9 @@ impl Leadership {
         let Some(preferred) = preferred.filter(|node| *node != self.local.id) else {
             return;
         };
-        let moves_once = self.local.config.faults.moves_once();
+        fault!(self.local.config.faults, moves_once => if transfers.contains_key(&slot.id) { return });
         let last = transfers.get(&slot.id);
-        let recently = last.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL || moves_once);
+        let recently = last.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL);
         if recently || !group.members().voters.contains(&preferred) || !group.is_caught_up(preferred) {
             return;
         }

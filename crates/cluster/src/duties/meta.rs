@@ -2,20 +2,19 @@
 //! and places the shards.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use cluster_proto::{Found, Incarnation, Member, NodeDown, NodeId, Place, meta_command::Command};
 use cluster_state::spread_around;
 use tracing::{info, warn};
 
-use crate::base::protocol;
+use crate::base::times::BEAT;
+use crate::base::{fault, protocol};
 use crate::health::{Health, symptom_name};
 use crate::local::LocalNode;
 use crate::membership::Membership;
 use crate::meta::{META_TIMEOUT, MetaGroup};
 use crate::time::Ticks;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of rounds to wait for all founding nodes before shards are placed. Otherwise the shards
 /// would have to move soon.
 const FIRST_PLACEMENT_WAIT: u32 = 40;
@@ -40,7 +39,7 @@ pub(crate) struct MetaDuties<'a> {
 impl MetaDuties<'_> {
     /// Carries out the duties while this node leads the meta group.
     pub(crate) async fn run(&self) {
-        let mut look = Ticks::new(CHECK_INTERVAL);
+        let mut look = Ticks::new(BEAT);
         let mut waited = 0;
         let mut settled = None;
         loop {
@@ -54,8 +53,8 @@ impl MetaDuties<'_> {
             let leads = self.meta.group.leads();
             // A leader that is cut off hears nobody. Its verdicts would be committed when it
             // returns.
-            let has_quorum = self.meta.group.has_quorum();
-            let judges = has_quorum || leads && self.local.config.faults.judges_without_quorum();
+            let mut judges = self.meta.group.has_quorum();
+            fault!(self.local.config.faults, judges_without_quorum => judges = leads);
             self.membership.heartbeats.leading(judges);
             if !leads || self.local.lifecycle.is_stopping() {
                 continue;
@@ -264,9 +263,7 @@ impl MetaDuties<'_> {
         };
         let staying = members.into_iter().filter(|member| !member.leaving);
         let (mut absent, usable): (Vec<Member>, Vec<Member>) = staying.partition(is_absent);
-        if self.local.config.faults.drops_absent_voters() {
-            absent.clear();
-        }
+        fault!(self.local.config.faults, drops_absent_voters => absent.clear());
         let input = PlacementInput {
             placed,
             usable,

@@ -5,9 +5,10 @@ use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::base::times::BEAT;
 use crate::meta::MetaGroup;
 use crate::shard::Shards;
-use crate::time::{BEAT, Ticks};
+use crate::time::Ticks;
 
 /// Paces the groups until the node stops. Before and afterwards, each uses its own timer.
 pub(crate) async fn run(meta: &MetaGroup, shards: &Shards, stop: &CancellationToken) {

@@ -1,7 +1,6 @@
 //! Return of a node that has completely left: after an orderly stop, it starts as a new node. A
 //! crash does not undo a leave. A forgotten node keeps its data, and stays refused.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -52,7 +51,6 @@ impl Rejoin<'_> {
     /// or the node was started after its leave. Nobody would restart such a pod by hand.
     async fn await_recall(&self) {
         let is_orchestrated = self.local.peer_config().is_some_and(PeerConfig::has_dns_seed);
-        let mut was_member = false;
         let mut is_recorded = false;
         let mut checks = Ticks::new(CHECK_INTERVAL);
         loop {
@@ -60,7 +58,7 @@ impl Rejoin<'_> {
             if !is_recorded && self.is_leaving() {
                 is_recorded = self.record_leave().await;
             }
-            was_member |= self.membership.has_joined.load(Ordering::Acquire);
+            let was_member = self.local.lease.was_admitted();
             let is_wanted = self.membership.planned_size.is_recalled() || (is_orchestrated && !was_member);
             if is_wanted && self.has_left_completely() {
                 return;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::shard::ShardDuties;
-use crate::base::{StartError, simulation_env};
+use crate::base::{StartError, fault, simulation_env};
 use crate::raft::{LogStore, Machine, RaftGroup, group_of};
 use crate::shard::{Shard, ShardContext, Slot, voters_in};
 
@@ -92,8 +92,9 @@ impl ShardDuties<'_> {
     /// Whether the disk has files of a replica that was moved away. They must be removed before the
     /// shard is placed here again: they contain an old membership.
     fn was_left_behind(&self, shard: ShardId, placed: &[NodeId]) -> bool {
+        fault!(self.local.config.faults, founds_again => return false);
         let log = &self.shards.log;
-        !self.local.config.faults.founds_again() && !placed.is_empty() && log.is_left_behind(group_of(shard))
+        !placed.is_empty() && log.is_left_behind(group_of(shard))
     }
 
     async fn initialize(
@@ -105,8 +106,8 @@ impl ShardDuties<'_> {
     ) {
         // An empty replica that was here before belongs to a group that exists: it waits for that
         // group's leader.
-        let was_here =
-            self.shards.log.was_removed(group_of(shard)) && !self.local.config.faults.founds_again();
+        let mut was_here = self.shards.log.was_removed(group_of(shard));
+        fault!(self.local.config.faults, founds_again => was_here = false);
         if !initial.contains(&self.local.id) || was_here || !group.is_pristine().await.unwrap_or(false) {
             waiting.remove(&shard);
             return;

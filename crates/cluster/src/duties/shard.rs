@@ -13,16 +13,17 @@ use tracing::{debug, info, warn};
 use super::leadership::Leadership;
 use super::leadership::Transfers;
 use super::replicas::{Removals, Uninitialized};
-use crate::base::protocol;
+use crate::base::times::BEAT;
+use crate::base::{fault, protocol};
 use crate::health::Health;
 use crate::local::LocalNode;
+use crate::membership::Membership;
 use crate::meta::MetaGroup;
 use crate::raft::RaftGroup;
 use crate::sessions::Sessions;
 use crate::shard::{Shard, Shards, Slot};
 use crate::time::Ticks;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between two rounds while long work is done in pieces.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// Time limit for the command that ends this node's membership.
@@ -38,8 +39,6 @@ struct RoundState {
     removals: Removals,
     led: BTreeSet<ShardId>,
     first_ready: Option<Instant>,
-    /// This node has retired. It may never get the entry that says so.
-    has_left: bool,
 }
 
 /// The shard's group if this node leads it. Tells the replica when its leadership begins or ends.
@@ -70,6 +69,7 @@ pub(crate) struct ShardDuties<'a> {
     pub(crate) meta: &'a MetaGroup,
     pub(crate) shards: &'a Arc<Shards>,
     pub(crate) health: &'a Health,
+    pub(crate) membership: &'a Membership,
     pub(crate) sessions: &'a Sessions,
     pub(crate) leadership: &'a Leadership,
 }
@@ -77,7 +77,7 @@ pub(crate) struct ShardDuties<'a> {
 impl ShardDuties<'_> {
     /// Carries out the duties for as long as the node runs.
     pub(crate) async fn run(&self) {
-        let mut look = Ticks::new(CHECK_INTERVAL);
+        let mut look = Ticks::new(BEAT);
         let mut memory = RoundState::default();
         loop {
             tokio::select! {
@@ -95,7 +95,7 @@ impl ShardDuties<'_> {
                 let removals = &mut memory.removals;
                 is_behind |= self.host(slot, uninitialized, removals).await;
             }
-            if self.local.lease.is_ready() {
+            if self.local.lease.keeps_clients() {
                 memory.first_ready.get_or_insert_with(Instant::now);
             }
             let is_starting = memory
@@ -110,8 +110,8 @@ impl ShardDuties<'_> {
             if is_behind {
                 look.reset_after(CATCH_UP_INTERVAL);
             }
-            if memory.removals.are_complete() && !memory.has_left {
-                memory.has_left = self.retire_when_empty().await;
+            if memory.removals.are_complete() && !self.membership.is_retired() {
+                self.retire_when_empty().await;
             }
         }
     }
@@ -136,8 +136,8 @@ impl ShardDuties<'_> {
     }
 
     /// Ends this node's membership once it is told to leave and has nothing left: no clients, no
-    /// replicas, and no vote in the meta group. True: it has left.
-    async fn retire_when_empty(&self) -> bool {
+    /// replicas, and no vote in the meta group.
+    async fn retire_when_empty(&self) {
         let leaving = self.meta.read(|state| {
             let me = state.member(self.local.id.0);
             me.is_some_and(|member| member.leaving)
@@ -149,20 +149,16 @@ impl ShardDuties<'_> {
             || self.shards.slots.iter().any(has_some)
             || self.meta.group.members().voters.contains(&self.local.id)
         {
-            return false;
+            return;
         }
         let retire = meta_command::Command::Retire(Retire {
             node: self.local.id.0,
         });
         let answer = self.meta.propose(retire, RETIRE_TIMEOUT).await;
-        if !answer.is_ok_and(|(_, response)| response.accepted) {
-            return false;
+        if answer.is_ok_and(|(_, response)| response.accepted) {
+            info!("this node has left the cluster and holds no more data");
+            self.membership.retire();
         }
-        info!("this node has left the cluster and holds no more data");
-        if self.local.lease.set_ready(false) {
-            self.local.observer.fenced();
-        }
-        true
     }
 
     /// Takes one step from the group's membership to the shard's placement. Replicas are added
@@ -171,8 +167,8 @@ impl ShardDuties<'_> {
         // After a restart, the meta group's state is that of a checkpoint. An old placement would
         // take the votes of replicas that were added since.
         let committed = self.health.committed_meta();
-        let is_current = committed.is_some_and(|index| self.meta.applied_index() >= index)
-            || self.local.config.faults.trusts_old_placement();
+        let mut is_current = committed.is_some_and(|index| self.meta.applied_index() >= index);
+        fault!(self.local.config.faults, trusts_old_placement => is_current = true);
         let placed: BTreeSet<NodeId> = self.meta.placement(slot.id).into_iter().collect();
         let members = group.members();
         if placed.is_empty() || members.is_joint || !is_current {

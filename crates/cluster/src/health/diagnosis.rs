@@ -41,7 +41,7 @@ impl Observations<'_> {
     }
 
     /// The nodes with a symptom or in probation, with the restrictions that they should get.
-    pub(super) fn suspects(&self) -> Vec<Finding> {
+    fn suspects(&self) -> Vec<Finding> {
         let mut found = BTreeMap::new();
         for (node, report) in self.reports {
             if !matches!(report.symptom(), Symptom::None | Symptom::Damage) {

@@ -3,15 +3,11 @@
 
 use std::time::Duration;
 
-/// Interval between two observations.
-pub(super) const INTERVAL: Duration = Duration::from_millis(500);
-/// Work is late once it has waited this long.
-const LATE_AFTER: Duration = Duration::from_secs(1);
+use crate::base::times::{LATE_AFTER, LATE_RECENTLY, WATCH_INTERVAL};
+
 /// Time without lateness cancels this fraction of it. Work that is late again and again, as on a
 /// starved processor, therefore counts as lasting, too.
 const LATENESS_DECAY: u32 = 8;
-/// Time for which a delay is remembered. Nodes report the end of a shared delay at different times.
-const RECENT: Duration = Duration::from_secs(2);
 
 /// The delay of one kind of work.
 #[derive(Debug, Default)]
@@ -34,21 +30,21 @@ impl Lag {
             self.awaited = requested;
             self.waited = Duration::ZERO;
         } else {
-            self.waited += INTERVAL;
+            self.waited += WATCH_INTERVAL;
         }
         let lateness_max = limit.saturating_sub(LATE_AFTER).max(LATE_AFTER);
         // The limit falls when the lease is shortened.
         self.lateness = self.lateness.min(lateness_max);
         self.lateness = if self.is_late() {
-            (self.lateness + INTERVAL).min(lateness_max)
+            (self.lateness + WATCH_INTERVAL).min(lateness_max)
         } else {
-            self.lateness.saturating_sub(INTERVAL / LATENESS_DECAY)
+            self.lateness.saturating_sub(WATCH_INTERVAL / LATENESS_DECAY)
         };
         self.is_lasting = self.lateness >= lateness_max;
         self.recent_for = if self.is_late() {
-            RECENT
+            LATE_RECENTLY
         } else {
-            self.recent_for.saturating_sub(INTERVAL)
+            self.recent_for.saturating_sub(WATCH_INTERVAL)
         };
     }
 
@@ -94,7 +90,7 @@ mod tests {
             lag.observe(*requested, completed, Duration::from_secs(3));
             lag.is_lasting()
         });
-        found.map(|observations| observations as f64 * INTERVAL.as_secs_f64())
+        found.map(|observations| observations as f64 * WATCH_INTERVAL.as_secs_f64())
     }
 
     #[test]

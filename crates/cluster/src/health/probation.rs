@@ -6,10 +6,7 @@ use std::time::Duration;
 use cluster_proto::Finding;
 use tokio::time::Instant;
 
-const DELAY_FIRST: Duration = Duration::from_secs(10);
-const DELAY_MAX: Duration = Duration::from_secs(320);
-/// After this long without a symptom, the delay is the first one again.
-const DELAY_RESET_AFTER: Duration = Duration::from_secs(900);
+use crate::base::times::{PROBATION_FIRST, PROBATION_MAX, PROBATION_RESET_AFTER};
 
 /// This node's last finding, and the time for which it must be healthy.
 #[derive(Debug, Default)]
@@ -25,11 +22,11 @@ impl Probation {
         let Some(known) = self.finding(now) else {
             let is_relapse = self
                 .last_symptom
-                .is_some_and(|last| now < last + DELAY_RESET_AFTER);
+                .is_some_and(|last| now < last + PROBATION_RESET_AFTER);
             self.delay = if is_relapse {
-                (self.delay * 2).min(DELAY_MAX)
+                (self.delay * 2).min(PROBATION_MAX)
             } else {
-                DELAY_FIRST
+                PROBATION_FIRST
             };
             self.finding = Some(finding);
             self.last_symptom = Some(now);
@@ -74,7 +71,7 @@ mod tests {
         let (mut probation, mut now) = (Probation::default(), Instant::now());
         let lengths = [(); 7].map(|()| length(&mut probation, &mut now));
         assert_eq!(lengths, [10, 20, 40, 80, 160, 320, 320]);
-        now += DELAY_RESET_AFTER;
+        now += PROBATION_RESET_AFTER;
         assert_eq!(length(&mut probation, &mut now), 10);
     }
 
@@ -82,7 +79,7 @@ mod tests {
     fn a_symptom_that_goes_on_is_no_relapse() {
         let (mut probation, mut now) = (Probation::default(), Instant::now());
         probation.note(Finding::default(), now);
-        now += DELAY_FIRST / 2;
+        now += PROBATION_FIRST / 2;
         assert_eq!(length(&mut probation, &mut now), 10);
     }
 }

@@ -6,13 +6,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::Health;
-use super::lag::INTERVAL;
+use crate::base::times::{STALL_MAX, STALL_MIN, WATCH_INTERVAL};
 use crate::time::next_tick;
 
-/// A timer that fires this late shows a stall.
-const STALL_MIN: Duration = Duration::from_millis(500);
-/// A single stall counts for at most this long, so that it makes no node sick.
-const STALL_MAX: Duration = Duration::from_secs(1);
 /// The next timer after a late one. A longer one would sleep through most of a stall.
 const SHORT_TIMER: Duration = Duration::from_millis(100);
 
@@ -48,7 +44,7 @@ impl Health {
     /// Measures stalls until the node stops.
     pub(crate) async fn run_stall_watch(&self) {
         let stop = &self.local.lifecycle.stop;
-        let mut due = next_tick(INTERVAL);
+        let mut due = next_tick(WATCH_INTERVAL);
         while stop.run_until_cancelled(sleep_until(due)).await.is_some() {
             let delay = due.elapsed();
             let lease = self.meta.agreed().lease;
@@ -56,7 +52,7 @@ impl Health {
             due = if delay > SHORT_TIMER {
                 Instant::now() + SHORT_TIMER
             } else {
-                next_tick(INTERVAL)
+                next_tick(WATCH_INTERVAL)
             };
         }
     }

@@ -13,22 +13,23 @@ use transport::{Channel, Peers};
 
 use super::Health;
 use super::diagnosis::is_slower;
-use super::lag::{INTERVAL, Lag};
+use super::lag::Lag;
+use crate::base::fault;
+use crate::base::times::{PROBE_TIMEOUT, WATCH_INTERVAL};
 use crate::meta::MetaGroup;
 use crate::raft::{META_GROUP, Machine};
 use crate::shard::Shards;
 use crate::time::Ticks;
 
-/// Time limit for one probe. The peer is late until one is answered.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The round trip is the shortest of this many probes. Others may have waited for a connection.
 const ROUND_TRIPS: usize = 4;
 
 /// A probe's node, and if it was answered, its round trip and whether the node serves clients.
 type Probed = (NodeId, Option<(Duration, bool)>);
 
+/// The observations so far.
 #[derive(Default)]
-struct Watch {
+pub(super) struct Watch {
     is_damaged: bool,
     disk: Lag,
     /// The delay of each group's replica.
@@ -53,7 +54,7 @@ impl Health {
     /// Keeps this node's report up to date until the node stops.
     pub(crate) async fn run_watch(&self, shards: &Shards) {
         let mut watch = Watch::default();
-        let mut ticks = Ticks::new(INTERVAL);
+        let mut ticks = Ticks::new(WATCH_INTERVAL);
         loop {
             tokio::select! {
                 biased;
@@ -65,15 +66,13 @@ impl Health {
                     watch.observe_replicas(self, shards, limit);
                     if let Some(peers) = &self.local.links.peers {
                         watch.probe(&self.meta, peers, self.local.id, limit);
-                        if !self.local.config.faults.short_deadlines() {
-                            watch.round_trips().for_each(|(node, time)| peers.set_round_trip(node, time));
-                        }
+                        watch.round_trips().for_each(|(node, time)| peers.set_round_trip(node, time));
                     }
                     watch.observe_renewals(self, self.meta.group.leads(), limit);
                     let replaced = self.meta.replaced_members().len();
-                    let is_deaf = watch.is_deaf(limit, replaced) && !self.local.config.faults.leads_unheard();
-                    self.state.lock().silent = watch.silent(limit);
-                    self.observed(watch.report(), watch.serving(), is_deaf, limit);
+                    let mut is_deaf = watch.is_deaf(limit, replaced);
+                    fault!(self.local.config.faults, leads_unheard => is_deaf = false);
+                    self.observed(&watch, is_deaf, limit);
                 }
             }
         }
@@ -185,11 +184,11 @@ impl Watch {
 
     /// A link that breaks counts as silent by the time that the lease lapses. The last renewal may
     /// be an interval older than the break, and the first lost probe an interval newer.
-    fn silent(&self, lease: Duration) -> Vec<NodeId> {
-        self.peers(|link| link.lag.is_late() && link.lag.waited() + 2 * INTERVAL >= lease)
+    pub(super) fn silent(&self, lease: Duration) -> Vec<NodeId> {
+        self.peers(|link| link.lag.is_late() && link.lag.waited() + 2 * WATCH_INTERVAL >= lease)
     }
 
-    fn serving(&self) -> Vec<NodeId> {
+    pub(super) fn serving(&self) -> Vec<NodeId> {
         self.peers(|link| link.serves && !link.lag.is_late())
     }
 
@@ -207,7 +206,7 @@ impl Watch {
         (!is_slower(latest.as_millis() as u32, shortest.as_millis() as u32)).then_some(shortest)
     }
 
-    fn report(&self) -> HealthReport {
+    pub(super) fn report(&self) -> HealthReport {
         let symptom = if self.is_damaged {
             Symptom::Damage
         } else if self.disk.is_lasting() {

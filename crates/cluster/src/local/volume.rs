@@ -21,6 +21,8 @@ use parking_lot::Mutex;
 use storage::{GroupLog, Note, StorageError};
 use tokio::time::Instant;
 
+use crate::base::times::RENEW_INTERVAL;
+
 /// The reason why a node on an older copy does not serve, for operators.
 pub(crate) const OLDER_COPY: &str = "the data directory is an older copy, so this node does not vote until \
     it has caught up from a majority of other nodes. If all volumes were restored from snapshots, there is \
@@ -31,9 +33,9 @@ pub(crate) const CANNOT_CATCH_UP: &str = "the data directory is an older copy fr
     nodes, run `flotilla recover` on the other one first";
 
 /// Other nodes' marks are saved at every second renewal of the lease.
-const SAVE_INTERVAL: Duration = Duration::from_millis(900);
-/// They wait for another write until the next renewal.
-const SHARING_TIMEOUT: Duration = Duration::from_millis(400);
+const SAVE_INTERVAL: Duration = RENEW_INTERVAL.saturating_add(SHARING_TIMEOUT);
+/// They wait for another write until the next renewal, which may come a little early.
+const SHARING_TIMEOUT: Duration = RENEW_INTERVAL.saturating_sub(Duration::from_millis(100));
 
 /// The marks of all volumes, as this node knows them.
 pub(crate) struct Volume {

@@ -5,20 +5,14 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::Membership;
+use crate::base::fault;
 use crate::time::ClockChange;
 
 impl Membership {
     pub(super) fn compare_clocks(&self, lease: &Granted, asked: Instant) {
         self.local.clock.follow(lease, asked);
-        self.inject_clock_fault();
+        fault!(self.local.config.faults, own_clocks => self.local.clock.follow_wall());
         self.log_wrong_clocks();
-    }
-
-    /// Fault injection: replaces the cluster's time by the node's own.
-    pub(super) fn inject_clock_fault(&self) {
-        if self.local.config.faults.own_clocks() {
-            self.local.clock.follow_wall();
-        }
     }
 
     /// Logs clocks that are wrong. Each node logs its own; the leader of the meta group logs all.

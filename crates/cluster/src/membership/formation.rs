@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::Membership;
-use super::outdated::runs_first_version;
+use super::outdated::runs_outdated;
 use super::voters::founding_voters;
 use crate::base::{Config, PeerConfig, StartError, StatusLog, protocol, simulation_env};
 use crate::local::KnowsLeader;
@@ -190,7 +190,7 @@ impl Membership {
             };
             self.outdated.note(&other);
             if other.protocol_max < protocol::OLDEST {
-                return SeedAnswers::Wait(runs_first_version(seed));
+                return SeedAnswers::Wait(runs_outdated(seed, other.protocol_max));
             }
             if let Some(shards) = self.shards_to_adopt(&other) {
                 return SeedAnswers::Shards(shards);

@@ -1,7 +1,6 @@
 //! Leases and admissions, as the meta group's leader grants them.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use cluster_proto::{
     Incarnation, JoinAnswer, Lease as Granted, Member, NodeId, RenewLease, Restriction, VolumeMark,
@@ -10,6 +9,8 @@ use cluster_proto::{
 use tracing::info;
 
 use super::Membership;
+use crate::base::fault;
+use crate::meta::META_TIMEOUT;
 
 /// A node accepts 1,024 connections from its peers, and each of them opens up to eight.
 const MEMBERS_MAX: usize = 128;
@@ -56,10 +57,9 @@ impl Membership {
             };
             self.compare_volumes(self.local.id, &[mark]);
         }
-        let expired = self.end_expired_leases(&request.awaited);
+        self.end_expired_leases(&request.awaited);
         let mut lease = Granted {
             granted,
-            expired: NodeId::encode_all(&expired),
             meta_index: self.meta.group.committed_index().0,
             draining: NodeId::encode_all(&heartbeats.draining()),
             unready: NodeId::encode_all(&heartbeats.unready()),
@@ -68,25 +68,19 @@ impl Membership {
             ..Granted::default()
         };
         self.local.clock.add_time(&self.nodes_with_clocks(), &mut lease);
-        self.inject_clock_fault();
+        fault!(self.local.config.faults, own_clocks => self.local.clock.follow_wall());
         Some(lease)
     }
 
-    /// Returns the members whose expired lease has closed their connections. A member that only
-    /// pauses them is declared down instead, if a takeover waits for it.
-    fn end_expired_leases(&self, awaited: &[u64]) -> Vec<NodeId> {
+    /// Has the members declared down whose lease is over, if a takeover waits for them.
+    fn end_expired_leases(&self, awaited: &[u64]) {
         let length = self.meta.agreed().lease;
         let mut expired = self.meta.live_members();
-        expired.retain(|node| self.heartbeats.has_expired(*node, length));
-        if !self.pauses_connections() {
-            return expired;
-        }
-        expired.retain(|node| awaited.contains(&node.0));
+        expired.retain(|node| awaited.contains(&node.0) && self.heartbeats.has_expired(*node, length));
         for member in expired.into_iter().filter_map(|node| self.meta.member(node)) {
             self.heartbeats
                 .note_out(member.node_id(), Incarnation(member.incarnation));
         }
-        Vec::new()
     }
 
     /// Whether a member is to be declared down. A node without peers has no timeouts.
@@ -130,11 +124,7 @@ impl Membership {
         self.heartbeats.record_renewal(node, false);
         self.heartbeats.note_readiness(node, true);
         let join = cluster_proto::Join { member: Some(member) };
-        let (meta_index, response) = self
-            .meta
-            .propose(Command::Join(join), Duration::from_secs(2))
-            .await
-            .ok()?;
+        let (meta_index, response) = self.meta.propose(Command::Join(join), META_TIMEOUT).await.ok()?;
         if response.accepted {
             self.heartbeats.record_renewal(node, false);
             self.health.note_join(node);

@@ -28,7 +28,7 @@ impl Membership {
             loop {
                 if self.meta.is_founded() && !self.is_retired() {
                     self.check_other_cluster().await;
-                    self.update_bar();
+                    self.check_data();
                     self.log_hold(&mut said);
                     if !self.local.lease.is_held() {
                         self.greet_some().await;
@@ -52,9 +52,7 @@ impl Membership {
             return;
         };
         let mut addresses: BTreeSet<String> = self.local.links.addresses().into_iter().collect();
-        if !self.local.config.faults.no_greetings() {
-            addresses.extend(config.seeds.iter().cloned());
-        }
+        addresses.extend(config.seeds.iter().cloned());
         addresses.remove(&config.advertise);
         let greet = async |address: &String| {
             if let Ok(answer) = self.send_hello(address).await {

@@ -8,48 +8,8 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::base::times::{OVERLAP, RENEWAL_GAP};
 use crate::meta::Agreed;
-
-/// A member counts as running if it has renewed its lease within this time. It renews it twice a
-/// second.
-const RUNNING_SILENCE_MAX: Duration = Duration::from_millis(1500);
-/// Time after an election in which the old leader may still grant leases, with a margin for a node
-/// to stop serving. Its last quorum is a Raft lease (0.8 s) older than the election, and counts for
-/// a second. A leader that transfers its leadership grants none from then on.
-const OVERLAP: Duration = Duration::from_millis(400);
-
-/// The leases of other members whose end takeovers wait for.
-#[derive(Default)]
-pub(crate) struct ExpiredLeases {
-    /// The members that have closed their connections, as the leader has last named them.
-    named: Mutex<Option<(Instant, Vec<NodeId>)>>,
-    /// The members that have not answered a takeover since the last renewal.
-    awaited: Mutex<BTreeSet<NodeId>>,
-}
-
-impl ExpiredLeases {
-    /// Records that a takeover waits for a member.
-    pub(crate) fn note_awaited(&self, node: NodeId) {
-        self.awaited.lock().insert(node);
-    }
-
-    pub(super) fn take_awaited(&self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut self.awaited.lock())
-    }
-
-    /// Takes in the answer to a renewal that was requested at `asked`.
-    pub(crate) fn apply_lease(&self, asked: Instant, nodes: Vec<NodeId>) {
-        *self.named.lock() = Some((asked, nodes));
-    }
-
-    /// Whether a member was without a lease at some time after `begun`.
-    pub(crate) fn since(&self, node: NodeId, begun: Instant) -> bool {
-        let heard = self.named.lock();
-        heard
-            .as_ref()
-            .is_some_and(|(asked, nodes)| *asked >= begun && nodes.contains(&node))
-    }
-}
 
 /// The other members' heartbeats, as heard by the leader of the meta group.
 #[derive(Default)]
@@ -143,7 +103,7 @@ impl Heartbeats {
     fn protocol_at(&self, node: NodeId, now: Instant) -> Option<u32> {
         let reports = self.reports.lock();
         let silent_for = now.saturating_duration_since(*reports.heard.get(&node)?);
-        if silent_for >= RUNNING_SILENCE_MAX || reports.draining.contains(&node) {
+        if silent_for >= RENEWAL_GAP || reports.draining.contains(&node) {
             return None;
         }
         reports.protocols.get(&node).copied()

@@ -3,7 +3,8 @@
 use cluster_proto::{NodeId, VolumeMark};
 
 use super::Membership;
-use crate::local::{CANNOT_CATCH_UP, OLDER_COPY};
+use crate::base::fault;
+use crate::local::{CANNOT_CATCH_UP, DataState, LifeEvent, OLDER_COPY};
 
 /// A condition that keeps a node from serving clients, with its explanation for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,7 +13,7 @@ pub enum Hold {
     OtherCluster(String),
     /// The data directory was restored from an older copy, and has not caught up.
     OlderCopy(&'static str),
-    /// The cluster has the protocol of version 0.1.0, and a member has not run a later version yet.
+    /// The cluster has an outdated protocol, and a member has not run a later version yet.
     Upgrade(String),
 }
 
@@ -40,16 +41,26 @@ impl Membership {
         }
     }
 
-    /// Withholds the lease while another node contradicts this node's data directory.
-    pub(super) fn update_bar(&self) {
-        let is_barred = self.other_cluster.conflict().is_some() || self.cannot_catch_up();
-        self.local.lease.set_barred(is_barred);
+    /// Reports the state of the data directory to the node's life.
+    pub(crate) fn check_data(&self) {
+        self.handle_observed(|| LifeEvent::DataChecked(self.data_state()));
+    }
+
+    fn data_state(&self) -> DataState {
+        let is_older_copy = self.local.volume.is_older_copy();
+        if self.other_cluster.conflict().is_some() || self.cannot_catch_up() {
+            DataState::Contradicted
+        } else if is_older_copy {
+            DataState::OlderCopy
+        } else {
+            DataState::Current
+        }
     }
 
     /// Takes in the marks of the volumes that another node knows.
-    pub(crate) fn compare_volumes(&self, from: NodeId, marks: &[VolumeMark]) {
-        let trusts = self.local.config.faults.trusts_older_volumes();
-        self.local.volume.compare(from, if trusts { &[] } else { marks });
+    pub(crate) fn compare_volumes(&self, from: NodeId, mut marks: &[VolumeMark]) {
+        fault!(self.local.config.faults, trusts_older_volumes => marks = &[]);
+        self.local.volume.compare(from, marks);
     }
 
     /// Whether the volume is an older copy on which this node is the meta group's only voter. It

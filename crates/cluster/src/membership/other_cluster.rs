@@ -104,7 +104,7 @@ impl Membership {
         let has_changed = known.is_some() != reason.is_some();
         let text = reason.as_ref().map_or(String::new(), |_| address.clone());
         *self.other_cluster.conflict.lock() = reason.map(|reason| Conflict { address, reason });
-        self.update_bar();
+        self.check_data();
         if has_changed {
             let identity = self.local.identity.clone();
             let written = simulation_env::blocking(move || identity.write_text(FILE, &text)).await;

@@ -1,6 +1,7 @@
 //! Members that keep a cluster on a protocol with which this program serves no clients.
 //!
-//! Nodes of version 0.1.0 and of this version refuse each other's calls, but answer greetings.
+//! Nodes before version 0.3.0 and those of this version refuse each other's calls, but answer
+//! greetings.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,25 @@ use parking_lot::Mutex;
 use super::Membership;
 use crate::base::protocol;
 
-/// The names of the peers that ran version 0.1.0 when they were last heard.
+/// The explanations for the peers that were outdated when they were last heard.
 #[derive(Default)]
 pub(super) struct OutdatedPeers(Mutex<BTreeMap<NodeId, String>>);
 
-/// The explanation for a node that runs version 0.1.0.
-pub(super) fn runs_first_version(name: &str) -> String {
+/// The version of the program that has an outdated protocol.
+fn version_with(protocol: u32) -> &'static str {
+    if protocol < protocol::SEGMENTS {
+        "0.1.0"
+    } else {
+        "0.2.0"
+    }
+}
+
+/// The explanation for a node that supports only an outdated protocol.
+pub(super) fn runs_outdated(name: &str, protocol: u32) -> String {
     format!(
-        "{name} runs Flotilla 0.1.0, which cannot work with this version: stop all nodes and start them with this \
-         version, or upgrade them one by one to 0.2.0 first"
+        "{name} runs Flotilla {}, which cannot work with this version: stop all nodes and start them with this \
+         version, or upgrade them one by one to each version in between first",
+        version_with(protocol)
     )
 }
 
@@ -26,7 +37,7 @@ impl OutdatedPeers {
     pub(super) fn note(&self, peer: &Introduction) {
         let mut peers = self.0.lock();
         if peer.protocol_max < protocol::OLDEST {
-            peers.insert(peer.node_id(), peer.name.clone());
+            peers.insert(peer.node_id(), runs_outdated(&peer.name, peer.protocol_max));
         } else {
             peers.remove(&peer.node_id());
         }
@@ -46,12 +57,13 @@ impl Membership {
         }
         if let Some(name) = self.missing_member() {
             return Some(format!(
-                "the cluster has data of Flotilla 0.1.0, and serves once all members have run a later version: start \
-                 {name} with this version, or run `flotilla ctl cluster forget {name}` if it is gone for good"
+                "the cluster has data of Flotilla {}, and serves once all members have run a later version: start \
+                 {name} with this version, or run `flotilla ctl cluster forget {name}` if it is gone for good",
+                version_with(self.meta.protocol())
             ));
         }
         let outdated = self.outdated.0.lock();
-        outdated.values().next().map(|name| runs_first_version(name))
+        outdated.values().next().cloned()
     }
 
     /// The name of a member that the cluster has declared down.

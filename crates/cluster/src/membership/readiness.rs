@@ -5,25 +5,44 @@ use std::time::Duration;
 
 use cluster_proto::{Barrier, LogIndex, NodeId, call_request, call_response};
 use futures_util::future::join_all;
+use tokio::sync::watch;
 use transport::Channel;
 
 use super::Membership;
-use crate::base::protocol;
+use crate::base::{fault, protocol};
+use crate::local::{CatchUp, LifeEvent};
 use crate::shard::Slot;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Membership {
+    /// Makes the attempts that the node's life asks for. Abandons one that has become void.
+    pub(super) async fn run_catch_up(&self, mut attempts: watch::Receiver<CatchUp>) {
+        while attempts.changed().await.is_ok() {
+            let attempt = *attempts.borrow_and_update();
+            let mut later_attempts = attempts.clone();
+            let has_caught_up = tokio::select! {
+                biased;
+                _ = later_attempts.wait_for(|later| later.breaks != attempt.breaks) => false,
+                has_caught_up = self.catch_up(attempt.meta_index) => has_caught_up,
+            };
+            if has_caught_up {
+                self.handle(LifeEvent::CaughtUp(attempt, self.meta.applied_index()));
+                attempts.mark_unchanged();
+            }
+        }
+    }
+
     /// Whether this node is up to date: it has applied the meta group's log up to the granted lease
     /// and up to the other members' latest announcements of routes, the cluster's protocol is
     /// recent enough, the others know its settings, and each replica here has caught up and votes.
-    pub(crate) async fn catch_up(&self, meta_index: LogIndex) -> bool {
+    async fn catch_up(&self, meta_index: LogIndex) -> bool {
         self.meta.wait_applied(meta_index, CATCH_UP_TIMEOUT).await
             && self.meta.uses_protocol(protocol::OLDEST)
             && self.meta.declare_settings().await
             && self.exchange_routes().await
             && self.replicas_caught_up().await
-            && (self.votes_everywhere() || self.local.config.faults.ready_before_voting())
+            && self.votes_everywhere()
     }
 
     /// Waits until each live member has applied what this node has, and this node their routes.
@@ -76,6 +95,7 @@ impl Membership {
     /// Whether this node votes in every group that needs it. A shard with fewer replicas than it
     /// could have is about to be placed here.
     fn votes_everywhere(&self) -> bool {
+        fault!(self.local.config.faults, ready_before_voting => return true);
         let agreed = self.meta.agreed();
         let members = self.meta.members();
         let usable = members.iter().filter(|member| !member.leaving && !member.down);

@@ -9,11 +9,10 @@ use std::collections::BTreeSet;
 use cluster_proto::{Member, NodeId};
 
 use super::Membership;
+use crate::base::fault;
 
-/// The protocol from which on zones count, and the number of voters follows the live members.
-const ZONES_PROTOCOL: u32 = 5;
-/// The most voters that earlier protocols have.
-const EARLIER_VOTERS_MAX: usize = 5;
+/// The most voters of a new cluster. All founding nodes must choose the same, whatever their version.
+const FOUNDING_VOTERS_MAX: usize = 5;
 /// The fewest voters that survive a failure. Two nodes have one voter, so that losing the other
 /// node does no harm.
 const VOTERS_MIN: usize = 3;
@@ -27,25 +26,19 @@ enum Goal {
     ZonesFirst,
     /// The loss of the most nodes, and then that of any zone.
     NodesFirst,
-    /// Zones are ignored, and members that are down count for the number of voters. Nodes with
-    /// protocol 4 are not ready with any other choice.
-    FixedNumber,
 }
 
 impl Membership {
     /// The voters that the meta group should have under this leader.
     pub(crate) fn wanted_voters(&self, voting: &BTreeSet<NodeId>, leader: NodeId) -> BTreeSet<NodeId> {
+        fault!(self.local.config.faults, fixes_voters => return voting.clone());
         let agreed = self.meta.agreed();
-        let mut voters_max = agreed.meta_voters_max;
-        let goal = if !self.meta.uses_protocol(ZONES_PROTOCOL) || self.local.config.faults.fixes_voters() {
-            voters_max = voters_max.min(EARLIER_VOTERS_MAX);
-            Goal::FixedNumber
-        } else if agreed.replication_factor >= MANY_COPIES {
+        let goal = if agreed.replication_factor >= MANY_COPIES {
             Goal::NodesFirst
         } else {
             Goal::ZonesFirst
         };
-        choose(&self.meta.members(), voting, leader, voters_max, goal)
+        choose(&self.meta.members(), voting, leader, agreed.meta_voters_max, goal)
     }
 }
 
@@ -65,13 +58,9 @@ fn choose(
     candidates.sort_by_key(|member| (member.node_id() != leader, member.down, !votes(member)));
 
     let mut choices = Vec::new();
-    if goal == Goal::FixedNumber {
-        choices.extend(first_of(&candidates, most, most));
-    } else {
-        for count in (most.min(VOTERS_MIN)..=most).step_by(2) {
-            choices.extend(first_of(&candidates, count, count));
-            choices.extend(first_of(&candidates, count, count / 2));
-        }
+    for count in (most.min(VOTERS_MIN)..=most).step_by(2) {
+        choices.extend(first_of(&candidates, count, count));
+        choices.extend(first_of(&candidates, count, count / 2));
     }
     let changes = |choice: &[&Member]| ids(choice).symmetric_difference(voting).count();
     let best = choices
@@ -80,9 +69,9 @@ fn choose(
     best.map_or_else(|| voting.clone(), |choice| ids(choice))
 }
 
-/// The number of voters of a new cluster. Further ones follow once its protocol is raised.
+/// The number of voters of a new cluster. Further ones follow once all have joined.
 pub(super) fn founding_voters(nodes: usize, voters_max: usize) -> usize {
-    largest_odd(nodes.min(voters_max).min(EARLIER_VOTERS_MAX))
+    largest_odd(nodes.min(voters_max).min(FOUNDING_VOTERS_MAX))
 }
 
 fn largest_odd(limit: usize) -> usize {
@@ -119,6 +108,6 @@ fn safety(voters: &[&Member], goal: Goal) -> (usize, usize) {
         .all(|voter| count_in_zone(&live, voter) < fatal_failures);
     match goal {
         Goal::ZonesFirst => (usize::from(survives_zones), fatal_failures),
-        Goal::NodesFirst | Goal::FixedNumber => (fatal_failures, usize::from(survives_zones)),
+        Goal::NodesFirst => (fatal_failures, usize::from(survives_zones)),
     }
 }

@@ -20,7 +20,7 @@ use transport::Channel;
 
 use super::machine::Meta;
 use super::settings::configured_settings;
-use crate::base::{ProposeError, StartError};
+use crate::base::{ProposeError, StartError, protocol};
 use crate::local::{Delivery, KnowsLeader, LocalNode, retry};
 use crate::raft::{META_GROUP, Machine, Payload, RaftGroup};
 
@@ -69,6 +69,17 @@ impl MetaGroup {
     /// Whether the cluster uses this version of the protocol, or a later one.
     pub(crate) fn uses_protocol(&self, version: u32) -> bool {
         self.protocol() >= version
+    }
+
+    /// Refuses changes of data while the cluster waits for an upgrade. Its members may still go back
+    /// to a version that would apply them differently.
+    pub(crate) fn require_protocol(&self) -> Result<(), ProposeError> {
+        // The first check takes no lock, and implies the second.
+        if self.local.lease.keeps_clients() || self.uses_protocol(protocol::OLDEST) {
+            Ok(())
+        } else {
+            Err(ProposeError::Outdated)
+        }
     }
 
     /// Starts to use a later version of the protocol. Nodes without it are refused from then on.
@@ -173,8 +184,7 @@ impl MetaGroup {
     /// The members that are down, and whose votes and replicas have all gone to others. They count
     /// for no majority, whether or not an operator forgets them.
     pub(crate) fn replaced_members(&self) -> Vec<NodeId> {
-        let voters = self.group.members().voters;
-        self.read(|state| {
+        let mut replaced: Vec<NodeId> = self.read(|state| {
             let has_replica = |node: &NodeId| {
                 (0..state.shards()).any(|shard| {
                     let votes = state
@@ -184,9 +194,13 @@ impl MetaGroup {
                 })
             };
             let down = state.members().filter(|member| member.down).map(Member::node_id);
-            down.filter(|node| !voters.contains(node) && !has_replica(node))
-                .collect()
-        })
+            down.filter(|node| !has_replica(node)).collect()
+        });
+        if !replaced.is_empty() {
+            let voters = self.group.members().voters;
+            replaced.retain(|node| !voters.contains(node));
+        }
+        replaced
     }
 
     /// Whether a node is a member that is not declared down.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_proto::{DeclareSettings, NodeSettings, meta_command::Command};
 
 use super::group::{META_TIMEOUT, MetaGroup};
-use crate::base::{AckLevel, Config};
+use crate::base::{AckLevel, Config, fault};
 
 /// The configured values. A node without peers has one copy of everything, and no time limits.
 pub(crate) fn configured_settings(config: &Config) -> NodeSettings {
@@ -62,15 +62,14 @@ impl MetaGroup {
 
     /// Declares this node's settings, unless the meta group has them. False: that has failed.
     pub(crate) async fn declare_settings(&self) -> bool {
+        fault!(self.local.config.faults, own_settings => return true);
         let mut settings = self.settings.clone();
-        if self.uses_protocol(5) {
-            settings.messages = Some(Box::new(self.local.config.messages.clone()));
-        }
+        settings.messages = Some(Box::new(self.local.config.messages.clone()));
         let is_declared = self.read(|state| {
             let me = state.member(self.local.id.0);
             me.is_some_and(|me| me.settings.as_ref() == Some(&settings))
         });
-        if is_declared || self.local.config.faults.own_settings() {
+        if is_declared {
             return true;
         }
         let declare = Command::DeclareSettings(DeclareSettings {

@@ -8,6 +8,7 @@ use cluster_state::SettingDifference;
 use cluster_state::access::AccessState;
 
 use super::Node;
+use crate::base::FaultInjection;
 use crate::membership::Hold;
 use crate::ops::Ops;
 use crate::routes::Routes;
@@ -105,6 +106,13 @@ impl Cluster {
     /// forwarded.
     pub fn is_alone(&self) -> bool {
         self.0.local.is_alone()
+    }
+
+    /// The flags for `fault!`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn faults(&self) -> &FaultInjection {
+        &self.0.local.config.faults
     }
 
     /// The cluster's clock.

@@ -16,10 +16,10 @@ use tracing::{debug, warn};
 use transport::{PeerService, Proof, Reply};
 
 use super::Node;
-use crate::base::KickedBy;
+use crate::base::times::TAKEOVER_WAIT;
+use crate::base::{KickedBy, fault};
 use crate::local::{CANNOT_CATCH_UP, failed};
 use crate::raft::{META_GROUP, Machine, RaftGroup, rpc};
-use crate::sessions::TAKEOVER_WAIT;
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(900);
@@ -123,12 +123,9 @@ impl Node {
 
     /// Remembers a caller whose cluster may have a member in this node's place.
     fn record_foreign_caller(&self, from: &Introduction, proof: &Proof) {
+        fault!(self.local.config.faults, ignores_other_clusters => return);
         let is_foreign = !self.meta.is_founded() || from.cluster_id != self.local.identity.cluster_id();
-        if from.founded
-            && is_foreign
-            && proof.covers(&from.address)
-            && !self.meta.is_retired(from.node_id())
-            && !self.local.config.faults.ignores_other_clusters()
+        if from.founded && is_foreign && proof.covers(&from.address) && !self.meta.is_retired(from.node_id())
         {
             self.membership.other_cluster.note_caller(&from.address);
         }
@@ -442,7 +439,7 @@ impl Node {
     async fn answer_barrier(&self, barrier: Barrier) -> call_response::Body {
         let serves = self.local.is_ready();
         let answer = |meta_index| call_response::Body::Barrier(BarrierAnswer { meta_index, serves });
-        if !barrier.announced && self.local.lease.promise(LogIndex(barrier.meta_index)) {
+        if !barrier.announced && self.membership.promise(LogIndex(barrier.meta_index)) {
             return answer(barrier.meta_index);
         }
         if !self

@@ -1,7 +1,6 @@
 //! Start of a cluster's only member. It is ready without waiting for other nodes.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_proto::{Found, Join, NodeDown, Place, RewindSource, meta_command::Command, shard_command};
@@ -11,6 +10,7 @@ use tokio::sync::oneshot;
 
 use super::Node;
 use crate::base::{ProposeError, StartError, protocol};
+use crate::local::LifeEvent;
 use crate::raft::META_GROUP;
 use crate::shard::{Slot, command, retained_source};
 
@@ -50,7 +50,7 @@ impl Node {
         };
         let raised = self.meta.raise_protocol(version, COMMAND_TIMEOUT).await;
         raised.map_err(meta_failed)?;
-        self.membership.has_joined.store(true, Ordering::Release);
+        self.membership.handle(LifeEvent::Admitted);
         if !self.meta.declare_settings().await {
             return Err(StartError::Group {
                 group: META_GROUP,
@@ -69,7 +69,9 @@ impl Node {
             };
             self.commit_at_start(Command::Place(place)).await?;
         }
-        self.local.lease.set_alone(members == 1);
+        if members == 1 {
+            self.membership.handle(LifeEvent::BecameAlone);
+        }
         self.local.clock.use_own_clock();
         let starting = self
             .shards
@@ -81,9 +83,8 @@ impl Node {
         }
         self.rewind_sources().await?;
         self.end_earlier_connections().await;
-        if members == 1 && !self.membership.cannot_catch_up() {
-            self.local.lease.set_ready(true);
-        }
+        self.membership.check_data();
+        self.membership.handle(LifeEvent::StartedAlone);
         Ok(())
     }
 
@@ -128,7 +129,7 @@ impl Node {
                 let applied = receiver
                     .machine
                     .read(|state| state.last_applied_from(rewind.source_shard));
-                if applied <= rewind.number || self.local.config.faults.keeps_lost_numbers() {
+                if applied <= rewind.number {
                     continue;
                 }
                 let rewound = self

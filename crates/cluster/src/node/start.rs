@@ -13,7 +13,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::peer_service::Service;
 use crate::base::{
-    AckLevel, Config, Observer, STATE_CACHE_BYTES, StartError, protocol, simulation_env, storage_failed,
+    AckLevel, Config, Observer, STATE_CACHE_BYTES, StartError, simulation_env, storage_failed,
 };
 use crate::duties::damage;
 use crate::local::{
@@ -267,7 +267,13 @@ fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartEr
         context.route_changes.clone(),
     );
     let machine = Arc::new(machine.map_err(storage_failed)?);
-    protocol::check(machine.read(MetaState::protocol), protocol)?;
+    let used = machine.read(MetaState::protocol);
+    if used > protocol {
+        return Err(StartError::TooOld {
+            used,
+            known: protocol,
+        });
+    }
     Ok(machine)
 }
 

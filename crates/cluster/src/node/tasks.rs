@@ -7,7 +7,7 @@ use tracing::{debug, error};
 use super::Node;
 use crate::base::simulation_env;
 use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Rejoin, Repair, ShardDuties, clock_record, pulse};
-use crate::local::LocalNode;
+use crate::local::{LifeEvent, LocalNode};
 use crate::shard::ShardTarget;
 use crate::ticket_keys::KeySharing;
 
@@ -40,7 +40,7 @@ impl Node {
         }
         self.spawn(async |node| pulse::run(&node.meta, &node.shards, &node.local.lifecycle.stop).await);
         self.spawn(async |node| node.membership.run_lease().await);
-        self.spawn(async |node| node.membership.run_fence().await);
+        self.spawn(async |node| node.membership.run_lapse_watch().await);
         self.spawn(async |node| node.health.run_watch(&node.shards).await);
         let LocalNode {
             clock,
@@ -56,7 +56,10 @@ impl Node {
         self.spawn(async |node| node.ops.run_measure().await);
         self.spawn(async |node| node.disk_watch().run().await);
         self.spawn(async |node| node.repair().run().await);
-        self.spawn(async |node| node.routes.run_announcer().await);
+        self.spawn(async |node| {
+            let has_grown = || _ = node.membership.handle(LifeEvent::RoutesAnnounced);
+            node.routes.run_announcer(has_grown).await;
+        });
         self.spawn(async |node| node.routes.run_upkeep().await);
         self.spawn(async |node| node.shards.run_body_cleanup().await);
         self.spawn(async |node| node.streams.run_upkeep().await);
@@ -118,6 +121,7 @@ impl Node {
             meta: &self.meta,
             shards: &self.shards,
             health: &self.health,
+            membership: &self.membership,
             sessions: &self.sessions,
             leadership: &self.leadership,
         }

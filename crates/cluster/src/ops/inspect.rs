@@ -276,11 +276,6 @@ impl Ops {
         }
     }
 
-    /// Whether all nodes run a version with this protocol.
-    pub fn uses_protocol(&self, version: u32) -> bool {
-        self.meta.uses_protocol(version)
-    }
-
     /// The name of a member. Empty if there is none.
     pub fn member_name(&self, node: NodeId) -> String {
         self.meta.name_of(node)

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_proto::{Finding, Incarnation, Leave, LogIndex, NodeId, Retire, meta_command::Command};
-use cluster_state::MetaState;
+use cluster_state::{MetaState, ShardState};
 use tracing::info;
 
 use super::Ops;
-use crate::base::ProposeError;
+use crate::base::{ProposeError, fault};
 use crate::membership::Hold;
 use crate::raft::{Machine, group_of};
 use crate::shard::Slot;
@@ -228,6 +228,18 @@ impl Ops {
         std::iter::once(meta).chain(shards).collect()
     }
 
+    /// The first broken invariant of a replica on this node, for tests. Reads all their state.
+    #[doc(hidden)]
+    pub fn broken_invariant(&self) -> Option<String> {
+        if let Err(broken) = self.meta.read(MetaState::check) {
+            return Some(format!("the meta group: {broken}"));
+        }
+        self.shards.slots.iter().find_map(|slot| {
+            let broken = slot.replica()?.machine.read(ShardState::check).err()?;
+            Some(format!("shard {}: {broken}", slot.id))
+        })
+    }
+
     /// Removes a member that is down and will never return. Its replicas are created again on other
     /// nodes.
     ///
@@ -242,10 +254,10 @@ impl Ops {
         if !member.down {
             return Err("the node is not down: make it leave instead".to_owned());
         }
-        if !self.local.config.faults.forgets_unasked() {
-            self.can_replace(node).await?;
-        }
-        self.change(Command::Retire(Retire { node: node.0 })).await?;
+        let retire = Command::Retire(Retire { node: node.0 });
+        fault!(self.local.config.faults, forgets_unasked => return self.change(retire).await);
+        self.can_replace(node).await?;
+        self.change(retire).await?;
         info!(
             target: "audit",
             event = "member forgotten",

@@ -30,7 +30,7 @@ use super::network::Network;
 use super::snapshot_receiver::{Received, Receiver};
 use super::types::{Membership, Snapshot, TypeConfig};
 use super::vote_pause::{VotePause, includes_all_committed};
-use crate::base::{FaultInjection, StartError, simulation_env, storage_failed};
+use crate::base::{FaultInjection, StartError, fault, simulation_env, storage_failed, times};
 use crate::local::Volume;
 use crate::raft::{convert, rpc};
 
@@ -41,25 +41,8 @@ const CHANGE_MAX: Duration = Duration::from_secs(20);
 /// A replica counts as caught up if it lacks at most this many entries. Only then it may become a
 /// voter or the leader.
 const CAUGHT_UP_LAG_MAX: u64 = 64;
-/// A leader has a quorum if one has answered it within this time. Only then it grants leases.
-const QUORUM_AGE_MAX: Duration = Duration::from_secs(1);
-
-/// Time for which a heartbeat waits for the disk.
-const HEARTBEAT_WAIT: Duration = Duration::from_millis(100);
-/// The interval of openraft's own heartbeats, which it sends until `duties::pulse` takes over.
-/// Slightly less than two ticks, so that every second tick sends one.
-const HEARTBEAT_MS: u64 = 240;
-/// A follower gets no heartbeat if it has acknowledged a request that is this recent. Heartbeats of
-/// busy groups cannot share a call, and would all delay the entries at the same moment.
-const RECENT_REQUEST_MS: u64 = 100;
 /// The longest time that openraft's timer needs to start again after a rest.
-const TIMER_START_MS: u64 = 50;
-/// A follower waits for the longest election timeout, which is also the leader's lease, then for
-/// its own random one. A new leader is elected 1.3 to 1.6 seconds after the old one has died. For
-/// the meta group this must be shorter than the nodes' leases, or every node would stop serving
-/// when the leader dies.
-const ELECTION_MIN_MS: u64 = 500;
-const ELECTION_MAX_MS: u64 = 800;
+const TIMER_START: Duration = Duration::from_millis(50);
 
 /// The reason why a node whose data is newer than its leader's stops.
 const DIVERGED: &str = "this node has applied entries that a majority has lost, as after a restore of older \
@@ -73,8 +56,7 @@ pub(crate) struct RaftGroup<M: Machine> {
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) machine: Arc<M>,
     vote_pause: Arc<VotePause>,
-    /// Absent only with fault injection.
-    heartbeats: Option<Arc<HeartbeatAnswers>>,
+    heartbeats: Arc<HeartbeatAnswers>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
     notices: Arc<CommitNotices>,
@@ -113,28 +95,23 @@ impl<M: Machine> RaftGroup<M> {
         let failed = |reason: String| StartError::Group { group: id, reason };
         let refill_index = log.note(Note::RefillIndex).map_err(storage_failed)?;
         let mut refill_index = refill_index.unwrap_or(0);
-        if has_index(&log, refill_index) || faults.votes_while_filling() {
+        fault!(faults, votes_while_filling => refill_index = 0);
+        if has_index(&log, refill_index) {
             refill_index = 0;
         }
-        let config = openraft::Config {
+        let mut config = openraft::Config {
             enable_elect: refill_index == 0,
-            ..config(id, faults)
+            ..config(id)
         };
+        fault!(faults, leads_on => config.enable_leader_restore = Some(true));
+        fault!(faults, no_reversion => config.allow_log_reversion = Some(false));
         let config = config.validate().map_err(|error| failed(error.to_string()))?;
         let state_machine = StateMachine {
             machine: machine.clone(),
             log: log.clone(),
         };
-        let vote_pause = Arc::new(if faults.votes_at_once() {
-            VotePause::none()
-        } else {
-            VotePause::begin(&log, Duration::from_millis(ELECTION_MAX_MS))
-        });
-        let kept_log = Arc::new(if faults.keeps_no_log() {
-            KeptLog::disabled(id, log.clone())
-        } else {
-            KeptLog::new(id, log.clone())
-        });
+        let vote_pause = Arc::new(VotePause::begin(&log, times::LEADER_LEASE));
+        let kept_log = Arc::new(KeptLog::new(id, log.clone()));
         let heartbeats = Arc::new(heartbeat_answers());
         let log_store = LogStore::new(log.clone());
         let notices = log_store.notices.clone();
@@ -147,7 +124,6 @@ impl<M: Machine> RaftGroup<M> {
             kept_log: kept_log.clone(),
             notices: notices.clone(),
             last_outside_round: log_store.last_outside_round.clone(),
-            faults,
         };
         let node = volume.node;
         let raft = Raft::new(node, Arc::new(config), network, log_store, state_machine).await;
@@ -158,7 +134,7 @@ impl<M: Machine> RaftGroup<M> {
             raft,
             machine,
             vote_pause,
-            heartbeats: (!faults.heartbeats_wait()).then_some(heartbeats),
+            heartbeats,
             volume,
             kept_log,
             notices,
@@ -236,14 +212,15 @@ impl<M: Machine> RaftGroup<M> {
         }
         let has_all_committed = includes_all_committed(&request);
         let is_heartbeat = request.entries.is_empty();
-        let heartbeats = self.heartbeats.as_ref().zip(end_of(&request));
+        let heartbeats = &self.heartbeats;
+        let end = end_of(&request);
         // Heartbeats end a pause of the votes, so they must pass here until then.
         let is_repeatable = is_heartbeat && !self.pauses_votes();
         let mut repeatable = is_repeatable.then(|| request.clone());
         let request = rpc::append(request).map_err(|error| error.to_string())?;
         let mut appending = pin!(self.raft.append_entries(request));
-        let appended = match heartbeats {
-            Some((heartbeats, end)) if is_heartbeat => match timeout(HEARTBEAT_WAIT, &mut appending).await {
+        let appended = match end {
+            Some(end) if is_heartbeat => match timeout(times::HEARTBEAT_WAIT, &mut appending).await {
                 Ok(appended) => appended,
                 Err(_) if heartbeats.promise(end, || self.vote()) => {
                     repeatable = None;
@@ -255,7 +232,7 @@ impl<M: Machine> RaftGroup<M> {
         };
         let mut answer = rpc::appended_to_proto(&appended.map_err(|error| error.to_string())?);
         let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
-        if is_accepted && let Some((heartbeats, end)) = heartbeats {
+        if is_accepted && let Some(end) = end {
             heartbeats.acknowledged(end);
             if let Some(heartbeat) = repeatable {
                 heartbeats.allow_repetition(heartbeat);
@@ -269,15 +246,14 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Handles a repeated heartbeat without openraft. False: it had no effect.
     pub(crate) fn repeat_heartbeat(&self, heartbeat: &AppendEntries) -> bool {
-        let repeats = |heartbeats: &Arc<HeartbeatAnswers>| heartbeats.repeat(heartbeat, || self.vote());
-        self.failure().is_none() && self.heartbeats.as_ref().is_some_and(repeats)
+        self.failure().is_none() && self.heartbeats.repeat(heartbeat, || self.vote())
     }
 
     /// Stops openraft's timer while this replica leads or rests, and starts it otherwise. Returns
     /// the end of the rest. The caller must call this again by then, and send a leader's
     /// heartbeats.
     pub(crate) fn pace_timer(&self) -> Option<Instant> {
-        let rests_until = self.heartbeats.as_ref().and_then(|answers| answers.rests_until());
+        let rests_until = self.heartbeats.rests_until();
         let is_needed = rests_until.is_none() && !self.leads();
         self.raft.runtime_config().tick(is_needed);
         rests_until
@@ -304,22 +280,13 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Whether this replica has promised its leader to elect no other.
     pub(crate) fn is_promised(&self) -> bool {
-        self.promises().is_some_and(HeartbeatAnswers::is_promised)
+        fault!(self.faults, breaks_promises => return false);
+        self.heartbeats.is_promised()
     }
 
     /// Ends the promise to a leader that transfers its leadership.
     pub(crate) fn release(&self, leader: Vote) {
-        if let Some(promises) = self.promises() {
-            promises.release(leader);
-        }
-    }
-
-    /// The promises that this replica keeps: all, except with fault injection.
-    fn promises(&self) -> Option<&HeartbeatAnswers> {
-        if self.faults.breaks_promises() {
-            return None;
-        }
-        self.heartbeats.as_deref()
+        self.heartbeats.release(leader);
     }
 
     /// Handles a chunk of a snapshot, and installs the snapshot after the last one.
@@ -362,10 +329,9 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Handles a candidate's request for this replica's vote. `None`: the vote is promised.
     pub(crate) async fn grant_vote(&self, request: &RequestVote) -> Option<Result<VoteAnswer, String>> {
-        let _ballot = match self.promises() {
-            Some(heartbeats) => Some(heartbeats.ballot(request.leadership_transfer)?),
-            None => None,
-        };
+        let mut ends_promise = request.leadership_transfer;
+        fault!(self.faults, breaks_promises => ends_promise = true);
+        let _ballot = self.heartbeats.ballot(ends_promise)?;
         let answer = self.raft.vote(rpc::vote_request(request)).await;
         Some(
             answer
@@ -492,7 +458,8 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Whether this node leads, and a quorum has answered it recently.
     pub(crate) fn has_quorum(&self) -> bool {
-        self.since_quorum().is_some_and(|since| since <= QUORUM_AGE_MAX)
+        self.since_quorum()
+            .is_some_and(|since| since <= times::QUORUM_AGE_MAX)
     }
 
     /// Time since a quorum last answered this leader; none if this node does not lead. A transfer
@@ -502,7 +469,7 @@ impl<M: Machine> RaftGroup<M> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_transferred = self.transferred_term.load(Ordering::Acquire) == metrics.current_term;
-        if metrics.state != ServerState::Leader || is_transferred && !self.faults.grants_after_transfer() {
+        if metrics.state != ServerState::Leader || is_transferred {
             return None;
         }
         if metrics.membership_config.membership().voter_ids().count() == 1 {
@@ -516,8 +483,8 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Begins to transfer the leadership to a voter. This replica does not lead again in its term.
     pub(crate) async fn transfer_leadership(&self, successor: NodeId) {
-        let term = self.raft.metrics().borrow_watched().current_term;
-        self.transferred_term.store(term, Ordering::Release);
+        self.transferred_term.store(self.term(), Ordering::Release);
+        fault!(self.faults, grants_after_transfer => self.transferred_term.store(0, Ordering::Release));
         if let Err(error) = self.raft.trigger().transfer_leader(successor).await {
             tracing::warn!(%error, group = self.id, "transferring the leadership failed");
         }
@@ -649,9 +616,7 @@ impl<M: Machine> RaftGroup<M> {
     /// openraft does not do that by itself, and no other change can follow. The change is undone if
     /// it would remove this leader. The former voters stay as learners.
     pub(crate) async fn finish_abandoned_change(&self) {
-        if self.faults.leaves_changes_joint() {
-            return;
-        }
+        fault!(self.faults, leaves_changes_joint => return);
         if !self.has_quorum() {
             return;
         }
@@ -741,8 +706,16 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Purges the log up to an index that a checkpoint covers. Keeps entries that followers need
     /// after a snapshot.
-    pub(crate) async fn purge(&self, index: u64) {
-        let index = self.kept_log.purgeable(index, |follower| self.matched(follower));
+    pub(crate) async fn purge(&self, covered: u64) {
+        let checkpointed = || Some(self.machine.checkpointed()?.log_id?.index);
+        debug_assert!(
+            covered <= checkpointed().unwrap_or(0),
+            "a durable checkpoint covers purged entries"
+        );
+        let mut index = self
+            .kept_log
+            .purgeable(covered, |follower| self.matched(follower));
+        fault!(self.faults, keeps_no_log => index = covered);
         if index > 0
             && let Err(error) = self.raft.trigger().purge_log(index).await
         {
@@ -758,9 +731,8 @@ impl<M: Machine> RaftGroup<M> {
 }
 
 fn heartbeat_answers() -> HeartbeatAnswers {
-    let min = Duration::from_millis(ELECTION_MIN_MS - TIMER_START_MS);
-    let max = Duration::from_millis(ELECTION_MAX_MS - TIMER_START_MS);
-    HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS), min..max)
+    let timeouts = times::ELECTION_MIN - TIMER_START..times::ELECTION_MAX - TIMER_START;
+    HeartbeatAnswers::new(times::LEADER_LEASE, timeouts)
 }
 
 fn has_index(log: &GroupLog, index: u64) -> bool {
@@ -796,17 +768,17 @@ async fn finished<T, E: ToString>(change: impl Future<Output = Result<T, E>>) ->
 /// would send the same request again and again, and a debug build would panic. With it, the leader
 /// searches for the last common entry. Entries that a quorum has accepted stay committed;
 /// `VotePause` prevents that a replica without them is elected meanwhile.
-fn config(id: GroupId, faults: FaultInjection) -> openraft::Config {
+fn config(id: GroupId) -> openraft::Config {
     openraft::Config {
         cluster_name: format!("group-{id}"),
-        heartbeat_interval: HEARTBEAT_MS,
-        heartbeat_min_interval: Some(RECENT_REQUEST_MS),
-        election_timeout_min: ELECTION_MIN_MS,
-        election_timeout_max: ELECTION_MAX_MS,
+        heartbeat_interval: times::OPENRAFT_BEAT.as_millis() as u64,
+        heartbeat_min_interval: Some(times::RECENT_REQUEST.as_millis() as u64),
+        election_timeout_min: times::ELECTION_MIN.as_millis() as u64,
+        election_timeout_max: times::ELECTION_MAX.as_millis() as u64,
         install_snapshot_timeout: 300_000,
         enable_pre_vote: Some(true),
-        enable_leader_restore: Some(faults.leads_on()),
-        allow_log_reversion: Some(!faults.no_reversion()),
+        enable_leader_restore: Some(false),
+        allow_log_reversion: Some(true),
         // The node triggers checkpoints itself, and purges the log one checkpoint later.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

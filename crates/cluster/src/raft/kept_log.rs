@@ -55,14 +55,6 @@ impl KeptLog {
         }
     }
 
-    /// Fault injection: keeps nothing.
-    pub(crate) fn disabled(group: u64, log: GroupLog) -> Self {
-        Self {
-            bytes_max: 0,
-            ..Self::new(group, log)
-        }
-    }
-
     /// Records that a snapshot is being sent which contains the log up to `index` or further.
     pub(crate) fn send(self: &Arc<Self>, follower: NodeId, index: u64) -> Sending {
         let number = self.sendings.fetch_add(1, Ordering::Relaxed);

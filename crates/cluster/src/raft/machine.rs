@@ -98,6 +98,8 @@ pub(crate) struct Applied {
 impl Applied {
     /// Records this entry as the last applied one.
     pub(crate) fn note(self, applied: &mut proto::Applied) {
+        let is_later = applied.log_id.is_none_or(|last| last.index < self.log_id.index);
+        debug_assert!(is_later, "entries are applied once, and in order");
         if let Some(membership) = self.membership {
             applied.membership = Some(proto::StoredMembership {
                 log_id: Some(self.log_id),
@@ -232,12 +234,22 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let requested = self.machine.applied_index().0;
         self.blocking(move |machine| machine.prepare_checkpoint()).await?;
         if let Some(log) = self.machine.log() {
             LogStore::new(log.clone()).synced().await?;
         }
         let began = Instant::now();
         let applied = self.blocking(move |machine| machine.checkpoint()).await?;
+        let index = applied.log_id.map_or(0, |id| id.index);
+        debug_assert!(
+            index >= requested,
+            "a checkpoint has all that was applied before it"
+        );
+        debug_assert!(
+            index <= self.machine.applied_index().0,
+            "a checkpoint is not ahead of the state"
+        );
         record_snapshot_step(SnapshotStep::Write, began.elapsed());
         Ok(self.snapshot(&applied))
     }

@@ -27,11 +27,9 @@ use super::snapshot_sender::Transfer;
 use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{HeartbeatAnswers, KeptLog, META_GROUP, SnapshotData, VotePause};
 use super::{convert, rpc};
-use crate::base::FaultInjection;
+use crate::base::times::SIGNAL_TIMEOUT;
 use crate::local::Volume;
 
-/// Time limit for heartbeats and votes. Later answers are useless: leases and elections end before.
-const SIGNAL_TIMEOUT: Duration = Duration::from_millis(800);
 /// Larger batches of entries are bulk data, which must not delay heartbeats.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// Time limit for sending entries. Longer than for heartbeats, because a disk may be slow.
@@ -53,13 +51,6 @@ pub(crate) struct Network {
     pub(super) notices: Arc<CommitNotices>,
     /// The index of the last entry whose sync must not wait.
     pub(super) last_outside_round: Arc<AtomicU64>,
-    pub(super) faults: FaultInjection,
-}
-
-impl Network {
-    fn signal_within(&self) -> Duration {
-        SIGNAL_TIMEOUT / if self.faults.short_deadlines() { 4 } else { 1 }
-    }
 }
 
 /// Connection to a replica on another node.
@@ -90,7 +81,7 @@ impl Replica {
         &mut self,
         request: AppendEntries,
     ) -> Result<call_response::Body, RPCError<TypeConfig>> {
-        let within = self.network.signal_within();
+        let within = SIGNAL_TIMEOUT;
         if let Some(last) = self.repeatable.take().filter(|last| *last == request) {
             let repeated = self.peers()?.repeat_heartbeat(self.target, last, within);
             if repeated.await.map_err(rpc_error)? {
@@ -248,7 +239,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         let ballot = self.network.heartbeats.ballot(request.leadership_transfer);
         let _ballot = ballot.ok_or_else(|| unreachable(PROMISED))?;
         let body = call_request::Body::Vote(rpc::vote_request_to_proto(self.network.group, &request));
-        match self.call(body, self.network.signal_within()).await? {
+        match self.call(body, SIGNAL_TIMEOUT).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
             _ => Err(unexpected()),
         }
@@ -266,7 +257,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             return Err(unreachable(PROMISED).into());
         }
         let body = call_request::Body::PreVote(rpc::vote_request_to_proto(self.network.group, &request));
-        match self.call(body, self.network.signal_within()).await? {
+        match self.call(body, SIGNAL_TIMEOUT).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
             _ => Err(unexpected()),
         }
@@ -329,7 +320,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let body = call_request::Body::TransferLeader(rpc::transfer_to_proto(self.network.group, &request));
-        match self.call(body, self.network.signal_within()).await? {
+        match self.call(body, SIGNAL_TIMEOUT).await? {
             call_response::Body::TransferLeader(answer) if answer.accepted => Ok(Ok(())),
             call_response::Body::TransferLeader(answer) => Err(unreachable(&answer.reason).into()),
             _ => Err(unexpected()),

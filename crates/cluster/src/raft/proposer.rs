@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::base::{Config, FaultInjection, ProposeError};
+use crate::base::{Config, FaultInjection, ProposeError, fault};
 
 /// Maximum number of commands in an entry, unless a single proposal has more.
 const COMMANDS_MAX: usize = 256;
@@ -149,6 +149,23 @@ struct Queue {
 }
 
 impl Queue {
+    /// Asserts the invariants, which hold whenever the queue is not locked.
+    fn assert_valid(&self) {
+        let numbers = || self.flights.iter().map(|flight| flight.entry.number);
+        debug_assert!(self.under_way <= self.flights.len() && self.flights.len() <= IN_FLIGHT_MAX);
+        debug_assert!(
+            numbers().all(|number| number.series == self.series && number.sequence <= self.sequence)
+        );
+        debug_assert!(numbers().is_sorted_by(|earlier, later| earlier.sequence < later.sequence));
+        debug_assert_eq!(self.due.is_none(), self.waiting.is_empty());
+        if self.waiting.is_empty() {
+            debug_assert_eq!(
+                self.bytes,
+                self.flights.iter().map(|flight| flight.bytes).sum::<usize>()
+            );
+        }
+    }
+
     /// Waits for a change, or until the oldest entry expires.
     fn wait(&self) -> Next {
         let oldest = self.flights.front();
@@ -180,10 +197,10 @@ impl Queue {
     /// skipped, because the shard accepts no gaps in the numbers. Proposals that are still waiting
     /// are abandoned, too: they would overtake the lost messages when the publisher repeats these.
     ///
-    /// The ends of connections are proposed again in the new series, if `keeps_ends` is set. No
+    /// The ends of connections are proposed again in the new series. No
     /// client repeats them, and without them wills are not published and sessions do not expire.
     /// The shard ignores one that it has applied. Returns the callbacks, in order.
-    fn begin_next_series(&mut self, keeps_ends: bool) -> Vec<BatchDone> {
+    fn begin_next_series(&mut self, faults: FaultInjection) -> Vec<BatchDone> {
         let mut commands = Vec::new();
         let mut callbacks = Vec::new();
         for flight in std::mem::take(&mut self.flights) {
@@ -196,7 +213,8 @@ impl Queue {
             commands.extend(proposal.commands.into_iter().filter(is_end));
             callbacks.push(proposal.done);
         }
-        if !keeps_ends || self.stopping {
+        fault!(faults, drops_ends => commands.clear());
+        if self.stopping {
             commands.clear();
         }
         let waiting: VecDeque<Proposal> = commands.into_iter().map(Proposal::without_response).collect();
@@ -412,11 +430,10 @@ impl Proposer {
     fn next(&self) -> Next {
         let now = Instant::now();
         let mut queue = self.queue.lock();
+        queue.assert_valid();
         // Give up even without an answer: a leader without a quorum answers neither yes nor no.
         if queue.flights.front().is_some_and(|flight| flight.give_up <= now) {
-            if self.faults.waits_for_ever() && queue.under_way > 0 {
-                return Next::Wait;
-            }
+            fault!(self.faults, waits_for_ever => if queue.under_way > 0 { return Next::Wait });
             self.begin_next_series(queue);
             return self.next();
         }
@@ -461,9 +478,7 @@ impl Proposer {
     }
 
     fn make_entry(&self, queue: &mut Queue, now: Instant) -> ProposedEntry {
-        if self.faults.newest_first() {
-            queue.waiting.make_contiguous().reverse();
-        }
+        fault!(self.faults, newest_first => queue.waiting.make_contiguous().reverse());
         let Batch {
             commands,
             bytes,
@@ -532,6 +547,7 @@ impl Proposer {
             .flights
             .iter()
             .position(|flight| flight.entry.number == number);
+        debug_assert!(position.is_some(), "an entry succeeds only once");
         let Ok(responses) = result else {
             queue.failed = true;
             queue.retry_at = Some(Instant::now() + RETRY_AFTER);
@@ -557,7 +573,7 @@ impl Proposer {
 
     /// Abandons the pending proposals. The callbacks run after the lock is released.
     fn begin_next_series(&self, mut queue: MutexGuard<'_, Queue>) {
-        let given_up = queue.begin_next_series(!self.faults.drops_ends());
+        let given_up = queue.begin_next_series(self.faults);
         drop(queue);
         for done in given_up {
             done(Err(ProposeError::NoQuorum));

@@ -11,7 +11,7 @@ use openraft_rand::SeedableRng;
 use openraft_rand::rngs::SmallRng;
 
 use crate::base::simulation_env;
-use crate::time::BEAT;
+use crate::base::times::BEAT;
 
 /// Longer than the deadlines of heartbeats and votes on the slowest link.
 const TIMEOUT_MIN: Duration = Duration::from_secs(3);

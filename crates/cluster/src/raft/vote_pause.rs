@@ -45,16 +45,6 @@ impl VotePause {
         }
     }
 
-    /// Fault injection: no pause.
-    pub(crate) fn none() -> Self {
-        let now = Instant::now();
-        Self {
-            leases_over: now,
-            ends: now,
-            is_complete: AtomicBool::new(true),
-        }
-    }
-
     /// Whether the replica must not vote yet.
     pub(crate) fn is_on(&self) -> bool {
         let now = Instant::now();

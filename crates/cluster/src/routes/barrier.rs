@@ -13,14 +13,13 @@ use tokio::time::{Instant, sleep};
 use transport::Channel;
 
 use crate::base::ProposeError;
+use crate::base::times::barrier_timeout;
 use crate::local::Links;
 use crate::meta::MetaGroup;
 
 /// Time limit for one request. After it, a node that was declared down meanwhile is not asked
 /// again.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time limit for the barrier, beyond the time after which a silent node is declared down.
-const WAIT_MARGIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The index up to which each member is known to have applied the meta group's log.
@@ -86,7 +85,7 @@ impl RouteBarrier {
 }
 
 fn time_limit(meta: &MetaGroup) -> Duration {
-    meta.agreed().down_after + WAIT_MARGIN
+    barrier_timeout(meta.agreed().down_after)
 }
 
 async fn ask(meta: &MetaGroup, links: &Links, node: NodeId, index: LogIndex) -> Option<LogIndex> {

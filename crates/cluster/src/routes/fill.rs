@@ -22,6 +22,7 @@ use super::page::page_of;
 use super::shard_routes::shard_route;
 use super::table::Table;
 use super::{Routes, keyed_request};
+use crate::base::fault;
 use crate::local::{Delivery, failed};
 
 /// Time limit for a source to catch up with the holder's meta group.
@@ -85,8 +86,8 @@ impl Routes {
                     let tenure = if self.local.is_alone() { None } else { tenure };
                     let mut table = table.write();
                     if table.tenure != tenure {
-                        let fills = tenure.is_some() && !self.local.config.faults.holds_without_filling();
-                        let unread = if fills { sources(state) } else { BTreeSet::new() };
+                        let mut unread = tenure.map(|_| sources(state)).unwrap_or_default();
+                        fault!(self.local.config.faults, holds_without_filling => unread.clear());
                         self.changes().note_all();
                         return Some(std::mem::replace(&mut *table, Table::new(tenure, unread)));
                     }

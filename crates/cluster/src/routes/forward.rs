@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 use transport::PeerError;
 
 use super::Routes;
-use crate::base::ProposeError;
+use crate::base::{ProposeError, fault};
 
 /// Called once when another node has received the messages, or when it is certain that it never
 /// will.
@@ -42,9 +42,8 @@ impl Routes {
     /// is declared down. It completes at once if the lane is full.
     pub fn forwarded(&self, node: NodeId, publisher: &str) -> oneshot::Receiver<()> {
         let (done, forwarded) = oneshot::channel();
-        if !self.local.config.faults.overtakes_lanes() {
-            drop(self.forward(node, publisher, Vec::new(), Box::new(move |_| drop(done))));
-        }
+        fault!(self.local.config.faults, overtakes_lanes => return forwarded);
+        drop(self.forward(node, publisher, Vec::new(), Box::new(move |_| drop(done))));
         forwarded
     }
 

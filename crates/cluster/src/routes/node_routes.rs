@@ -50,14 +50,14 @@ impl Routes {
     }
 
     /// Keeps the table up to date with what this node's clients subscribe to. Does nothing while
-    /// the node is alone.
-    pub(crate) async fn run_announcer(&self) {
+    /// the node is alone. Calls `has_grown` when the routes from that time are announced.
+    pub(crate) async fn run_announcer(&self, has_grown: impl Fn()) {
         let lease = &self.local.lease;
         loop {
             if lease.is_growing() {
                 self.clear_tables();
                 if self.announce_shards().await {
-                    lease.has_grown();
+                    has_grown();
                     self.changes().note_all();
                 }
             }

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use cluster_proto::meta_command::Command;
 use cluster_proto::{ListRoutes, ReadOwnRoutes, RoutePattern};
-use cluster_state::meta::{FILTERS_MIN, Pattern, RETIREMENT_PROTOCOL, RouteTarget};
+use cluster_state::meta::{FILTERS_MIN, Pattern, RouteTarget};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::info;
 
 use super::fill::sources;
 use super::{CHANGES_MAX, Routes};
+use crate::base::protocol;
 use crate::meta::META_TIMEOUT;
 use crate::time::next_tick;
 
@@ -33,9 +34,7 @@ impl Routes {
         loop {
             sleep_until(next_tick(CHECK_INTERVAL)).await;
             let before = std::mem::take(&mut unused_since);
-            if self.meta.group.leads()
-                && !self.local.is_alone()
-                && self.meta.uses_protocol(RETIREMENT_PROTOCOL)
+            if self.meta.group.leads() && !self.local.is_alone() && self.meta.uses_protocol(protocol::OLDEST)
             {
                 unused_since = self.retire_unused(&before).await;
                 // The next round tries again.
@@ -99,10 +98,8 @@ impl Routes {
             return Some(());
         }
         let term = self.meta.group.term();
-        if !self.local.config.faults.removes_patterns_early() {
-            for source in self.meta.read(sources) {
-                self.copy_to_meta(source).await?;
-            }
+        for source in self.meta.read(sources) {
+            self.copy_to_meta(source).await?;
         }
         let copied = self.meta.applied_index();
         self.barrier

@@ -7,7 +7,7 @@ use cluster_proto::{
     Announce, ChangeRoutes, LogIndex, RouteChange, ShardId, ShareMember, Unannounce, meta_command,
     route_change::Destination, shard_command::Command, shard_response::Response,
 };
-use cluster_state::meta::{RETIREMENT_PROTOCOL, RouteTarget};
+use cluster_state::meta::RouteTarget;
 
 use super::{CHANGES_MAX, Routes, Unannounced, within};
 use crate::base::ProposeError;
@@ -37,6 +37,9 @@ pub(super) struct Comparison {
 impl Routes {
     /// Corrects the routes to a shard, if this node leads it.
     pub(super) async fn reconcile(&self, slot: &Slot, comparison: &mut Comparison) {
+        if self.meta.require_protocol().is_err() {
+            return;
+        }
         let Some(group) = slot.led_here() else {
             *comparison = Comparison::default();
             return;
@@ -140,12 +143,9 @@ impl Routes {
                 .is_ok()
         {
             // A later round tries again.
-            let _ = if self.meta.uses_protocol(RETIREMENT_PROTOCOL) {
-                self.commit_routes(meta_command::Command::RemoveMovedRoutes, removals)
-                    .await
-            } else {
-                self.change_routes(removals).await
-            };
+            let _ = self
+                .commit_routes(meta_command::Command::RemoveMovedRoutes, removals)
+                .await;
         }
     }
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Sessions;
-use crate::base::FaultInjection;
+use crate::base::{FaultInjection, fault};
 use window::Window;
 
 /// Maximum number of unanswered CONNECTs on a node. It is divided among the shards.
@@ -94,15 +94,8 @@ impl Sessions {
         self.admission_of(client).subscribe_room()
     }
 
-    /// The injected fault of this name. Always false outside of simulations.
-    pub fn admits_gone_clients(&self) -> bool {
-        self.local.config.faults.admits_gone_clients()
-    }
-
     fn admission_of(&self, client: &str) -> &Arc<Admission> {
-        if self.local.config.faults.one_connect_queue() {
-            return &self.admissions[0];
-        }
+        fault!(self.local.config.faults, one_connect_queue => return &self.admissions[0]);
         &self.admissions[usize::from(self.shards.shard_of_client(client))]
     }
 }
@@ -155,9 +148,7 @@ impl Admission {
 impl State {
     /// The number of CONNECTs that may be under way.
     fn slots(&self) -> usize {
-        if self.faults.admits_all() {
-            return usize::MAX;
-        }
+        fault!(self.faults, admits_all => return usize::MAX);
         self.window.size().saturating_sub(self.subscribes).max(TURNS_MIN)
     }
 

@@ -7,7 +7,7 @@ use cluster_proto::{
 };
 
 use super::Sessions;
-use crate::base::ProposeError;
+use crate::base::{ProposeError, fault};
 use crate::shard::command;
 
 /// Number of subscriptions and deliveries that one command releases. Applying it takes one or two
@@ -53,9 +53,7 @@ impl Sessions {
             .await?;
         if let Some(Response::Connected(connected)) = &mut answer.response {
             connected.previous = first_owner.or(connected.previous);
-            if self.local.config.faults.forgets_retained() {
-                connected.retained.clear();
-            }
+            fault!(self.local.config.faults, forgets_retained => connected.retained.clear());
         }
         Ok(answer)
     }

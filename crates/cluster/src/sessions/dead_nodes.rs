@@ -38,7 +38,7 @@ impl Sessions {
             return true;
         };
         let commands = self.disconnect_commands(slot, group, over);
-        let is_paced = commands.len() > 1 && !self.local.config.faults.wills_at_once();
+        let is_paced = commands.len() > 1;
         let (done, is_done) = oneshot::channel::<()>();
         slot.proposer.propose(commands, Box::new(move |_| drop(done)));
         let shards = Arc::clone(&self.shards);
@@ -83,10 +83,8 @@ impl Sessions {
             .iter()
             .filter(|session| session.retained_will.is_some());
         let is_rest = connections.len() < SESSIONS_PER_BATCH && retained.count() <= UNSORTED_WILLS_MAX;
-        if !self.local.config.faults.wills_at_once() {
-            let shard_of = |topic: &String| self.shards.shard_of_topic(topic).0;
-            connections.sort_by_cached_key(|session| session.retained_will.as_ref().map(shard_of));
-        }
+        let shard_of = |topic: &String| self.shards.shard_of_topic(topic).0;
+        connections.sort_by_cached_key(|session| session.retained_will.as_ref().map(shard_of));
         // Looking for these shares goes through all filters on this node, so do it only if
         // necessary.
         let hand_over = if is_rest || connections.iter().any(|session| !session.shares.is_empty()) {

@@ -7,13 +7,9 @@ use tokio::time::{Instant, sleep};
 use transport::{Channel, Peers};
 
 use super::Sessions;
-use crate::base::KickedBy;
+use crate::base::times::{LATE_AFTER, TAKEOVER_WAIT, takeover_timeout};
+use crate::base::{KickedBy, fault};
 
-/// Time for a client's previous connection to end. Its last messages may have to wait for a slow
-/// disk, or for the election of a leader.
-pub const TAKEOVER_WAIT: Duration = Duration::from_secs(5);
-/// A node that has not answered for this long may be unreachable.
-const SILENT_AFTER: Duration = Duration::from_secs(1);
 /// Pause between two requests to a node that cannot be reached.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -25,31 +21,15 @@ pub enum PreviousConnection {
     Closed(String),
     /// The node has not answered, and is declared down. The shards end its connections.
     NodeDown,
-    /// The node has not answered, and has lost its lease. With protocol 4, that closes its connections.
-    LeaseExpired,
     /// The node cannot be reached from here, but may still serve the client.
     MayBeOpen,
 }
 
-impl PreviousConnection {
-    /// Whether the connection's node needs no further request.
-    pub fn is_closed(&self) -> bool {
-        matches!(self, Self::Closed(_) | Self::NodeDown)
-    }
-}
-
 impl Sessions {
-    /// Fault injection: whether a takeover drops the messages that still wait for a commit.
-    pub fn cuts_takeovers_short(&self) -> bool {
-        self.local.config.faults.cuts_takeovers_short()
-    }
-
     /// Closes the client's previous connection on another node. A node that cannot be reached may
     /// serve the client for as long as it renews its lease, so wait for the end of that.
     pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
-        if self.local.config.faults.no_kicks() {
-            return PreviousConnection::Closed(String::new());
-        }
+        fault!(self.local.config.faults, no_kicks => return PreviousConnection::Closed(String::new()));
         let peers = match &self.local.links.peers {
             Some(peers) if previous.node_id() != self.local.id => peers,
             _ => return PreviousConnection::Closed(String::new()),
@@ -66,36 +46,18 @@ impl Sessions {
     /// link is usually taken out well within the time limit.
     async fn await_lease_end(&self, node: NodeId) -> PreviousConnection {
         let begun = Instant::now();
-        let agreed = self.meta.agreed();
-        let limit = (2 * agreed.down_after).max(TAKEOVER_WAIT);
-        loop {
-            let has_expired = match self.assumed_lease_end(agreed.lease) {
-                Some(assumed) => begun.elapsed() >= assumed,
-                None => self.membership.expired.since(node, begun),
-            };
-            if !self.meta.is_live(node) {
-                return PreviousConnection::NodeDown;
-            } else if has_expired {
-                return PreviousConnection::LeaseExpired;
-            } else if begun.elapsed() >= limit || !self.local.lease.is_held() {
+        let limit = takeover_timeout(self.meta.agreed().down_after);
+        while self.meta.is_live(node) {
+            if begun.elapsed() >= limit || !self.local.lease.is_held() {
                 return PreviousConnection::MayBeOpen;
             }
             sleep(RETRY_DELAY).await;
-            if begun.elapsed() >= SILENT_AFTER {
-                self.membership.expired.note_awaited(node);
+            if begun.elapsed() >= LATE_AFTER {
+                fault!(self.local.config.faults, assumes_lease_ends => break);
+                self.membership.awaited.lock().insert(node);
             }
         }
-    }
-
-    /// Fault injection: the time after which a silent node's lease is taken for expired.
-    fn assumed_lease_end(&self, lease: Duration) -> Option<Duration> {
-        let faults = self.local.config.faults;
-        if faults.no_lease_wait() {
-            return Some(SILENT_AFTER);
-        }
-        faults
-            .assumes_lease_ends()
-            .then_some(SILENT_AFTER + lease + 2 * RETRY_DELAY)
+        PreviousConnection::NodeDown
     }
 }
 

@@ -42,7 +42,7 @@ use checkpoint::Disk;
 use loading::Loads;
 
 use super::body_cache::Bodies;
-use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker};
+use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker, fault};
 use crate::raft::{Applied, Machine, OwnBodies, Responses, SnapshotBodies};
 use cluster_proto::Totals;
 
@@ -195,9 +195,7 @@ impl Shard {
         if !self.node.far.is_alone() {
             return false;
         }
-        if self.node.faults.syncs_no_clean_start() {
-            return true;
-        }
+        fault!(self.node.faults, syncs_no_clean_start => return true);
         self.read(|state| clients.iter().all(|client| state.keeps_nothing_for(client)))
     }
 
@@ -574,6 +572,7 @@ impl Machine for Shard {
             context.command += 1;
         }
         memory.state.end_entry(&context, &mut effects);
+        fault!(self.node.faults, corrupts_shards => memory.state.break_invariant());
         entry.note(&mut memory.applied);
         // Store the bodies before the lock is released: readers of the queues need them.
         self.keep_bodies(&mut effects, bytes);
@@ -599,7 +598,8 @@ impl Machine for Shard {
     }
 
     fn log(&self) -> Option<&GroupLog> {
-        (!self.node.faults.early_checkpoints()).then_some(&self.log)
+        fault!(self.node.faults, early_checkpoints => return None);
+        Some(&self.log)
     }
 
     fn checkpoint(&self) -> Result<proto::Applied, StorageError> {

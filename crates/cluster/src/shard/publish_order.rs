@@ -13,6 +13,7 @@ use transport::{Channel, PeerError, Reply};
 
 use super::Shards;
 use super::reads::PAUSE;
+use crate::base::fault;
 use crate::local::{Delivery, failed, retry};
 
 /// Time limit for a forwarded message. Longer than the time until a silent node is declared down.
@@ -49,14 +50,10 @@ pub fn retained_source(outbox: ShardId) -> u32 {
 }
 
 impl Shards {
-    /// Whether messages carry their position among those of their publisher.
-    pub fn records_positions(&self) -> bool {
-        self.meta.uses_protocol(5) && !self.local.config.faults.omits_positions()
-    }
-
     /// The leader of the shard that keeps a topic's retained message, if it is another node.
     pub fn leader_elsewhere(&self, topic: &str) -> Option<NodeId> {
-        if self.local.is_alone() || self.local.config.faults.routes_retained_itself() {
+        fault!(self.local.config.faults, routes_retained_itself => return None);
+        if self.local.is_alone() {
             return None;
         }
         let slot = self.slot(self.shard_of_topic(topic))?;

@@ -15,6 +15,7 @@ use transport::Channel;
 
 use super::slot::Slot;
 use super::{Shard, Shards};
+use crate::base::fault;
 use crate::raft::RaftGroup;
 
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -88,9 +89,10 @@ impl Shards {
     /// Once in each term, tells all other nodes with sessions of the shard to read their queues:
     /// the previous leader may have failed before its last notices.
     pub(crate) fn notify_of_lead(self: &Arc<Self>, slot: &Slot, group: &RaftGroup<Shard>) {
+        fault!(self.local.config.faults, leads_silently => return);
         let term = group.term();
         let is_due = group.machine.has_effects() && slot.notified_term.swap(term, Ordering::Relaxed) != term;
-        if !is_due || self.local.config.faults.leads_silently() {
+        if !is_due {
             return;
         }
         // This replica may not have applied the latest connections yet, but their messages follow
@@ -143,14 +145,12 @@ impl Shards {
             {
                 continue;
             }
-            if !self.local.config.faults.notifies_once() {
-                self.queue_notices
-                    .0
-                    .lock()
-                    .entry(to)
-                    .or_default()
-                    .add_lost(notice);
-            }
+            self.queue_notices
+                .0
+                .lock()
+                .entry(to)
+                .or_default()
+                .add_lost(notice);
             sleep(RETRY_DELAY).await;
         }
     }

@@ -74,20 +74,8 @@ impl Shards {
     }
 
     /// The lowest `source_number` that an outbox may still repeat while it sends this message.
-    /// `None` only in tests.
-    pub fn source_floor(&self, outbox_number: u64) -> Option<u64> {
-        if self.local.config.faults.shares_in_order() {
-            return None;
-        }
-        Some(source_number(
-            outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64),
-        ))
-    }
-
-    /// Whether an outbox's messages are assigned to members of shared subscriptions. Only tests turn
-    /// that off.
-    pub fn records_assignments(&self) -> bool {
-        !self.local.config.faults.chooses_again()
+    pub fn source_floor(&self, outbox_number: u64) -> u64 {
+        source_number(outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64))
     }
 
     /// The pending messages of a shard's outbox with their numbers, oldest first. Empty unless this

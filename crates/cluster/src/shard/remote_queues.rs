@@ -159,7 +159,7 @@ impl Shards {
         else {
             return Fetch::Gone;
         };
-        let has_grown = session.has_grown && !self.local.config.faults.forgets_notices();
+        let has_grown = session.has_grown;
         // After other answers the connection asks again by itself.
         let is_outdated = |fetched: &Fetch| {
             has_grown && matches!(fetched, Fetch::Ready { messages, .. } if messages.is_empty())

@@ -20,7 +20,7 @@ use super::reads::{PAUSE, READ_TIMEOUT};
 use super::retained_pages::RetainedRead;
 use super::retained_questions::{Question, Surveyed};
 use super::slot::Slot;
-use crate::base::ProposeError;
+use crate::base::{ProposeError, fault};
 use crate::time::Clock;
 
 /// Number of filters of a SUBSCRIBE that the leaders search for. The others may match anywhere.
@@ -119,9 +119,9 @@ impl Shards {
             let Some(Surveyed { index, .. }) = *answer else {
                 return;
             };
-            let is_behind = slot.replica().is_some() && self.replica_at(slot, index).await.is_none();
-            if self.local.config.faults.reads_only_here() && is_behind {
-                *answer = None;
+            if slot.replica().is_some() {
+                let caught_up = self.replica_at(slot, index).await;
+                fault!(self.local.config.faults, reads_only_here => if caught_up.is_none() { *answer = None });
             }
         });
         join_all(applying.collect::<Vec<_>>()).await;

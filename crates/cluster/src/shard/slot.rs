@@ -12,7 +12,7 @@ use transport::{Channel, PeerError, Peers, Reply};
 
 use super::intake::{ARRIVALS_MAX, Arrival};
 use super::machine::Shard;
-use crate::base::FaultInjection;
+use crate::base::{FaultInjection, fault};
 use crate::local::{KnowsLeader, failed};
 use crate::raft::{ProposedEntry, Proposer, RaftGroup, Target, group_of};
 
@@ -138,9 +138,7 @@ impl Slot {
     /// Records what a node answered about the leader. `None`: it neither leads nor knows the
     /// leader.
     pub(crate) fn learn_leader(&self, leader: Option<NodeId>) {
-        if leader.is_none() && self.faults.keeps_stale_hints() {
-            return;
-        }
+        fault!(self.faults, keeps_stale_hints => if leader.is_none() { return });
         self.hint
             .store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
         if leader.is_none() {

@@ -11,12 +11,10 @@ use cluster_proto::{
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
 
 use super::requests::shard_of;
-use super::{LIMITS_PROTOCOL, StreamError, Streams, record_body};
+use super::{StreamError, Streams, record_body};
 use crate::base::ShareStrategy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The first protocol with `DeclareStream::raises_qos_0`. Earlier nodes would ignore that field.
-const RAISING_PROTOCOL: u32 = 5;
 
 impl Streams {
     /// Creates or changes a stream or a group. On return, every node stores its messages.
@@ -27,34 +25,15 @@ impl Streams {
         if let Some((_, problem)) = declaration_problems(name, &declare).into_iter().next() {
             return Err(StreamError::Invalid(problem));
         }
-        declare.raises_qos_0 = self.raising_to_propose(name, declare.raises_qos_0)?;
+        // Only a group's first declaration switches this on by default.
+        if name.starts_with("$share/") && self.find(name).is_none_or(|known| !known.is_declared) {
+            declare.raises_qos_0.get_or_insert(true);
+        }
         if declare.is_keyed_by_topic.is_none() && self.defaults_to_topic_key(name) {
             declare.is_keyed_by_topic = Some(true);
         }
         self.change(name, Change::Declare(declare)).await?;
         self.sync_shards_of(name).await
-    }
-
-    /// Whether the cluster's protocol lets a group deliver QoS 0 messages with QoS 1.
-    pub fn can_raise_qos_0(&self) -> bool {
-        self.meta.uses_protocol(RAISING_PROTOCOL)
-    }
-
-    /// The `raises_qos_0` of a command. Only a group's first declaration switches it on by default.
-    fn raising_to_propose(&self, name: &str, wanted: Option<bool>) -> Result<Option<bool>, StreamError> {
-        if !self.can_raise_qos_0() {
-            if wanted == Some(true) {
-                return Err(StreamError::Conflict(format!(
-                    "{name:?}: raise_qos_0 needs Flotilla 0.3.0 or later on all nodes: finish the upgrade, or leave it out"
-                )));
-            }
-            return Ok(None);
-        }
-        let is_declared = self.find(name).is_some_and(|known| known.is_declared);
-        if wanted.is_none() && name.starts_with("$share/") && !is_declared {
-            return Ok(Some(true));
-        }
-        Ok(wanted)
     }
 
     /// Whether it is a group whose strategy keeps each topic in order, which needs the topic in one
@@ -70,11 +49,7 @@ impl Streams {
     ///
     /// # Errors
     /// The change was not confirmed.
-    pub async fn open_group(
-        &self,
-        name: &str,
-        mut open: OpenGroup,
-    ) -> Result<Option<Arc<Stream>>, StreamError> {
+    pub async fn open_group(&self, name: &str, open: OpenGroup) -> Result<Option<Arc<Stream>>, StreamError> {
         if self.find(name).is_none() {
             match self.group_room().limit_for(name) {
                 Some(GroupLimit::Cluster) => return Ok(None),
@@ -83,7 +58,6 @@ impl Streams {
             }
         }
         // Concurrent requests all pass the check above, so the meta group repeats it.
-        open.obeys_tenant_share &= self.meta.uses_protocol(LIMITS_PROTOCOL);
         match self.change(name, Change::Open(open)).await {
             Ok(()) | Err(StreamError::Conflict(_)) => Ok(self.find(name)),
             Err(error) => Err(error),
@@ -242,6 +216,7 @@ impl Streams {
 
     /// Commits a change, and waits until every node that serves clients has applied it.
     async fn change(&self, name: &str, change: Change) -> Result<(), StreamError> {
+        self.meta.require_protocol()?;
         let command = Command::ChangeStream(ChangeStream {
             name: name.to_owned(),
             change: Some(change),

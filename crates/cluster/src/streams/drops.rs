@@ -107,7 +107,7 @@ fn limit_of(reason: StreamDrop) -> &'static str {
         StreamDrop::History(limit) | StreamDrop::Backlog(limit) | StreamDrop::Refused(limit) => match limit {
             SizeLimit::Stream => "bytes_max",
             SizeLimit::Disk | SizeLimit::Ceiling => "queues.disk_bytes_max",
-            // Commands name their limit only once all nodes have protocol 5.
+            // Log entries of version 0.2.0 do not name their limit.
             SizeLimit::Unknown => "size",
         },
         StreamDrop::DeadLetters => "dead_letters",

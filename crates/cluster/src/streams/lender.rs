@@ -20,6 +20,7 @@ use super::kept::Kept;
 use super::ledger::{Ledger, MemberId, id_of};
 use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
 use super::{Streams, reads};
+use crate::base::fault;
 use crate::raft::RaftGroup;
 use crate::shard::Shard;
 use crate::time::Clock;
@@ -224,9 +225,8 @@ impl Lender {
         self.awaited.0.remove(&borrow.client);
         let leaves = borrow.leaves;
         self.group.machine.read(|state| {
-            let partition = state
-                .partition(self.stream)
-                .filter(|_| !self.streams.faults().forgets_loans());
+            let mut partition = state.partition(self.stream);
+            fault!(self.streams.faults(), forgets_loans => partition = None);
             let all = || {
                 Offsets::decode(&[SequenceRange {
                     first: 0,

@@ -7,7 +7,7 @@ use cluster_proto::{NodeStreams, PartitionFacts, SizeLimit, Stream, Trim};
 use cluster_state::meta::tenant_of;
 
 use super::budget::{Limits, Usage, divide};
-use crate::base::FaultInjection;
+use crate::base::{FaultInjection, fault};
 
 /// A full group refuses messages for this long after it was last found full.
 const REFUSAL_MS: u64 = 2500;
@@ -36,8 +36,6 @@ pub(super) struct Sizes<'a> {
     pub(super) has_tenants: bool,
     /// A full group refuses new messages. Otherwise it drops the oldest.
     pub(super) refuses: bool,
-    /// All nodes know `Trim.limit`.
-    pub(super) names_limits: bool,
     pub(super) now_ms: u64,
     pub(super) faults: FaultInjection,
 }
@@ -74,7 +72,8 @@ impl Sizes<'_> {
             let keeps_up =
                 facts.oldest_ms + KEEPING_UP_MS > self.now_ms || facts.backlog_bytes() <= small_bytes;
             if !keeps_up && facts.backlog >= backlog_max {
-                trims.extend(self.refusal(self.streams[&facts.stream]).map(|trim| (id, trim)));
+                // Without a size, the group refuses messages and deletes nothing.
+                trims.push((id, self.trim(None, SizeLimit::Ceiling)));
             }
         }
         let lowest = lowest(limits).into_iter();
@@ -114,13 +113,11 @@ impl Sizes<'_> {
             .filter_map(|facts| self.usage(facts))
             .collect();
         let shares = divide(&mut usage, node.bytes_max);
-        if self.faults.ignores_shares() && !shares.is_empty() {
-            return node
-                .partitions
-                .iter()
-                .map(|facts| (id_of(facts), facts.bytes / 2))
-                .collect();
-        }
+        let halves = node
+            .partitions
+            .iter()
+            .map(|facts| (id_of(facts), facts.bytes / 2));
+        fault!(self.faults, ignores_shares => if !shares.is_empty() { return halves.collect() });
         shares
     }
 
@@ -145,15 +142,6 @@ impl Sizes<'_> {
         node.partitions.iter().filter(is_group).map(id_of).collect()
     }
 
-    /// The command that makes a group refuse messages, and deletes nothing. Before protocol 5, there
-    /// is none for a group that keeps finished messages.
-    fn refusal(&self, group: &Stream) -> Option<Trim> {
-        if self.names_limits {
-            return Some(self.trim(None, SizeLimit::Ceiling));
-        }
-        (group.keep_for_ms == 0).then(|| self.trim(Some(0), SizeLimit::Unknown))
-    }
-
     fn trim(&self, bytes_max: Option<u64>, limit: SizeLimit) -> Trim {
         let mut trim = Trim {
             bytes_max,
@@ -162,9 +150,7 @@ impl Sizes<'_> {
         if self.refuses {
             trim.refuses_until_ms = self.now_ms + REFUSAL_MS;
         }
-        if self.names_limits {
-            trim.set_limit(limit);
-        }
+        trim.set_limit(limit);
         trim
     }
 }

@@ -8,7 +8,7 @@ use storage::StorageError;
 use tokio::time::timeout;
 
 use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
-use crate::base::FaultInjection;
+use crate::base::{FaultInjection, fault};
 use crate::raft::RaftGroup;
 use crate::shard::Shard;
 
@@ -86,7 +86,8 @@ pub(super) async fn records(
     if read.waits && shard.read(|state| state.partition(stream).map_or(0, Partition::end)) == read.from {
         let _ = timeout(POLL_TIMEOUT, changed).await;
     }
-    let from = read.from.max(faults.skips_blocks().into());
+    let mut from = read.from;
+    fault!(faults, skips_blocks => from = from.max(1));
     let page = page(shard, stream, from, read.from_ms).await;
     let page = page.inspect_err(|error| report(error, stream)).ok()?;
     let mut answer = Records {

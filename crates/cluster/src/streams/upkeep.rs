@@ -12,9 +12,9 @@ use cluster_state::MetaState;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
+use super::Streams;
 use super::drops::Drops;
 use super::limits::{Ceiling, Sizes};
-use super::{LIMITS_PROTOCOL, Streams};
 use crate::shard::{Slot, command};
 use crate::time::{Clock, Ticks};
 
@@ -123,7 +123,6 @@ impl Streams {
             nodes: &nodes,
             has_tenants: self.meta.read(MetaState::has_tenants),
             refuses: self.local.observer.stream_policy().refuses,
-            names_limits: self.meta.uses_protocol(LIMITS_PROTOCOL),
             now_ms: self.local.clock.now_ms(),
             faults: self.faults(),
         };

@@ -1,5 +1,5 @@
-//! Group commit: the rounds in which nodes commit while many devices report. A round of replication costs
-//! nearly the same for one message as for a hundred, so reports wait for the next round.
+//! Rounds: group commit while many devices report. Replication costs nearly the same for one
+//! message as for a hundred, so reports wait for the next round.
 //!
 //! Rounds begin at multiples of `ROUND` on the wall clock. Nodes whose clocks agree thus send their
 //! entries at the same moment, and a leader replicates them together. If the clocks differ, the
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::clock::Clock;
-use crate::base::FaultInjection;
+use crate::base::{FaultInjection, fault};
 
 /// The time from one round to the next.
 pub const ROUND: Duration = Duration::from_millis(16);
@@ -85,18 +85,19 @@ impl Rounds {
     }
 
     /// Counts a proposal, and returns the round for which it waits. `None`: it does not wait.
-    pub(crate) fn round_for(&self, role: RoundRole) -> Option<Instant> {
-        let skips_round = role == RoundRole::Skips && !self.faults.all_wait();
-        if skips_round || self.faults.no_rounds() {
+    pub(crate) fn round_for(&self, mut role: RoundRole) -> Option<Instant> {
+        fault!(self.faults, no_rounds => return None);
+        fault!(self.faults, all_wait => role = RoundRole::Starts);
+        if role == RoundRole::Skips {
             return None;
         }
         let mut period = self.period.lock();
         let now = Instant::now();
         period.advance(&*self.clock, now);
         period.reports += u32::from(role == RoundRole::Starts);
-        let is_busy = period.reports.max(period.previous_reports) >= REPORTS_MIN;
-        let waits = is_busy || self.faults.eager_rounds() || self.faults.all_wait();
-        waits.then(|| now + (ROUND - period.phase_at(now)))
+        let mut is_busy = period.reports.max(period.previous_reports) >= REPORTS_MIN;
+        fault!(self.faults, eager_rounds => is_busy = true);
+        is_busy.then(|| now + (ROUND - period.phase_at(now)))
     }
 
     /// The time until which a leader waits for more entries. `None`: no round is beginning.

@@ -7,9 +7,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::base::simulation_env;
 
-/// The interval of heartbeats. Other periods should be multiples of it.
-pub const BEAT: Duration = Duration::from_millis(250);
-
 /// The time for the next round of a periodic task. It is at least half a period away, so a late
 /// round is not followed by another at once.
 pub fn next_tick(period: Duration) -> Instant {

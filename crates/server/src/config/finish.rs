@@ -10,7 +10,7 @@ use toml::{Table, Value};
 
 use super::draft::{Block, Draft};
 use super::keys::{self, INTEGRATIONS, LISTENERS, LISTS};
-use super::{Loaded, Mistake, Mistakes, Origin};
+use super::{Loaded, Mistake, Mistakes, Origin, times};
 use crate::{log, streams};
 
 /// Returns the configuration, or every mistake in it.
@@ -46,7 +46,7 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
     for problem in problems {
         add_problem(problem, &mut draft);
     }
-    for Problem { path, message } in config.doubts() {
+    for Problem { path, message } in config.doubts().into_iter().chain(times::doubt(&config.cluster)) {
         let origin = origin_of(&path, &draft);
         draft.warnings.push(
             Mistake {

@@ -293,7 +293,6 @@ reload. Messages that arrive before the first declaration are not stored.
 | A block is removed. | Nothing is deleted. The stream collects until `flotilla ctl streams delete` or `flotilla ctl shares delete`. |
 | `partitions` or `key` differ from the existing stream. | The node logs an error, leaves this stream as it is, and declares the others. |
 | The cluster is unavailable. | The node logs a warning, and retries each second. |
-| `raise_qos_0 = true`, and a node still runs 0.2.0. | The node logs a warning, declares the group without it, and adds it when the upgrade is complete. |
 | Nodes have different blocks for one name. | The last node to start or reload wins. Nodes do not repeat their declarations in between. |
 | `flotilla ctl` changes or deletes a stream that has a block. | That holds until a node starts or reloads, also for a renewed certificate. Change the block instead. |
 

@@ -24,6 +24,8 @@ pub(crate) const CLIENTS: &str = "clients";
 const STORY_MAX: Duration = Duration::from_secs(1800);
 /// The usual step, and the only one with which latencies vary.
 const STEP: Duration = Duration::from_millis(1);
+/// Interval at which one node after the other checks the invariants of its replicas.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Segments that a simulated connection buffers. Each holds up to one write.
 const TCP_CAPACITY: usize = 65_536;
 /// Local ports of outgoing connections. They limit the number of clients.
@@ -192,13 +194,18 @@ fn simulate(
 fn step_to_the_end(sim: &mut Sim<'_>, world: &World) -> Result<()> {
     let mut links = Links::new(world.options.seed, world.options.nodes, sim);
     links.draw(sim);
+    let mut checks = 0;
     loop {
         let finished = sim.step().map_err(|error| anyhow!("{error}"))?;
         if let Some(broken) = world.machines.iter().find_map(failure) {
             return Err(anyhow!(broken));
         }
         if finished {
-            return Ok(());
+            return world.nodes().try_for_each(|node| check_invariants(world, node));
+        }
+        if sim.elapsed() >= CHECK_INTERVAL * checks {
+            check_invariants(world, 1 + checks as usize % world.options.nodes)?;
+            checks += 1;
         }
         world
             .elapsed_ms
@@ -216,6 +223,17 @@ fn step_to_the_end(sim: &mut Sim<'_>, world: &World) -> Result<()> {
         if world.options.step == STEP {
             links.draw(sim);
         }
+    }
+}
+
+/// Finds faults that all replicas share, which a comparison of digests cannot.
+fn check_invariants(world: &World, node: usize) -> Result<()> {
+    match world
+        .cluster(node)
+        .and_then(|cluster| cluster.ops().broken_invariant())
+    {
+        Some(broken) => Err(anyhow!("node {node} breaks an invariant of {broken}")),
+        None => Ok(()),
     }
 }
 

@@ -200,7 +200,10 @@ fn rounds_delay_no_client_that_waits() {
 #[test]
 fn a_publisher_that_waits_for_rounds_is_caught() {
     is_caught("a publisher beside the fleet is delayed", |seed| {
-        check(seed, |options| options.faults.all_wait = true)
+        check(seed, |options| {
+            options.faults.all_wait = true;
+            options.faults.eager_rounds = true;
+        })
     });
 }
 

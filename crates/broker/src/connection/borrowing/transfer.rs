@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cluster::proto::{self, ShardCommand, partition_command::Action, shard_response::Response};
-use cluster::{ProposeError, ShardId};
+use cluster::{ProposeError, ShardId, fault};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use mqtt_session::Delivery;
@@ -173,7 +173,8 @@ impl Transfer {
 
 async fn commit(borrower: Arc<Borrower>, commands: Vec<(ShardId, ShardCommand)>) -> Transferred {
     let cluster = &borrower.node.cluster;
-    let mut is_won = vec![!cluster.streams().transfers_once(); commands.len()];
+    let mut is_won = vec![false; commands.len()];
+    fault!(cluster.faults(), transfers_twice => is_won.fill(true));
     let mut batches: BTreeMap<ShardId, (Vec<usize>, Vec<ShardCommand>)> = BTreeMap::new();
     for (place, (shard, command)) in commands.into_iter().enumerate() {
         let batch = batches.entry(shard).or_default();

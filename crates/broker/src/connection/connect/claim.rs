@@ -334,14 +334,10 @@ impl<S: Stream> PendingConnection<'_, S> {
         // Counts towards the quota of sessions until the shard has answered.
         let mut coming = None;
         let mut owner = self.known_owner(connect);
-        // Epoch of the latest connection whose node has answered.
-        let mut answered = 0;
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
-            if let Some(owner) = &owner
-                && Box::pin(self.close_remote(connect, owner)).await?
-            {
-                answered = owner.epoch;
+            if let Some(owner) = &owner {
+                Box::pin(self.close_remote(connect, owner)).await?;
                 takes_over = true;
             }
             let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
@@ -364,9 +360,9 @@ impl<S: Stream> PendingConnection<'_, S> {
             let claimed = self.request(connect, turn, closed_epoch, refused);
             match claimed.await? {
                 Claimed::Taken(connected) => {
-                    let unheard = connected.previous.filter(|previous| previous.epoch > answered);
+                    let unheard = connected.previous.filter(|previous| previous.epoch > asked);
                     if let Some(previous) = unheard {
-                        self.notify_later(connect, previous, asked);
+                        self.notify_later(connect, previous);
                     }
                     return Ok(connected);
                 }
@@ -379,16 +375,11 @@ impl<S: Stream> PendingConnection<'_, S> {
         Err(unopened(handshake.version))
     }
 
-    /// Closes the client's connection on another node. False: that node has not answered, but has
-    /// lost its lease.
+    /// Closes the client's connection on another node.
     ///
     /// The takeover is logged here, because the shard's answer cannot tell. A node may close the
     /// connection and commit its end, and then fail to answer.
-    async fn close_remote(
-        &mut self,
-        connect: &CheckedConnect,
-        owner: &proto::Owner,
-    ) -> Result<bool, Refusal> {
+    async fn close_remote(&mut self, connect: &CheckedConnect, owner: &proto::Owner) -> Result<(), Refusal> {
         let CheckedConnect { client, access, .. } = connect;
         let node = self.node;
         let kick = node.cluster.sessions().kick(owner, client, self.kicks(connect));
@@ -397,19 +388,18 @@ impl<S: Stream> PendingConnection<'_, S> {
         match &previous {
             PreviousConnection::Closed(address) if address.is_empty() => {}
             PreviousConnection::Closed(address) => audit(Some(address)),
-            PreviousConnection::NodeDown | PreviousConnection::LeaseExpired => audit(None),
+            PreviousConnection::NodeDown => audit(None),
             PreviousConnection::MayBeOpen => {
                 return Err(Refusal::unavailable(connect.handshake.version, STILL_OWNED));
             }
         }
-        Ok(previous.is_closed())
+        Ok(())
     }
 
-    /// Tells the node of a connection that has lost its session without an answer. Takeovers up to
-    /// the epoch `asked` are logged already.
-    fn notify_later(&self, connect: &CheckedConnect, previous: proto::Owner, asked: u64) {
+    /// Tells the node of a connection that has lost its session without being asked.
+    fn notify_later(&self, connect: &CheckedConnect, previous: proto::Owner) {
         let CheckedConnect { client, access, .. } = connect;
-        if previous.epoch > asked && previous.node_id() != self.node.cluster.node_id() {
+        if previous.node_id() != self.node.cluster.node_id() {
             self.audit_takeover(client, access, None, Some(previous.node_id()));
         }
         tokio::spawn(notify(
@@ -567,7 +557,7 @@ async fn ask_for_session<'a>(
 async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by: KickedBy) {
     let until = Instant::now() + NOTIFY_TIMEOUT;
     let attempt = async || node.cluster.sessions().kick(&previous, &client, by.clone()).await;
-    while Instant::now() < until && !attempt().await.is_closed() {
+    while Instant::now() < until && attempt().await == PreviousConnection::MayBeOpen {
         tokio::select! {
             biased;
             () = node.stopping.cancelled() => return,

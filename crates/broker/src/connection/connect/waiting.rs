@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use admission::Priority;
 use bytes::BytesMut;
-use cluster::{ConnectTicket, ConnectTurn, NotAdmitted};
+use cluster::{ConnectTicket, ConnectTurn, NotAdmitted, fault};
 use mqtt_codec::{PacketType, ProtocolVersion, ReasonCode};
 use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, sleep_until};
@@ -55,9 +55,7 @@ impl<S: Stream> PendingConnection<'_, S> {
 
     /// Waits for a step that can be cancelled, unless the client gives up first.
     pub(super) async fn unless_gone<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Refusal> {
-        if self.node.cluster.sessions().admits_gone_clients() {
-            return Ok(step.await);
-        }
+        fault!(self.node.cluster.faults(), admits_gone_clients => return Ok(step.await));
         let (mut step, gone_from) = (pin!(step), self.opened + GONE_FROM);
         if self.opened.elapsed() < GONE_FROM {
             tokio::select! {

@@ -98,13 +98,8 @@ async fn check(
             SHORT_OF_MEMORY,
         ));
     }
-    let position = if node.cluster.shards().records_positions() {
-        Position::WILL
-    } else {
-        Position::default()
-    };
     let stored = proto::Will {
-        publication: Some(position.stamp(to_owned(&message, client, &owner))),
+        publication: Some(Position::WILL.stamp(to_owned(&message, client, &owner))),
         delay_s: will.delay_interval.min(node.live().session.will_delay_max),
         message_expiry_s: will.publication.message_expiry_interval().unwrap_or(0),
         // Also without rules: the first one may be added before the will is published.

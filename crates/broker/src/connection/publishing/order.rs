@@ -81,9 +81,7 @@ impl Order {
         publish.follows_qos_0 = self.is_at_qos_0 && !is_qos_0;
         self.is_at_qos_0 = is_qos_0;
         if !self.position.is_known() {
-            if handle.shards().records_positions() {
-                self.position = Position::first(handle.epoch);
-            }
+            self.position = Position::first(handle.epoch);
         } else if publish.follows_qos_0 {
             self.position = self.position.next();
         }

@@ -4,6 +4,7 @@
 
 use access::rules::Coverage;
 use bytestring::ByteString;
+use cluster::fault;
 use cluster::proto::{self, Connected, RetainedPosition, StreamPosition, shard_command::Command};
 use foldhash::HashMap;
 use mqtt_codec::{QoS, RetainHandling, SubscriptionOptions};
@@ -129,7 +130,8 @@ impl Subscriptions {
         // Without a backlog, publishers would go on to fill this member's queue, and the group
         // would lose those messages.
         let cluster = &handle.node.cluster;
-        if is_shared && cluster.streams().find(name).is_none() || cluster.sessions().deletes_denied() {
+        fault!(cluster.faults(), deletes_denied => return shares.removed.push(name.to_string()));
+        if is_shared && cluster.streams().find(name).is_none() {
             return shares.removed.push(name.to_string());
         }
         if is_shared {

@@ -112,8 +112,7 @@ impl Operator {
         let (live, outcomes) = self.validate(Source::Api, messages).await;
         let mut pending = Vec::new();
         for (message, wait) in live.iter().map(Option::as_ref).zip(waits) {
-            let tracked =
-                message.filter(|message| self.node.dispatcher.tracked.covers(&self.node.cluster, message));
+            let tracked = message.filter(|message| self.node.dispatcher.tracked.covers(message));
             let id = tracked.and_then(|message| id_of(&message.publication));
             let timer = message
                 .and_then(|message| message.timer.as_ref())
@@ -362,9 +361,7 @@ impl Operator {
             Err("cannot wait for a delayed message: subscribe to $SYS/receipts/# instead")
         } else if message.qos == mqtt_codec::QoS::AtMostOnce {
             Err("cannot wait for a message with QoS 0: publish it with QoS 1")
-        } else if !self.node.cluster.ops().uses_protocol(5) {
-            Err("cannot wait for receipts: they need version 0.3.0 or later on all nodes")
-        } else if !self.node.dispatcher.tracked.covers(&self.node.cluster, message) {
+        } else if !self.node.dispatcher.tracked.covers(message) {
             Err("cannot wait for receipts of this topic: add a filter for it to mqtt.receipts")
         } else {
             Ok(())

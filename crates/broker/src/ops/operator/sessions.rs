@@ -195,7 +195,7 @@ impl Operator {
         // Messages of groups, and copies of retained messages, have no receipts.
         let is_plain = message.share_filter.is_empty() && (publication.retain || !message.retain);
         let tracking = match from_stored(&publication) {
-            Some(live) if is_plain => self.node.dispatcher.tracked.tracking(&self.node.cluster, &live),
+            Some(live) if is_plain => self.node.dispatcher.tracked.tracking(&live),
             _ => Tracking::None,
         };
         Ok(RestoreMessage {

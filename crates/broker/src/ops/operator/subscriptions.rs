@@ -35,11 +35,6 @@ impl Operator {
             }
         }
         let ops = self.node.cluster.ops();
-        if !ops.uses_protocol(5) {
-            return Err(ChangeError::Refused(
-                "all nodes need version 0.3.0 for this".to_owned(),
-            ));
-        }
         let session = ops
             .session(&change.client, 0)
             .await

@@ -28,9 +28,6 @@ impl Operator {
     /// # Errors
     /// A shard has no quorum. Some of the timers may be cancelled.
     pub async fn cancel_timers(&self, ids: Vec<Bytes>) -> Result<usize, ProposeError> {
-        if !self.node.cluster.ops().uses_protocol(5) {
-            return Ok(0);
-        }
         let shards = self.node.cluster.shards();
         // An id does not name its shard, since a restored cluster may have other shards.
         let command = cluster::command(Command::CancelTimers(CancelTimers { ids }));
@@ -52,9 +49,6 @@ impl Operator {
 
     async fn restore_timer(&self, publication: Publication) -> Restored {
         let cluster = &self.node.cluster;
-        if !cluster.ops().uses_protocol(5) {
-            return Restored::Refused("timers need version 0.3.0 or later on all nodes".to_owned());
-        }
         if cluster.is_short_of_disk() {
             return Restored::Failed(SHORT_OF_DISK.to_owned());
         }

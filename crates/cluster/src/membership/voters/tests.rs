@@ -28,7 +28,6 @@ fn no_zone_has_a_majority_of_the_votes() {
     assert_eq!(chosen("aaabbbccc", &five, 5, Goal::ZonesFirst), [1, 2, 4, 5, 7]);
     assert_eq!(chosen("aaabc", &five, 5, Goal::ZonesFirst), [1, 4, 5]);
     assert_eq!(chosen("aaabc", &five, 5, Goal::NodesFirst), five);
-    assert_eq!(chosen("aaabc", &five, 5, Goal::FixedNumber), five);
 }
 
 #[test]

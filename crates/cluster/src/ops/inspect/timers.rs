@@ -39,9 +39,6 @@ impl Ops {
     /// # Errors
     /// The shard has no quorum, or cannot read a message.
     pub async fn timers_in(&self, shard: ShardId, query: &TimerQuery) -> Result<TimerPage, ShardUnavailable> {
-        if !self.uses_protocol(5) {
-            return Ok(TimerPage::default());
-        }
         let found = self.ask_shard(shard, Question::Timers(query.clone())).await;
         found
             .and_then(|found| found.timers)

@@ -13,6 +13,7 @@ use storage::{GroupLog, SegmentKey, Segments, StorageError};
 use super::Shard;
 use super::joined::{Joined, join};
 use super::spilled::Spilled;
+use crate::base::fault;
 
 /// Prefix of bodies in the tree. The rest of the key is the message id.
 const BODY: u8 = b'm';
@@ -42,7 +43,10 @@ impl Shard {
         id: MessageId,
         entry: &mut DecodedEntry,
     ) -> Result<Option<Publication>, StorageError> {
-        let is_needed = || self.read(|state| state.is_live(id)) && !self.node.faults.skips_missing_bodies();
+        let is_needed = || {
+            fault!(self.node.faults, skips_missing_bodies => return false);
+            self.read(|state| state.is_live(id))
+        };
         let body = match self.bodies.read(id, entry) {
             Ok(None) if is_needed() => Err(missing(id)),
             // A body in the tree has several records, and may have been removed between their

@@ -4,25 +4,19 @@ use cluster_proto::{ShardCommand, ShardEntry, Tracking, shard_command::Command};
 use cluster_state::ShardState;
 
 use super::Shard;
-use crate::base::FaultInjection;
+use crate::base::{FaultInjection, fault};
 
 impl Shard {
     /// Changes an entry according to the node's fault injection.
     pub(super) fn inject_faults(&self, state: &ShardState, mut entry: ShardEntry) -> ShardEntry {
         let faults = self.node.faults;
-        if faults.own_time() {
-            entry.now_ms += 1 + self.node.node_id.0 % 1000;
-        }
-        if faults.no_numbers() {
-            entry.origin = None;
-        }
+        fault!(faults, own_time => entry.now_ms += 1 + self.node.node_id.0 % 1000);
+        fault!(faults, no_numbers => entry.origin = None);
         for command in &mut entry.commands {
             if let Some(command) = &mut command.command {
                 change_fields(faults, command, entry.now_ms);
             }
-            if faults.no_epochs() {
-                forge_epoch(state, command);
-            }
+            fault!(faults, no_epochs => forge_epoch(state, command));
         }
         entry
     }
@@ -31,14 +25,14 @@ impl Shard {
 /// Applies the faults that do not depend on the shard's state.
 fn change_fields(faults: FaultInjection, command: &mut Command, now_ms: u64) {
     match command {
-        Command::Acknowledge(acknowledge) if faults.forgets_outcomes() => acknowledge.outcomes.clear(),
+        Command::Acknowledge(acknowledge) => {
+            fault!(faults, forgets_outcomes => acknowledge.outcomes.clear());
+        }
         Command::Append(append) => {
-            if faults.no_numbers() || faults.repeats_outboxes() {
-                append.source_shard = None;
-            }
-            if faults.forgets_tracking() {
-                append.set_tracking(Tracking::None);
-            }
+            fault!(faults, no_numbers => append.source_shard = None);
+            fault!(faults, repeats_outboxes => append.source_shard = None);
+            fault!(faults, shares_in_order => append.source_floor = None);
+            fault!(faults, forgets_tracking => append.set_tracking(Tracking::None));
         }
         Command::SetTimer(set) => {
             let Some(timer) = set
@@ -48,14 +42,9 @@ fn change_fields(faults: FaultInjection, command: &mut Command, now_ms: u64) {
             else {
                 return;
             };
-            if faults.halves_delays() {
-                timer.delay_s /= 2;
-            }
-            if faults.ignores_timer_keys()
-                && let Some(half) = timer.id.get(..8)
-            {
-                timer.id = [half, &now_ms.to_be_bytes()].concat().into();
-            }
+            fault!(faults, halves_delays => timer.delay_s /= 2);
+            let unique = timer.id.iter().copied().take(8).chain(now_ms.to_be_bytes());
+            fault!(faults, ignores_timer_keys => timer.id = unique.collect());
         }
         _ => {}
     }

@@ -12,6 +12,7 @@ use super::Shard;
 use super::bodies::{message_of, segment_key};
 use super::checkpoint::{Disk, restore_state};
 use super::spilled::Spilled;
+use crate::base::fault;
 use crate::meta::{index_of, read_records, replace_records};
 use crate::raft::{OwnBodies, SnapshotBodies};
 
@@ -75,9 +76,7 @@ impl Shard {
         snapshot: &proto::Snapshot,
         segments: Option<&Segments>,
     ) -> Result<(), String> {
-        if self.node.faults.skips_missing_bodies() {
-            return Ok(());
-        }
+        fault!(self.node.faults, skips_missing_bodies => return Ok(()));
         let has = |id: &MessageId| segments.is_some_and(|segments| segments.contains(&segment_key(*id)));
         match message_ids(snapshot).iter().filter(|id| !has(id)).count() {
             0 => Ok(()),

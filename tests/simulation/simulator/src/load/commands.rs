@@ -50,14 +50,6 @@ struct CommandClients {
 
 impl Commands {
     pub(super) async fn start(world: &Arc<World>, name: u64) -> Result<Self> {
-        wait_until("all nodes use protocol 5", SETTLED_TIMEOUT, || {
-            let mut running = world
-                .installed()
-                .into_iter()
-                .filter_map(|node| world.cluster(node));
-            running.all(|cluster| cluster.ops().uses_protocol(5))
-        })
-        .await?;
         let clients = CommandClients {
             world: world.clone(),
             name,

@@ -1,0 +1,20 @@
+//! The versions of the cluster protocol that the code tells apart, named after what they add.
+//! `docs/operation/upgrades.md` lists all versions.
+
+/// Message bodies in segment files, which is layout 3 of the data directory.
+pub const SEGMENTS: u32 = 4;
+/// Route patterns are replaced and removed.
+pub const PATTERN_RETIREMENT: u32 = 5;
+
+/// The earliest version with which this program serves clients and talks to peers.
+///
+/// Data of earlier versions still opens. Such a cluster runs its Raft groups and its membership
+/// only, until all members have run a later version or are forgotten.
+pub const OLDEST: u32 = 5;
+
+/// The latest version that this program supports. A cluster uses a version once every member
+/// supports it. From then on it refuses older nodes, because they would apply the log differently.
+///
+/// Add a version for each command or field that older nodes would ignore, and name it above.
+/// Propose the command only if `MetaGroup::uses_protocol` is true for that name.
+pub const LATEST: u32 = 5;
