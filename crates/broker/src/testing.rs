@@ -52,7 +52,7 @@ pub(crate) fn subscribe(
     client: &str,
     filter: &str,
     grant: DeliveryOptions,
-    durable: bool,
+    persistent: bool,
 ) -> Arc<Mailbox> {
     let mailbox = Mailbox::new(
         node.next_connection(),
@@ -76,7 +76,7 @@ pub(crate) fn subscribe(
             mailbox: Arc::clone(&mailbox),
             grant,
             own_grant: None,
-            durable,
+            persistent,
         };
         node.dispatcher.router.subscribe(filter_part, subscriber);
         node.cluster.routes().want(filter, false);

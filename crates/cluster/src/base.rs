@@ -25,4 +25,4 @@ pub use observer::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker, Share
 pub use refusal_page::RefusalPage;
 pub(crate) use status_log::StatusLog;
 pub(crate) use view::sum;
-pub use view::{ConnectionSummary, Fetch, NodeRoute, OutboxMessage, Queued, SessionInfo};
+pub use view::{ConnectionSummary, Fetch, NodeRoute, OutboxKind, OutboxMessage, Queued, SessionInfo};

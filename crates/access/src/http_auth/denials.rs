@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use crate::RecentMap;
 
 /// The time for which a new denial is doubted.
-const DOUBT_MS: u64 = 60_000;
+pub const DOUBT_MS: u64 = 60_000;
 /// Far more than a service can deny within `DOUBT_MS`.
 const DENIALS_MAX: usize = 1_000_000;
 

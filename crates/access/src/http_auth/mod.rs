@@ -16,7 +16,7 @@ use crate::jwt::claims::{flatten, words};
 
 pub use breaker::CircuitBreaker;
 pub use cache::{Key, ResponseCache};
-pub use denials::{DenialAge, StoredDenials};
+pub use denials::{DOUBT_MS, DenialAge, StoredDenials};
 pub use dialect::Dialect;
 
 /// Maximum length of a response in bytes.

@@ -30,7 +30,7 @@ pub(super) struct Attachment {
     pub(super) ending: (DisconnectReason, Option<ReasonCode>),
     /// Connection slots of its address, user and tenant.
     _slots: Box<[ConnectionSlot]>,
-    /// Sequence number of a durable session's first delivery that was not sent; `None` if the task
+    /// Sequence number of a persistent session's first delivery that was not sent; `None` if the task
     /// was cancelled.
     pub(super) sent_before: Option<u64>,
     /// Dropped when the end of the connection is committed, or cannot be.
@@ -104,9 +104,9 @@ impl Attachment {
 impl Drop for Attachment {
     fn drop(&mut self) {
         let handle = &self.handle;
-        let stays = handle.durable && self.new_expiry.unwrap_or(self.session_expiry_interval) > 0;
+        let stays = handle.persistent && self.new_expiry.unwrap_or(self.session_expiry_interval) > 0;
         let hand_over = self.subscriptions.withdraw_all(handle, stays);
-        if handle.durable {
+        if handle.persistent {
             handle.shards().detach(handle.client(), handle.epoch);
         }
         let is_published = handle.node.presence_name.is_some();
@@ -132,7 +132,7 @@ impl Drop for Attachment {
         } else {
             // The end of a session without persistence can wait: it shares its log entry with other
             // commands.
-            let within = if handle.durable {
+            let within = if handle.persistent {
                 Duration::ZERO
             } else {
                 END_TIMEOUT

@@ -56,7 +56,7 @@ struct Borrower {
     client: ByteString,
     epoch: u64,
     since_ms: u64,
-    is_durable: bool,
+    is_persistent: bool,
 }
 
 /// A message that a connection holds.
@@ -88,7 +88,7 @@ impl Borrowing {
             client: handle.client().clone(),
             epoch: handle.epoch.0,
             since_ms: handle.node.clock.now_ms(),
-            is_durable: handle.durable,
+            is_persistent: handle.persistent,
         };
         Box::new(Self {
             borrower: Arc::new(borrower),

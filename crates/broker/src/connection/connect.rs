@@ -32,7 +32,7 @@ use crate::limits::tenants::Tenant;
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::{Origin, Stream};
 use crate::node::{Node, ReloadableSettings};
-use crate::observe::cause::{Cause, HAS_LEFT, SLOW_LOGIN};
+use crate::observe::cause::{Cause, HAS_LEFT};
 use crate::observe::trace::event;
 
 use super::Connection;
@@ -64,7 +64,7 @@ pub(crate) async fn accept<S: Stream>(
             Rejected::Timeout,
             "no CONNECT within the time allowed",
         )),
-        Err(_) => Err(Refusal::Silent(Rejected::Timeout, SLOW_LOGIN)),
+        Err(_) => Err(Refusal::Explained(Rejected::Timeout, Cause::slow_login())),
         Ok(checked) => checked,
     };
     // The timeout ends here: claiming the client id must not be cancelled half-way.
@@ -216,20 +216,24 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     }
 
     /// Refuses every client while the node is not ready, overloaded, draining or full.
-    fn check_node(&self, version: ProtocolVersion) -> Result<(), Refusal> {
+    fn check_node(&mut self, version: ProtocolVersion) -> Result<(), Refusal> {
         let node = self.node;
         let (why, reason_code, detail) = if !node.cluster.is_ready() {
             let detail = match node.cluster.ops().leaving() {
-                LeaveState::Left => HAS_LEFT,
+                LeaveState::Left => {
+                    self.private_cause = Some(Cause::node_left());
+                    HAS_LEFT
+                }
                 LeaveState::Leaving | LeaveState::Staying => "this node is not ready",
             };
             (Rejected::NotReady, ReasonCode::ServerUnavailable, detail)
         } else if node.overload.refuses() {
             (Rejected::Overload, ReasonCode::ServerBusy, SHORT_OF_MEMORY)
         } else if node.drain.is_asking() {
-            let reason_code = match node.cluster.ops().others_serve() {
-                true => ReasonCode::UseAnotherServer,
-                false => ReasonCode::ServerUnavailable,
+            let reason_code = if node.cluster.ops().others_serve() {
+                ReasonCode::UseAnotherServer
+            } else {
+                ReasonCode::ServerUnavailable
             };
             (Rejected::Draining, reason_code, "this node is out of service")
         } else if node.registry.len() >= self.live.limits.connections_max as usize {
@@ -469,7 +473,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                         Some(version) => Refusal::Answer(why, version, error),
                         None => {
                             let other = Cause::other_protocol(&self.input);
-                            Refusal::Unreadable(why, other.unwrap_or_else(|| Cause::protocol(&error)))
+                            Refusal::Explained(why, other.unwrap_or_else(|| Cause::protocol(&error)))
                         }
                     });
                 }

@@ -19,7 +19,7 @@ pub(super) struct SessionHandle {
     pub(super) epoch: Epoch,
     pub(super) shard: ShardId,
     /// The shard keeps the session's subscriptions and queue.
-    pub(super) durable: bool,
+    pub(super) persistent: bool,
 }
 
 impl SessionHandle {

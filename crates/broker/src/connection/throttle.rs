@@ -171,9 +171,10 @@ impl DeliveryLimiter {
         let was_paused = self.waits_until(now_ms).is_some();
         self.messages.charge(1, now_ms * 1000);
         self.bytes.charge(bytes as u64, now_ms * 1000);
-        let latest = match self.messages.allowed_at_ms() > self.bytes.allowed_at_ms() {
-            true => Limited::DeliveredMessages,
-            false => Limited::DeliveredBytes,
+        let latest = if self.messages.allowed_at_ms() > self.bytes.allowed_at_ms() {
+            Limited::DeliveredMessages
+        } else {
+            Limited::DeliveredBytes
         };
         (!was_paused && self.waits_until(now_ms).is_some()).then_some(latest)
     }

@@ -16,4 +16,4 @@ pub(crate) mod retained_quota;
 pub(crate) mod session_quota;
 pub(crate) mod tenants;
 pub(crate) mod timer_quota;
-mod usage;
+pub(crate) mod usage;

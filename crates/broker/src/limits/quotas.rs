@@ -10,10 +10,9 @@ use crate::limits::pending_receipts::PendingReceipts;
 use crate::limits::queue_memory::QueueMemory;
 use crate::limits::rate_limit_carryover::RateLimitCarryover;
 use crate::limits::rate_limiter::RateLimiter;
-use crate::limits::retained_quota::RetainedQuota;
 use crate::limits::session_quota::SessionQuota;
 use crate::limits::tenants::Tenants;
-use crate::limits::timer_quota::TimerQuota;
+use crate::limits::usage::Usage;
 
 /// Burst of the connection rate limit: the connections of one second may arrive at once.
 const ACCEPTS_BURST_US: u64 = 1_000_000;
@@ -23,8 +22,8 @@ pub(crate) struct Quotas {
     pub(crate) memory: Arc<QueueMemory>,
     pub(crate) connections: Arc<ConnectionSlots>,
     pub(crate) sessions: SessionQuota,
-    pub(crate) retained: RetainedQuota,
-    pub(crate) timers: TimerQuota,
+    /// Retained messages and timers in the whole cluster.
+    pub(crate) stored: Usage,
     pub(crate) receipts: PendingReceipts,
     pub(crate) tenants: Tenants,
     /// Rate limit usage of disconnected clients, which still counts when they reconnect.
@@ -39,8 +38,7 @@ impl Quotas {
             memory,
             connections: Arc::default(),
             sessions: SessionQuota::default(),
-            retained: RetainedQuota::default(),
-            timers: TimerQuota::default(),
+            stored: Usage::default(),
             receipts: PendingReceipts::default(),
             tenants: Tenants::new(&config.tenants, config.has_rules()),
             rate_limits: RateLimitCarryover::default(),

@@ -1,13 +1,12 @@
 //! Limits on retained messages. Every replica of a shard holds the shard's retained messages in
 //! memory until they are replaced or removed.
 
-use cluster::Cluster;
 use cluster::proto::{Amount, Measure};
 use config::Limits;
 use mqtt_codec::Publication;
 
 use crate::limits::refusal::Limited;
-use crate::limits::usage::{FRESH, Quota, Usage};
+use crate::limits::usage::{FRESH, Quota, StorageQuotas};
 
 /// User or tenant that a retained message or a timer is counted for, with its limits.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,19 +43,11 @@ impl Owner {
     }
 }
 
-/// Retained messages in the whole cluster.
-#[derive(Default, Debug)]
-pub(crate) struct RetainedQuota {
-    usage: Usage,
-}
-
-impl RetainedQuota {
-    /// The measures that other nodes have to `count` before `admits` and `replaces` can decide on
-    /// these messages. Empty far below the limits, unless `only_replaces`: no message may be added.
-    pub(crate) fn unknown(
+impl StorageQuotas<'_> {
+    /// The measures that other nodes have to count before this one can decide on retained messages.
+    /// Empty far below the limits, unless `only_replaces`: no message may be added.
+    pub(crate) fn uncounted_retained(
         &self,
-        cluster: &Cluster,
-        limits: &Limits,
         publications: &[&Publication],
         owner: &Owner,
         only_replaces: bool,
@@ -69,16 +60,16 @@ impl RetainedQuota {
         }
         let replaced_of = |owner: &str, unknown: &mut Vec<Measure>| {
             let topics = stored().map(|one| Measure::retained(owner, one.topic().as_str()));
-            unknown.extend(topics.filter(|topic| cluster.shards().amount_here(topic).is_none()));
+            unknown.extend(topics.filter(|topic| self.cluster.shards().amount_here(topic).is_none()));
         };
         if only_replaces {
             replaced_of("", &mut unknown);
         }
-        for quota in [quota_of_all(limits)].into_iter().chain(owner.quota()) {
-            if self.usage.has_spare(cluster, &quota, more) {
+        for quota in [quota_of_all(self.limits)].into_iter().chain(owner.quota()) {
+            if self.usage.has_spare(self.cluster, &quota, more) {
                 continue;
             }
-            if !self.usage.refresh(cluster, &quota.measure, FRESH) {
+            if !self.usage.refresh(self.cluster, &quota.measure, FRESH) {
                 unknown.push(quota.measure.clone());
             }
             replaced_of(&quota.measure.owner, &mut unknown);
@@ -87,37 +78,20 @@ impl RetainedQuota {
     }
 
     /// Whether these messages stay far below all limits.
-    pub(crate) fn has_spare(
-        &self,
-        cluster: &Cluster,
-        limits: &Limits,
-        messages: &[&Publication],
-        owner: &Owner,
-    ) -> bool {
+    pub(crate) fn has_spare_retained(&self, messages: &[&Publication], owner: &Owner) -> bool {
         let more = messages
             .iter()
             .fold(Amount::default(), |sum, one| sum + amount_of(one));
-        let mut quotas = [quota_of_all(limits)].into_iter().chain(owner.quota());
-        quotas.all(|quota| self.usage.has_spare(cluster, &quota, more))
-    }
-
-    /// Counts the measures that `unknown` has returned.
-    pub(crate) async fn count(&self, cluster: &Cluster, unknown: &[Measure]) {
-        self.usage.count(cluster, unknown).await;
+        let mut quotas = [quota_of_all(self.limits)].into_iter().chain(owner.quota());
+        quotas.all(|quota| self.usage.has_spare(self.cluster, &quota, more))
     }
 
     /// Checks whether a message may be retained; otherwise returns the limit that it exceeds. A
     /// message that replaces one of at least the same size is always admitted. For the limits of
     /// its owner, the replaced message has to belong to the same owner.
-    pub(crate) fn admits(
-        &self,
-        cluster: &Cluster,
-        limits: &Limits,
-        publication: &Publication,
-        owner: &Owner,
-    ) -> Result<(), Limited> {
-        let charge = |quota| (quota, self.growth(cluster, quota, publication));
-        let of_all = quota_of_all(limits);
+    pub(crate) fn admit_retained(&self, publication: &Publication, owner: &Owner) -> Result<(), Limited> {
+        let charge = |quota| (quota, self.growth(quota, publication));
+        let of_all = quota_of_all(self.limits);
         match &owner.quota() {
             None => self
                 .usage
@@ -131,26 +105,24 @@ impl RetainedQuota {
     }
 
     /// Whether the message replaces one of at least the same size.
-    pub(crate) fn replaces(&self, cluster: &Cluster, publication: &Publication) -> bool {
-        self.excess(cluster, "", publication) == Amount::default()
+    pub(crate) fn replaces_retained(&self, publication: &Publication) -> bool {
+        self.excess("", publication) == Amount::default()
     }
 
     /// The amount by which a message raises the usage of a quota. Far below the limit, every
     /// message counts as a new one.
-    fn growth(&self, cluster: &Cluster, quota: &Quota, publication: &Publication) -> Amount {
+    fn growth(&self, quota: &Quota, publication: &Publication) -> Amount {
         let whole = amount_of(publication);
-        if self.usage.has_spare(cluster, quota, whole) {
+        if self.usage.has_spare(self.cluster, quota, whole) {
             return whole;
         }
-        self.usage.refresh(cluster, &quota.measure, FRESH);
-        self.excess(cluster, &quota.measure.owner, publication)
+        self.usage.refresh(self.cluster, &quota.measure, FRESH);
+        self.excess(&quota.measure.owner, publication)
     }
 
     /// The amount by which a message exceeds the owner's message that it replaces.
-    fn excess(&self, cluster: &Cluster, owner: &str, publication: &Publication) -> Amount {
-        let topic = Measure::retained(owner, publication.topic().as_str());
-        let replaced = cluster.shards().amount_here(&topic);
-        let replaced = replaced.unwrap_or_else(|| self.usage.counted(&topic));
+    fn excess(&self, owner: &str, publication: &Publication) -> Amount {
+        let replaced = self.amount(&Measure::retained(owner, publication.topic().as_str()));
         let whole = amount_of(publication);
         Amount {
             count: whole.count.saturating_sub(replaced.count),
@@ -201,9 +173,9 @@ mod tests {
                 ..Limits::default()
             },
         );
-        let room = RetainedQuota::default();
         let admits = |limits| {
-            room.admits(&node.cluster, limits, &publication, &Owner::NOBODY)
+            node.storage_quotas(limits)
+                .admit_retained(&publication, &Owner::NOBODY)
                 .is_ok()
         };
         assert!(admits(&by_count) && admits(&by_count) && !admits(&by_count));
@@ -224,10 +196,11 @@ mod tests {
         };
         let publication =
             |topic: &str| Publication::new(TopicName::parse(topic.into()).unwrap(), Bytes::from_static(b"x"));
-        let room = RetainedQuota::default();
         let limits = Limits::default();
-        let admits =
-            |topic: &str, owner: &Owner| room.admits(&node.cluster, &limits, &publication(topic), owner);
+        let admits = |topic: &str, owner: &Owner| {
+            node.storage_quotas(&limits)
+                .admit_retained(&publication(topic), owner)
+        };
         let (anna, bob) = (owner("user:anna", 2, 0), owner("user:bob", 0, 4));
         assert_eq!([admits("a", &anna), admits("b", &anna)], [Ok(()), Ok(())]);
         assert_eq!(admits("c", &anna), Err(Limited::RetainedPerUser));

@@ -169,8 +169,8 @@ mod tests {
     async fn no_persistent_sessions_are_added_under_overload() {
         let (_files, node) = node().await;
         let room = SessionQuota::default();
-        let ask = |is_kept| {
-            let short = node.refuses_persistence().filter(|_| is_kept);
+        let ask = |is_persistent| {
+            let short = node.refuses_persistence().filter(|_| is_persistent);
             room.ask(&node.cluster, &Limits::default(), None, short).map(drop)
         };
         assert_eq!([ask(true), ask(false)], [Ok(()), Ok(())]);

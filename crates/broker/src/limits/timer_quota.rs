@@ -1,13 +1,12 @@
 //! Limits on timers, for the cluster and for each tenant.
 
-use cluster::Cluster;
 use cluster::proto::{Amount, Measure, Timer, measure::Kind};
 use config::Limits;
 use mqtt_codec::Publication;
 
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::{Owner, amount_of};
-use crate::limits::usage::{FRESH, Quota, Usage};
+use crate::limits::usage::{FRESH, Quota, StorageQuotas};
 
 /// Up to this size, a retaining timer may replace a smaller one although the quota is used up.
 const SMALL_BYTES: u64 = 1024;
@@ -19,19 +18,11 @@ pub(crate) struct NewTimer<'a> {
     pub(crate) timer: &'a Timer,
 }
 
-/// Timers in the whole cluster.
-#[derive(Default, Debug)]
-pub(crate) struct TimerQuota {
-    usage: Usage,
-}
-
-impl TimerQuota {
-    /// The measures that other nodes have to `count` before `admits` can decide on these timers.
+impl StorageQuotas<'_> {
+    /// The measures that other nodes have to count before `admit_timer` can decide.
     /// `is_tight`: another limit is near, so it matters which timers are replaced.
-    pub(crate) fn unknown(
+    pub(crate) fn uncounted_timers(
         &self,
-        cluster: &Cluster,
-        limits: &Limits,
         messages: &[NewTimer<'_>],
         owner: &Owner,
         mut is_tight: bool,
@@ -44,12 +35,12 @@ impl TimerQuota {
             return unknown;
         }
 
-        for quota in quotas(limits, owner) {
-            if self.usage.has_spare(cluster, &quota, more) {
+        for quota in quotas(self.limits, owner) {
+            if self.usage.has_spare(self.cluster, &quota, more) {
                 continue;
             }
             is_tight = true;
-            if !self.usage.refresh(cluster, &quota.measure, FRESH) {
+            if !self.usage.refresh(self.cluster, &quota.measure, FRESH) {
                 unknown.push(quota.measure);
             }
         }
@@ -58,36 +49,25 @@ impl TimerQuota {
                 .iter()
                 .flat_map(|&one| [Kind::Timers, Kind::Retained].map(|kind| replaced_by(one, kind)))
                 .flatten();
-            unknown.extend(replaced.filter(|timer| cluster.shards().amount_here(timer).is_none()));
+            unknown.extend(replaced.filter(|timer| self.cluster.shards().amount_here(timer).is_none()));
         }
         unknown
     }
 
-    /// Counts the measures that `unknown` has returned.
-    pub(crate) async fn count(&self, cluster: &Cluster, unknown: &[Measure]) {
-        self.usage.count(cluster, unknown).await;
-    }
-
     /// Checks whether a timer may be set. At a limit it can still replace another one, since a
     /// refusal would make that one fire.
-    pub(crate) fn admits(
-        &self,
-        cluster: &Cluster,
-        limits: &Limits,
-        message: NewTimer<'_>,
-        owner: &Owner,
-    ) -> Result<(), Limited> {
+    pub(crate) fn admit_timer(&self, message: NewTimer<'_>, owner: &Owner) -> Result<(), Limited> {
         let mut growth = amount_of(message.publication);
-        let mut quotas = quotas(limits, owner);
+        let mut quotas = quotas(self.limits, owner);
         let mut is_tight = false;
         for quota in quotas
             .iter()
-            .filter(|quota| !self.usage.has_spare(cluster, quota, growth))
+            .filter(|quota| !self.usage.has_spare(self.cluster, quota, growth))
         {
-            self.usage.refresh(cluster, &quota.measure, FRESH);
+            self.usage.refresh(self.cluster, &quota.measure, FRESH);
             is_tight = true;
         }
-        if is_tight && let Some(replaced) = self.replaced(cluster, message) {
+        if is_tight && let Some(replaced) = self.replaced_timer(message) {
             growth = Amount {
                 count: 0,
                 bytes: growth.bytes.saturating_sub(replaced.bytes),
@@ -105,26 +85,23 @@ impl TimerQuota {
     }
 
     /// The amount of the timer that a message replaces, if there is one.
-    pub(crate) fn replaced(&self, cluster: &Cluster, message: NewTimer<'_>) -> Option<Amount> {
-        self.find(cluster, message, Kind::Timers)
+    pub(crate) fn replaced_timer(&self, message: NewTimer<'_>) -> Option<Amount> {
+        self.find_timer(message, Kind::Timers)
     }
 
     /// Whether a message replaces a timer that has taken room among the retained messages, and is
     /// about as large.
-    pub(crate) fn renews_retaining(&self, cluster: &Cluster, message: NewTimer<'_>) -> bool {
+    pub(crate) fn renews_retaining(&self, message: NewTimer<'_>) -> bool {
         let bytes = amount_of(message.publication).bytes;
-        self.find(cluster, message, Kind::Retained).is_some()
+        self.find_timer(message, Kind::Retained).is_some()
             && self
-                .replaced(cluster, message)
+                .replaced_timer(message)
                 .is_some_and(|replaced| bytes <= replaced.bytes.max(SMALL_BYTES))
     }
 
-    fn find(&self, cluster: &Cluster, message: NewTimer<'_>, kind: Kind) -> Option<Amount> {
+    fn find_timer(&self, message: NewTimer<'_>, kind: Kind) -> Option<Amount> {
         let timer = replaced_by(message, kind)?;
-        let amount = cluster
-            .shards()
-            .amount_here(&timer)
-            .unwrap_or_else(|| self.usage.counted(&timer));
+        let amount = self.amount(&timer);
         (amount.count > 0).then_some(amount)
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cluster::Cluster;
 use cluster::proto::{Amount, Measure};
+use config::Limits;
 use foldhash::{HashMap, HashSet};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -78,9 +79,24 @@ impl Count {
     }
 }
 
+/// The quotas for retained messages and timers. `retained_quota` and `timer_quota` have the checks.
+pub(crate) struct StorageQuotas<'a> {
+    pub(crate) usage: &'a Usage,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) limits: &'a Limits,
+}
+
+impl StorageQuotas<'_> {
+    /// The amount in this node's shards, or at the last count if it lacks them.
+    pub(super) fn amount(&self, measure: &Measure) -> Amount {
+        let here = self.cluster.shards().amount_here(measure);
+        here.unwrap_or_else(|| self.usage.counted(measure))
+    }
+}
+
 /// The known usage of quotas.
 #[derive(Default, Debug)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     state: Mutex<State>,
     /// The earliest time for the next count on other nodes. Locked during a count.
     next_count: tokio::sync::Mutex<Option<Instant>>,
@@ -160,7 +176,7 @@ impl Usage {
     }
 
     /// Counts with the help of other nodes. The last count stays where no shard answers.
-    pub(super) async fn count(&self, cluster: &Cluster, measures: &[Measure]) {
+    pub(crate) async fn count(&self, cluster: &Cluster, measures: &[Measure]) {
         if measures.is_empty() {
             return;
         }

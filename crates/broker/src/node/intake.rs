@@ -4,30 +4,19 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use cluster::proto::{Measure, Timer};
+use config::Limits;
 use mqtt_codec::{Publication, QoS};
 
 use super::Node;
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::limits::timer_quota::NewTimer;
+use crate::limits::usage::StorageQuotas;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::expires_at;
 use crate::routing::receipts::ID_PROPERTY;
 use crate::routing::sender_properties::{Sender, replace};
 use crate::routing::timer;
-
-/// The measures that other nodes have to count before `may_store` can decide.
-#[derive(Default)]
-pub(crate) struct Uncounted {
-    retained: Vec<Measure>,
-    timers: Vec<Measure>,
-}
-
-impl Uncounted {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.retained.is_empty() && self.timers.is_empty()
-    }
-}
 
 impl LiveMessage {
     /// Whether it counts against the quotas of an owner.
@@ -121,32 +110,33 @@ impl Node {
         )
     }
 
-    /// The measures that this node lacks for these messages of one owner.
-    pub(crate) fn uncounted(&self, messages: &[&LiveMessage], owner: &Owner) -> Uncounted {
+    pub(crate) fn storage_quotas<'a>(&'a self, limits: &'a Limits) -> StorageQuotas<'a> {
+        StorageQuotas {
+            usage: &self.quotas.stored,
+            cluster: &self.cluster,
+            limits,
+        }
+    }
+
+    /// The measures that other nodes have to count before `may_store` can decide on these messages.
+    pub(crate) fn uncounted(&self, messages: &[&LiveMessage], owner: &Owner) -> Vec<Measure> {
         let limits = &self.live().limits;
         let is_short = self.overload.refuses_persistence();
         let retained = messages.iter().filter(|message| message.gets_retained());
         let retained: smallvec::SmallVec<[_; 1]> = retained.map(|message| &message.publication).collect();
         let timers: Vec<_> = messages.iter().filter_map(|message| message.as_timer()).collect();
-        let Self { cluster, quotas, .. } = self;
+        let quotas = self.storage_quotas(limits);
         let may_retain = timers.iter().any(|new| new.timer.retain);
         let is_tight = is_short
-            || cluster.is_short_of_disk()
-            || may_retain && !quotas.retained.has_spare(cluster, limits, &retained, owner);
-        Uncounted {
-            retained: quotas
-                .retained
-                .unknown(cluster, limits, &retained, owner, is_short),
-            timers: quotas.timers.unknown(cluster, limits, &timers, owner, is_tight),
-        }
+            || self.cluster.is_short_of_disk()
+            || may_retain && !quotas.has_spare_retained(&retained, owner);
+        let mut uncounted = quotas.uncounted_retained(&retained, owner, is_short);
+        uncounted.extend(quotas.uncounted_timers(&timers, owner, is_tight));
+        uncounted
     }
 
-    pub(crate) async fn count(&self, uncounted: Uncounted) {
-        self.quotas
-            .retained
-            .count(&self.cluster, &uncounted.retained)
-            .await;
-        self.quotas.timers.count(&self.cluster, &uncounted.timers).await;
+    pub(crate) async fn count(&self, uncounted: Vec<Measure>) {
+        self.quotas.stored.count(&self.cluster, &uncounted).await;
     }
 
     /// Checks whether there is room for a published message, and counts a refusal.
@@ -168,15 +158,14 @@ impl Node {
     }
 
     fn replaces_timer(&self, message: &LiveMessage) -> bool {
-        message
-            .as_timer()
-            .is_some_and(|timer| self.quotas.timers.replaced(&self.cluster, timer).is_some())
+        let replaced = |timer| self.storage_quotas(&self.live().limits).replaced_timer(timer);
+        message.as_timer().and_then(replaced).is_some()
     }
 
     /// Checks a message against the quotas for timers and retained messages.
     pub(crate) fn may_keep(&self, message: &LiveMessage, owner: &Owner) -> Result<(), Limited> {
-        let cluster = &self.cluster;
-        let limits = &self.live().limits;
+        let live = self.live();
+        let quotas = self.storage_quotas(&live.limits);
         let is_short = self.overload.refuses_persistence();
         if let Some(timer) = message.as_timer()
             && !message.frees_room()
@@ -184,15 +173,15 @@ impl Node {
             if is_short && !self.replaces_timer(message) {
                 return Err(Limited::Overload);
             }
-            self.quotas.timers.admits(cluster, limits, timer, owner)?;
+            quotas.admit_timer(timer, owner)?;
         }
         let publication = &message.publication;
         if message.gets_retained() && publication.payload_len() > 0 {
-            if is_short && message.retain && !self.quotas.retained.replaces(cluster, publication) {
+            if is_short && message.retain && !quotas.replaces_retained(publication) {
                 return Err(Limited::Overload);
             }
-            let room = self.quotas.retained.admits(cluster, limits, publication, owner);
-            let renews = |timer| self.quotas.timers.renews_retaining(cluster, timer);
+            let room = quotas.admit_retained(publication, owner);
+            let renews = |timer| quotas.renews_retaining(timer);
             if room.is_err() && !message.as_timer().is_some_and(renews) {
                 return room;
             }

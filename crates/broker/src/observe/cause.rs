@@ -17,7 +17,6 @@ pub(crate) const CHECK_CLUSTER: &str =
 pub(crate) const CHECK_RULES: &str = "correct the client's topic, or allow it in the access rules";
 pub(crate) const HAS_LEFT: &str = "this node has left the cluster";
 pub(crate) const LOGIN_REQUIRED: &str = "anonymous access has ended: log in with a user name and password";
-pub(crate) const SLOW_LOGIN: &str = "authentication took too long";
 pub(crate) const UNDECIDED: &str = "the login service has not decided on a topic";
 const CHECK_CREDENTIALS: &str = "check the client's user name and its password, token or certificate";
 const FREE_MEMORY: &str = "give the node more memory (overload.memory_max), or add nodes";
@@ -113,7 +112,7 @@ impl Cause {
     pub(crate) fn slow_login() -> Self {
         let advice = "check the authentication service, the node's CPU load and that the client answers \
                       AUTH packets, or raise limits.connect_timeout";
-        Self::new(Kind::Timeout, SLOW_LOGIN, advice)
+        Self::new(Kind::Timeout, "authentication took too long", advice)
     }
 
     /// A topic on which the login service has not decided.
@@ -141,11 +140,7 @@ impl Cause {
     /// A CONNECT that is answered with an error.
     pub(crate) fn connack(why: Rejected, error: &ProtocolError) -> Self {
         let (kind, advice) = match (why, error.reason_code) {
-            (Rejected::Limit | Rejected::Protocol, _) => {
-                return Self::protocol(error);
-            }
-            (Rejected::NotReady, _) if error.detail == HAS_LEFT => return Self::node_left(),
-            (Rejected::Unavailable, _) if error.detail == UNDECIDED => return Self::undecided(),
+            (Rejected::Limit | Rejected::Protocol, _) => return Self::protocol(error),
             (Rejected::Will, ReasonCode::NotAuthorized) => (Kind::Rule, CHECK_RULES),
             (Rejected::Credentials, ReasonCode::ClientIdentifierNotValid) => {
                 (Kind::Login, "use a client id that auth.client_ids permits")

@@ -323,7 +323,7 @@ pub(crate) fn connection(node: &Arc<Node>, client: &str) -> ConnectionFacts {
         protocol: protocol.to_owned(),
         keep_alive_s: u32::from(facts.keep_alive),
         connected_for_s: node.clock.now_ms().saturating_sub(facts.since_ms) / 1000,
-        persistent: facts.durable,
+        persistent: facts.persistent,
         in_flight: facts.in_flight.load(Ordering::Relaxed),
         subscriptions,
         with_shared: true,

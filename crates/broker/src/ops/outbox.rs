@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use access::Principal;
 use cluster::proto::{OutboxDone, shard_command::Command};
-use cluster::{OUTBOX_BATCH_MAX, OutboxMessage, ProposeError, RefusalKind, ShardId};
+use cluster::{OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RefusalKind, ShardId};
 use foldhash::{HashSet, HashSetExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mqtt_codec::ReasonCode;
@@ -121,7 +121,7 @@ async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<
                 bytes = size;
             }
             // Messages for other members of a shared subscription are retained already.
-            if message.publication.retain && message.share.is_none() {
+            if message.publication.retain && message.share().is_none() {
                 send(node, shard, &lane, &mut part).await?;
                 retain(node, shard, run_of_retained(node, message, &mut messages)).await?;
                 continue;
@@ -140,14 +140,12 @@ async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<
 
 /// Turns an event into its message, and gives a will its time.
 fn complete(node: &Node, message: &mut OutboxMessage) {
-    if let Some(event) = &message.presence {
-        message.publication = presence::publication(event);
-    }
-    if let Some(event) = &message.receipt {
-        message.publication = receipt::publication(node, event, &message.publication);
-    }
-    if message.author.is_some() {
-        node.sender_properties.renew_time(&mut message.publication);
+    let publication = &mut message.publication;
+    match &message.kind {
+        OutboxKind::Presence(event) => *publication = presence::publication(event),
+        OutboxKind::Receipt(event) => *publication = receipt::publication(node, event, publication),
+        OutboxKind::Will(_) => node.sender_properties.renew_time(publication),
+        OutboxKind::Plain | OutboxKind::Shared(_) | OutboxKind::Fired(_) => {}
     }
 }
 
@@ -162,14 +160,16 @@ fn changes_path(part: &[OutboxMessage], next: &OutboxMessage) -> bool {
 /// Checks a message against the current access rules. A will may be published a day after its
 /// client disconnected.
 fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
-    let is_event = message.presence.is_some() || message.receipt.is_some();
-    let was_checked = message.share.is_some() || message.fired.is_some();
-    if is_event || was_checked {
-        return true;
-    }
+    let author = match &message.kind {
+        OutboxKind::Plain => None,
+        OutboxKind::Will(author) => Some(&**author),
+        OutboxKind::Presence(_) | OutboxKind::Receipt(_) => return true,
+        // These were checked when they were published.
+        OutboxKind::Shared(_) | OutboxKind::Fired(_) => return true,
+    };
     let stored = &message.publication;
     let auth = &node.config.auth;
-    let is_up_to_acl = match message.author.as_deref() {
+    let is_up_to_acl = match author {
         Some(author) => author::is_allowed_by_acl(author),
         // A released QoS 2 message was checked at its PUBLISH, with an `acl` that is not known
         // here.
@@ -183,7 +183,7 @@ fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     };
     let (tenant, client_id, topic) = node.tenants().as_written(&stored.publisher, topic);
     let authenticator = &node.authenticator;
-    let (is_allowed, principal) = match message.author.as_deref().and_then(author::principal) {
+    let (is_allowed, principal) = match author.and_then(author::principal) {
         Some(principal) => {
             let permissions = authenticator.permissions(&principal);
             (
@@ -249,7 +249,7 @@ fn run_of_retained(
     let kind = |message: &OutboxMessage| {
         let stored = &message.publication;
         let shard = node.cluster.shards().shard_of_topic(&stored.topic);
-        (stored.retain && message.share.is_none(), shard, stored.qos)
+        (stored.retain && message.share().is_none(), shard, stored.qos)
     };
     let size = |message: &OutboxMessage| {
         let stored = &message.publication;
@@ -303,7 +303,7 @@ fn published(node: &Node, shard: ShardId, message: OutboxMessage) -> Option<Publ
             shard,
             number: message.number,
         }),
-        share: message.share,
+        share: message.share().cloned(),
         follows: true,
         follows_backlog: position.is_will(),
         position,
@@ -312,17 +312,15 @@ fn published(node: &Node, shard: ShardId, message: OutboxMessage) -> Option<Publ
 
 /// The publisher's user name, if an integration may want it.
 fn user_of(node: &Node, message: &OutboxMessage) -> Option<String> {
-    match (&message.presence, &message.author) {
-        _ if !node.cluster.streams().has_integrations() => None,
-        _ if message.fired.is_some() => message.fired.as_ref().map(|timer| timer.user.clone()),
-        (Some(event), _) => Some(event.user.clone()),
-        (_, Some(author)) => author.user.clone(),
-        _ => Some(
-            node.cluster
-                .sessions()
-                .session_info(&message.publication.publisher)?
-                .user,
-        ),
+    if !node.cluster.streams().has_integrations() {
+        return None;
+    }
+    let publisher = &message.publication.publisher;
+    match &message.kind {
+        OutboxKind::Fired(timer) => Some(timer.user.clone()),
+        OutboxKind::Presence(event) => Some(event.user.clone()),
+        OutboxKind::Will(author) => author.user.clone(),
+        _ => Some(node.cluster.sessions().session_info(publisher)?.user),
     }
 }
 

@@ -17,7 +17,8 @@ pub(crate) async fn assign(
     messages: &[OutboxMessage],
 ) -> Result<(), ProposeError> {
     fault!(dispatcher.cluster.faults(), chooses_again => return Ok(()));
-    let has_groups = dispatcher.router.groups() > 0 || messages.iter().any(|message| message.share.is_some());
+    let has_groups =
+        dispatcher.router.groups() > 0 || messages.iter().any(|message| message.share().is_some());
     if !has_groups {
         return Ok(());
     }
@@ -33,13 +34,8 @@ pub(crate) async fn assign(
     let command = cluster::command(Command::Assign(Assignments {
         assignments: assignments.clone(),
     }));
-    let Some(Response::Assigned(earlier)) = dispatcher
-        .cluster
-        .shards()
-        .request(shard, command)
-        .await?
-        .response
-    else {
+    let answer = dispatcher.cluster.shards().request(shard, command).await?;
+    let Some(Response::Assigned(earlier)) = answer.response else {
         // Another leader has delivered the messages.
         return Err(ProposeError::Busy);
     };
@@ -56,7 +52,7 @@ fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> 
     let Some(message) = from_stored(stored) else {
         return Vec::new();
     };
-    let groups: Vec<GroupRoute> = match &outboxed.share {
+    let groups: Vec<GroupRoute> = match outboxed.share() {
         Some(name) => router
             .group_route(name, &dispatcher.cluster)
             .into_iter()
@@ -74,8 +70,7 @@ fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> 
             });
         }
         let gone = outboxed
-            .share
-            .as_ref()
+            .share()
             .map(|_| handover::gone(dispatcher, &group, shard));
         let choose = |except: &[_]| handover::choose(dispatcher, &group, &stored.publisher, &message, except);
         let chosen = choose(&gone.unwrap_or_default()).or_else(|| choose(&[]))?;

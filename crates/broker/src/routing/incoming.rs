@@ -290,21 +290,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_kept_in_a_shard_gets_only_qos_0_from_other_nodes() {
+    async fn a_persistent_session_gets_only_qos_0_from_other_nodes() {
         let (_files, node) = node().await;
-        let durable = subscribe(&node, "durable", "t", grant(QoS::AtLeastOnce), true);
+        let persistent = subscribe(&node, "persistent", "t", grant(QoS::AtLeastOnce), true);
         receive(
             &node.dispatcher,
             cluster::NodeId(2),
             vec![message("p", "t", "above", 1)],
         );
-        assert!(received(&durable).is_empty());
+        assert!(received(&persistent).is_empty());
         receive(
             &node.dispatcher,
             cluster::NodeId(2),
             vec![message("p", "t", "live", 0)],
         );
-        assert_eq!(received(&durable), [("live".to_owned(), QoS::AtMostOnce)]);
+        assert_eq!(received(&persistent), [("live".to_owned(), QoS::AtMostOnce)]);
     }
 
     #[tokio::test]

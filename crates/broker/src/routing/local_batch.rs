@@ -96,8 +96,10 @@ impl LocalBatch {
             let Some(grant) = subscriber.granted(publisher) else {
                 continue;
             };
-            let Subscriber { mailbox, durable, .. } = subscriber;
-            let by_shard = *durable && batch.qos_min.min(grant.qos) > QoS::AtMostOnce;
+            let Subscriber {
+                mailbox, persistent, ..
+            } = subscriber;
+            let by_shard = *persistent && batch.qos_min.min(grant.qos) > QoS::AtMostOnce;
             if by_shard {
                 continue;
             }
@@ -174,8 +176,8 @@ mod tests {
             subscription_ids: SmallVec::from_iter([identifier]),
             ..grant(qos)
         };
-        for durable in [false, true] {
-            let mailbox = subscribe(&node, "c", "a/#", with(QoS::ExactlyOnce, true, 1), durable);
+        for persistent in [false, true] {
+            let mailbox = subscribe(&node, "c", "a/#", with(QoS::ExactlyOnce, true, 1), persistent);
             for (filter, grant) in [
                 ("a/b", with(QoS::AtMostOnce, false, 2)),
                 ("+/b", with(QoS::AtLeastOnce, true, 3)),
@@ -185,7 +187,7 @@ mod tests {
                     mailbox: Arc::clone(&mailbox),
                     grant: Arc::new(grant),
                     own_grant: None,
-                    durable,
+                    persistent,
                 };
                 node.dispatcher.router.subscribe(&filter, subscriber);
             }
@@ -209,7 +211,7 @@ mod tests {
             };
             assert_eq!(granted("c", "a/b", 2), [(QoS::AtMostOnce, vec![2])]);
             assert_eq!(granted("c", "a/c", 2), []);
-            let others = match durable {
+            let others = match persistent {
                 // It comes through the shard.
                 true => vec![],
                 false => vec![(QoS::ExactlyOnce, vec![1, 2, 3])],
@@ -232,7 +234,7 @@ mod tests {
             mailbox: Arc::clone(&mailbox),
             grant: Arc::new(grant(QoS::AtLeastOnce)),
             own_grant: None,
-            durable: false,
+            persistent: false,
         };
         let filter = mqtt_topic::TopicFilter::parse("c".into()).unwrap();
         node.dispatcher.router.subscribe(&filter, higher);

@@ -38,8 +38,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) keep_alive: u16,
     /// Milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
-    /// The session is kept in a shard.
-    pub(crate) durable: bool,
+    /// The session is persistent.
+    pub(crate) persistent: bool,
     /// The verified identity, if there are access rules, or if it has a certificate, groups or
     /// claims.
     pub(crate) principal: Option<Box<Principal>>,
@@ -279,7 +279,7 @@ mod tests {
                 version: ProtocolVersion::V5,
                 keep_alive: 60,
                 since_ms: 0,
-                durable: false,
+                persistent: false,
                 principal: None,
                 bound_user: None,
                 in_flight: AtomicU32::new(0),

@@ -26,7 +26,7 @@ pub(crate) struct Subscriber {
     pub(crate) own_grant: Option<Arc<DeliveryOptions>>,
     /// The session is persistent: messages above QoS 0 come from its shard, and only QoS 0 comes
     /// directly.
-    pub(crate) durable: bool,
+    pub(crate) persistent: bool,
 }
 
 /// Destinations of a topic.
@@ -60,7 +60,8 @@ impl Subscriber {
 impl PartialEq for Subscriber {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.mailbox, &other.mailbox)
-            && (&self.grant, &self.own_grant, self.durable) == (&other.grant, &other.own_grant, other.durable)
+            && (&self.grant, &self.own_grant, self.persistent)
+                == (&other.grant, &other.own_grant, other.persistent)
     }
 }
 
@@ -136,7 +137,7 @@ impl Router {
         }
         leave_out_unreadable(&mut route.subscribers, topic);
         merge_overlapping(&mut route.subscribers);
-        route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.durable);
+        route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.persistent);
         route
     }
 
@@ -297,7 +298,11 @@ impl Router {
     /// their complete filters. The lock is released in between.
     pub(crate) fn for_each_non_persistent(&self, mut visit: impl FnMut(&str, &Mailbox, &DeliveryOptions)) {
         self.for_each_entry(|filter, entry| {
-            for subscriber in entry.subscribers.iter().filter(|subscriber| !subscriber.durable) {
+            for subscriber in entry
+                .subscribers
+                .iter()
+                .filter(|subscriber| !subscriber.persistent)
+            {
                 visit(filter, &subscriber.mailbox, &subscriber.grant);
             }
             for group in &entry.groups {

@@ -203,7 +203,7 @@ pub(crate) enum Leaving {
     Unsubscribed,
     /// The session ended with its connection.
     Ended,
-    /// The session is kept in a shard.
+    /// The session is persistent.
     Away,
 }
 
@@ -287,8 +287,8 @@ impl ShareGroup {
             .iter()
             .filter(|member| member.is_connected(this_node))
         {
-            let kept_here = member.known.is_some_and(|known| known.shard == Some(shard));
-            if kept_here && member.here.is_none() && !is_connected(&member.client) {
+            let is_stored_here = member.known.is_some_and(|known| known.shard == Some(shard));
+            if is_stored_here && member.here.is_none() && !is_connected(&member.client) {
                 gone.push(member.client.clone());
             } else {
                 has_other = true;
@@ -304,17 +304,17 @@ impl ShareGroup {
     /// member could take. `down`: a node that is dead.
     pub(crate) fn is_left_behind(&self, shard: ShardId, down: NodeId, this_node: NodeId) -> bool {
         let members = self.members.lock();
-        let mut kept = false;
+        let mut persistent = false;
         let mut connected = false;
         for member in &members.list {
             let elsewhere = member.elsewhere(this_node).filter(|node| *node != down);
             if member.here.is_some() || elsewhere.is_some() {
                 connected = true;
             } else {
-                kept |= member.known.is_some_and(|known| known.shard == Some(shard));
+                persistent |= member.known.is_some_and(|known| known.shard == Some(shard));
             }
         }
-        kept && connected
+        persistent && connected
     }
 
     /// Whether there is another member, or another connected one.
@@ -353,8 +353,8 @@ impl ShareGroup {
                 member.elsewhere(this_node)
             };
             let shard = member.here.as_ref().and_then(|here| here.shard);
-            let kept = shard.or(member.known.and_then(|known| known.shard)).is_some();
-            (member.client.clone(), node, kept)
+            let persistent = shard.or(member.known.and_then(|known| known.shard)).is_some();
+            (member.client.clone(), node, persistent)
         };
         members.list.iter().map(member).collect()
     }
@@ -642,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_another_node_is_reached_there_and_a_kept_one_in_its_shard() {
+    fn a_member_of_another_node_is_reached_there_and_a_persistent_one_in_its_shard() {
         let group = ShareGroup::new("$share/g/t");
         group.learn("a", known(NodeId(OTHER), Some(ShardId(3))));
         let above_0 = choice(SharedStrategy::RoundRobin, "p");

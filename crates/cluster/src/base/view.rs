@@ -30,17 +30,35 @@ pub struct OutboxMessage {
     pub number: u64,
     /// The message.
     pub publication: Publication,
-    /// If set, only a member of this shared subscription receives the message. It was pending for
-    /// another member, which is gone.
-    pub share: Option<Arc<str>>,
-    /// The client whose access rules apply. Set for wills only.
-    pub author: Option<Box<Author>>,
-    /// If set, `publication` is empty, and the broker makes it from this event.
-    pub presence: Option<Box<cluster_proto::PresenceEvent>>,
-    /// If set, the broker publishes this event about `publication`.
-    pub receipt: Option<Box<cluster_state::Receipt>>,
-    /// The timer that has held the message until now.
-    pub fired: Option<Box<cluster_proto::Timer>>,
+    /// The reason why it is in the outbox.
+    pub kind: OutboxKind,
+}
+
+/// The kinds of messages in an outbox.
+#[derive(Clone, Debug)]
+pub enum OutboxKind {
+    /// A released QoS 2 message, or a will that was stored without its author.
+    Plain,
+    /// A message for one member of this shared subscription. It was pending for one that is gone.
+    Shared(Arc<str>),
+    /// A will, with the client whose access rules apply.
+    Will(Box<Author>),
+    /// An event from which the broker makes the message. `publication` is empty.
+    Presence(Box<cluster_proto::PresenceEvent>),
+    /// An event about `publication`, which the broker publishes in its place.
+    Receipt(Box<cluster_state::Receipt>),
+    /// A message that this timer has held until now.
+    Fired(Box<cluster_proto::Timer>),
+}
+
+impl OutboxMessage {
+    /// The shared subscription that alone receives the message.
+    pub fn share(&self) -> Option<&Arc<str>> {
+        match &self.kind {
+            OutboxKind::Shared(name) => Some(name),
+            _ => None,
+        }
+    }
 }
 
 /// The result of `Shards::fetch`.
@@ -72,7 +90,7 @@ pub struct SessionInfo {
     pub queued_messages: u64,
     /// Bytes of the queued messages.
     pub queued_bytes: u64,
-    /// Number of durable subscriptions.
+    /// Number of subscriptions of a persistent session.
     pub subscriptions: u64,
 }
 
@@ -108,7 +126,7 @@ pub struct ConnectionSummary {
 pub struct NodeRoute {
     /// The node's id.
     pub node: NodeId,
-    /// The node only has subscribers whose sessions are kept in shards. It needs QoS 0 messages
+    /// The node only has subscribers with persistent sessions. It needs QoS 0 messages
     /// only: the shards deliver the others.
     pub qos_0_only: bool,
 }

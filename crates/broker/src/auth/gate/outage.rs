@@ -53,12 +53,9 @@ impl Outage {
                 Err(error) => error,
             };
             let may_be_own = match error {
-                ServiceError::Paused
-                | ServiceError::Timeout
-                | ServiceError::Request(HttpError::Failed(_))
-                | ServiceError::Response(ResponseError::Down(_)) => false,
                 ServiceError::Request(HttpError::Body)
                 | ServiceError::Response(ResponseError::Throttled | ResponseError::Status(500..)) => true,
+                _ if error.is_outage() => false,
                 _ => return Err(error),
             };
             let now = Instant::now();

@@ -23,6 +23,7 @@ use super::login_queue::{Attempt, Progress};
 use super::outage::Outage;
 use crate::auth::http_client::{HttpClient, HttpError, HttpResponse};
 use crate::auth::question::{Question, Wish};
+use crate::auth::service_grants::STALE_DIVISOR;
 
 /// Reason why the service gave no answer.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +40,17 @@ pub(super) enum ServiceError {
     Request(#[from] HttpError),
     #[error(transparent)]
     Response(#[from] ResponseError),
+}
+
+impl ServiceError {
+    /// Whether the service is down for all clients. A single question may cause the other errors.
+    pub(super) fn is_outage(&self) -> bool {
+        match self {
+            Self::Paused | Self::Timeout => true,
+            Self::Request(HttpError::Failed(_)) | Self::Response(ResponseError::Down(_)) => true,
+            Self::Busy | Self::Request(_) | Self::Response(_) => false,
+        }
+    }
 }
 
 /// State of the service, either for logins or for topics. The endpoints are in `Policy`, since a
@@ -122,7 +134,7 @@ impl Service {
         let answer = cache.get(key, now_ms)?;
         let left_ms = cache.left_ms(key, now_ms);
         // A renewal has no use for the permission that it replaces.
-        let ends_soon = left_ms <= self.settings.allow_for.get().as_millis() as u64 / 2;
+        let ends_soon = left_ms <= self.settings.allow_for.get().as_millis() as u64 / STALE_DIVISOR;
         if priority == Priority::Renewal && ends_soon {
             return None;
         }
@@ -242,34 +254,26 @@ impl Service {
 
     /// Tells the circuit breaker how a request has ended.
     fn record(&self, error: Option<&ServiceError>, question: &Question) {
-        let has_answered = matches!(
-            error,
-            Some(ServiceError::Response(_) | ServiceError::Request(HttpError::Redirect(_) | HttpError::Body))
-        );
         // Clients choose their topics, so a bad answer about one must not pause the others.
-        let error = if has_answered && question.wish.is_about_topic() {
-            None
-        } else {
-            error
-        };
-        let mut breaker = self.breaker.lock();
-        let now_ms = self.clock.now_ms();
-        let problem = match error {
+        let is_login = !question.wish.is_about_topic();
+        let problem = error.filter(|error| match error {
             // A rate limit may concern a single user, and shows that the service runs.
-            None | Some(ServiceError::Response(ResponseError::Throttled)) => {
-                if breaker.succeeded() {
-                    info!("the auth.http service is available again");
-                }
-                return;
+            ServiceError::Response(ResponseError::Throttled) => false,
+            ServiceError::Response(_) => is_login,
+            _ => is_login || error.is_outage(),
+        });
+        let mut breaker = self.breaker.lock();
+        let Some(problem) = problem else {
+            if breaker.succeeded() {
+                info!("the auth.http service is available again");
             }
-            Some(problem) => problem,
+            return;
         };
-        let has_opened = match problem {
-            ServiceError::Response(ResponseError::Invalid | ResponseError::Status(_))
-            | ServiceError::Request(HttpError::Redirect(_) | HttpError::Body) => {
-                breaker.failed_for(self.hasher.hash_one(&question.principal.user), now_ms)
-            }
-            _ => breaker.failed(now_ms),
+        let now_ms = self.clock.now_ms();
+        let has_opened = if problem.is_outage() {
+            breaker.failed(now_ms)
+        } else {
+            breaker.failed_for(self.hasher.hash_one(&question.principal.user), now_ms)
         };
         if has_opened {
             warn!(%problem, "the auth.http service is failing: clients that depend on it wait or are turned away");

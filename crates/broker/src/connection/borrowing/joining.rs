@@ -118,7 +118,8 @@ impl Borrowing {
         subscription: &Subscription,
         is_new: bool,
     ) -> Option<Joining> {
-        let (name, dispatcher) = (&subscription.name, &handle.node.dispatcher);
+        let name = &subscription.name;
+        let dispatcher = &handle.node.dispatcher;
         if subscription.stream.is_none() {
             subscription.filter.share()?;
         }
@@ -130,7 +131,7 @@ impl Borrowing {
             .find(name)
             .filter(|stream| !stream.is_declared);
         let abandoned = stream.filter(|_| is_new && !handle.has_other_member(name, false));
-        let is_persistent = handle.durable && subscription.options.qos > QoS::AtMostOnce;
+        let is_persistent = handle.persistent && subscription.options.qos > QoS::AtMostOnce;
         let step = match &subscription.stream {
             Some(stream) => {
                 let start = self
@@ -195,7 +196,7 @@ impl Joining {
                     (position.stream, position.offsets) =
                         (stream.id, ends.iter().map(|answer| answer.end).collect());
                 }
-                if borrower.is_durable {
+                if borrower.is_persistent {
                     let (shard, command) = track(&borrower, position.clone());
                     cluster.shards().request(shard, command).await?;
                 }

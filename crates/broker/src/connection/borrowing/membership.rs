@@ -422,7 +422,7 @@ impl Membership {
         let current = self
             .start()
             .zip(self.stream.as_ref())
-            .filter(|_| self.borrower.is_durable && !self.is_retiring);
+            .filter(|_| self.borrower.is_persistent && !self.is_retiring);
         if let Some((start, stream)) = current {
             let position = StreamPosition {
                 stream: stream.id,

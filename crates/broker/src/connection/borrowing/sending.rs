@@ -54,7 +54,8 @@ impl Borrowing {
             .as_mut()
             .is_none_or(|changed| changed.poll_unpin(cx).is_ready())
         {
-            let (streams, generation) = (Arc::clone(streams), streams.generation());
+            let streams = Arc::clone(streams);
+            let generation = streams.generation();
             self.catalog = Some(async move { streams.changed(generation).await }.boxed());
             self.memberships.iter_mut().for_each(Membership::follow_catalog);
         }
@@ -154,7 +155,8 @@ pub(super) fn delivery_of(
     membership: &Membership,
     stored: &Publication,
 ) -> Option<Delivery> {
-    let (message, grant) = (from_stored(stored)?, &membership.grant);
+    let message = from_stored(stored)?;
+    let grant = &membership.grant;
     let is_selected = membership
         .filter
         .as_ref()

@@ -53,7 +53,8 @@ impl Borrowing {
     ) -> Result<(), End> {
         let membership = &mut self.memberships[place];
         let (mut loans, mut deliveries, mut commands) = (Vec::new(), Vec::new(), Vec::new());
-        let (name, durable): (Arc<str>, _) = ((*membership.name).into(), client.session.is_durable());
+        let name: Arc<str> = (*membership.name).into();
+        let persistent = client.session.is_durable();
         while let Some(next) = membership
             .peek()
             .filter(|_| loans.len() < count_max.min(client.session.lend_quota()))
@@ -78,13 +79,13 @@ impl Borrowing {
                 offset: loan.offset,
                 share_filter: name.to_string(),
                 client: client.id().to_string(),
-                shard: durable.then_some(client.handle.shard.into()),
+                shard: persistent.then_some(client.handle.shard.into()),
             };
             commands.push((
                 shard,
-                Action::Transfer(transfer).command(loan.stream, loan.rewinds, durable.then_some(stored)),
+                Action::Transfer(transfer).command(loan.stream, loan.rewinds, persistent.then_some(stored)),
             ));
-            deliveries.extend((!durable).then(|| Delivery {
+            deliveries.extend((!persistent).then(|| Delivery {
                 share: Some(Arc::clone(&name)),
                 ..delivery
             }));
@@ -182,7 +183,8 @@ async fn commit(borrower: Arc<Borrower>, commands: Vec<(ShardId, ShardCommand)>)
         batch.1.push(command);
     }
     let transfers = batches.into_iter().map(|(shard, (places, commands))| async move {
-        let (mut won, mut last) = (Vec::new(), 0);
+        let mut won = Vec::new();
+        let mut last = 0;
         for (place, response) in places
             .into_iter()
             .zip(cluster.shards().request_batch(shard, commands).await?)
@@ -203,13 +205,11 @@ async fn commit(borrower: Arc<Borrower>, commands: Vec<(ShardId, ShardCommand)>)
         .into_iter()
         .flatten()
         .for_each(|place| is_won[place] = true);
-    let queue_end = match borrower.is_durable {
-        true => cluster
-            .shards()
-            .queue_end(&borrower.client, None)
-            .await
-            .unwrap_or(0),
-        false => 0,
+    let queue_end = if borrower.is_persistent {
+        let end = cluster.shards().queue_end(&borrower.client, None).await;
+        end.unwrap_or(0)
+    } else {
+        0
     };
     Ok((is_won, queue_end))
 }

@@ -73,8 +73,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         let claim = node.registry.claim(connect.client.clone());
         let connected = self.take_session(&connect, &ticket, &claim).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
-        let durable = connected.session_present || connect.handshake.session_expiry_interval > 0;
-        let (mut attachment, facts) = self.register(claim, &mut connect, Epoch(connected.epoch), durable)?;
+        let persistent = connected.session_present || connect.handshake.session_expiry_interval > 0;
+        let (mut attachment, facts) =
+            self.register(claim, &mut connect, Epoch(connected.epoch), persistent)?;
         if asks {
             Box::pin(self.ask_after_claim(&mut connect, &connected))
                 .await
@@ -82,7 +83,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
         let CheckedConnect { client, access, .. } = &*connect;
         let mut cursors = Vec::new();
-        if durable {
+        if persistent {
             cursors = attachment
                 .subscriptions
                 .resume(&attachment.handle, access, &connected)
@@ -182,9 +183,10 @@ impl<S: Stream> PendingConnection<'_, S> {
         claim: Claim<'_>,
         connect: &mut CheckedConnect,
         epoch: Epoch,
-        durable: bool,
+        persistent: bool,
     ) -> Result<(Attachment, Arc<ConnectionInfo>), Refusal> {
-        let (node, queues) = (self.node, &self.live.queues);
+        let node = self.node;
+        let queues = &self.live.queues;
         let CheckedConnect {
             client,
             handshake,
@@ -213,7 +215,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             version: handshake.version,
             keep_alive: handshake.keep_alive,
             since_ms: node.clock.now_ms(),
-            durable,
+            persistent,
             principal: keeps_principal.then(|| Box::new(principal.clone())),
             bound_user: access.user().filter(|_| self.binds_users()).map(Box::from),
             in_flight: AtomicU32::new(0),
@@ -233,7 +235,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             mailbox,
             epoch,
             shard: node.cluster.shards().shard_of_client(client),
-            durable,
+            persistent,
         };
         let expiry = handshake.session_expiry_interval;
         let slots = std::mem::take(&mut connect.slots);
@@ -249,7 +251,8 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 
     fn report_connected(&self, client: &ByteString, access: &ClientAccess, session_present: bool) {
-        let (node, origin) = (self.node, &self.origin);
+        let node = self.node;
+        let origin = &self.origin;
         node.metrics.opened(origin.transport);
         if let Some(user) = access.user() {
             info!(target: "audit", event = "login", by = access.admission.by, client_id = ?&**client, ?user,
@@ -289,7 +292,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let session = Session::new(
             handshake,
             Arc::clone(&self.live.session),
-            facts.durable.then(|| resumed(connected)),
+            facts.persistent.then(|| resumed(connected)),
             self.node.steady_ms(),
         );
         let Some(stream) = self.stream.take() else {
@@ -489,7 +492,8 @@ impl<S: Stream> PendingConnection<'_, S> {
             access,
             ..
         } = connect;
-        let (cluster, queues) = (&self.node.cluster, &self.live.session);
+        let cluster = &self.node.cluster;
+        let queues = &self.live.session;
 
         proto::Connect {
             client: client.to_string(),
@@ -541,14 +545,15 @@ async fn ask_for_session<'a>(
     limits: &Limits,
     connect: &'a CheckedConnect,
 ) -> Result<PendingSession<'a>, Rejected> {
-    let (room, tenant) = (&node.quotas.sessions, connect.access.tenant.as_deref());
+    let room = &node.quotas.sessions;
+    let tenant = connect.access.tenant.as_deref();
     room.count(&node.cluster, limits, tenant).await;
-    let is_kept = connect.handshake.session_expiry_interval > 0;
+    let is_persistent = connect.handshake.session_expiry_interval > 0;
     room.ask(
         &node.cluster,
         limits,
         tenant,
-        node.refuses_persistence().filter(|_| is_kept),
+        node.refuses_persistence().filter(|_| is_persistent),
     )
 }
 

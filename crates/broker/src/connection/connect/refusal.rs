@@ -11,20 +11,21 @@ use crate::connection::ending::close;
 use crate::limits::refusal::Rejected;
 use crate::net::{Stream, handshakes};
 use crate::node::Node;
-use crate::observe::cause::{Cause, SLOW_LOGIN};
+use crate::observe::cause::{Cause, UNDECIDED};
 use crate::observe::refusals::Refused;
 
 /// Why a connection is not accepted.
 pub(super) enum Refusal {
     /// Closed without a CONNACK.
     Silent(Rejected, &'static str),
-    /// Closed without a CONNACK, because the client's bytes are not a readable packet.
-    Unreadable(Rejected, Cause),
+    /// Closed without a CONNACK, with advice of its own for operators.
+    Explained(Rejected, Cause),
     /// CONNACK with this reason code, in this version.
     Answer(Rejected, ProtocolVersion, ProtocolError),
     /// The reason will pass, and the client has not caused it. The CONNACK is usually left out: some
-    /// libraries never reconnect after one, but all do after a closed connection.
-    Passing(Rejected, ProtocolVersion, ProtocolError),
+    /// libraries never reconnect after one, but all do after a closed connection. The cause
+    /// replaces the usual one.
+    Passing(Rejected, ProtocolVersion, ProtocolError, Option<Box<Cause>>),
 }
 
 impl Refusal {
@@ -36,7 +37,7 @@ impl Refusal {
         } else {
             Rejected::Closed
         };
-        Cause::unreadable(error).map_or(Self::CLOSED, |cause| Self::Unreadable(why, cause))
+        Cause::unreadable(error).map_or(Self::CLOSED, |cause| Self::Explained(why, cause))
     }
 
     /// A refusal with a reason code, which decides whether it is passing.
@@ -52,18 +53,21 @@ impl Refusal {
             | ReasonCode::ServerUnavailable
             | ReasonCode::ServerBusy
             | ReasonCode::UseAnotherServer
-            | ReasonCode::ConnectionRateExceeded => Self::Passing(why, version, error),
+            | ReasonCode::ConnectionRateExceeded => Self::Passing(why, version, error, None),
             _ => Self::Answer(why, version, error),
         }
     }
 
     pub(super) fn unavailable(version: ProtocolVersion, detail: &'static str) -> Self {
-        Self::new(
-            Rejected::Unavailable,
-            version,
-            ReasonCode::ServerUnavailable,
-            detail,
-        )
+        let error = ProtocolError::new(ReasonCode::ServerUnavailable, detail);
+        Self::Passing(Rejected::Unavailable, version, error, None)
+    }
+
+    /// The login service has not decided on a topic.
+    pub(super) fn undecided(version: ProtocolVersion) -> Self {
+        let error = ProtocolError::new(ReasonCode::ServerUnavailable, UNDECIDED);
+        let cause = Box::new(Cause::undecided());
+        Self::Passing(Rejected::Unavailable, version, error, Some(cause))
     }
 }
 
@@ -136,9 +140,12 @@ impl<S: Stream> PendingConnection<'_, S> {
 
     pub(super) async fn refuse(&mut self, refusal: Refusal) {
         let (Refusal::Silent(why, _)
-        | Refusal::Unreadable(why, _)
+        | Refusal::Explained(why, _)
         | Refusal::Answer(why, ..)
         | Refusal::Passing(why, ..)) = refusal;
+        if let Refusal::Passing(.., Some(cause)) = &refusal {
+            self.private_cause.get_or_insert(Cause::clone(cause));
+        }
         self.node.metrics.rejected(why);
         let traffic = &self.node.metrics.traffic;
         traffic.count(|sums| sums.received.add_packets(&self.read.packets));
@@ -146,13 +153,14 @@ impl<S: Stream> PendingConnection<'_, S> {
             match refusal {
                 // Health checks close the connection without sending a byte.
                 Refusal::Silent(Rejected::Closed, _) if self.read.bytes == 0 => {}
-                Refusal::Silent(_, SLOW_LOGIN) => self.record(Cause::slow_login(), None),
                 Refusal::Silent(_, detail) => self.record(Cause::rejected(why, detail), None),
-                Refusal::Unreadable(_, cause) => self.record(cause, None),
-                Refusal::Passing(_, version, error) if !self.answers_passing(version, error.reason_code) => {
+                Refusal::Explained(_, cause) => self.record(cause, None),
+                Refusal::Passing(_, version, error, _)
+                    if !self.answers_passing(version, error.reason_code) =>
+                {
                     self.record_refusal(why, &error, None);
                 }
-                Refusal::Answer(_, version, error) | Refusal::Passing(_, version, error) => {
+                Refusal::Answer(_, version, error) | Refusal::Passing(_, version, error, _) => {
                     self.record_refusal(why, &error, Some(error.reason_code));
                     let connack = self.refusal(version, error);
                     self.write(&connack, version).await;

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::http_auth::DenialAge;
+use access::http_auth::{DOUBT_MS, DenialAge};
 use admission::Priority;
+use bytestring::ByteString;
 use cluster::proto::{Connected, StreamPosition, Subscription};
 use cluster::{RefusalKind, is_other_user};
 use mqtt_topic::{StreamFilter, SubscriptionFilter};
@@ -14,13 +15,14 @@ use super::{CheckedConnect, PendingConnection, Refusal};
 use crate::auth::client_access::ClientAccess;
 use crate::connection::asking::{self, Wanted};
 use crate::net::Stream;
-use crate::observe::cause::{Cause, UNDECIDED};
+use crate::node::Node;
+use crate::observe::cause::Cause;
 
 /// A denial does not keep a client from claiming a session that expires within this time. The claim
 /// starts the expiry again, so that the doubt does not cost the whole session.
 const EXPIRY_MARGIN_MS: u64 = 15_000;
 /// The time after which the node asks about a new denial again: shortly before it would believe it.
-const RECHECK_AFTER: Duration = Duration::from_secs(50);
+const RECHECK_AFTER: Duration = Duration::from_millis(DOUBT_MS - 10_000);
 
 impl<S: Stream> PendingConnection<'_, S> {
     /// Asks before the session is claimed, while a refusal closes no other connection.
@@ -85,19 +87,17 @@ impl<S: Stream> PendingConnection<'_, S> {
             .filter(|(filter, qos)| access.needs_service(filter, *qos) && !access.is_granted(filter, *qos));
         let asked = asking::about_filters(self.node, access, &self.origin, open.collect(), priority);
         let decided = self.unless_gone(asked).await?;
-        decided.ok_or_else(|| Refusal::unavailable(connect.handshake.version, UNDECIDED))
+        let decided = decided.ok_or_else(|| Refusal::undecided(connect.handshake.version))?;
+        forget_denials(self.node, &connect.client, &decided);
+        Ok(decided)
     }
 
-    /// Records the decisions, and turns the client away if a denial is too new to be believed.
+    /// Records the denials, and turns the client away if one is too new to be believed.
     fn doubt_denials(&mut self, connect: &CheckedConnect, decided: &[(Wanted, bool)]) -> Result<(), Refusal> {
         let mut denials = self.node.stored_denials.lock();
         let mut found = None;
         let mut first = Vec::new();
-        for (wanted, is_allowed) in decided {
-            if *is_allowed {
-                denials.allowed((&connect.client, wanted));
-                continue;
-            }
+        for (wanted, _) in decided.iter().filter(|(_, is_allowed)| !is_allowed) {
             match denials.denied((&connect.client, wanted), self.node.steady_ms()) {
                 DenialAge::First => first.push(wanted.clone()),
                 DenialAge::Doubted => {}
@@ -112,7 +112,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let reason = format!("the login service newly denies the stored subscription {filter:?}");
         let advice = "check the service; if it still denies after a minute, the client gets in without it";
         self.private_cause = Some(Cause::new(RefusalKind::Rule, reason, advice));
-        Err(Refusal::unavailable(connect.handshake.version, UNDECIDED))
+        Err(Refusal::undecided(connect.handshake.version))
     }
 
     /// Forgets denials that pass. The client may sleep or go to another node, and its next visit
@@ -123,13 +123,16 @@ impl<S: Stream> PendingConnection<'_, S> {
         let client = connect.client.clone();
         let recheck = async move {
             tokio::time::sleep(RECHECK_AFTER).await;
-            for (wanted, is_allowed) in asked.await.unwrap_or_default() {
-                if is_allowed {
-                    node.stored_denials.lock().allowed((&client, &wanted));
-                }
-            }
+            forget_denials(&node, &client, &asked.await.unwrap_or_default());
         };
         tokio::spawn(self.node.stopping.clone().run_until_cancelled_owned(recheck));
+    }
+}
+
+/// Forgets the earlier denials of the subscriptions that are allowed now.
+fn forget_denials(node: &Node, client: &ByteString, decided: &[(Wanted, bool)]) {
+    for (wanted, _) in decided.iter().filter(|(_, is_allowed)| *is_allowed) {
+        node.stored_denials.lock().allowed((client, wanted));
     }
 }
 

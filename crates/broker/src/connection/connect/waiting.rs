@@ -56,7 +56,8 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// Waits for a step that can be cancelled, unless the client gives up first.
     pub(super) async fn unless_gone<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Refusal> {
         fault!(self.node.cluster.faults(), admits_gone_clients => return Ok(step.await));
-        let (mut step, gone_from) = (pin!(step), self.opened + GONE_FROM);
+        let mut step = pin!(step);
+        let gone_from = self.opened + GONE_FROM;
         if self.opened.elapsed() < GONE_FROM {
             tokio::select! {
                 biased;

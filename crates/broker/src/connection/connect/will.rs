@@ -16,7 +16,6 @@ use crate::connection::asking;
 use crate::limits::refusal::Rejected;
 use crate::net::Stream;
 use crate::node::Node;
-use crate::observe::cause::UNDECIDED;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::to_owned;
 use crate::routing::position::Position;
@@ -89,8 +88,9 @@ async fn check(
         node.metrics.limited(limited);
         return Err(refuse(ReasonCode::QuotaExceeded, limited.lack_of_room()));
     }
-    let is_kept = handshake.session_expiry_interval > 0;
-    if is_kept && node.overload.refuses_persistence() && message.publication.size() > BYTES_WHILE_SHORT {
+    let is_persistent = handshake.session_expiry_interval > 0;
+    if is_persistent && node.overload.refuses_persistence() && message.publication.size() > BYTES_WHILE_SHORT
+    {
         return Err(Refusal::new(
             Rejected::Overload,
             version,
@@ -133,9 +133,7 @@ async fn authorize(
                 Priority::New,
             )
             .await;
-            answer
-                .ok_or_else(|| Refusal::unavailable(version, UNDECIDED))?
-                .is_allowed
+            answer.ok_or_else(|| Refusal::undecided(version))?.is_allowed
         }
     };
     if is_allowed {

@@ -203,7 +203,7 @@ impl Delivering {
             } = message;
             let expires_at = message.expires_at.map(u64::from);
             let qos = (*qos).min(grant.qos);
-            // A durable session gets messages above QoS 0 from its replicated queue.
+            // A persistent session gets messages above QoS 0 from its replicated queue.
             if client.session.is_durable() && qos > QoS::AtMostOnce {
                 continue;
             }

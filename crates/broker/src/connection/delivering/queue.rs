@@ -1,4 +1,4 @@
-//! The replicated queue of a durable session: fetches its messages, and stores the client's
+//! The replicated queue of a persistent session: fetches its messages, and stores the client's
 //! acknowledgements.
 
 use cluster::proto::{self, ReceiptKind, SequenceRange, shard_command::Command};
@@ -150,7 +150,7 @@ impl Delivering {
         }
     }
 
-    /// Handles a PUBREC. A durable session stores it before the PUBREL.
+    /// Handles a PUBREC. A persistent session stores it before the PUBREL.
     pub(crate) fn store_pubrec(&mut self, client: &mut Client, sequence: u64) {
         if client.session.is_durable() {
             self.work.received.push(sequence);

@@ -1,4 +1,4 @@
-//! Reads a page of retained messages for a client. Those above QoS 0 for a durable session go to
+//! Reads a page of retained messages for a client. Those above QoS 0 for a persistent session go to
 //! its replicated queue, which assigns their packet ids.
 
 use cluster::proto::{self, Publication, RetainedCopy, RetainedCursor, ShardCommand, shard_command::Command};
@@ -76,7 +76,7 @@ impl Part {
     /// Whether the session's shard has to store anything for this part. It knows nothing of a first
     /// part that is complete.
     pub(crate) fn has_to_store(&self, handle: &SessionHandle, is_first: bool) -> bool {
-        let is_tracked = handle.durable && self.cursor.subscription.options.qos > QoS::AtMostOnce;
+        let is_tracked = handle.persistent && self.cursor.subscription.options.qos > QoS::AtMostOnce;
         let has_changed = if is_first {
             !self.cursor.read.is_done()
         } else {
@@ -133,7 +133,7 @@ fn add(handle: &SessionHandle, part: &mut Part, stored: Publication) {
     }
     let subscription = &part.cursor.subscription;
     let qos = message.qos.min(subscription.options.qos);
-    if handle.durable && qos > QoS::AtMostOnce {
+    if handle.persistent && qos > QoS::AtMostOnce {
         // RETAIN is set on the delivery only, which tells copies from new values.
         let copy = Publication {
             retain: false,

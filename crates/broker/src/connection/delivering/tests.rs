@@ -102,7 +102,7 @@ async fn who_asks_again_for_a_retained_message_gets_it_again() {
 }
 
 #[tokio::test]
-async fn a_copy_in_the_queue_of_a_kept_session_does_not_come_behind_the_value_that_replaced_it() {
+async fn a_copy_in_the_queue_of_a_persistent_session_does_not_come_behind_the_value_that_replaced_it() {
     let (_files, node) = node().await;
     let (mut connection, _client) = connect(&node, "c", ProtocolVersion::V5, false).await;
     let (client, epoch) = (connection.client.id().to_string(), connection.client.handle.epoch);
@@ -122,9 +122,10 @@ async fn a_copy_in_the_queue_of_a_kept_session_does_not_come_behind_the_value_th
             retain: !is_copy,
             ..stored
         };
-        let (only_client, share_filter) = match is_copy {
-            true => (client.clone(), "t/#".to_owned()),
-            false => Default::default(),
+        let (only_client, share_filter) = if is_copy {
+            (client.clone(), "t/#".to_owned())
+        } else {
+            Default::default()
         };
         Command::Append(proto::Append {
             publication: Some(publication),

@@ -40,7 +40,7 @@ pub(crate) fn shed(client: &mut Client, [kept_qos_0, kept_acknowledged]: Waiting
             Event::DeliverOne(_) => metrics.dropped(QoS::AtMostOnce, 1),
             Event::Deliver { batch, grant } => {
                 let each = batch.messages.iter().map(|message| message.qos.min(grant.qos));
-                // A durable session gets messages above QoS 0 from its replicated queue.
+                // A persistent session gets messages above QoS 0 from its replicated queue.
                 let lost = each.filter(|qos| *qos == QoS::AtMostOnce || !client.session.is_durable());
                 lost.for_each(|qos| metrics.dropped(qos, 1));
             }
@@ -84,7 +84,7 @@ impl Delivering {
                 _ => {}
             }
         }
-        // A durable session's messages stay in its shard.
+        // A persistent session's messages stay in its shard.
         if !client.session.is_durable() {
             client.node.metrics.dropped_session_ended.increment(lost as u64);
         }

@@ -173,7 +173,7 @@ impl Publishing {
         });
     }
 
-    /// Handles a PUBREL. A durable session stores it before the PUBCOMP.
+    /// Handles a PUBREL. A persistent session stores it before the PUBCOMP.
     pub(crate) fn release(&mut self, client: &mut Client, packet_id: PacketId) {
         if !client.session.is_durable() {
             return client.session.released(packet_id, &mut client.out);

@@ -221,7 +221,7 @@ impl Publishing {
         }
     }
 
-    /// Takes an allowed PUBLISH. QoS 2 messages of a durable session are kept in its shard until
+    /// Takes an allowed PUBLISH. QoS 2 messages of a persistent session are kept in its shard until
     /// PUBREL. Retained messages are stored before they are routed. All others are routed at once.
     fn accept(
         &mut self,

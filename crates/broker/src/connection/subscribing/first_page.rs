@@ -54,7 +54,7 @@ pub(super) async fn announce(
     Ok((parts, unreadable))
 }
 
-/// Stores the first page for a durable session.
+/// Stores the first page for a persistent session.
 pub(super) async fn store_first(handle: &SessionHandle, parts: &mut [Part]) -> Result<(), ProposeError> {
     for _ in 0..STORE_ATTEMPTS {
         match retained_page::store(handle, parts, true).await {

@@ -46,7 +46,7 @@ impl Subscriptions {
                 .get_or_insert_with(new)
                 .add(subscription, Arc::clone(&grant));
         }
-        let from_shard = handle.durable && options.qos > QoS::AtMostOnce;
+        let from_shard = handle.persistent && options.qos > QoS::AtMostOnce;
         let entered = RoutedSubscription {
             filter: filter.clone(),
             qos: options.qos as u8,
@@ -56,7 +56,7 @@ impl Subscriptions {
             suspended: None,
         };
         let previous = self.by_name.insert(name.clone(), Box::new(entered));
-        if !handle.durable && previous.is_none() {
+        if !handle.persistent && previous.is_none() {
             handle.node.sys.totals.subscribed();
         }
         let previous = previous.filter(|previous| previous.is_in_router());
@@ -77,7 +77,7 @@ impl Subscriptions {
             mailbox: Arc::clone(&handle.mailbox),
             grant,
             own_grant: None,
-            durable: handle.durable,
+            persistent: handle.persistent,
         };
         router.subscribe(filter.filter(), subscriber);
         routes.want(name, from_shard);
@@ -97,7 +97,7 @@ impl Subscriptions {
         } else {
             Vec::new()
         };
-        if handle.durable && !stays {
+        if handle.persistent && !stays {
             // The rest goes with the entry that ends the session, which must stay small.
             let most: Vec<_> = self
                 .names()
@@ -135,7 +135,7 @@ impl Subscriptions {
 
 fn join_share(handle: &SessionHandle, subscription: &Subscription, grant: Arc<DeliveryOptions>) {
     let Subscription { name, filter, .. } = subscription;
-    let shard = handle.durable.then_some(handle.shard);
+    let shard = handle.persistent.then_some(handle.shard);
     let member = proto::ShareMember {
         client: handle.client().to_string(),
         qos: u32::from(grant.qos as u8),
@@ -159,7 +159,7 @@ impl RoutedSubscription {
         let router = &handle.node.dispatcher.router;
         let cluster = &handle.node.cluster;
         let filter = self.filter.filter();
-        if !handle.durable {
+        if !handle.persistent {
             handle.node.sys.totals.unsubscribed();
         }
         if !self.is_in_router() {

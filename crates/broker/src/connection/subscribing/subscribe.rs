@@ -324,7 +324,7 @@ impl SubscribeHandler<'_> {
         }
     }
 
-    /// Continues with a SUBSCRIBE that was announced. A durable session stores its first retained
+    /// Continues with a SUBSCRIBE that was announced. A persistent session stores its first retained
     /// messages before the SUBACK, so that they all arrive even if the connection ends.
     pub(super) fn subscribe_announced(&mut self, mut entering: PendingSubscribe, told: AnnounceResult) {
         let (mut parts, unreadable) = match told {

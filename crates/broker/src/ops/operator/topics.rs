@@ -226,15 +226,15 @@ impl Operator {
             "no node that holds the routes of this topic has answered: check `flotilla ctl overview`",
         )?;
         let is_stored = qos > 0;
-        let direct = |durable: bool, granted: QoS| !(durable && is_stored && granted > QoS::AtMostOnce);
+        let direct = |persistent: bool, granted: QoS| !(persistent && is_stored && granted > QoS::AtMostOnce);
         let receivers = route
             .subscribers
             .iter()
-            .filter(|subscriber| direct(subscriber.durable, subscriber.grant.qos));
+            .filter(|subscriber| direct(subscriber.persistent, subscriber.grant.qos));
         let listed = receivers.clone().take(LISTED_MAX).map(|subscriber| Receiver {
             client: subscriber.mailbox.client.to_string(),
             qos: qos.min(subscriber.grant.qos as u8),
-            persistent: subscriber.durable,
+            persistent: subscriber.persistent,
         });
         let keeper = async |shard: &ShardId| MatchingShard {
             shard: *shard,

@@ -100,7 +100,7 @@ impl Operator {
             mailbox: Arc::clone(&mailbox),
             grant: Arc::new(grant),
             own_grant: None,
-            durable: false,
+            persistent: false,
         };
         node.dispatcher.router.subscribe(&filter, subscriber);
         node.cluster.routes().want(filter.as_str(), false);

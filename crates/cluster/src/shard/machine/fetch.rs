@@ -10,7 +10,7 @@ use storage::StorageError;
 
 use super::Shard;
 use super::bodies::DecodedEntry;
-use crate::base::{Fetch, OutboxMessage, ProposeError, Queued, simulation_env};
+use crate::base::{Fetch, OutboxKind, OutboxMessage, ProposeError, Queued, simulation_env};
 
 /// Payload bytes that are read to describe a queue. Later messages lack their topic and size.
 const DESCRIBED_BYTES_MAX: usize = 4 << 20;
@@ -156,25 +156,22 @@ impl Shard {
     }
 }
 
-fn outbox_message(item: OutboxItem, publication: Publication) -> OutboxMessage {
-    let mut message = OutboxMessage {
+fn outbox_message(item: OutboxItem, mut publication: Publication) -> OutboxMessage {
+    let kind = match item.body {
+        OutboxBody::Message(_) | OutboxBody::Will(_, None) => OutboxKind::Plain,
+        OutboxBody::Will(_, Some(author)) => OutboxKind::Will(author),
+        OutboxBody::Shared(_, share) => OutboxKind::Shared(share),
+        OutboxBody::Presence(event) => OutboxKind::Presence(event),
+        OutboxBody::Receipt(receipt) => OutboxKind::Receipt(receipt),
+        OutboxBody::Timer(_, due_ms) => {
+            super::timers::fire(&mut publication, due_ms).map_or(OutboxKind::Plain, OutboxKind::Fired)
+        }
+    };
+    OutboxMessage {
         number: item.number,
         publication,
-        share: None,
-        author: None,
-        presence: None,
-        receipt: None,
-        fired: None,
-    };
-    match item.body {
-        OutboxBody::Message(_) => {}
-        OutboxBody::Will(_, author) => message.author = author,
-        OutboxBody::Shared(_, share) => message.share = Some(share),
-        OutboxBody::Presence(event) => message.presence = Some(event),
-        OutboxBody::Receipt(receipt) => message.receipt = Some(receipt),
-        OutboxBody::Timer(_, due_ms) => message.fired = super::timers::fire(&mut message.publication, due_ms),
+        kind,
     }
-    message
 }
 
 fn queued(item: &QueueItem, publication: Arc<Publication>) -> Queued {
