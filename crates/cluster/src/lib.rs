@@ -30,8 +30,8 @@ pub mod access {
 pub use base::times::{BEAT, LEASE_MIN, OVERLAP, TAKEOVER_WAIT};
 pub use base::{
     AckLevel, Config, ConnectionSummary, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute, Observer,
-    OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo, SessionWaker,
-    ShareStrategy, StartError, StreamPolicy,
+    OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo,
+    SessionWaker, ShareStrategy, StartError, StreamPolicy,
 };
 #[doc(hidden)]
 pub use base::{FaultInjection, simulation_env::simulate};
@@ -47,8 +47,9 @@ pub use health::symptom_name;
 pub use membership::{Hold, is_surplus_pod};
 pub use node::Cluster;
 pub use ops::{
-    Census, ClusterRefusals, LeaveState, LeaveTerms, MemberStatus, Ops, RecoverError, RouteView, ScaleIn,
-    ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status, SurvivingDisk,
+    Census, ClusterRefusals, LeaveState, LeaveTerms, MemberRefusal, MemberStatus, Ops, RecoverError,
+    RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status,
+    SurvivingDisk,
 };
 pub use raft::BatchDone;
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};

@@ -37,6 +37,7 @@ pub(crate) use heartbeats::Heartbeats;
 pub use hold::Hold;
 pub(crate) use other_cluster::OtherCluster;
 pub use planned_size::is_surplus_pod;
+pub(crate) use planned_size::ordinal;
 
 /// This node as a member, and what it knows of the other members' state.
 pub(crate) struct Membership {

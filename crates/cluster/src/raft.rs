@@ -2,6 +2,7 @@
 
 mod commit_notices;
 pub(crate) mod convert;
+mod error;
 mod group;
 mod heartbeat_answer;
 mod kept_log;
@@ -17,6 +18,7 @@ mod snapshot_sender;
 mod types;
 mod vote_pause;
 
+pub(crate) use error::ReplicaError;
 pub(crate) use group::{META_GROUP, RaftGroup, group_of};
 pub(crate) use heartbeat_answer::HeartbeatAnswers;
 pub(crate) use kept_log::KeptLog;

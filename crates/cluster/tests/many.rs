@@ -424,7 +424,7 @@ async fn only_a_node_that_is_down_can_be_forgotten() {
     let dead = nodes.remove(2);
     let id = dead.cluster.node_id();
     let refused = nodes[0].cluster.ops().forget(id).await.unwrap_err();
-    assert!(refused.contains("not down"), "{refused}");
+    assert!(refused.to_string().contains("not down"), "{refused}");
 
     dead.cluster.shutdown().await;
     let down = || destinations_know_it_is_down(&nodes[0].cluster, &dead.cluster);

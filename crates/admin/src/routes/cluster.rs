@@ -14,6 +14,12 @@ use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
 use crate::node::{Node, ThisNode};
 
+impl From<cluster::MemberRefusal> for AdminError {
+    fn from(refusal: cluster::MemberRefusal) -> Self {
+        Self::Conflict(refusal.to_string())
+    }
+}
+
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(members))
@@ -102,11 +108,7 @@ async fn leave(this: ThisNode, Query(terms): Query<LeaveTerms>) -> Reply<Leave> 
         fewer_copies: terms.fewer_copies,
         beside_down: terms.beside_down,
     };
-    cluster
-        .ops()
-        .leave(node, terms)
-        .await
-        .map_err(AdminError::Conflict)?;
+    cluster.ops().leave(node, terms).await?;
     leave_status(&this).map(Json)
 }
 
@@ -119,11 +121,7 @@ async fn leave(this: ThisNode, Query(terms): Query<LeaveTerms>) -> Reply<Leave> 
 async fn forget(this: ThisNode, Path(wanted): Path<String>) -> Done {
     let cluster = this.with_broker(Broker::cluster)?;
     let member = find_member(cluster.ops().status(), &wanted)?;
-    cluster
-        .ops()
-        .forget(member.node)
-        .await
-        .map_err(AdminError::Conflict)?;
+    cluster.ops().forget(member.node).await?;
     Ok(NoContent)
 }
 
@@ -140,7 +138,7 @@ async fn can_stop(this: ThisNode, Path(wanted): Path<String>) -> Reply<CanStop> 
     Ok(Json(CanStop {
         node: member.name,
         can_stop: obstacle.is_none(),
-        reason: obstacle.unwrap_or_default(),
+        reason: obstacle.map(|refusal| refusal.to_string()).unwrap_or_default(),
     }))
 }
 
@@ -154,8 +152,7 @@ async fn can_stop(this: ThisNode, Path(wanted): Path<String>) -> Reply<CanStop> 
 )]
 async fn scale_in(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
     let cluster = this.with_broker(Broker::cluster)?;
-    let found = cluster.ops().scale_in(target.to as usize, target.fewer_copies);
-    let found = found.map_err(AdminError::Conflict)?;
+    let found = cluster.ops().scale_in(target.to as usize, target.fewer_copies)?;
     Ok(Json(scale_in_view(target.to, found, &cluster.ops().status())))
 }
 
@@ -172,8 +169,7 @@ async fn scale_in_step(this: ThisNode, Query(target): Query<TargetSize>) -> Repl
     let found = cluster
         .ops()
         .scale_in_step(target.to as usize, target.fewer_copies)
-        .await;
-    let found = found.map_err(AdminError::Conflict)?;
+        .await?;
     Ok(Json(scale_in_view(target.to, found, &cluster.ops().status())))
 }
 

@@ -163,7 +163,7 @@ pub trait Observer: Send + Sync + 'static {
         let _ = client;
         None
     }
-    /// A page of the subscriptions of clients whose sessions are not kept in a shard.
+    /// A page of the subscriptions of clients whose sessions are not persistent.
     fn subscriptions(&self, query: &SubscriptionQuery) -> Vec<ClientSubscription> {
         let _ = query;
         Vec::new()

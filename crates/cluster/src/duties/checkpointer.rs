@@ -33,12 +33,7 @@ impl Checkpointer<'_> {
         // Groups that prevent old log files from being removed.
         let mut in_the_way: Vec<GroupId> = Vec::new();
         let mut look = Ticks::new(config.checkpoint_interval.min(Duration::from_secs(1)));
-        loop {
-            tokio::select! {
-                biased;
-                () = self.local.lifecycle.stop.cancelled() => return,
-                () = look.tick() => {}
-            }
+        while look.tick_unless(&self.local.lifecycle.stop).await {
             // A group that has failed would keep serving its last state. Stop the node instead.
             if let Some(reason) = self.shards.failure() {
                 // After damage, the node restarts to repair it.
@@ -122,7 +117,7 @@ impl Checkpointer<'_> {
             // Nothing has changed since the last checkpoint, so the followers have had time to
             // receive the end of the log.
             Ok(false) => self.settle(group).await,
-            Err(error) => tracing::error!(error, group = group.id, "writing a shard's checkpoint failed"),
+            Err(error) => tracing::error!(%error, group = group.id, "writing a shard's checkpoint failed"),
         }
         group.purge(group.machine.purgeable()).await;
         true
@@ -163,7 +158,7 @@ async fn checkpoint_meta(disk: &Disk, is_alone: bool, meta: &RaftGroup<Meta>) {
     };
     match meta.checkpoint().await {
         Ok(_) => meta.purge(meta.machine.purgeable()).await,
-        Err(error) => tracing::error!(error, "writing the meta group's checkpoint failed"),
+        Err(error) => tracing::error!(%error, "writing the meta group's checkpoint failed"),
     }
 }
 

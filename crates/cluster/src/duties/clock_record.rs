@@ -16,12 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps the record on the disk up to date until the node stops.
 pub(crate) async fn run(clock: Arc<ClusterClock>, identity: Arc<NodeIdentity>, stop: CancellationToken) {
     let mut look = Ticks::new(CHECK_INTERVAL);
-    loop {
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = look.tick() => {}
-        }
+    while look.tick_unless(&stop).await {
         let Some(record) = clock.record_due() else {
             continue;
         };

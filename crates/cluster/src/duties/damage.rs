@@ -92,10 +92,10 @@ pub(crate) async fn repair_if_requested(
         return Ok(None);
     };
     damage_gauge("found").set(1.0);
-    let confirmed = confirm_at_start(data_dir, config).await?;
+    let refusal = refusal_at_start(data_dir, config).await?;
     // If a crash comes first, the damage is found again.
     data_dir.write_text(REPAIR_FILE, "")?;
-    if let Err(reason) = confirmed {
+    if let Some(reason) = refusal {
         warn!(
             reason,
             "the damage cannot be repaired yet: trying the damaged files again"
@@ -112,9 +112,10 @@ pub(crate) async fn repair_if_requested(
     Ok(None)
 }
 
-async fn confirm_at_start(data_dir: &DataDir, config: &Config) -> Result<Result<(), String>, StorageError> {
+/// Asks the peers until one confirms the repair. Otherwise returns the last reason against it.
+async fn refusal_at_start(data_dir: &DataDir, config: &Config) -> Result<Option<String>, StorageError> {
     let (Some(identity), Some(peer_config)) = (data_dir.identity()?, &config.peers) else {
-        return Ok(Err("the node has no cluster".to_owned()));
+        return Ok(Some("the node has no cluster".to_owned()));
     };
     let me = Introduction {
         protocol_min: protocol::OLDEST,
@@ -131,12 +132,9 @@ async fn confirm_at_start(data_dir: &DataDir, config: &Config) -> Result<Result<
     let begun = Instant::now();
     loop {
         let confirmed = confirm(&peers, &addresses, &me).await;
-        fault!(config.faults, repairs_unasked => return Ok(Ok(())));
-        if confirmed.is_ok() {
-            return Ok(Ok(()));
-        }
-        if begun.elapsed() > CONFIRM_TIMEOUT {
-            return Ok(confirmed);
+        fault!(config.faults, repairs_unasked => return Ok(None));
+        if confirmed.is_ok() || begun.elapsed() > CONFIRM_TIMEOUT {
+            return Ok(confirmed.err());
         }
         sleep(PAUSE).await;
     }
@@ -157,7 +155,7 @@ async fn confirm(peers: &Peers, addresses: &BTreeSet<String>, me: &Introduction)
             .refill_refusal
     };
     let refusals = join_all(addresses.iter().map(ask)).await.into_iter().flatten();
-    // The empty text, which confirms, is the smallest.
+    // On the wire, the empty text confirms. It sorts before every reason.
     match refusals.min() {
         Some(refusal) if refusal.is_empty() => Ok(()),
         Some(refusal) => Err(refusal),
@@ -209,7 +207,7 @@ impl Repair<'_> {
                 }
                 Ok::<_, StorageError>(data_dir.has_set_aside())
             });
-            // After a failure, the next round tries again. The disk's own check reports it.
+            // After a failure, the next pass tries again. The disk's own check reports it.
             if let Ok(Ok(has_set_aside)) = kept.await {
                 set_aside.set(f64::from(u8::from(has_set_aside)));
                 recorded = if should_log { peers } else { recorded };
@@ -245,25 +243,16 @@ impl Repair<'_> {
     }
 
     async fn may_restart(&self) -> Result<(), String> {
-        let Some(peers) = self
-            .local
-            .links
-            .peers
-            .as_ref()
-            .filter(|_| may_repair(self.local, self.shards))
-        else {
+        let is_repairable = may_repair(self.local, self.shards);
+        let (Some(peers), true) = (&self.local.links.peers, is_repairable) else {
             return Err("no other node has its data: save what can be read, and restore a backup".to_owned());
         };
         fault!(self.local.config.faults, repairs_unasked => return Ok(()));
         if self.shards.failure().is_some() {
             return Ok(());
         }
-        confirm(
-            peers,
-            &self.local.links.addresses().into_iter().collect(),
-            &self.membership.introduction(),
-        )
-        .await
+        let addresses = self.local.links.addresses().into_iter().collect();
+        confirm(peers, &addresses, &self.membership.introduction()).await
     }
 }
 

@@ -41,7 +41,7 @@ impl ShardDuties<'_> {
         if !is_part {
             slot.pieces.store(0, Relaxed);
             if group.machine.tick_due(now_ms) {
-                // If the tick is refused, the next round proposes it again.
+                // If the tick is refused, the next pass proposes it again.
                 slot.proposer.propose(vec![tick], Box::new(|_| ()));
             }
             return false;

@@ -36,10 +36,8 @@ impl DiskWatch<'_> {
         let gauges = Gauges::new();
         let mut ticks = Ticks::new(CHECK_INTERVAL);
         for look in 0_u64.. {
-            tokio::select! {
-                biased;
-                () = self.local.lifecycle.stop.cancelled() => return,
-                () = ticks.tick() => {}
+            if !ticks.tick_unless(&self.local.lifecycle.stop).await {
+                return;
             }
             let is_alone = self.local.is_alone();
             self.local.disk.reserve.set_waits(is_alone);

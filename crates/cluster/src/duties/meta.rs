@@ -15,7 +15,7 @@ use crate::membership::Membership;
 use crate::meta::{META_TIMEOUT, MetaGroup};
 use crate::time::Ticks;
 
-/// Number of rounds to wait for all founding nodes before shards are placed. Otherwise the shards
+/// Number of passes to wait for all founding nodes before shards are placed. Otherwise the shards
 /// would have to move soon.
 const FIRST_PLACEMENT_WAIT: u32 = 40;
 
@@ -82,7 +82,7 @@ impl MetaDuties<'_> {
             None if is_new => protocol::OLDEST,
             None => return,
         };
-        // The next round repeats it.
+        // The next pass repeats it.
         let _ = self.meta.raise_protocol(version, META_TIMEOUT).await;
     }
 
@@ -200,7 +200,7 @@ impl MetaDuties<'_> {
                     .add_learner(member.node_id(), &member.address)
                     .await
                 {
-                    warn!(error, "adding the member to the meta group failed");
+                    warn!(%error, "adding the member to the meta group failed");
                 }
                 return;
             }
@@ -217,7 +217,7 @@ impl MetaDuties<'_> {
             info!(target: "audit", event = "voters", voters = ids.join(","), names = names.join(","),
                 "the meta group's voters change");
             if let Err(error) = self.meta.group.set_voters_retaining(wanted).await {
-                warn!(error, "changing the meta group's voters failed");
+                warn!(%error, "changing the meta group's voters failed");
             }
             return;
         }
@@ -230,12 +230,12 @@ impl MetaDuties<'_> {
         if !strangers.is_empty()
             && let Err(error) = self.meta.group.remove_learners(strangers).await
         {
-            warn!(error, "removing a former member from the meta group failed");
+            warn!(%error, "removing a former member from the meta group failed");
         }
     }
 
     /// Places all shards at first, then moves them one at a time. The shards' leaders carry out the
-    /// changes. Returns the number of rounds spent waiting for founding nodes. `settled` is the
+    /// changes. Returns the number of passes spent waiting for founding nodes. `settled` is the
     /// last input that needed no move: planning takes long in a large cluster, and is not repeated.
     async fn place_shards(&self, waited: u32, settled: &mut Option<PlacementInput>) -> u32 {
         let (members, placed, shards) = self.meta.read(|state| {
@@ -283,7 +283,7 @@ impl MetaDuties<'_> {
             let place = Place { shard, nodes };
             let _ = self.meta.propose(Command::Place(place), META_TIMEOUT).await;
             changed += 1;
-            // After the first placement, only one shard is moved in a round.
+            // After the first placement, only one shard is moved in a pass.
             if !first && changed >= 1 {
                 break;
             }

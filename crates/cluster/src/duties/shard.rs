@@ -24,16 +24,16 @@ use crate::sessions::Sessions;
 use crate::shard::{Shard, Shards, Slot};
 use crate::time::Ticks;
 
-/// Pause between two rounds while long work is done in pieces.
+/// Pause between two passes while long work is done in pieces.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// Time limit for the command that ends this node's membership.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Elections until this long after the node first became ready are part of its start.
 const START_PERIOD: Duration = Duration::from_secs(10);
 
-/// State of the duties between two rounds.
+/// State of the duties between two passes.
 #[derive(Default)]
-struct RoundState {
+struct DutyState {
     transfers: Transfers,
     uninitialized: Uninitialized,
     removals: Removals,
@@ -78,7 +78,7 @@ impl ShardDuties<'_> {
     /// Carries out the duties for as long as the node runs.
     pub(crate) async fn run(&self) {
         let mut look = Ticks::new(BEAT);
-        let mut memory = RoundState::default();
+        let mut memory = DutyState::default();
         loop {
             tokio::select! {
                 biased;
@@ -117,8 +117,8 @@ impl ShardDuties<'_> {
     }
 
     /// Carries out the duties of a shard's leader once. True: some work is unfinished, and the next
-    /// round should follow soon.
-    async fn lead(&self, slot: &Slot, group: &RaftGroup<Shard>, memory: &mut RoundState) -> bool {
+    /// pass should follow soon.
+    async fn lead(&self, slot: &Slot, group: &RaftGroup<Shard>, memory: &mut DutyState) -> bool {
         if !self.meta.uses_protocol(protocol::OLDEST) {
             // The shard's data stays as it is. A member can be forgotten only with settled voters.
             group.finish_abandoned_change().await;
@@ -203,7 +203,7 @@ impl ShardDuties<'_> {
             }
         };
         if let Err(error) = result {
-            warn!(error, shard = slot.id.0, "changing the shard's replicas failed");
+            warn!(%error, shard = slot.id.0, "changing the shard's replicas failed");
         }
     }
 
@@ -226,7 +226,7 @@ impl ShardDuties<'_> {
                 index: members.index,
             }),
         };
-        // One attempt: the next round repeats it.
+        // One attempt: the next pass repeats it.
         let _ = self
             .meta
             .propose(meta_command::Command::RecordVoters(record), Duration::ZERO)

@@ -16,7 +16,7 @@ use crate::time::next_tick;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
-/// Greetings in one round. Each opens a connection, and all nodes greet while the meta group has no
+/// Greetings in one pass. Each opens a connection, and all nodes greet while the meta group has no
 /// leader. An answer has the addresses of all members, so a few suffice.
 const GREETINGS_MAX: usize = 16;
 
@@ -98,7 +98,7 @@ impl Membership {
     }
 }
 
-/// The addresses to greet in one round: all, or a random choice of them in a large cluster.
+/// The addresses to greet in one pass: all, or a random choice of them in a large cluster.
 fn choose(addresses: BTreeSet<String>) -> Vec<String> {
     let mut chosen = Vec::from_iter(addresses);
     while chosen.len() > GREETINGS_MAX {
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_cluster_is_greeted_in_bounded_rounds_that_reach_every_node() {
+    fn a_large_cluster_is_greeted_in_bounded_passes_that_reach_every_node() {
         let addresses = |count: usize| BTreeSet::from_iter((0..count).map(|node| format!("node-{node}:1")));
         assert_eq!(choose(addresses(8)).len(), 8);
         assert_eq!(choose(addresses(100)).len(), GREETINGS_MAX);

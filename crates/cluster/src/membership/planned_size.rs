@@ -49,10 +49,16 @@ impl PlannedSize {
 
 /// Whether a StatefulSet with this number of pods has no pod of this name.
 pub fn is_surplus_pod(name: &str, pods: u32) -> bool {
-    let ordinal = name
-        .rsplit_once('-')
-        .and_then(|(_, last)| last.parse::<u32>().ok());
-    ordinal.is_some_and(|ordinal| ordinal >= pods)
+    ordinal(name).is_some_and(|ordinal| ordinal >= pods)
+}
+
+/// The number after the last `-` of a pod's name.
+pub(crate) fn ordinal(name: &str) -> Option<u32> {
+    let (_, last) = name.rsplit_once('-')?;
+    if !last.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    last.parse().ok()
 }
 
 #[cfg(test)]

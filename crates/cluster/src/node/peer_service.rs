@@ -19,7 +19,7 @@ use super::Node;
 use crate::base::times::TAKEOVER_WAIT;
 use crate::base::{KickedBy, fault};
 use crate::local::{CANNOT_CATCH_UP, failed};
-use crate::raft::{META_GROUP, Machine, RaftGroup, rpc};
+use crate::raft::{META_GROUP, Machine, RaftGroup, ReplicaError, rpc};
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(900);
@@ -145,12 +145,12 @@ impl PeerService for Service {
                 if node.membership.is_peer(&other) && node.check_certificate(&other, &proof).is_ok() {
                     node.membership.record_introduction(&other);
                     if request.asks_to_refill {
-                        refill_refusal = Some(node.ops.refill_refusal(other.node_id()).await);
+                        refill_refusal = Some(refusal_text(node.ops.can_refill(other.node_id()).await));
                     }
                 }
             }
             let resize_refusal = match request.resize {
-                Some(resize) => Some(node.ops.resize(resize, &proof).await.err().unwrap_or_default()),
+                Some(resize) => Some(refusal_text(node.ops.resize(resize, &proof).await)),
                 None => None,
             };
             let mut members = node.meta.members();
@@ -493,7 +493,7 @@ impl Node {
         if let RaftCall::Transfer(request) = &call {
             replica.release(request.from.unwrap_or_default());
         }
-        tokio::spawn(async move { reply.send(call.make(&replica).await) });
+        tokio::spawn(async move { reply.send(call.make(&replica).await.unwrap_or_else(raft_failure)) });
     }
 }
 
@@ -507,40 +507,37 @@ enum RaftCall {
 }
 
 impl RaftCall {
-    async fn make<M: Machine>(self, group: &RaftGroup<M>) -> call_response::Body {
-        let raft = &group.raft;
-        let made = match self {
-            RaftCall::Append(request) => {
-                let appended = group.append(request).await;
-                appended.map(call_response::Body::AppendEntries)
+    async fn make<M: Machine>(self, group: &RaftGroup<M>) -> Result<call_response::Body, ReplicaError> {
+        use call_response::Body;
+        Ok(match self {
+            RaftCall::Append(request) => Body::AppendEntries(group.append(request).await?),
+            RaftCall::Snapshot(chunk) => Body::SnapshotProgress(group.receive_chunk(chunk).await?),
+            RaftCall::Vote(request) => Body::Vote(group.grant_vote(&request).await?),
+            RaftCall::PreVote(request) => {
+                let answer = group.raft.pre_vote(rpc::vote_request(&request)).await?;
+                Body::Vote(rpc::voted_to_proto(&answer))
             }
-            RaftCall::Snapshot(chunk) => {
-                let progress = group.receive_chunk(chunk).await;
-                progress.map(call_response::Body::SnapshotProgress)
-            }
-            RaftCall::Vote(request) => match group.grant_vote(&request).await {
-                Some(answer) => answer.map(call_response::Body::Vote),
-                None => return failed(Reason::NoReplica, None),
-            },
-            RaftCall::PreVote(request) => raft
-                .pre_vote(rpc::vote_request(&request))
-                .await
-                .map(|answer| call_response::Body::Vote(rpc::voted_to_proto(&answer)))
-                .map_err(|error| error.to_string()),
-            RaftCall::Transfer(request) => raft
-                .handle_transfer_leader(rpc::transfer(&request))
-                .await
-                .map(|answer| {
-                    call_response::Body::TransferLeader(TransferLeaderAnswer {
-                        accepted: answer.is_ok(),
-                        reason: answer.err().map(|error| error.to_string()).unwrap_or_default(),
-                    })
+            RaftCall::Transfer(request) => {
+                let answer = group.raft.handle_transfer_leader(rpc::transfer(&request)).await?;
+                Body::TransferLeader(TransferLeaderAnswer {
+                    accepted: answer.is_ok(),
+                    reason: refusal_text(answer),
                 })
-                .map_err(|error| error.to_string()),
-        };
-        made.unwrap_or_else(|detail| {
-            warn!(detail, "handling a raft request failed");
-            call_response::Body::Failed(unknown(detail))
+            }
         })
     }
+}
+
+fn raft_failure(error: ReplicaError) -> call_response::Body {
+    if matches!(error, ReplicaError::Promised) {
+        return failed(Reason::NoReplica, None);
+    }
+    let detail = error.to_string();
+    warn!(detail, "handling a raft request failed");
+    call_response::Body::Failed(unknown(detail))
+}
+
+/// A result as peers expect it: the reason for a refusal, or the empty text for success.
+fn refusal_text(result: Result<(), impl ToString>) -> String {
+    result.err().map(|error| error.to_string()).unwrap_or_default()
 }

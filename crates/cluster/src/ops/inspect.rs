@@ -118,7 +118,7 @@ impl Ops {
         found
     }
 
-    /// A page of the subscriptions of sessions that are kept in shards.
+    /// A page of the subscriptions of persistent sessions.
     pub async fn subscriptions(&self, query: &SubscriptionQuery) -> ShardItems<ClientSubscription> {
         let next = |left: usize, last: Option<&ClientSubscription>| {
             let mut query = query.clone();

@@ -3,7 +3,6 @@
 use cluster_proto::NodeId;
 
 use super::Ops;
-use super::scale_in::too_few_copies;
 use super::status::Status;
 
 /// Risks that the operator has accepted.
@@ -26,13 +25,35 @@ pub enum LeaveState {
     Left,
 }
 
+/// Reason why a member must not stop, leave or be forgotten now. The text is for the operator.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MemberRefusal {
+    /// The node is not a member.
+    #[error("there is no member with this id")]
+    NoSuchMember,
+    /// The replication factor exceeds the number of nodes that would stay.
+    #[error(
+        "cluster.replication_factor is {0}: with {1} nodes, every shard would have fewer copies. To accept that, \
+         use --fewer-copies (fewer_copies=true)"
+    )]
+    TooFewCopies(usize, usize),
+    /// No leader has confirmed the voters of this group.
+    #[error(
+        "{0} has no leader with a majority, or its voters are changing: start the nodes that are down, and try again"
+    )]
+    Unsettled(String),
+    /// Any other obstacle.
+    #[error("{0}")]
+    Other(String),
+}
+
 impl Ops {
     /// Makes a node leave for good. Its replicas move to other nodes, then it is retired. Its id
     /// can never join again.
     ///
     /// # Errors
     /// The reason why the node must not leave, for the operator.
-    pub async fn leave(&self, node: NodeId, terms: LeaveTerms) -> Result<(), String> {
+    pub async fn leave(&self, node: NodeId, terms: LeaveTerms) -> Result<(), MemberRefusal> {
         let factor = self.meta.agreed().replication_factor;
         match check_leave(&self.status(), node, factor, terms)? {
             LeaveState::Staying => self.request_leave(node).await,
@@ -60,9 +81,9 @@ fn check_leave(
     node: NodeId,
     factor: usize,
     terms: LeaveTerms,
-) -> Result<LeaveState, String> {
+) -> Result<LeaveState, MemberRefusal> {
     let Some(member) = status.members.iter().find(|member| member.node == node) else {
-        return Err("there is no member with this id".to_owned());
+        return Err(MemberRefusal::NoSuchMember);
     };
     if member.leaving {
         return Ok(LeaveState::Leaving);
@@ -73,20 +94,20 @@ fn check_leave(
         .filter(|member| !member.leaving && !member.down)
         .count();
     if staying == 0 {
-        return Err(
+        return Err(MemberRefusal::Other(
             "it is the last member that is up and not leaving: no other node can take its shards".to_owned(),
-        );
+        ));
     }
     if let Some(silent) = others.clone().find(|member| member.down && !terms.beside_down) {
-        return Err(format!(
+        return Err(MemberRefusal::Other(format!(
             "{} does not answer, so shards with a replica on both nodes could lose their majority: bring it back, or \
              run `flotilla ctl cluster forget {}` if it is gone for good. To leave anyway, use --beside-down \
              (beside_down=true)",
             silent.name, silent.node
-        ));
+        )));
     }
     if staying < factor && !terms.fewer_copies {
-        return Err(too_few_copies(factor, staying));
+        return Err(MemberRefusal::TooFewCopies(factor, staying));
     }
     Ok(LeaveState::Staying)
 }
@@ -121,7 +142,7 @@ mod tests {
     }
 
     fn refusal(status: &Status, terms: LeaveTerms) -> String {
-        check_leave(status, NodeId(1), 3, terms).unwrap_err()
+        check_leave(status, NodeId(1), 3, terms).unwrap_err().to_string()
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::time::Duration;
 use cluster_proto::{NodeId, NodeNumbers};
 use futures_util::future::join_all;
 
-use super::Ops;
 use super::status::{ShardStatus, Status};
+use super::{MemberRefusal, Ops};
 use crate::local::retry;
 use crate::shard::{Slot, voters_in};
 
@@ -33,28 +33,24 @@ impl Ops {
     ///
     /// # Errors
     /// The reason why the node must not be stopped now, for the operator.
-    pub async fn can_stop(&self, node: NodeId) -> Result<(), String> {
+    pub async fn can_stop(&self, node: NodeId) -> Result<(), MemberRefusal> {
         self.check_stop(node).await.map(drop)
-    }
-
-    /// Answers a peer with damaged files. Empty: the cluster can do without them.
-    pub(crate) async fn refill_refusal(&self, node: NodeId) -> String {
-        if !self.local.is_ready() {
-            return format!("{} is not ready", self.local.config.name);
-        }
-        self.can_refill(node).await.err().unwrap_or_default()
     }
 
     /// Checks that a node can stop, that it is its turn, and that each of its groups has an
     /// undamaged copy to refill it. Every node is asked now: the leader's findings come late.
-    async fn can_refill(&self, node: NodeId) -> Result<(), String> {
+    pub(crate) async fn can_refill(&self, node: NodeId) -> Result<(), MemberRefusal> {
+        if !self.local.is_ready() {
+            let name = &self.local.config.name;
+            return Err(MemberRefusal::Other(format!("{name} is not ready")));
+        }
         let (quorums, ready) = self.check_stop(node).await?;
         check_turn(node, &ready)?;
         check_sources(&quorums, node, &ready)
     }
 
     /// Checks that a node can stop. Returns the groups' voters and the ready nodes.
-    async fn check_stop(&self, node: NodeId) -> Result<(Vec<Quorum>, ReadyNodes), String> {
+    async fn check_stop(&self, node: NodeId) -> Result<(Vec<Quorum>, ReadyNodes), MemberRefusal> {
         let status = self.status();
         let quorums = self.quorums(&status).await;
         let numbers = self.numbers().await.into_iter();
@@ -65,7 +61,7 @@ impl Ops {
     }
 
     /// Checks that every group in which a node votes has a leader, which can replace the node.
-    pub(super) async fn can_replace(&self, node: NodeId) -> Result<(), String> {
+    pub(super) async fn can_replace(&self, node: NodeId) -> Result<(), MemberRefusal> {
         let quorums = self.quorums(&self.status()).await;
         let mut concerned = quorums.iter().filter(|quorum| quorum.voters.contains(&node));
         concerned.try_for_each(Quorum::check_confirmed)
@@ -107,19 +103,16 @@ impl Ops {
 }
 
 impl Quorum {
-    fn check_confirmed(&self) -> Result<(), String> {
+    fn check_confirmed(&self) -> Result<(), MemberRefusal> {
         if self.is_confirmed {
             Ok(())
         } else {
-            Err(format!(
-                "{} has no leader with a majority, or its voters are changing: start the nodes that are down, and try again",
-                self.group
-            ))
+            Err(MemberRefusal::Unsettled(self.group.clone()))
         }
     }
 }
 
-fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) -> Result<(), String> {
+fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) -> Result<(), MemberRefusal> {
     let name = |node: &NodeId| {
         let member = status.members.iter().find(|member| member.node == *node);
         member.map_or_else(
@@ -141,33 +134,35 @@ fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) 
         } else {
             format!("wait for {}", missing.join(", "))
         };
-        return Err(format!(
+        return Err(MemberRefusal::Other(format!(
             "{} would have {} of its {} voters ready, which is no majority: {advice}",
             quorum.group,
             left.len(),
             quorum.voters.len()
-        ));
+        )));
     }
     Ok(())
 }
 
 /// Checks that no other damaged node has to stop first. Ready nodes take turns by ascending id.
-fn check_turn(node: NodeId, ready: &ReadyNodes) -> Result<(), String> {
+fn check_turn(node: NodeId, ready: &ReadyNodes) -> Result<(), MemberRefusal> {
     if ready.contains_key(&node) && ready.range(..node).any(|(_, other)| other.is_damaged) {
-        Err("another damaged node is repaired first".to_owned())
+        Err(MemberRefusal::Other(
+            "another damaged node is repaired first".to_owned(),
+        ))
     } else {
         Ok(())
     }
 }
 
-fn check_sources(quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) -> Result<(), String> {
+fn check_sources(quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) -> Result<(), MemberRefusal> {
     let is_source = |voter: &NodeId| *voter != node && ready.get(voter).is_some_and(|own| !own.is_damaged);
     let mut concerned = quorums.iter().filter(|quorum| quorum.voters.contains(&node));
     match concerned.find(|quorum| !quorum.voters.iter().any(is_source)) {
-        Some(quorum) => Err(format!(
+        Some(quorum) => Err(MemberRefusal::Other(format!(
             "all copies of {} are on damaged nodes: restore a backup",
             quorum.group
-        )),
+        ))),
         None => Ok(()),
     }
 }
@@ -195,7 +190,7 @@ mod tests {
         }];
         assert_eq!(check_sources(&quorums, NodeId(1), &ready(&[3], &[1, 2])), Ok(()));
         let refused = check_sources(&quorums, NodeId(1), &ready(&[1, 4, 5], &[2, 3]));
-        assert!(refused.is_err_and(|reason| reason.contains("shard 7")));
+        assert!(refused.is_err_and(|reason| reason.to_string().contains("shard 7")));
     }
 
     #[test]
@@ -209,7 +204,12 @@ mod tests {
         );
     }
 
-    fn can_stop(node: NodeId, voters: &[NodeId], is_confirmed: bool, ready: &[NodeId]) -> Result<(), String> {
+    fn can_stop(
+        node: NodeId,
+        voters: &[NodeId],
+        is_confirmed: bool,
+        ready: &[NodeId],
+    ) -> Result<(), MemberRefusal> {
         let quorum = Quorum {
             group: "shard 7".to_owned(),
             voters: voters.to_vec(),
@@ -290,7 +290,7 @@ mod tests {
                 "no leader",
             ),
         ] {
-            let reason = refused.unwrap_err();
+            let reason = refused.unwrap_err().to_string();
             assert!(
                 reason.starts_with("shard 7") && reason.contains(remedy),
                 "{reason}"

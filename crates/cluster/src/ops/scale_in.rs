@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Ops;
 use super::status::{MemberStatus, Status};
+use super::{MemberRefusal, Ops};
+use crate::membership::ordinal;
 
 /// Numbers in names are compared by value up to this length.
 const DIGITS_MAX: usize = 20;
@@ -41,11 +42,13 @@ impl Ops {
     /// # Errors
     /// The reason why this is not possible, for the operator. With `fewer_copies`, `to` may be less
     /// than `cluster.replication_factor`.
-    pub fn scale_in(&self, to: usize, fewer_copies: bool) -> Result<ScaleIn, String> {
+    pub fn scale_in(&self, to: usize, fewer_copies: bool) -> Result<ScaleIn, MemberRefusal> {
         let factor = self.meta.agreed().replication_factor;
         let copies = if fewer_copies { 0 } else { factor };
         if self.membership.is_retired() {
-            return Err("this node has left the cluster: ask one that stays".to_owned());
+            return Err(MemberRefusal::Other(
+                "this node has left the cluster: ask one that stays".to_owned(),
+            ));
         }
         let status = self.status();
         let mut found = plan(&status, to, copies)?;
@@ -60,7 +63,7 @@ impl Ops {
     ///
     /// # Errors
     /// The reason why this is not possible, for the operator.
-    pub async fn scale_in_step(&self, to: usize, fewer_copies: bool) -> Result<ScaleIn, String> {
+    pub async fn scale_in_step(&self, to: usize, fewer_copies: bool) -> Result<ScaleIn, MemberRefusal> {
         let found = self.scale_in(to, fewer_copies)?;
         let next = found.going.first().map(|member| member.node);
         match (found.state, next) {
@@ -79,21 +82,23 @@ fn has_copies(status: &Status, factor: usize) -> bool {
     status.shards.iter().all(|shard| shard.voters.len() >= most)
 }
 
-fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
+fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, MemberRefusal> {
     let members = status.members.len();
     if to == 0 {
-        return Err("at least one node has to stay: to end a cluster, stop its nodes".to_owned());
+        return Err(MemberRefusal::Other(
+            "at least one node has to stay: to end a cluster, stop its nodes".to_owned(),
+        ));
     }
     if to > members {
-        return Err(format!(
+        return Err(MemberRefusal::Other(format!(
             "there are only {members} nodes: to have {to}, start others that join"
-        ));
+        )));
     }
     let staying = status.members.iter().filter(|member| !member.leaving).count();
     if staying < to {
-        return Err(format!(
+        return Err(MemberRefusal::Other(format!(
             "only {staying} nodes stay: the others are already leaving, and that cannot be undone"
-        ));
+        )));
     }
     let going = leave_order(status, to);
     let is_leaving = going.iter().any(|member| member.leaving);
@@ -110,10 +115,10 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
         .iter()
         .find(|member| member.down && is_needed(member));
     if let Some(member) = silent {
-        return Err(format!(
+        return Err(MemberRefusal::Other(format!(
             "{} does not answer: bring it back, or run `flotilla ctl cluster forget {}` if it is gone for good",
             member.name, member.node
-        ));
+        )));
     }
     let state = if is_leaving {
         ScaleInState::Leaving
@@ -122,7 +127,7 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
     } else if going.is_empty() {
         ScaleInState::Done
     } else if to < copies {
-        return Err(too_few_copies(copies, to));
+        return Err(MemberRefusal::TooFewCopies(copies, to));
     } else {
         ScaleInState::Ready
     };
@@ -132,14 +137,6 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
         members,
         warning: None,
     })
-}
-
-/// Error for keeping fewer nodes than copies.
-pub(crate) fn too_few_copies(copies: usize, nodes: usize) -> String {
-    format!(
-        "cluster.replication_factor is {copies}: with {nodes} nodes, every shard would have fewer copies. To accept that, \
-         use --fewer-copies (fewer_copies=true)"
-    )
 }
 
 /// Says so if the cluster survives the loss of any zone now, but not without these members.
@@ -213,15 +210,6 @@ fn natural_order(name: &str) -> Vec<u8> {
         std::iter::repeat_n(b'0', zeros).chain(part.iter().copied())
     });
     padded.collect()
-}
-
-/// The number after the last `-` of a pod's name.
-fn ordinal(name: &str) -> Option<u32> {
-    let (_, last) = name.rsplit_once('-')?;
-    if !last.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    last.parse().ok()
 }
 
 #[cfg(test)]
@@ -342,7 +330,7 @@ mod tests {
         assert_eq!(names(&found), ["n-3", "n-4"]);
         // A leaving node is neither called back nor replaced by another one.
         assert_eq!(names(&plan(&status, 4, 3).unwrap()), ["n-3"]);
-        let reason = plan(&status, 5, 3).unwrap_err();
+        let reason = plan(&status, 5, 3).unwrap_err().to_string();
         assert!(reason.contains("only 4 nodes stay"), "{reason}");
     }
 
@@ -385,7 +373,7 @@ mod tests {
             (&down, 2, 1, "forget 0000000000000002"),
             (&silent_leaver, 2, 1, "forget 0000000000000002"),
         ] {
-            let refused = plan(status, to, copies).unwrap_err();
+            let refused = plan(status, to, copies).unwrap_err().to_string();
             assert!(refused.contains(reason), "{refused}");
         }
         assert_eq!(plan(&three, 2, 0).unwrap().state, ScaleInState::Ready);

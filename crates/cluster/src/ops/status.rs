@@ -7,7 +7,7 @@ use cluster_proto::{Finding, Incarnation, Leave, LogIndex, NodeId, Retire, meta_
 use cluster_state::{MetaState, ShardState};
 use tracing::info;
 
-use super::Ops;
+use super::{MemberRefusal, Ops};
 use crate::base::{ProposeError, fault};
 use crate::membership::Hold;
 use crate::raft::{Machine, group_of};
@@ -246,13 +246,15 @@ impl Ops {
     /// # Errors
     /// The reason, for the operator: the node is not down, or a group in which it votes has no
     /// majority without it.
-    pub async fn forget(&self, node: NodeId) -> Result<(), String> {
+    pub async fn forget(&self, node: NodeId) -> Result<(), MemberRefusal> {
         let status = self.status();
         let Some(member) = status.members.iter().find(|member| member.node == node) else {
-            return Err("there is no member with this id".to_owned());
+            return Err(MemberRefusal::NoSuchMember);
         };
         if !member.down {
-            return Err("the node is not down: make it leave instead".to_owned());
+            return Err(MemberRefusal::Other(
+                "the node is not down: make it leave instead".to_owned(),
+            ));
         }
         let retire = Command::Retire(Retire { node: node.0 });
         fault!(self.local.config.faults, forgets_unasked => return self.change(retire).await);
@@ -268,7 +270,7 @@ impl Ops {
         Ok(())
     }
 
-    pub(crate) async fn request_leave(&self, node: NodeId) -> Result<(), String> {
+    pub(crate) async fn request_leave(&self, node: NodeId) -> Result<(), MemberRefusal> {
         self.can_replace(node).await?;
         self.change(Command::Leave(Leave { node: node.0 })).await?;
         info!(
@@ -281,16 +283,17 @@ impl Ops {
         Ok(())
     }
 
-    pub(crate) async fn change(&self, command: Command) -> Result<(), String> {
-        match self.meta.propose(command, CHANGE_TIMEOUT).await {
+    pub(crate) async fn change(&self, command: Command) -> Result<(), MemberRefusal> {
+        let reason = match self.meta.propose(command, CHANGE_TIMEOUT).await {
             Ok((index, response)) if response.accepted => {
                 // Wait, so that this node's status includes the change.
                 self.meta.wait_applied(index, CHANGE_TIMEOUT).await;
-                Ok(())
+                return Ok(());
             }
-            Ok((_, response)) => Err(response.reason),
-            Err(error @ ProposeError::NoQuorum) => Err(format!("{error}; the change may still take effect")),
-            Err(error) => Err(error.to_string()),
-        }
+            Ok((_, response)) => response.reason,
+            Err(error @ ProposeError::NoQuorum) => format!("{error}; the change may still take effect"),
+            Err(error) => error.to_string(),
+        };
+        Err(MemberRefusal::Other(reason))
     }
 }

@@ -36,9 +36,10 @@ pub(crate) fn log_id_to_proto(id: &LogId) -> proto::LogId {
 
 pub(crate) fn vote(vote: &proto::Vote) -> VoteOf {
     let leader = vote.leader.unwrap_or_default();
-    match vote.committed {
-        true => VoteOf::new_committed(leader.term, NodeId(leader.node)),
-        false => VoteOf::new(leader.term, NodeId(leader.node)),
+    if vote.committed {
+        VoteOf::new_committed(leader.term, NodeId(leader.node))
+    } else {
+        VoteOf::new(leader.term, NodeId(leader.node))
     }
 }
 

@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout};
 use transport::Peers;
 
 use super::commit_notices::CommitNotices;
+use super::error::ReplicaError;
 use super::heartbeat_answer::{HeartbeatAnswers, end_of};
 use super::kept_log::KeptLog;
 use super::log_store::LogStore;
@@ -203,12 +204,12 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Handles entries or a heartbeat from the group's leader.
-    pub(crate) async fn append(&self, request: AppendEntries) -> Result<AppendEntriesAnswer, String> {
+    pub(crate) async fn append(&self, request: AppendEntries) -> Result<AppendEntriesAnswer, ReplicaError> {
         if self.is_contradicted_by(&request) {
             self.has_diverged.store(true, Ordering::Release);
         }
         if self.has_diverged.load(Ordering::Acquire) {
-            return Err(DIVERGED.to_owned());
+            return Err(ReplicaError::Other(DIVERGED.to_owned()));
         }
         let has_all_committed = includes_all_committed(&request);
         let is_heartbeat = request.entries.is_empty();
@@ -217,7 +218,7 @@ impl<M: Machine> RaftGroup<M> {
         // Heartbeats end a pause of the votes, so they must pass here until then.
         let is_repeatable = is_heartbeat && !self.pauses_votes();
         let mut repeatable = is_repeatable.then(|| request.clone());
-        let request = rpc::append(request).map_err(|error| error.to_string())?;
+        let request = rpc::append(request)?;
         let mut appending = pin!(self.raft.append_entries(request));
         let appended = match end {
             Some(end) if is_heartbeat => match timeout(times::HEARTBEAT_WAIT, &mut appending).await {
@@ -230,7 +231,7 @@ impl<M: Machine> RaftGroup<M> {
             },
             _ => appending.await,
         };
-        let mut answer = rpc::appended_to_proto(&appended.map_err(|error| error.to_string())?);
+        let mut answer = rpc::appended_to_proto(&appended?);
         let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
         if is_accepted && let Some(end) = end {
             heartbeats.acknowledged(end);
@@ -290,7 +291,7 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Handles a chunk of a snapshot, and installs the snapshot after the last one.
-    pub(crate) async fn receive_chunk(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, String> {
+    pub(crate) async fn receive_chunk(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, ReplicaError> {
         let over = |vote| SnapshotProgress {
             vote: Some(vote),
             ..SnapshotProgress::default()
@@ -304,22 +305,18 @@ impl<M: Machine> RaftGroup<M> {
         let machine = self.machine.clone();
         let now = Instant::now();
         let received = simulation_env::blocking(move || receiver.receive(&*machine, chunk, now)).await;
-        match received.map_err(|error| error.to_string())?? {
+        match received?? {
             Received::Progress(progress) => Ok(progress),
             Received::Complete(snapshot) => self.install(vote, *snapshot).await.map(over),
         }
     }
 
     /// An error during the installation would end the group, so the snapshot must be checked.
-    async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
+    async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, ReplicaError> {
         tracing::debug!(group = self.id, "installing a snapshot");
-        let response = self
-            .raft
-            .install_full_snapshot(convert::vote(&vote), snapshot)
-            .await;
-        Ok(convert::vote_to_proto(
-            &response.map_err(|error| error.to_string())?.vote,
-        ))
+        let vote = convert::vote(&vote);
+        let response = self.raft.install_full_snapshot(vote, snapshot).await?;
+        Ok(convert::vote_to_proto(&response.vote))
     }
 
     /// Drops the chunks of a snapshot that will not be completed.
@@ -327,17 +324,16 @@ impl<M: Machine> RaftGroup<M> {
         self.snapshot.drop_stale(self.machine.applied_index().0);
     }
 
-    /// Handles a candidate's request for this replica's vote. `None`: the vote is promised.
-    pub(crate) async fn grant_vote(&self, request: &RequestVote) -> Option<Result<VoteAnswer, String>> {
+    /// Handles a candidate's request for this replica's vote.
+    pub(crate) async fn grant_vote(&self, request: &RequestVote) -> Result<VoteAnswer, ReplicaError> {
         let mut ends_promise = request.leadership_transfer;
         fault!(self.faults, breaks_promises => ends_promise = true);
-        let _ballot = self.heartbeats.ballot(ends_promise)?;
-        let answer = self.raft.vote(rpc::vote_request(request)).await;
-        Some(
-            answer
-                .map(|answer| rpc::voted_to_proto(&answer))
-                .map_err(|error| error.to_string()),
-        )
+        let _ballot = self
+            .heartbeats
+            .ballot(ends_promise)
+            .ok_or(ReplicaError::Promised)?;
+        let answer = self.raft.vote(rpc::vote_request(request)).await?;
+        Ok(rpc::voted_to_proto(&answer))
     }
 
     /// The error that ended the group. `None`: it runs, or was stopped on purpose.
@@ -577,7 +573,7 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Adds a replica without a vote, which starts to catch up.
-    pub(crate) async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), String> {
+    pub(crate) async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), ReplicaError> {
         let log = LogStore::new(self.log.clone());
         let synced = log.flushed(|log, flushed| log.end_transient(flushed));
         finished(synced).await?;
@@ -586,30 +582,21 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Replaces the voters. They must be voters or learners already; all others leave the group.
-    pub(crate) async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), String> {
-        finished(
-            self.raft
-                .change_membership(ChangeMembers::ReplaceAllVoters(voters), false),
-        )
-        .await
+    pub(crate) async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), ReplicaError> {
+        let change = ChangeMembers::ReplaceAllVoters(voters);
+        finished(self.raft.change_membership(change, false)).await
     }
 
     /// Removes replicas without a vote from the group.
-    pub(crate) async fn remove_learners(&self, nodes: BTreeSet<NodeId>) -> Result<(), String> {
-        finished(
-            self.raft
-                .change_membership(ChangeMembers::RemoveNodes(nodes), false),
-        )
-        .await
+    pub(crate) async fn remove_learners(&self, nodes: BTreeSet<NodeId>) -> Result<(), ReplicaError> {
+        let change = ChangeMembers::RemoveNodes(nodes);
+        finished(self.raft.change_membership(change, false)).await
     }
 
     /// Replaces the voters and keeps the former ones as learners.
-    pub(crate) async fn set_voters_retaining(&self, voters: BTreeSet<NodeId>) -> Result<(), String> {
-        finished(
-            self.raft
-                .change_membership(ChangeMembers::ReplaceAllVoters(voters), true),
-        )
-        .await
+    pub(crate) async fn set_voters_retaining(&self, voters: BTreeSet<NodeId>) -> Result<(), ReplicaError> {
+        let change = ChangeMembers::ReplaceAllVoters(voters);
+        finished(self.raft.change_membership(change, true)).await
     }
 
     /// Completes a change of the voters that an earlier leader has left in its joint configuration.
@@ -628,11 +615,7 @@ impl<M: Machine> RaftGroup<M> {
             "finishing an earlier leader's change of the voters"
         );
         if let Err(error) = self.set_voters_retaining(voters).await {
-            tracing::warn!(
-                error,
-                group = self.id,
-                "finishing the change of the voters failed"
-            );
+            tracing::warn!(%error, group = self.id, "finishing the change of the voters failed");
         }
     }
 
@@ -677,7 +660,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Writes a checkpoint, which is durable when this returns. False: nothing has changed since
     /// the last one.
-    pub(crate) async fn checkpoint(&self) -> Result<bool, String> {
+    pub(crate) async fn checkpoint(&self) -> Result<bool, ReplicaError> {
         let applied = self.machine.applied().log_id;
         let Some(target) = applied.as_ref().map(|id| id.index) else {
             return Ok(false);
@@ -690,17 +673,13 @@ impl<M: Machine> RaftGroup<M> {
         {
             return Ok(false);
         }
-        self.raft
-            .trigger()
-            .snapshot()
-            .await
-            .map_err(|error| error.to_string())?;
+        self.raft.trigger().snapshot().await?;
         let wait = self.raft.wait(Some(WAIT_MAX));
         let taken = wait.metrics(
             |metrics| metrics.snapshot.as_ref().is_some_and(|id| id.index >= target),
             "the checkpoint is durable",
         );
-        taken.await.map_err(|error| error.to_string())?;
+        taken.await?;
         Ok(true)
     }
 
@@ -748,11 +727,11 @@ fn membership_index(metrics: &RaftMetrics<TypeConfig>) -> u64 {
     id.as_ref().map_or(0, |id| id.index)
 }
 
-async fn finished<T, E: ToString>(change: impl Future<Output = Result<T, E>>) -> Result<(), String> {
+async fn finished<T, E: ToString>(change: impl Future<Output = Result<T, E>>) -> Result<(), ReplicaError> {
     match timeout(CHANGE_MAX, change).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("the membership change timed out".to_owned()),
+        Ok(Err(error)) => Err(ReplicaError::Other(error.to_string())),
+        Err(_) => Err(ReplicaError::Other("the membership change timed out".to_owned())),
     }
 }
 

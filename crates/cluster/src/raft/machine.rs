@@ -24,8 +24,6 @@ pub(crate) trait Machine: Send + Sync + 'static {
     /// Applies one entry. Blank entries and memberships have no payload; a membership is in
     /// `entry`.
     fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses>;
-    /// Called after a batch of entries.
-    fn round_applied(&self) {}
     /// The last applied entry and the membership.
     fn applied(&self) -> proto::Applied;
     /// The index of the last entry applied.
@@ -206,7 +204,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 responder.send(responses);
             }
         }
-        self.machine.round_applied();
         Ok(())
     }
 

@@ -25,7 +25,7 @@ use super::commit_notices::CommitNotices;
 use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
 use super::snapshot_sender::Transfer;
 use super::types::{Snapshot, TypeConfig, VoteOf};
-use super::{HeartbeatAnswers, KeptLog, META_GROUP, SnapshotData, VotePause};
+use super::{HeartbeatAnswers, KeptLog, META_GROUP, ReplicaError, SnapshotData, VotePause};
 use super::{convert, rpc};
 use crate::base::times::SIGNAL_TIMEOUT;
 use crate::local::Volume;
@@ -281,16 +281,13 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             // The meta group's snapshot is small, and must not wait behind the shards.
             let _turn = match group {
                 META_GROUP => None,
-                _ => Some(
-                    peers
-                        .snapshot_turn(target)
-                        .await
-                        .map_err(|error| error.to_string())?,
-                ),
+                _ => Some(peers.snapshot_turn(target).await?),
             };
             let began = Instant::now();
             let SnapshotData::Stored(stored) = snapshot.snapshot else {
-                return Err("only a stored checkpoint can be sent".to_owned());
+                return Err(ReplicaError::Other(
+                    "only a stored checkpoint can be sent".to_owned(),
+                ));
             };
             let transfer = Transfer {
                 peers,
@@ -302,14 +299,14 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             let vote = transfer.run().await?;
             sending.arrived();
             record_snapshot_step(SnapshotStep::Send, began.elapsed());
-            Ok::<_, String>(vote)
+            Ok(vote)
         };
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = send => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(convert::vote(&vote))),
-                Err(reason) => Err(unreachable(&reason).into()),
+                Err(error) => Err(unreachable(&error.to_string()).into()),
             },
         }
     }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use storage::{SegmentKey, SegmentWriter};
 use tokio::time::Instant;
 
+use super::error::ReplicaError;
 use super::machine::{Machine, OwnBodies, received_snapshot};
 use super::types::Snapshot;
 use crate::local::kept_free;
@@ -52,7 +53,7 @@ impl Receiver {
         machine: &dyn Machine,
         chunk: SnapshotChunk,
         now: Instant,
-    ) -> Result<Received, String> {
+    ) -> Result<Received, ReplicaError> {
         let applied = chunk.applied.unwrap_or_default();
         let source = SnapshotId {
             vote: chunk.vote.unwrap_or_default(),
@@ -62,7 +63,7 @@ impl Receiver {
         // Bodies for a later snapshot lack those that were released before it.
         let mut unfinished = match slot.take().filter(|known| known.source.index <= source.index) {
             Some(unfinished) => unfinished,
-            None => Unfinished::new(source, machine.own_bodies(source.index).map_err(text)?, now),
+            None => Unfinished::new(source, machine.own_bodies(source.index)?, now),
         };
         if unfinished.source != source {
             unfinished.source = source;
@@ -80,11 +81,7 @@ impl Receiver {
         if !chunk.is_last {
             return Ok(Received::Progress(slot.insert(unfinished).progress()));
         }
-        let bodies = unfinished
-            .bodies
-            .map(SegmentWriter::finish)
-            .transpose()
-            .map_err(text)?;
+        let bodies = unfinished.bodies.map(SegmentWriter::finish).transpose()?;
         let none = bodies.as_ref().map(OwnBodies::none);
         let records = proto::Snapshot {
             applied: Some(applied.clone()),
@@ -93,7 +90,8 @@ impl Receiver {
         let snapshot = received_snapshot(machine, &applied, records, bodies);
         // This replica's own bodies may be incomplete, so the next attempt does without them.
         *slot = snapshot.is_err().then(|| Unfinished::new(source, none, now));
-        snapshot.map(|snapshot| Received::Complete(Box::new(snapshot)))
+        let snapshot = snapshot.map_err(ReplicaError::Other)?;
+        Ok(Received::Complete(Box::new(snapshot)))
     }
 
     /// Drops an unfinished snapshot that the replica no longer needs, or that nobody continues.
@@ -118,16 +116,13 @@ impl Unfinished {
     }
 
     /// A snapshot must not fill the disk, which the node's other shards need.
-    fn require_room(&self) -> Result<(), String> {
+    fn require_room(&self) -> Result<(), ReplicaError> {
         let Some(bodies) = &self.bodies else {
             return Ok(());
         };
-        let space = bodies.space().map_err(text)?;
+        let space = bodies.space()?;
         if space.free_bytes < kept_free(space) {
-            return Err(
-                "the receiver's disk has no room for the snapshot: enlarge it, or empty its data directory"
-                    .to_owned(),
-            );
+            return Err(ReplicaError::NoRoom);
         }
         Ok(())
     }
@@ -140,22 +135,20 @@ impl Unfinished {
         }
     }
 
-    fn add(&mut self, bodies: Vec<proto::Record>, records: Vec<proto::Record>) -> Result<(), String> {
+    fn add(&mut self, bodies: Vec<proto::Record>, records: Vec<proto::Record>) -> Result<(), ReplicaError> {
         for body in bodies {
             let key = SegmentKey::try_from(&body.key[..])
                 .ok()
                 .filter(|key| Some(*key) > self.last_body);
             let (Some(key), Some(writer)) = (key, &mut self.bodies) else {
-                return Err("the snapshot has a body with an invalid key".to_owned());
+                return Err(ReplicaError::Other(
+                    "the snapshot has a body with an invalid key".to_owned(),
+                ));
             };
-            writer.put(key, &body.value).map_err(text)?;
+            writer.put(key, &body.value)?;
             self.last_body = Some(key);
         }
         self.records.extend(records);
         Ok(())
     }
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }

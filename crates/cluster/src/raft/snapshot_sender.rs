@@ -13,6 +13,7 @@ use storage::{GroupId, StorageError};
 use tokio::time::{Instant, sleep_until};
 use transport::{Channel, Peers};
 
+use super::error::ReplicaError;
 use super::machine::{Machine, SnapshotBodies, StateMachine};
 
 /// A chunk gets no further data from this size on. A thin link gets smaller ones.
@@ -41,7 +42,7 @@ struct Source {
 
 impl Transfer {
     /// Sends the snapshot, and returns the receiver's vote.
-    pub(super) async fn run(self) -> Result<proto::Vote, String> {
+    pub(super) async fn run(self) -> Result<proto::Vote, ReplicaError> {
         let header = |applied| SnapshotChunk {
             group: self.group,
             vote: Some(self.vote),
@@ -51,7 +52,7 @@ impl Transfer {
         // Ask first: a node that is away must not cost a read of the whole state.
         let mut progress = self.send(header(self.stored.machine.checkpointed())).await?;
         let opened = self.stored.blocking(|machine| machine.open_chunks()).await;
-        let (proto::Snapshot { applied, records }, bodies) = opened.map_err(|error| error.to_string())?;
+        let (proto::Snapshot { applied, records }, bodies) = opened?;
         let source = Arc::new(Source { records, bodies });
         loop {
             if let Some(vote) = progress.vote {
@@ -62,18 +63,14 @@ impl Transfer {
             let bytes_max = self.peers.bulk_bytes(self.target).min(CHUNK_BYTES_MAX);
             let chunk = header(applied.clone());
             let fill = move |machine: &dyn Machine| source.fill(machine, chunk, progress, bytes_max);
-            let chunk = self
-                .stored
-                .blocking(fill)
-                .await
-                .map_err(|error| error.to_string())?;
+            let chunk = self.stored.blocking(fill).await?;
             let pause = Duration::from_secs_f64(chunk.encoded_len() as f64 / BYTES_PER_SECOND_MAX);
             progress = self.send(chunk).await?;
             sleep_until(begun + pause).await;
         }
     }
 
-    async fn send(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, String> {
+    async fn send(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, ReplicaError> {
         let bytes = chunk.encoded_len();
         let is_last = chunk.is_last;
         let body = call_request::Body::SnapshotChunk(chunk);
@@ -86,12 +83,14 @@ impl Transfer {
                 .call_bulk(self.target, body, bytes, CHUNK_TIMEOUT)
                 .await
         };
-        match answer.map_err(|error| error.to_string())? {
+        match answer? {
             call_response::Body::SnapshotProgress(progress) => {
                 counter!("flotilla_replication_snapshot_sent_bytes_total").increment(bytes as u64);
                 Ok(progress)
             }
-            _ => Err("the peer sent an unexpected answer".to_owned()),
+            _ => Err(ReplicaError::Other(
+                "the peer sent an unexpected answer".to_owned(),
+            )),
         }
     }
 }

@@ -33,7 +33,7 @@ const READ: Delivery = Delivery {
 };
 /// Sources that are read at the same time.
 const READS_MAX: usize = 16;
-/// Pause after a round.
+/// Pause after a pass.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Filters that are checked for ended incarnations while a table is locked.
 const SWEPT_PER_BATCH: usize = 1_000;

@@ -37,7 +37,7 @@ impl Routes {
             if self.meta.group.leads() && !self.local.is_alone() && self.meta.uses_protocol(protocol::OLDEST)
             {
                 unused_since = self.retire_unused(&before).await;
-                // The next round tries again.
+                // The next pass tries again.
                 let _ = self.remove_retiring().await;
             }
         }

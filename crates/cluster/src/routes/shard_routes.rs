@@ -14,7 +14,7 @@ use crate::base::ProposeError;
 use crate::raft::RaftGroup;
 use crate::shard::{Shard, Slot, command};
 
-/// Routes of a shard that are compared with its subscriptions in one round.
+/// Routes of a shard that are compared with its subscriptions in one pass.
 const COMPARED_MAX: usize = 2_000;
 /// Time limit for a change of a shard's routes.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,10 +27,10 @@ const ANNOUNCE_COMMAND_DELAY_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Comparison {
     /// The last route in the meta group that was compared.
     last: String,
-    /// Filters without a subscription in the previous round. Their routes are removed if they have
-    /// none in this round either.
+    /// Filters without a subscription in the previous pass. Their routes are removed if they have
+    /// none in this pass either.
     idle: BTreeSet<String>,
-    /// Filters that were not announced in the previous round.
+    /// Filters that were not announced in the previous pass.
     missing: BTreeSet<String>,
 }
 
@@ -72,7 +72,7 @@ impl Routes {
         let is_overdue = filters.len() == CHANGES_MAX || filters.iter().any(|filter| before.contains(filter));
         *before = filters.iter().cloned().collect();
         if is_overdue {
-            // The next round tries again.
+            // The next pass tries again.
             let _ = self
                 .announce_shard(Unannounced {
                     shard,
@@ -83,7 +83,7 @@ impl Routes {
         }
     }
 
-    /// Removes the routes of filters that have had no subscription for a whole round. A filter that
+    /// Removes the routes of filters that have had no subscription for a whole pass. A filter that
     /// has just lost its last one may get another soon.
     async fn remove_idle(
         &self,
@@ -142,7 +142,7 @@ impl Routes {
                 .await
                 .is_ok()
         {
-            // A later round tries again.
+            // A later pass tries again.
             let _ = self
                 .commit_routes(meta_command::Command::RemoveMovedRoutes, removals)
                 .await;
@@ -247,7 +247,7 @@ impl Routes {
                 .filter(|route| state.destinations(&route.filter).is_some());
             plain.extend(unmoved.cloned());
         });
-        // After a failure a route stays, and costs useless messages. A later round removes it from
+        // After a failure a route stays, and costs useless messages. A later pass removes it from
         // the meta group. A holder has it until it fills its table again.
         self.push(&keyed);
         let _ = self.change_routes(plain).await;

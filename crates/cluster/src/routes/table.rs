@@ -11,7 +11,7 @@ use cluster_state::meta::RouteTarget;
 
 use crate::meta::Tenure;
 
-/// Removals that are remembered during a round of a fill. A further one may leave a useless route.
+/// Removals that are remembered during a pass of a fill. A further one may leave a useless route.
 const REMOVALS_MAX: usize = 100_000;
 
 /// A route of a filter.

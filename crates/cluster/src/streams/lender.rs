@@ -33,7 +33,7 @@ const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FACTS_INTERVAL: Duration = Duration::from_millis(250);
 const REQUESTS_MAX: usize = 4096;
 /// Pages that are read before further requests are taken.
-const PAGES_PER_ROUND: usize = 8;
+const PAGES_PER_PASS: usize = 8;
 /// Messages that are kept after they were read, for lending them or lending them again.
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
@@ -166,7 +166,7 @@ impl Lender {
                 self.take(request);
             }
             let due = self.expire();
-            let round = self.round().await;
+            let pass = self.pass().await;
             self.propose_settled();
             if Instant::now() >= facts_at {
                 self.tidy_up();
@@ -180,7 +180,7 @@ impl Lender {
                 }
                 continue;
             };
-            match round {
+            match pass {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => tokio::select! {
                     biased;
@@ -291,19 +291,19 @@ impl Lender {
     }
 
     /// Reads as far as members have room, and answers them. True: there is more to do.
-    async fn round(&mut self) -> Result<bool, StorageError> {
+    async fn pass(&mut self) -> Result<bool, StorageError> {
         if !self.awaited.0.is_empty() {
             return Ok(false);
         }
         let mut pages = 0;
         loop {
             self.ledger.assign();
-            if pages == PAGES_PER_ROUND || !self.ledger.wants_more() || !self.read_on().await? {
+            if pages == PAGES_PER_PASS || !self.ledger.wants_more() || !self.read_on().await? {
                 break;
             }
             pages += 1;
         }
-        let mut has_more = pages == PAGES_PER_ROUND;
+        let mut has_more = pages == PAGES_PER_PASS;
         let waiting = self.polls.iter().filter(|(_, poll)| poll.reply.is_some());
         let lendable = waiting
             .map(|(id, _)| (id, self.ledger.lendable(id)))

@@ -50,7 +50,7 @@ impl Streams {
         self.local.lifecycle.stop.run_until_cancelled(upkeep).await;
     }
 
-    /// Commands that fail are proposed again in the next round.
+    /// Commands that fail are proposed again in the next pass.
     async fn propose_all(&self, batches: impl Iterator<Item = (ShardId, Vec<ShardCommand>)>) {
         let requests = batches.map(|(shard, commands)| self.shards.request_batch(shard, commands));
         let _ = timeout(INTERVAL, join_all(requests)).await;

@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use crate::base::simulation_env;
 
-/// The time for the next round of a periodic task. It is at least half a period away, so a late
-/// round is not followed by another at once.
+/// The time for the next pass of a periodic task. It is at least half a period away, so a late
+/// pass is not followed by another at once.
 pub fn next_tick(period: Duration) -> Instant {
     let now = Instant::now();
     simulation_env::align(now + period / 2, period).unwrap_or(now + period)
@@ -32,6 +33,12 @@ impl Ticks {
     pub(crate) async fn tick(&mut self) {
         sleep_until(self.due).await;
         self.due = next_tick(self.period);
+    }
+
+    /// Waits for the next tick. False: `stop` is cancelled.
+    pub(crate) async fn tick_unless(&mut self, stop: &CancellationToken) -> bool {
+        stop.run_until_cancelled(self.tick()).await;
+        !stop.is_cancelled()
     }
 
     /// Moves the next tick. Later ones return to the common times.

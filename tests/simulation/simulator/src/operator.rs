@@ -386,12 +386,16 @@ impl Operator {
     }
 
     /// Repeats an attempt until it succeeds. Its errors are refusals.
-    async fn insist(&self, what: &str, attempt: impl AsyncFn() -> Result<Result<(), String>>) -> Result<()> {
+    async fn insist<E: ToString>(
+        &self,
+        what: &str,
+        attempt: impl AsyncFn() -> Result<Result<(), E>>,
+    ) -> Result<()> {
         let begun = Instant::now();
         loop {
             let refusal = match attempt().await {
                 Ok(Ok(())) => return Ok(()),
-                Ok(Err(reason)) => reason,
+                Ok(Err(reason)) => reason.to_string(),
                 Err(error) => error.to_string(),
             };
             ensure!(

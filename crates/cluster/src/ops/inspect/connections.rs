@@ -16,7 +16,7 @@ use super::{SLOW_REQUEST_TIMEOUT, by_client_and_filter, filter_of};
 use crate::base::ConnectionSummary;
 
 impl Ops {
-    /// A page of the subscriptions of clients whose sessions are not kept in a shard, with their
+    /// A page of the subscriptions of clients whose sessions are not persistent, with their
     /// nodes. Also returns the nodes that did not answer.
     pub async fn connected_subscriptions(
         &self,

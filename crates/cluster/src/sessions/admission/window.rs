@@ -27,11 +27,11 @@ pub(super) struct Window {
     min: usize,
     /// Duration of a commit that the CONNECTs themselves do not delay.
     baseline: Duration,
-    /// Number of commits in this round. A round has as many as the window.
+    /// Number of commits in this batch. A batch has as many as the window.
     commits: usize,
-    /// The fastest commit of this round.
+    /// The fastest commit of this batch.
     fastest: Duration,
-    /// Number of SUBSCRIBEs that have ended in this round.
+    /// Number of SUBSCRIBEs that have ended in this batch.
     subscribes: u32,
     /// Total duration of these SUBSCRIBEs.
     subscribes_took: Duration,
@@ -91,17 +91,17 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// The sizes in twenty rounds of a storm, after a quiet time with commits of 2 ms.
+    /// The sizes in twenty batches of a storm, after a quiet time with commits of 2 ms.
     fn sizes(commit_ms: impl Fn(usize) -> usize) -> Vec<usize> {
         let mut window = Window::new(16);
         (0..1000).for_each(|_| window.record(Duration::from_millis(2), false));
         assert_eq!(window.size(), 64, "it grows only while CONNECTs wait");
-        let round = |_| {
+        let batch = |_| {
             let size = window.size();
             (0..size).for_each(|_| window.record(Duration::from_millis(commit_ms(size) as u64), true));
             size
         };
-        (0..20).map(round).collect()
+        (0..20).map(batch).collect()
     }
 
     #[test]

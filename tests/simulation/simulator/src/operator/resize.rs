@@ -49,7 +49,8 @@ impl Operator {
     pub(super) async fn scale_in(&mut self, to: usize) -> Result<()> {
         let nodes = self.world.installed();
         let step = move |cluster: Cluster| async move {
-            match cluster.ops().scale_in_step(to, true).await?.state {
+            let plan = cluster.ops().scale_in_step(to, true).await;
+            match plan.map_err(|refusal| refusal.to_string())?.state {
                 ScaleInState::Done => Ok(()),
                 state => Err(format!("{state:?}")),
             }

@@ -1,0 +1,31 @@
+//! The errors of a replica.
+
+use openraft::error::{Fatal, RaftError};
+
+use super::types::TypeConfig;
+
+/// Reason why a replica has not completed a request.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplicaError {
+    #[error("this replica has promised its leader to elect no other")]
+    Promised,
+    #[error("the receiver's disk has no room for the snapshot: enlarge it, or empty its data directory")]
+    NoRoom,
+    #[error(transparent)]
+    Ended(#[from] Fatal<TypeConfig>),
+    #[error(transparent)]
+    Raft(#[from] RaftError<TypeConfig>),
+    #[error(transparent)]
+    Wait(#[from] openraft::metrics::WaitError),
+    #[error(transparent)]
+    Storage(#[from] storage::StorageError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Peer(#[from] transport::PeerError),
+    /// A failure that is only logged, here or by the peer.
+    #[error("{0}")]
+    Other(String),
+}
