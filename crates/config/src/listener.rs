@@ -119,11 +119,15 @@ impl Listener {
 
     /// Whether a client's certificate can take the place of a password.
     pub fn logs_in_by_certificate(&self, auth: &Auth) -> bool {
-        let order = match self.auth_order.is_empty() {
-            true => &auth.order,
-            false => &self.auth_order,
-        };
-        order.contains(&AuthMethod::Certificate)
+        self.uses_method(auth, AuthMethod::Certificate)
+    }
+
+    /// Whether the method is in the listener's own order or, without one, in that of `auth`.
+    pub fn uses_method(&self, auth: &Auth, method: AuthMethod) -> bool {
+        if self.auth_order.is_empty() {
+            return auth.order.contains(&method);
+        }
+        self.auth_order.contains(&method)
     }
 
     /// Whether a proxy at this address may report the addresses of clients.
@@ -163,7 +167,7 @@ impl Listener {
     }
 
     /// Whether all clients are on this machine. A proxy may forward remote clients.
-    fn is_for_this_machine(&self) -> bool {
+    pub fn is_for_this_machine(&self) -> bool {
         self.bind.ip().is_loopback() && !self.is_proxied()
     }
 
@@ -227,14 +231,18 @@ impl Listener {
         }
     }
 
-    fn check_certificates(&self, path: &str, problems: &mut Vec<Problem>) {
-        let files = [
+    /// The TLS files, each with its key.
+    pub fn tls_files(&self) -> [(&'static str, &Option<PathBuf>); 4] {
+        [
             ("cert", &self.cert),
             ("key", &self.key),
             ("client_ca", &self.client_ca),
             ("client_crl", &self.client_crl),
-        ];
-        for (key, file) in files {
+        ]
+    }
+
+    fn check_certificates(&self, path: &str, problems: &mut Vec<Problem>) {
+        for (key, file) in self.tls_files() {
             let needed = self.protocol.is_encrypted() && matches!(key, "cert" | "key");
             if needed && file.is_none() {
                 let message = format!(

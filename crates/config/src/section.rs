@@ -87,43 +87,37 @@ pub(super) trait Value {
     fn show(&self) -> Option<String>;
 }
 
-macro_rules! shown_plain {
-    ($($type:ty => $kind:literal),*) => {$(
+/// Implements [`Value`] from the name of the kind and the expression that shows a value.
+macro_rules! value {
+    ($($type:ty),* => $kind:expr, |$value:pat_param| $shown:expr) => {$(
         impl Value for $type {
             fn kind() -> String {
                 $kind.to_owned()
             }
 
             fn show(&self) -> Option<String> {
-                Some(self.to_string())
+                let $value = self;
+                $shown
             }
         }
     )*};
 }
 
-macro_rules! shown_quoted {
-    ($($type:ty => $kind:literal, $display:ident);*) => {$(
-        impl Value for $type {
-            fn kind() -> String {
-                $kind.to_owned()
-            }
+value!(bool => "true or false", |flag| Some(flag.to_string()));
+value!(u8, u16, u32 => "number", |number| Some(number.to_string()));
+value!(String => "text", |text| Some(quoted(text)));
+value!(PathBuf => "path", |path| Some(quoted(path.display())));
+value!(SocketAddr => "address:port", |address| Some(quoted(address)));
+value!(TimeSpan => "duration", |span| Some(quoted(span)));
+value!(ByteSize => "size", |size| Some(quoted(size)));
+value!(Cidr => "address block", |block| Some(quoted(block)));
+value!(BTreeMap<String, TenantQuotas> => "table of quotas", |all| all.is_empty().then(|| "{}".to_owned()));
+value!(Token => "text", |_secret| None);
+value!(AuthHttp, ClusterTls => SUBSECTION, |_| None);
 
-            fn show(&self) -> Option<String> {
-                Some(format!("\"{}\"", self.$display()))
-            }
-        }
-    )*};
+fn quoted(value: impl fmt::Display) -> String {
+    format!("\"{value}\"")
 }
-
-shown_plain!(bool => "true or false", u8 => "number", u16 => "number", u32 => "number");
-shown_quoted!(
-    String => "text", as_str;
-    PathBuf => "path", display;
-    SocketAddr => "address:port", to_string;
-    TimeSpan => "duration", to_string;
-    ByteSize => "size", to_string;
-    Cidr => "address block", to_string
-);
 
 impl Value for BTreeMap<String, String> {
     fn kind() -> String {
@@ -139,44 +133,8 @@ impl Value for BTreeMap<String, String> {
     }
 }
 
-impl Value for BTreeMap<String, TenantQuotas> {
-    fn kind() -> String {
-        "table of quotas".to_owned()
-    }
-
-    fn show(&self) -> Option<String> {
-        self.is_empty().then(|| "{}".to_owned())
-    }
-}
-
-impl Value for Token {
-    fn kind() -> String {
-        "text".to_owned()
-    }
-
-    fn show(&self) -> Option<String> {
-        None
-    }
-}
-
 /// [`Key::kind`] of a nested section, which has a reference entry of its own.
 const SUBSECTION: &str = "section";
-
-macro_rules! subsection {
-    ($($type:ty),*) => {$(
-        impl Value for $type {
-            fn kind() -> String {
-                SUBSECTION.to_owned()
-            }
-
-            fn show(&self) -> Option<String> {
-                None
-            }
-        }
-    )*};
-}
-
-subsection!(AuthHttp, ClusterTls);
 
 /// Removes nested sections from the keys of a section.
 pub(super) fn plain_keys(mut keys: Vec<Key>) -> Vec<Key> {
