@@ -75,17 +75,18 @@ pub(crate) fn of_disagreements(hold: Option<Hold>, differences: &[SettingDiffere
 /// Alarms about the certificates, authorities and revocation lists of a member.
 pub(crate) fn of_certificates(member: &str, notices: &[CertificateNotice]) -> Vec<Alarm> {
     let alarms = notices.iter().map(|notice| {
-        let (severity, name, runbook) = match notice.is_unusable {
-            true => (
+        let (severity, name, runbook) = if notice.is_unusable {
+            (
                 Severity::Critical,
                 "certificate_unusable",
                 "FlotillaCertificateUnusable",
-            ),
-            false => (
+            )
+        } else {
+            (
                 Severity::Warning,
                 "certificate_expires",
                 "FlotillaCertificateExpiresSoon",
-            ),
+            )
         };
         let title = format!("{member}: {}", notice.title);
         alarm(severity, name, runbook, title, format!("{}.", notice.text))

@@ -194,9 +194,10 @@ impl Connection {
         self.is_closed = self.is_closed
             || self.idle.as_mut().poll(context).is_ready()
             || Pin::new(&mut self.replaced).poll(context).is_ready();
-        match self.is_closed {
-            true => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            false => Poll::Pending,
+        if self.is_closed {
+            Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+        } else {
+            Poll::Pending
         }
     }
 }

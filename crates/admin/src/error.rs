@@ -22,6 +22,21 @@ pub(crate) enum AdminError {
     Unavailable(String),
 }
 
+impl AdminError {
+    pub(crate) fn invalid(reason: impl ToString) -> Self {
+        Self::Invalid(reason.to_string())
+    }
+
+    pub(crate) fn unavailable(reason: impl ToString) -> Self {
+        Self::Unavailable(reason.to_string())
+    }
+
+    /// A cursor that the API has not issued. `unit` is "page" or "part".
+    pub(crate) fn wrong_cursor(unit: &str) -> Self {
+        Self::Invalid(format!("`after` is not the `next` value of a previous {unit}"))
+    }
+}
+
 impl IntoResponse for AdminError {
     fn into_response(self) -> Response {
         let (status, reason) = match self {

@@ -137,10 +137,8 @@ impl fmt::Display for Probe {
     /// endpoints.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, passed) in &self.checks {
-            match passed {
-                true => writeln!(f, "[+]{name} ok")?,
-                false => writeln!(f, "[-]{name} failed")?,
-            }
+            let (sign, result) = if *passed { ("+", "ok") } else { ("-", "failed") };
+            writeln!(f, "[{sign}]{name} {result}")?;
         }
         if let Some(note) = &self.note {
             writeln!(f, "[!]{note}")?;

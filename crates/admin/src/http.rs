@@ -70,12 +70,12 @@ impl<T: Serialize> IntoResponse for Json<T> {
 
 /// Checks the number of messages or lines in a request.
 pub(crate) fn check_count(count: usize, what: &str) -> Result<(), AdminError> {
-    match count <= ITEMS_MAX {
-        true => Ok(()),
-        false => Err(AdminError::Invalid(format!(
+    if count > ITEMS_MAX {
+        return Err(AdminError::Invalid(format!(
             "{count} {what} in one request, only {ITEMS_MAX} are allowed: split them into several requests"
-        ))),
+        )));
     }
+    Ok(())
 }
 
 /// The status of a request with several items. If they failed for different reasons, a problem of

@@ -117,7 +117,8 @@ impl Admin {
         let address = listener.local_addr()?;
         let (stop, mut stopping) = watch::channel(false);
 
-        let (node, history) = (NodeCell::default(), history::Recorder::default());
+        let node = NodeCell::default();
+        let history = history::Recorder::default();
         let shared = Shared {
             health,
             node: Arc::clone(&node),

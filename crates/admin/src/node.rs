@@ -19,7 +19,26 @@ use crate::BuildInfo;
 use crate::error::AdminError;
 
 /// The broker, shared by all handlers. `None` once the shutdown has begun.
-pub type SharedBroker = Arc<RwLock<Option<Broker>>>;
+#[derive(Clone)]
+pub struct SharedBroker(Arc<RwLock<Option<Broker>>>);
+
+impl SharedBroker {
+    /// Shares a running broker.
+    pub fn new(broker: Broker) -> Self {
+        Self(Arc::new(RwLock::new(Some(broker))))
+    }
+
+    /// Calls `ask` with the broker. `None` once it has been taken.
+    pub fn with<T>(&self, ask: impl FnOnce(&Broker) -> T) -> Option<T> {
+        let broker = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        broker.as_ref().map(ask)
+    }
+
+    /// Takes the broker out for its shutdown.
+    pub fn take(&self) -> Option<Broker> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
 
 /// Set once the node has started.
 pub(crate) type NodeCell = Arc<OnceLock<Arc<Node>>>;
@@ -66,7 +85,7 @@ impl FromRequestParts<NodeCell> for ThisNode {
 
     async fn from_request_parts(_: &mut Parts, cell: &NodeCell) -> Result<Self, AdminError> {
         let node = cell.get().map(|node| Self(Arc::clone(node)));
-        node.ok_or_else(|| AdminError::Unavailable("the node is still starting".to_owned()))
+        node.ok_or_else(|| AdminError::unavailable("the node is still starting"))
     }
 }
 
@@ -80,13 +99,13 @@ impl Deref for ThisNode {
 
 impl Node {
     pub(crate) fn broker(&self) -> RwLockReadGuard<'_, Option<Broker>> {
-        self.broker.read().unwrap_or_else(PoisonError::into_inner)
+        self.broker.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls `ask` with the broker. Fails if the node is stopping.
     pub(crate) fn with_broker<T>(&self, ask: impl FnOnce(&Broker) -> T) -> Result<T, AdminError> {
-        let answer = self.broker().as_ref().map(ask);
-        answer.ok_or_else(|| AdminError::Unavailable("the node is stopping".to_owned()))
+        let answer = self.broker.with(ask);
+        answer.ok_or_else(|| AdminError::unavailable("the node is stopping"))
     }
 
     pub(crate) fn operator(&self) -> Result<Operator, AdminError> {
@@ -96,10 +115,10 @@ impl Node {
     /// Like `operator`, but only while the node serves clients.
     pub(crate) fn ready(&self) -> Result<Operator, AdminError> {
         let operator = self.operator()?;
-        match operator.cluster().is_ready() {
-            true => Ok(operator),
-            false => Err(not_ready(operator.cluster(), "this node is not ready")),
+        if !operator.cluster().is_ready() {
+            return Err(not_ready(operator.cluster(), "this node is not ready"));
         }
+        Ok(operator)
     }
 
     pub(crate) fn name(&self) -> String {
@@ -108,6 +127,16 @@ impl Node {
 
     pub(crate) fn covers_all(&self, operator: &Operator) -> Covers {
         self.covers(operator, operator.cluster().shards().count().into())
+    }
+
+    /// A page without notes that covers all shards.
+    pub(crate) fn page<T>(&self, operator: &Operator, items: Vec<T>, next: Option<String>) -> api::Page<T> {
+        api::Page {
+            items,
+            covers: self.covers_all(operator),
+            next,
+            notes: Vec::new(),
+        }
     }
 
     pub(crate) fn covers(&self, operator: &Operator, shards: usize) -> Covers {
@@ -149,12 +178,16 @@ impl MemberNames {
         self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
 
+    /// One note for each member that did not respond.
+    pub(crate) fn silence_notes(&self, silent: Vec<NodeId>, missing: &str) -> Vec<String> {
+        let note = |node| format!("{} did not respond: {missing} are missing.", self.get(node));
+        silent.into_iter().map(note).collect()
+    }
+
     /// Finds a member by its name or its formatted id.
     pub(crate) fn find(&self, wanted: &str) -> Option<NodeId> {
-        let mut found = self
-            .0
-            .iter()
-            .filter(|(node, name)| *name == wanted || node.to_string() == wanted);
-        found.next().map(|(node, _)| *node)
+        let mut members = self.0.iter();
+        let (node, _) = members.find(|(node, name)| *name == wanted || node.to_string() == wanted)?;
+        Some(*node)
     }
 }

@@ -30,17 +30,13 @@ pub(crate) fn write_build_info(text: &mut String, build: &BuildInfo) {
 /// Appends the values from `/proc`, and the uptime.
 pub(crate) fn write_metrics(text: &mut String, uptime: Duration) {
     let process = metrics_process::collector::collect();
-    let (name, help) = (
-        "flotilla_uptime_seconds",
-        "Seconds since the start of the process.",
-    );
-    sample(text, (name, "gauge", help), Some(uptime.as_secs_f64()));
-    let (name, help) = (
-        "process_cpu_seconds_total",
-        "User and system CPU time in seconds.",
-    );
-    sample(text, (name, "counter", help), process.cpu_seconds_total);
-    let mut gauge = |name, help, value| sample(text, (name, "gauge", help), value);
+    let name = "flotilla_uptime_seconds";
+    let help = "Seconds since the start of the process.";
+    sample(text, name, "gauge", help, Some(uptime.as_secs_f64()));
+    let name = "process_cpu_seconds_total";
+    let help = "User and system CPU time in seconds.";
+    sample(text, name, "counter", help, process.cpu_seconds_total);
+    let mut gauge = |name, help, value| sample(text, name, "gauge", help, value);
     gauge(
         "process_resident_memory_bytes",
         "Resident memory in bytes.",
@@ -105,7 +101,7 @@ pub(crate) fn write_runtime(text: &mut String, runtime: &RuntimeMetrics) {
         ),
     ];
     for (name, kind, help, value) in samples {
-        sample(text, (name, kind, help), Some(value));
+        sample(text, name, kind, help, Some(value));
     }
 }
 
@@ -115,7 +111,7 @@ pub(crate) fn head(text: &mut String, name: &str, kind: &str, help: &str) {
 }
 
 /// Appends a metric without labels, if it has a value.
-pub(crate) fn sample(text: &mut String, (name, kind, help): (&str, &str, &str), value: Option<impl Display>) {
+pub(crate) fn sample(text: &mut String, name: &str, kind: &str, help: &str, value: Option<impl Display>) {
     if let Some(value) = value {
         head(text, name, kind, help);
         let _ = writeln!(text, "{name} {value}");

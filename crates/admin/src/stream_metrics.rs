@@ -97,32 +97,26 @@ const FAMILIES: [Family; 10] = [
 pub(crate) fn write(text: &mut String, operator: &Operator) {
     let streams = operator.cluster().streams();
     // A node without a lease may still believe that it leads, while another one has taken over.
-    let known = match operator.cluster().is_ready() {
-        true => streams.all(),
-        false => Vec::new(),
+    let known = if operator.cluster().is_ready() {
+        streams.all()
+    } else {
+        Vec::new()
     };
     render(text, &known, &streams.local_facts(), operator.now_ms());
     let help = "Groups with persistent members that get no backlog, because the cluster or their tenant has too many.";
     let lacking = operator.groups_without_backlog().len() as u64;
-    sample(
-        text,
-        ("flotilla_stream_groups_without_backlog", "gauge", help),
-        Some(lacking),
-    );
+    let name = "flotilla_stream_groups_without_backlog";
+    sample(text, name, "gauge", help, Some(lacking));
 }
 
 fn render(text: &mut String, streams: &[Arc<Stream>], local: &NodeStreams, now_ms: u64) {
     let used: u64 = local.partitions.iter().map(|facts| facts.bytes).sum();
     let help = "Size of all partitions of streams and groups that this node has a replica of.";
-    sample(
-        text,
-        ("flotilla_stream_disk_used_bytes", "gauge", help),
-        Some(used),
-    );
+    sample(text, "flotilla_stream_disk_used_bytes", "gauge", help, Some(used));
     let help = "Space for all streams and groups on this node, from `queues.disk_bytes_max`.";
     // 0: the node has not measured its volume yet.
     let limit = Some(local.bytes_max).filter(|bytes| *bytes > 0);
-    sample(text, ("flotilla_stream_disk_limit_bytes", "gauge", help), limit);
+    sample(text, "flotilla_stream_disk_limit_bytes", "gauge", help, limit);
 
     let partitions = led_partitions(streams, local, now_ms);
     let labels: Vec<String> = partitions.iter().map(Partition::labels).collect();

@@ -176,9 +176,12 @@ fn with_bold_code(line: &str) -> Vec<Inline> {
 
 /// Writes characters outside ASCII as escapes, since troff does not read UTF-8.
 fn to_ascii(page: &str) -> String {
-    let escaped = |character: char| match character.is_ascii() {
-        true => character.to_string(),
-        false => format!("\\[u{:04X}]", u32::from(character)),
+    let escaped = |character: char| {
+        if character.is_ascii() {
+            character.to_string()
+        } else {
+            format!("\\[u{:04X}]", u32::from(character))
+        }
     };
     page.chars().map(escaped).collect()
 }

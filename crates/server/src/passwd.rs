@@ -15,9 +15,10 @@ pub(crate) fn run(arguments: &PasswdArguments) -> anyhow::Result<()> {
     let _lock = edited_file::lock(&arguments.file);
     let (path, user) = (&arguments.file, &arguments.user);
     check_user_name(user).map_err(anyhow::Error::msg)?;
-    let text = match path.exists() || arguments.delete {
-        true => text_file::read_regular(path)?,
-        false => String::new(),
+    let text = if path.exists() || arguments.delete {
+        text_file::read_regular(path)?
+    } else {
+        String::new()
     };
     let text = if arguments.delete {
         let (text, was_there) = without_user(&text, user);

@@ -26,9 +26,10 @@ pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
         disk.cluster_id()
     );
     for (member, is_this) in disk.members() {
-        let fate = match is_this {
-            true => "this node: becomes the only member",
-            false => "will be removed; it can never rejoin with its old data",
+        let fate = if is_this {
+            "this node: becomes the only member"
+        } else {
+            "will be removed; it can never rejoin with its old data"
         };
         println!("  {} ({}): {fate}", member.name, member.node_id());
     }

@@ -87,7 +87,7 @@ impl Reloader {
         tokio::spawn(expiry::watch(Arc::clone(&certificates)));
         Self {
             flags,
-            declarer: Declarer::start(config.streams.clone(), Arc::clone(&broker)),
+            declarer: Declarer::start(config.streams.clone(), broker.clone()),
             integrations,
             broker,
             log,
@@ -195,7 +195,8 @@ impl Reloader {
         let secrets =
             tokio::task::spawn_blocking(move || (tokens::read(&config.admin), read_integrations(&config)));
         let (access, definitions) = secrets.await.map_err(|error| error.to_string())?;
-        let (access, definitions) = (access.map_err(|error| format!("{error:#}"))?, definitions?);
+        let access = access.map_err(|error| format!("{error:#}"))?;
+        let definitions = definitions?;
         if self.tokens.are_required() && !access.has_tokens() {
             return Err(
                 "removing the last API token requires a restart: without tokens, everybody on this \
@@ -207,10 +208,7 @@ impl Reloader {
             state.retry_at_s = error.retry_at_s;
             error.problems
         })?;
-        let reload = {
-            let broker = self.broker.read().unwrap_or_else(PoisonError::into_inner);
-            broker.as_ref().map(Broker::reload)
-        };
+        let reload = self.broker.with(Broker::reload);
         reload.ok_or("the node is stopping")?.await?;
         // The point of no return: the new values are valid, and the broker uses them.
         self.certificates.apply(renewal);
@@ -235,7 +233,8 @@ impl Reloader {
 
     /// Reads and verifies the TLS files of the node, and the key pair of the admin listener.
     async fn read_certificates(&self) -> Result<(Renewal, Option<CertifiedKey>), RenewalError> {
-        let (certificates, admin) = (Arc::clone(&self.certificates), self.admin_certificate.clone());
+        let certificates = Arc::clone(&self.certificates);
+        let admin = self.admin_certificate.clone();
         let reading = tokio::task::spawn_blocking(move || {
             let admin_key = admin.map(|admin| admin.read_again()).transpose()?;
             Ok((certificates.read_again(certificates::now_s())?, admin_key))
@@ -248,10 +247,8 @@ impl Reloader {
 
     /// Whether this node belongs to a cluster that has formed.
     fn has_cluster(&self) -> bool {
-        let broker = self.broker.read().unwrap_or_else(PoisonError::into_inner);
-        broker
-            .as_ref()
-            .is_some_and(|broker| !broker.cluster().ops().status().members.is_empty())
+        let cluster = self.broker.with(Broker::cluster);
+        cluster.is_some_and(|cluster| !cluster.ops().status().members.is_empty())
     }
 
     /// Applies the new values of the changed keys. Keys that require a restart keep their old
@@ -268,14 +265,7 @@ impl Reloader {
             files_limit::raise(new.limits.connections_max);
         }
         state.config.adopt(new);
-        if let Some(broker) = self
-            .broker
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-        {
-            broker.set_limits(new);
-        }
+        self.broker.with(|broker| broker.set_limits(new));
         let is_changed = |setting: &Setting| changed.contains(&path(setting));
         let mut settings = self.settings.write().unwrap_or_else(PoisonError::into_inner);
         let (blocks, others): (Vec<_>, Vec<_>) = loaded.settings().into_iter().partition(is_of_block);
@@ -327,13 +317,10 @@ fn changed_keys(shown: &[Setting], state: &State, loaded: &Loaded) -> Vec<String
     changed.extend(shown.iter().filter(gone).map(path));
     changed.retain(|key| !key.starts_with("integrations."));
     for (name, new) in &loaded.config.integrations {
-        let (section, old) = (
-            format!("integrations.{name}."),
-            state.config.integrations.get(name),
-        );
+        let old = state.config.integrations.get(name);
         // The defaults of an entry that comes or goes are no news.
         let keys = new.keys_unlike(old.unwrap_or(&Integration::default()));
-        changed.extend(keys.into_iter().map(|key| format!("{section}{key}")));
+        changed.extend(keys.into_iter().map(|key| format!("integrations.{name}.{key}")));
     }
     let removed = state
         .config
@@ -385,10 +372,7 @@ fn is_reloadable(key: &str) -> bool {
 
 /// The node's time in seconds since the Unix epoch. 0 if the node has stopped.
 fn now_s(broker: &SharedBroker) -> u64 {
-    let broker = broker.read().unwrap_or_else(PoisonError::into_inner);
-    broker
-        .as_ref()
-        .map_or(0, |broker| broker.operator().wall_ms() / 1000)
+    broker.with(|broker| broker.operator().wall_ms()).unwrap_or(0) / 1000
 }
 
 fn path(setting: &Setting) -> String {

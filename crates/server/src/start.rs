@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::os::unix::process::CommandExt;
 use std::pin::pin;
 use std::process::Command;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use admin::{Admin, Health, Node, Process, SharedBroker, TlsCertificate};
@@ -132,7 +132,8 @@ async fn serve(
     let certificate = TlsCertificate::open(&loaded.config.admin)?;
     let admin = start_admin(&loaded, &health, certificate.as_ref()).await?;
     report.admin_listens(&admin);
-    let (settings, mut config) = (loaded.settings(), loaded.config);
+    let settings = loaded.settings();
+    let mut config = loaded.config;
     config.admin.bind = admin.address();
     let definitions = read_integrations(&config).map_err(anyhow::Error::msg)?;
     let broker = match start_broker(config.clone(), &mut stop_signals).await? {
@@ -144,11 +145,11 @@ async fn serve(
     report.broker_listens(&broker);
     let listeners = listener_views(&config, &broker);
     let certificates = (broker.operator().certificates(), certificate);
-    let broker: SharedBroker = Arc::new(RwLock::new(Some(broker)));
+    let broker = SharedBroker::new(broker);
     let reloader = Arc::new(Reloader::new(
         flags,
         (config.clone(), settings, stamps),
-        (Arc::clone(&broker), Arc::clone(&integrations)),
+        (broker.clone(), Arc::clone(&integrations)),
         Arc::clone(&log),
         admin.tokens(),
         certificates,
@@ -156,14 +157,14 @@ async fn serve(
     tokio::spawn(Arc::clone(&reloader).watch(config.node.watch_files.get()));
     let stop_timeout = config.node.stop_timeout.get();
     admin.serve(Node {
-        broker: Arc::clone(&broker),
+        broker: broker.clone(),
         config,
         listeners,
         process: process(&log, &reloader, &integrations),
         build: BUILD,
         started,
     });
-    report.finish(Arc::clone(&broker));
+    report.finish(broker.clone());
     set_health_checks(&health, &broker, &integrations);
     systemd.ready();
 
@@ -321,40 +322,25 @@ fn listener_views(config: &Config, broker: &Broker) -> Vec<ListenerView> {
 
 /// Connects the health checks to the broker. They fail as soon as the shutdown has removed it.
 fn set_health_checks(health: &Health, broker: &SharedBroker, integrations: &Arc<Integrations>) {
-    let (watched, integrations) = (Arc::clone(broker), Arc::clone(integrations));
-    health.set_ready_check(move || {
-        let broker = watched.read().unwrap_or_else(PoisonError::into_inner);
-        broker.as_ref().is_some_and(Broker::is_ready) && integrations.are_declared()
-    });
-    let watched = Arc::clone(broker);
-    health.set_overload_check(move || {
-        let broker = watched.read().unwrap_or_else(PoisonError::into_inner);
-        broker.as_ref().map_or(0, Broker::overload_level)
-    });
-    let watched = Arc::clone(broker);
-    health.set_hold_check(move || {
-        let broker = watched.read().unwrap_or_else(PoisonError::into_inner);
-        Some(broker.as_ref()?.cluster().hold()?.reason().to_owned())
-    });
-    let watched = Arc::clone(broker);
-    health.set_drain_check(move || {
-        let broker = watched.read().unwrap_or_else(PoisonError::into_inner);
-        broker.as_ref().is_some_and(Broker::is_draining)
-    });
+    let integrations = Arc::clone(integrations);
+    let watched = broker.clone();
+    health
+        .set_ready_check(move || watched.with(Broker::is_ready) == Some(true) && integrations.are_declared());
+    let watched = broker.clone();
+    health.set_overload_check(move || watched.with(Broker::overload_level).unwrap_or(0));
+    let watched = broker.clone();
+    health.set_hold_check(move || Some(watched.with(Broker::cluster)?.hold()?.reason().to_owned()));
+    let watched = broker.clone();
+    health.set_drain_check(move || watched.with(Broker::is_draining) == Some(true));
 }
 
 /// Drains the clients and shuts the broker down. The API can still reach it while it drains.
 async fn stop_broker(shared: &SharedBroker, integrations: &Integrations) {
-    let draining = {
-        let broker = shared.read().unwrap_or_else(PoisonError::into_inner);
-        broker.as_ref().map(Broker::drain_to_stop)
-    };
-    if let Some(draining) = draining {
+    if let Some(draining) = shared.with(Broker::drain_to_stop) {
         draining.await;
     }
     integrations.shutdown().await;
-    let broker = shared.write().unwrap_or_else(PoisonError::into_inner).take();
-    if let Some(broker) = broker {
+    if let Some(broker) = shared.take() {
         broker.shutdown().await;
     }
 }

@@ -1,7 +1,6 @@
 //! Declares the `[[streams]]` of the configuration in the cluster: once the node is ready, and after
 //! each reload. It is never repeated in between, so nodes with different files do not fight.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use admin::SharedBroker;
@@ -108,7 +107,8 @@ async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gau
 /// Retries while the cluster is unavailable. False: the cluster has refused it. `None`: the node has
 /// stopped.
 async fn declare_when_possible(stream: &Stream, broker: &SharedBroker) -> Option<bool> {
-    let (name, mut has_warned) = (stream.cluster_name(), false);
+    let name = stream.cluster_name();
+    let mut has_warned = false;
     loop {
         let cluster = ready_cluster(broker).await?;
         match cluster.streams().declare(&name, declaration(stream)).await {
@@ -135,10 +135,7 @@ async fn declare_when_possible(stream: &Stream, broker: &SharedBroker) -> Option
 /// Waits until the node is ready. `None`: it has stopped.
 async fn ready_cluster(broker: &SharedBroker) -> Option<Cluster> {
     loop {
-        let cluster = {
-            let broker = broker.read().unwrap_or_else(PoisonError::into_inner);
-            broker.as_ref().map(Broker::cluster)?
-        };
+        let cluster = broker.with(Broker::cluster)?;
         if cluster.is_ready() {
             return Some(cluster);
         }

@@ -25,7 +25,8 @@ impl Backlogs {
         let groups = streams.iter().filter(|stream| stream.is_group());
         let mut groups: Vec<_> = groups.map(|group| (&group.name, census.backlog(group))).collect();
         groups.sort_by_key(|(_, backlog)| Reverse(*backlog));
-        let (mut largest, mut name_bytes) = (BTreeMap::new(), 0);
+        let mut largest = BTreeMap::new();
+        let mut name_bytes = 0;
         for (name, backlog) in groups.iter().take(GROUPS_MAX) {
             if let Some(backlog @ 1..) = *backlog
                 && name_bytes + name.len() <= NAME_BYTES_MAX

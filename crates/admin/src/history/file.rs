@@ -37,7 +37,8 @@ pub(super) async fn load(path: &Path) -> Vec<Sample> {
 
 /// Saves each new sample. Logs the first of successive failures.
 pub(super) async fn save_changes(path: &Path, mut samples: watch::Receiver<Samples>) {
-    let (mut writer, mut failing) = (Writer::default(), false);
+    let mut writer = Writer::default();
+    let mut failing = false;
     while samples.changed().await.is_ok() {
         let saved = writer.save(path, &samples).await;
         if let Err(error) = &saved

@@ -9,7 +9,8 @@ const INCIDENTS_MAX: usize = 200;
 
 /// The incidents in these samples, newest first.
 pub(super) fn of(samples: &Samples) -> Vec<Incident> {
-    let (mut incidents, mut open) = (Vec::new(), Vec::<Incident>::new());
+    let mut incidents = Vec::new();
+    let mut open = Vec::<Incident>::new();
     for sample in samples {
         let has_ended =
             |incident: &mut Incident| !sample.alarms.iter().any(|alarm| is_same(alarm, &incident.alarm));

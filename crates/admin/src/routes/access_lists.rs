@@ -87,7 +87,8 @@ impl Lists {
 
     /// Finds the ways in which a change widens access. It may take bans out of the change.
     async fn review(&self, mut change: ChangeAccess) -> Result<(ChangeAccess, Review), AdminError> {
-        let (now_ms, around) = (self.now_ms(), self.around.clone());
+        let now_ms = self.now_ms();
+        let around = self.around.clone();
         let affected = self
             .cluster
             .read_access(|state| Affected::read(state, &change, now_ms));
@@ -96,9 +97,7 @@ impl Lists {
             let review = affected.review(&mut change, &around);
             (change, review)
         });
-        reviewed
-            .await
-            .map_err(|error| AdminError::Unavailable(error.to_string()))
+        reviewed.await.map_err(AdminError::unavailable)
     }
 
     /// Reviews a change and commits it, unless the review objects.
@@ -174,8 +173,7 @@ async fn on_worker<T: Send + 'static>(
         let _permit = permit;
         work().map_err(invalid)
     });
-    done.await
-        .map_err(|error| AdminError::Unavailable(error.to_string()))?
+    done.await.map_err(AdminError::unavailable)?
 }
 
 /// Fills a page with the entries that `select` accepts. It ends early after `SEARCHED_MAX` entries.
@@ -185,7 +183,9 @@ fn page<'a, E, T>(
     query: &ListQuery,
     select: impl Fn(&str, E) -> Option<T>,
 ) -> ListPage<T> {
-    let (mut items, mut last, mut next) = (Vec::new(), "", None);
+    let mut items = Vec::new();
+    let mut last = "";
+    let mut next = None;
     for (searched, (key, entry)) in entries.enumerate() {
         if searched == SEARCHED_MAX || items.len() == limit_of(query.limit) {
             next = Some(last.to_owned());

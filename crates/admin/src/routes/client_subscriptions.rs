@@ -33,7 +33,7 @@ async fn subscribe_client(
 ) -> Result<Warned<NoContent>, AdminError> {
     let qos = request.qos.unwrap_or(1);
     if qos > 2 {
-        return Err(AdminError::Invalid("`qos` must be 0, 1 or 2".to_owned()));
+        return Err(AdminError::invalid("`qos` must be 0, 1 or 2"));
     }
     change(&this, &client, &request.filter, Some(qos.into())).await?;
     info!(target: "audit", event = "client subscribed", client_id = ?client, filter = ?request.filter, qos);
@@ -69,8 +69,8 @@ async fn change(this: &Node, client: &str, filter: &str, qos: Option<u32>) -> Re
     changed.map_err(|error| match error {
         ChangeError::NotFound(reason) => AdminError::NotFound(format!("client `{client}` {reason}")),
         ChangeError::Refused(reason) => AdminError::Invalid(reason),
-        ChangeError::Unconfirmed => AdminError::Unavailable(
-            "the change was not confirmed, and the client may have reconnected: try again".to_owned(),
+        ChangeError::Unconfirmed => AdminError::unavailable(
+            "the change was not confirmed, and the client may have reconnected: try again",
         ),
     })
 }

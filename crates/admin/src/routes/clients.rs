@@ -40,15 +40,13 @@ pub(super) fn routes() -> Routes {
 )]
 async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page<ClientView>> {
     let operator = this.operator()?;
-    let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
-    let node = match &query.node {
-        None => None,
-        Some(wanted) => Some(
-            names
-                .find(wanted)
-                .ok_or_else(|| AdminError::NotFound(format!("no node has the name or id `{wanted}`")))?,
-        ),
+    let names = MemberNames::of(&operator);
+    let limit = limit_of(query.limit);
+    let find = |wanted: &str| {
+        let node = names.find(wanted);
+        node.ok_or_else(|| AdminError::NotFound(format!("no node has the name or id `{wanted}`")))
     };
+    let node = query.node.as_deref().map(find).transpose()?;
     let session_query = SessionQuery {
         behind: query.after,
         // One more than requested shows whether there is another page.
@@ -67,10 +65,7 @@ async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page
         let summary = summaries.remove(&facts.client);
         client_view(&operator, &names, facts, summary)
     });
-    let notes = silent.into_iter().map(|node| {
-        let name = names.get(node);
-        format!("{name} did not respond: its addresses and non-persistent subscriptions are missing.")
-    });
+    let notes = names.silence_notes(silent, "its addresses and non-persistent subscriptions");
     found.notes.extend(notes);
     Ok(Json(Page {
         items: items.collect(),
@@ -126,12 +121,9 @@ async fn sessions_at(
     }
     items.retain(|facts| query.selects(&facts.client, &facts.user, connected_to(facts).map(|node| node.0)));
     let names = MemberNames::of(&operator);
-    let note = |node| format!("{} did not respond: its clients are missing.", names.get(node));
     Ok(Page {
-        items,
-        covers: this.covers_all(&operator),
-        next,
-        notes: silent.into_iter().map(note).collect(),
+        notes: names.silence_notes(silent, "its clients"),
+        ..this.page(&operator, items, next)
     })
 }
 
@@ -143,11 +135,9 @@ async fn sessions_at(
 )]
 async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behind> {
     let operator = this.operator()?;
-    let (names, ops, limit) = (
-        MemberNames::of(&operator),
-        operator.cluster().ops(),
-        limit_of(query.limit),
-    );
+    let names = MemberNames::of(&operator);
+    let ops = operator.cluster().ops();
+    let limit = limit_of(query.limit);
     let (queues, (slowest, silent)) = tokio::join!(ops.longest_queues(limit), ops.slowest(limit));
     let (mut summaries, _) = ops.summaries(&queues.items).await;
     let views = queues.items.into_iter().map(|facts| {
@@ -161,15 +151,12 @@ async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behin
         waiting_bytes: one.waiting_bytes,
         in_flight: one.in_flight,
     });
-    let notes = silent.into_iter().map(|node| {
-        let name = names.get(node);
-        format!("{name} did not respond: its slow subscribers are missing.")
-    });
+    let notes = names.silence_notes(silent, "its slow subscribers");
     Ok(Json(Behind {
         covers: this.covers(&operator, queues.shards),
         queues: views.collect(),
         subscribers: subscribers.collect(),
-        notes: notes.collect(),
+        notes,
     }))
 }
 
@@ -181,7 +168,8 @@ async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behin
 )]
 async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetail> {
     let operator = this.operator()?;
-    let (names, cluster) = (MemberNames::of(&operator), operator.cluster());
+    let names = MemberNames::of(&operator);
+    let cluster = operator.cluster();
     let session = cluster.ops().session(&client, QUEUE_SHOWN).await;
     let session = session.map_err(|ShardUnavailable(shard)| {
         AdminError::Unavailable(format!(
@@ -195,13 +183,10 @@ async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetai
         Some(node) => cluster.ops().connection(node, &client).await,
         None => None,
     };
-    let mut notes = Vec::new();
-    if let (Some(node), None) = (node, &connection_facts) {
-        notes.push(format!(
-            "{} did not respond: details of the connection are missing.",
-            names.get(node)
-        ));
-    }
+    let mut notes = match (node, &connection_facts) {
+        (Some(node), None) => names.silence_notes(vec![node], "details of the connection"),
+        _ => Vec::new(),
+    };
     let subscription = |subscription: &Subscription, kept: bool| {
         let node = node.filter(|_| !kept).map(|node| names.get(node));
         super::topics::subscription(client.clone(), subscription, kept, node)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::encoding::{decode, encode};
+use api::encoding::encode;
 use api::{Message, Outcome, Page, Receipts, ReceiverReceipt, RetainedView, WAIT_MS_MAX, Watched};
 use api::{Messages, OneTopic, Outcomes, RetainedQuery, WatchQuery, limit_of};
 use axum::Extension;
@@ -14,7 +14,7 @@ use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use utoipa_axum::routes;
 
-use super::saved::properties_text;
+use super::saved::{decode_content, properties_text};
 use super::{Routes, with_restore_limit};
 use crate::access::{AccessWatch, Granted};
 use crate::connection::CONNECTIONS_MAX;
@@ -59,7 +59,7 @@ async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<P
         .shards()
         .retained_page(filter, &query.after, limit + 1)
         .await;
-    let mut found = found.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+    let mut found = found.map_err(AdminError::unavailable)?;
     let mut more = found.len() > limit;
     found.truncate(limit);
     if query.full {
@@ -78,12 +78,7 @@ async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<P
         .iter()
         .map(|one| retained_view(&operator, one, query.full))
         .collect();
-    Ok(Json(Page {
-        items,
-        covers: this.covers_all(&operator),
-        next,
-        notes: Vec::new(),
-    }))
+    Ok(Json(this.page(&operator, items, next)))
 }
 
 /// One retained message with its complete payload.
@@ -94,9 +89,9 @@ async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<P
 )]
 async fn retained_message(this: ThisNode, Query(OneTopic { topic }): Query<OneTopic>) -> Reply<RetainedView> {
     let operator = this.operator()?;
-    TopicName::parse(topic.as_str().into()).map_err(|error| AdminError::Invalid(error.to_string()))?;
+    TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
     let found = operator.cluster().shards().retained(&topic, 1).await;
-    let found = found.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+    let found = found.map_err(AdminError::unavailable)?;
     match found.first() {
         Some(message) => Ok(Json(retained_view(&operator, message, true))),
         None => Err(AdminError::NotFound(format!(
@@ -121,7 +116,7 @@ async fn delete_retained(this: ThisNode, Query(OneTopic { topic }): Query<OneTop
         Some(operator::Outcome::Done(_)) => Ok(NoContent),
         Some(operator::Outcome::Refused(reason)) => Err(AdminError::Invalid(reason)),
         Some(operator::Outcome::Failed(reason)) => Err(AdminError::Unavailable(reason)),
-        None => Err(AdminError::Unavailable("the deletion has no result".to_owned())),
+        None => Err(AdminError::unavailable("the deletion has no result")),
     }
 }
 
@@ -217,11 +212,10 @@ fn receipts_of(tally: ReceiptTally) -> Receipts {
 async fn retain(this: ThisNode, Json(messages): Json<Messages>) -> Result<Response, AdminError> {
     let messages = checked(messages)?;
     if messages.iter().any(|message| message.wait_ms.is_some()) {
-        return Err(AdminError::Invalid(
-            "`wait_ms` is only for /api/v1/publish".to_owned(),
-        ));
+        return Err(AdminError::invalid("`wait_ms` is only for /api/v1/publish"));
     }
-    let (operator, topics) = (this.ready()?, topics_of(&messages));
+    let operator = this.ready()?;
+    let topics = topics_of(&messages);
     let outcomes = operator.retain(new_messages(messages)?).await;
     let outcomes = topics
         .into_iter()
@@ -282,7 +276,7 @@ async fn watch(
 /// Checks the topic filter of a list. An empty one stands for all topics.
 pub(super) fn check_filter(filter: &str) -> Result<(), AdminError> {
     if !filter.is_empty() {
-        TopicFilter::parse(filter.into()).map_err(|error| AdminError::Invalid(error.to_string()))?;
+        TopicFilter::parse(filter.into()).map_err(AdminError::invalid)?;
     }
     Ok(())
 }
@@ -293,7 +287,7 @@ fn checked(messages: Messages) -> Result<Vec<Message>, AdminError> {
         Messages::Many(list) => list.messages,
     };
     if messages.is_empty() {
-        return Err(AdminError::Invalid("the request contains no message".to_owned()));
+        return Err(AdminError::invalid("the request contains no message"));
     }
     check_count(messages.len(), "messages").map(|()| messages)
 }
@@ -308,30 +302,17 @@ fn new_messages(messages: Vec<Message>) -> Result<Vec<NewMessage>, AdminError> {
 
 fn new_message(message: Message) -> Result<NewMessage, AdminError> {
     let wrong = |what: &str| AdminError::Invalid(format!("`{}`: {what}", message.topic));
-    let payload =
-        decode(&message.payload, message.encoding).ok_or_else(|| wrong("the payload is not valid base64"))?;
-    let properties_wire = match &message.properties {
-        None => None,
-        Some(text) => {
-            let bytes = decode(text, api::Encoding::Base64);
-            Some(
-                bytes
-                    .ok_or_else(|| wrong("`properties` is not valid base64"))?
-                    .into(),
-            )
-        }
-    };
-    let fits = |text: &Option<String>| {
-        text.as_ref()
-            .is_none_or(|text| text.len() <= usize::from(u16::MAX))
-    };
+    let content = decode_content(&message.payload, message.encoding, message.properties.as_deref());
+    let (payload, wire) = content.map_err(wrong)?;
+    let properties_wire = message.properties.is_some().then_some(wire);
+    let texts = [
+        &message.content_type,
+        &message.response_topic,
+        &message.correlation_data,
+    ];
+    let fits = |text: &String| text.len() <= usize::from(u16::MAX);
     let mut user = message.user_properties.iter();
-    let user_fits = user.all(|(name, value)| name.len().max(value.len()) <= usize::from(u16::MAX));
-    if !(fits(&message.content_type)
-        && fits(&message.response_topic)
-        && fits(&message.correlation_data)
-        && user_fits)
-    {
+    if !(texts.into_iter().flatten().all(fits) && user.all(|(name, value)| fits(name) && fits(value))) {
         return Err(wrong("a property is longer than 65,535 bytes"));
     }
     if let Some(topic) = &message.response_topic {
@@ -350,7 +331,7 @@ fn new_message(message: Message) -> Result<NewMessage, AdminError> {
     };
     Ok(NewMessage {
         topic: message.topic,
-        payload: payload.into(),
+        payload,
         qos: message.qos,
         retain: message.retain,
         expiry_s: message.expires_in_s,

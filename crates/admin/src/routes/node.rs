@@ -131,7 +131,8 @@ async fn undrain(this: ThisNode) -> Done {
     ),
 )]
 async fn rebalance(this: ThisNode, Query(query): Query<RateQuery>) -> Reply<Items<ShareView>> {
-    let (rate, operator) = (checked(&query)?, this.operator()?);
+    let rate = checked(&query)?;
+    let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let shares = operator.rebalance(rate).await.into_iter();
     let shown = shares.map(|share| ShareView {

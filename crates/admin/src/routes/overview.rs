@@ -71,11 +71,9 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
         })
         .collect();
     let status = operator.cluster().ops().status();
-    let (node, cluster, shards) = (
-        super::node::view(this),
-        super::cluster::status(this),
-        shards(&status),
-    );
+    let node = super::node::view(this);
+    let cluster = super::cluster::status(this);
+    let shards = shards(&status);
     found.extend(alarms::of_disagreements(
         status.hold,
         &operator.cluster().setting_differences(),
@@ -143,12 +141,7 @@ fn shards(status: &cluster::Status) -> Vec<ShardView> {
         shard: u32::from(shard.shard),
         leader: shard.leader.map(|node| node.to_string()),
         complete: status.is_complete(shard),
-        replicas: shard
-            .placed
-            .iter()
-            .copied()
-            .map(|node| node.to_string())
-            .collect(),
+        replicas: shard.placed.iter().map(NodeId::to_string).collect(),
     });
     shown.collect()
 }

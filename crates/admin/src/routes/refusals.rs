@@ -24,7 +24,8 @@ pub(super) fn routes() -> Routes {
 )]
 async fn refusals(this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Refusals> {
     let operator = this.operator()?;
-    let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
+    let names = MemberNames::of(&operator);
+    let limit = limit_of(query.limit);
     let asked = proto::RefusalQuery {
         client: query.client,
         user: query.user,
@@ -44,9 +45,9 @@ async fn refusals(this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Re
         description: kind.description().to_owned(),
         count: found.counts.get(kind.as_str()).copied().unwrap_or(0),
     });
-    let (more, now_ms) = (found.items.len() > limit, operator.now_ms());
+    let more = found.items.len() > limit;
+    let now_ms = operator.now_ms();
     let items = found.items.into_iter().take(limit);
-    let note = |node| format!("{} did not respond: its refusals are missing.", names.get(node));
     Ok(Json(Refusals {
         node: this.name(),
         items: items
@@ -54,19 +55,19 @@ async fn refusals(this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Re
             .collect(),
         more,
         kinds: kinds.into(),
-        notes: found.silent.into_iter().map(note).collect(),
+        notes: names.silence_notes(found.silent, "its refusals"),
     }))
 }
 
 fn checked_kind(kind: String) -> Result<String, AdminError> {
     let known = RefusalKind::ALL.map(RefusalKind::as_str);
-    match known.contains(&kind.as_str()) {
-        true => Ok(kind),
-        false => Err(AdminError::Invalid(format!(
+    if !known.contains(&kind.as_str()) {
+        return Err(AdminError::Invalid(format!(
             "`kind` must be one of {}",
             known.join(", ")
-        ))),
+        )));
     }
+    Ok(kind)
 }
 
 fn view(refused: Refusal, node: String, now_ms: u64) -> RefusalView {

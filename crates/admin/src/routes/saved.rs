@@ -9,8 +9,8 @@ use crate::error::AdminError;
 pub(super) fn parse_backup_id(text: &str) -> Result<u64, AdminError> {
     let backup = u64::from_str_radix(text, 16).ok().filter(|backup| *backup != 0);
     backup.ok_or_else(|| {
-        AdminError::Invalid(
-            "`backup` is not a valid backup id: use the value in the first line of the backup".to_owned(),
+        AdminError::invalid(
+            "`backup` is not a valid backup id: use the value in the first line of the backup",
         )
     })
 }

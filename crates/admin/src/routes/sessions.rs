@@ -39,9 +39,7 @@ async fn save_sessions(this: ThisNode, Query(query): Query<SessionsQuery>) -> Re
         after => {
             let place =
                 parse_position(after).filter(|(shard, _)| *shard < operator.cluster().shards().count());
-            place.ok_or_else(|| {
-                AdminError::Invalid("`after` is not the `next` value of a previous part".to_owned())
-            })?
+            place.ok_or_else(|| AdminError::wrong_cursor("part"))?
         }
     };
     let copies = operator

@@ -73,7 +73,8 @@ async fn declare_stream(
     Json(request): Json<StreamDeclaration>,
 ) -> Result<Warned<NoContent>, AdminError> {
     let operator = this.ready()?;
-    let (streams, name) = (operator.cluster().streams(), expand_queue(&request.name));
+    let streams = operator.cluster().streams();
+    let name = expand_queue(&request.name);
     if name.starts_with(Stream::INTEGRATION_PREFIX) {
         return Err(AdminError::Invalid(format!(
             "{name:?} belongs to an integration: change its section in the configuration"
@@ -102,7 +103,8 @@ async fn declare_stream(
     responses((status = 204, description = "Deleted."), (status = 404), (status = 409)),
 )]
 async fn delete_stream(this: ThisNode, Query(query): Query<OneStream>) -> Done {
-    let (operator, name) = (this.ready()?, expand_queue(&query.name));
+    let operator = this.ready()?;
+    let name = expand_queue(&query.name);
     integrations::refuse_if_configured(&operator, &name).await?;
     let deleted = operator.cluster().streams().delete(&name).await;
     deleted.map_err(|error| failure(&name, &error))?;
@@ -134,9 +136,10 @@ fn declaration_of(request: StreamDeclaration, present: &Stream) -> Result<Declar
 
 /// The filters and `deliveries_max` as a declaration has them: each belongs to one kind only.
 fn settings_of_kind(stream: &Stream) -> (Vec<String>, u32) {
-    match stream.is_shared() {
-        true => (Vec::new(), stream.deliveries_max),
-        false => (stream.filters.clone(), 0),
+    if stream.is_shared() {
+        (Vec::new(), stream.deliveries_max)
+    } else {
+        (stream.filters.clone(), 0)
     }
 }
 
@@ -191,16 +194,18 @@ fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
 }
 
 fn kind_of(stream: &Stream) -> StreamKind {
-    match stream.is_group() {
-        true => StreamKind::Group,
-        false => StreamKind::Stream,
+    if stream.is_group() {
+        StreamKind::Group
+    } else {
+        StreamKind::Stream
     }
 }
 
 fn key_of(stream: &Stream) -> PartitionKey {
-    match stream.is_keyed_by_topic {
-        true => PartitionKey::Topic,
-        false => PartitionKey::Client,
+    if stream.is_keyed_by_topic {
+        PartitionKey::Topic
+    } else {
+        PartitionKey::Client
     }
 }
 
@@ -212,21 +217,22 @@ fn find(operator: &Operator, name: &str) -> Result<Arc<Stream>, AdminError> {
 
 fn find_group(operator: &Operator, name: &str) -> Result<Arc<Stream>, AdminError> {
     let stream = find(operator, name)?;
-    match stream.is_group() {
-        true => Ok(stream),
-        false => Err(AdminError::Invalid(format!(
+    if !stream.is_group() {
+        return Err(AdminError::Invalid(format!(
             "{name:?} is a stream, not a group: write a group as `$share/NAME/FILTER`"
-        ))),
+        )));
     }
+    Ok(stream)
 }
 
 fn not_found(name: &str) -> AdminError {
     if let Some(name) = name.strip_prefix(Stream::INTEGRATION_PREFIX) {
         return AdminError::NotFound(format!("there is no integration {name:?}"));
     }
-    AdminError::NotFound(match name.starts_with("$share/") {
-        true => format!("there is no group {name:?}: a group needs a declaration or a persistent member"),
-        false => format!("there is no stream {name:?}"),
+    AdminError::NotFound(if name.starts_with("$share/") {
+        format!("there is no group {name:?}: a group needs a declaration or a persistent member")
+    } else {
+        format!("there is no stream {name:?}")
     })
 }
 

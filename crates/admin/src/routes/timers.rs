@@ -42,8 +42,8 @@ pub(super) fn routes() -> Routes {
 async fn timers(this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<TimerView>> {
     let operator = this.operator()?;
     if query.filter.starts_with("$delayed/") {
-        return Err(AdminError::Invalid(
-            "write the filter without `$delayed/SECONDS/`".to_owned(),
+        return Err(AdminError::invalid(
+            "write the filter without `$delayed/SECONDS/`",
         ));
     }
     check_filter(&query.filter)?;
@@ -68,12 +68,9 @@ async fn timers(this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<
         }
     };
     let messages = page.timers.into_iter().filter_map(|timer| timer.publication);
-    Ok(Json(Page {
-        items: messages.map(|message| view_of(&operator, message)).collect(),
-        covers: this.covers_all(&operator),
-        next: page.next.map(|place| format_position(0, &place)),
-        notes: Vec::new(),
-    }))
+    let items = messages.map(|message| view_of(&operator, message)).collect();
+    let next = page.next.map(|place| format_position(0, &place));
+    Ok(Json(this.page(&operator, items, next)))
 }
 
 /// Cancels timers. Ids without a pending timer are ignored.
@@ -86,7 +83,7 @@ async fn cancel_timers(this: ThisNode, Json(TimerIds { ids }): Json<TimerIds>) -
     check_count(ids.len(), "ids")?;
     let parsed = ids.iter().map(|id| parse_id(id)).collect::<Result<_, _>>()?;
     let cancelled = this.ready()?.cancel_timers(parsed).await;
-    let cancelled = cancelled.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+    let cancelled = cancelled.map_err(AdminError::unavailable)?;
     info!(target: "audit", event = "timers cancelled", cancelled, ids = ids.join(","));
     Ok(Json(CancelledTimers { cancelled }))
 }
@@ -115,12 +112,8 @@ async fn save_timers(this: ThisNode, Query(query): Query<SessionsQuery>) -> Repl
         None => None,
     };
     let messages = page.timers.into_iter().filter_map(|timer| timer.publication);
-    Ok(Json(Page {
-        items: messages.map(|message| saved(&operator, message)).collect(),
-        covers: this.covers_all(&operator),
-        next,
-        notes: Vec::new(),
-    }))
+    let items = messages.map(|message| saved(&operator, message)).collect();
+    Ok(Json(this.page(&operator, items, next)))
 }
 
 /// Restores timers.
@@ -171,9 +164,7 @@ fn parse_position(after: &str, shards: u16) -> Result<(u16, Bytes), AdminError> 
     let (shard, place) = after.split_once('.').unwrap_or_default();
     match (shard.parse(), hex::decode(place)) {
         (Ok(shard), Ok(place)) if shard < shards => Ok((shard, place.into())),
-        _ => Err(AdminError::Invalid(
-            "`after` is not the `next` value of a previous page".to_owned(),
-        )),
+        _ => Err(AdminError::wrong_cursor("page")),
     }
 }
 

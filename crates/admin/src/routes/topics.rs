@@ -32,12 +32,11 @@ pub(super) fn routes() -> Routes {
 )]
 async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<Page<SubscriptionView>> {
     let operator = this.operator()?;
-    let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
-    let (client, filter) = match query.after.is_empty() {
-        true => ("", ""),
-        false => parse_cursor(&query.after).ok_or_else(|| {
-            AdminError::Invalid("`after` is not the `next` value of a previous page".to_owned())
-        })?,
+    let names = MemberNames::of(&operator);
+    let limit = limit_of(query.limit);
+    let (client, filter) = match query.after.as_str() {
+        "" => ("", ""),
+        after => parse_cursor(after).ok_or_else(|| AdminError::wrong_cursor("page"))?,
     };
     let asked = SubscriptionQuery {
         behind_client: client.to_owned(),
@@ -69,15 +68,11 @@ async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply
         .last()
         .filter(|_| more)
         .map(|last| cursor(&last.client_id, &last.filter));
-    let notes = silent.into_iter().map(|node| {
-        let name = names.get(node);
-        format!("{name} did not respond: subscriptions of its non-persistent connections are missing.")
-    });
     Ok(Json(Page {
         items,
         covers,
         next,
-        notes: notes.collect(),
+        notes: names.silence_notes(silent, "subscriptions of its non-persistent connections"),
     }))
 }
 
@@ -89,7 +84,8 @@ async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply
 )]
 async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<Page<RouteView>> {
     let operator = this.operator()?;
-    let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
+    let names = MemberNames::of(&operator);
+    let limit = limit_of(query.limit);
     let cluster = operator.cluster();
     let (table, silent) = cluster
         .ops()
@@ -132,12 +128,10 @@ async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<P
 )]
 async fn explain(this: ThisNode, Query(query): Query<ExplainQuery>) -> Reply<Explanation> {
     if query.qos > 2 {
-        return Err(AdminError::Invalid("`qos` must be 0, 1 or 2".to_owned()));
+        return Err(AdminError::invalid("`qos` must be 0, 1 or 2"));
     }
     if query.client.is_some() && query.user.is_some() {
-        return Err(AdminError::Invalid(
-            "specify either `client` or `user`, not both".to_owned(),
-        ));
+        return Err(AdminError::invalid("specify either `client` or `user`, not both"));
     }
     explanation(&this, query).await.map(Json)
 }

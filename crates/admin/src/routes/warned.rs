@@ -16,7 +16,8 @@ pub(super) struct Warned<T>(pub(super) Vec<String>, pub(super) T);
 impl<T: IntoResponse> IntoResponse for Warned<T> {
     fn into_response(self) -> Response {
         let Self(warnings, inner) = self;
-        let (mut response, mut bytes) = (inner.into_response(), 0);
+        let mut response = inner.into_response();
+        let mut bytes = 0;
         for (index, warning) in warnings.iter().enumerate() {
             let value = header_value(warning);
             bytes += WARNING_HEADER.len() + value.len();

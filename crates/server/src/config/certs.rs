@@ -67,7 +67,8 @@ fn set_cluster(path: &Path, draft: &mut Draft) {
         ..Node::default()
     }
     .shown_name();
-    let (directory, node) = (Directory::new(path), Entry::Node(name.clone()));
+    let directory = Directory::new(path);
+    let node = Entry::Node(name.clone());
     if !directory.certificate(&node).exists() {
         let message = format!(
             "there is no certificate for the node `{name}`: give its name with --node, or run `flotilla certs \

@@ -35,7 +35,6 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
     streams::check(&config.streams, &mut problems);
     check_integrations(&config, &draft.mistakes, &mut problems);
     check_files(&config, &mut problems);
-    check_cluster_files(&config, &mut problems);
     problems.extend(broker::file_problems(&config));
     if let Err(error) = admin::TlsCertificate::open(&config.admin) {
         let is_key = config.admin.key.as_ref() == Some(&error.path);
@@ -120,29 +119,19 @@ fn check_integrations(config: &Config, mistakes: &[Mistake], problems: &mut Vec<
     for name in paths.filter_map(|path| path.strip_prefix("integrations.")?.split('.').next()) {
         entries.remove(name);
     }
-    problems.extend(
-        integrations::Definition::read_all(&entries)
-            .err()
-            .unwrap_or_default(),
-    );
+    if let Err(found) = integrations::Definition::read_all(&entries) {
+        problems.extend(found);
+    }
 }
 
 fn check_files(config: &Config, problems: &mut Vec<Problem>) {
     for (index, listener) in config.listeners.iter().enumerate() {
-        for (key, file) in [
-            ("cert", &listener.cert),
-            ("key", &listener.key),
-            ("client_ca", &listener.client_ca),
-            ("client_crl", &listener.client_crl),
-        ] {
+        for (key, file) in listener.tls_files() {
             if let Some(error) = file.as_deref().and_then(unreadable) {
                 problems.push(Problem::new(format!("{LISTENERS}[{index}].{key}"), error));
             }
         }
     }
-}
-
-fn check_cluster_files(config: &Config, problems: &mut Vec<Problem>) {
     for (key, file) in config.cluster.tls.files() {
         if let Some(error) = file.and_then(|path| unreadable(path)) {
             problems.push(Problem::new(format!("cluster.tls.{key}"), error));
@@ -167,11 +156,7 @@ fn add_problem(problem: Problem, draft: &mut Draft) {
         return;
     }
     let hint = draft.hints.remove(&problem.path).unwrap_or_default();
-    draft.mistakes.push(Mistake {
-        origin,
-        path: problem.path,
-        message: problem.message + &hint,
-    });
+    draft.mistake(origin, problem.path, problem.message + &hint);
 }
 
 /// The origin of the value at a path, such as `limits.receive_maximum`, `cluster.tls.key`,

@@ -43,19 +43,9 @@ pub(super) fn apply(flags: &ConfigFlags, draft: &mut Draft) {
         super::certs::apply(directory, draft);
     }
     if flags.insecure {
-        draft.set_text(
-            Target::Section("cluster"),
-            "insecure",
-            "true",
-            Origin::Flag("--insecure"),
-        );
-        for index in 0..draft.listeners.len() {
-            draft.set_text(
-                Target::Listener(index),
-                "insecure",
-                "true",
-                Origin::Flag("--insecure"),
-            );
+        let listeners = (0..draft.listeners.len()).map(Target::Listener);
+        for target in std::iter::once(Target::Section("cluster")).chain(listeners) {
+            draft.set_text(target, "insecure", "true", Origin::Flag("--insecure"));
         }
     }
 }

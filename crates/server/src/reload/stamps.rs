@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use broker::config::{Config, Integration, Listener};
+use broker::config::{Config, Integration};
 
 /// The configuration file and all files that it names and that can be reloaded.
 pub(crate) fn files(file: Option<&Path>, config: &Config) -> Vec<PathBuf> {
@@ -23,21 +23,9 @@ pub(crate) fn files(file: Option<&Path>, config: &Config) -> Vec<PathBuf> {
     let named = named.into_iter().flatten().chain(&config.auth.jwt_keys);
     let listeners = config.listeners.iter();
     let listeners = listeners.flat_map(|listener| {
-        let Listener {
-            cert,
-            key,
-            client_ca,
-            client_crl,
-            password_file,
-            rules,
-            mosquitto_acl,
-            ..
-        } = listener;
-        let access = [password_file, rules, mosquitto_acl];
-        [cert, key, client_ca, client_crl]
-            .into_iter()
-            .chain(access)
-            .flatten()
+        let tls = listener.tls_files().map(|(_, file)| file);
+        let access = [&listener.password_file, &listener.rules, &listener.mosquitto_acl];
+        tls.into_iter().chain(access).flatten()
     });
     let peers = config.cluster.tls.files().into_iter();
     let peers = peers.filter_map(|(_, file)| file);

@@ -3,7 +3,6 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use admin::Admin;
@@ -99,7 +98,8 @@ impl StartReport {
     }
 
     async fn wait_for_cluster(self, broker: SharedBroker) {
-        let (begun, mut has_shown_addresses) = (Instant::now(), false);
+        let begun = Instant::now();
+        let mut has_shown_addresses = false;
         let access = loop {
             if let Some(access) = cluster_access(&broker) {
                 break access;
@@ -109,9 +109,10 @@ impl StartReport {
             }
             tokio::time::sleep(READY_POLL).await;
         };
-        match has_shown_addresses {
-            true => self.show_ready("The node is ready.\n", access),
-            false => self.show_ready(&self.screen.addresses("ready"), access),
+        if has_shown_addresses {
+            self.show_ready("The node is ready.\n", access);
+        } else {
+            self.show_ready(&self.screen.addresses("ready"), access);
         }
     }
 
@@ -139,14 +140,12 @@ impl StartReport {
 
 /// `None` while the node is not ready, since its copy of users and rules may be out of date.
 fn cluster_access(broker: &SharedBroker) -> Option<ClusterAccess> {
-    let broker = broker.read().unwrap_or_else(PoisonError::into_inner);
-    broker
-        .as_ref()
-        .filter(|broker| broker.is_ready())
-        .map(|broker| ClusterAccess {
+    broker.with(|broker| {
+        broker.is_ready().then(|| ClusterAccess {
             has_users: broker.has_cluster_users(),
             has_rules: broker.has_cluster_rules(),
         })
+    })?
 }
 
 /// Prints the bound address of a listener for a calling program. With port 0, this line is how it

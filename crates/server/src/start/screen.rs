@@ -29,7 +29,8 @@ pub(super) struct Screen {
 impl Screen {
     /// The first part, which needs no cluster. `state` completes "the node is …".
     pub(super) fn addresses(&self, state: &str) -> String {
-        let (config, default_admin) = (&self.config, Admin::default().bind);
+        let config = &self.config;
+        let default_admin = Admin::default().bind;
         let urls: Vec<_> = config
             .listeners
             .iter()
@@ -37,7 +38,8 @@ impl Screen {
             .collect();
         let mut rows = vec![("MQTT", urls.join("  ")), ("Dashboard", self.dashboard())];
         if self.has_admin_moved {
-            let (port, admin) = (default_admin.port(), self.admin());
+            let port = default_admin.port();
+            let admin = self.admin();
             rows.push((
                 "",
                 format!("Port {port} is in use. For ctl: export FLOTILLA_ADMIN={admin}"),
@@ -61,9 +63,10 @@ impl Screen {
         let mut text = self.first_client(access).unwrap_or_default();
         let gaps = access.gaps(&self.config, &self.ctl(), self.has_tokens);
         if !gaps.is_empty() {
-            text += match security::serves_only_this_machine(&self.config) {
-                true => "\nNot secured yet (only this machine can connect):\n",
-                false => "\nNot secured yet (other machines can connect):\n",
+            text += if security::serves_only_this_machine(&self.config) {
+                "\nNot secured yet (only this machine can connect):\n"
+            } else {
+                "\nNot secured yet (other machines can connect):\n"
             };
             let rows: Vec<_> = gaps
                 .iter()
@@ -198,12 +201,13 @@ fn client_host(listener: &Listener) -> String {
         .as_ref()
         .and_then(|file| PemFile::read(file).ok()?.certificate_fields().ok());
     let named = chain.map(|mut chain| chain.remove(0).hosts).unwrap_or_default();
-    match named.contains(&host) {
-        true => host,
-        false => named
+    if named.contains(&host) {
+        host
+    } else {
+        named
             .into_iter()
             .find(|name| !name.starts_with('*'))
-            .unwrap_or(host),
+            .unwrap_or(host)
     }
 }
 

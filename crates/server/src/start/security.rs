@@ -31,7 +31,7 @@ pub(super) struct SecurityGap {
 
 impl ClusterAccess {
     pub(super) fn login(self, config: &Config, listener: &Listener) -> Login {
-        let has_users = self.has_users && checks_passwords(config, listener);
+        let has_users = self.has_users && listener.uses_method(&config.auth, AuthMethod::Password);
         let by_default = !has_users && listener.permits_anonymous(&config.auth);
         if listener.demands_certificates() {
             Login::Certificate
@@ -111,7 +111,7 @@ impl ClusterAccess {
         for listener in &config.listeners {
             let (name, address) = (&listener.name, listener.bind);
             match self.login(config, listener) {
-                Login::Anonymous if !is_local(listener) => {
+                Login::Anonymous if !listener.is_for_this_machine() => {
                     warn!(listener = name, %address, "anonymous clients are accepted");
                 }
                 Login::Anonymous => {}
@@ -162,7 +162,8 @@ pub(crate) fn needs_cluster_users(config: &Config, listener: &Listener) -> bool 
 /// Whether no address of the node can be reached from other machines.
 pub(super) fn serves_only_this_machine(config: &Config) -> bool {
     let mut others = config.cluster.listen.into_iter().chain([config.admin.bind]);
-    config.listeners.iter().all(is_local) && others.all(|address| address.ip().is_loopback())
+    config.listeners.iter().all(Listener::is_for_this_machine)
+        && others.all(|address| address.ip().is_loopback())
 }
 
 /// The gap of some listeners. They are named unless all have it.
@@ -225,15 +226,4 @@ fn node_gaps(config: &Config, has_tokens: bool) -> impl Iterator<Item = Security
             problem: problem.to_owned(),
             remedy: remedy.to_owned(),
         })
-}
-
-fn checks_passwords(config: &Config, listener: &Listener) -> bool {
-    match listener.auth_order.is_empty() {
-        true => config.auth.order.contains(&AuthMethod::Password),
-        false => listener.auth_order.contains(&AuthMethod::Password),
-    }
-}
-
-fn is_local(listener: &Listener) -> bool {
-    listener.bind.ip().is_loopback() && !listener.is_proxied()
 }

@@ -26,10 +26,8 @@ async fn bans(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<Ban
 pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     let now_ms = lists.now_ms();
     lists.cluster.read_access(|state| {
-        let (bans, total) = (
-            state.bans().after(&query.after, now_ms),
-            state.bans().count(now_ms),
-        );
+        let bans = state.bans().after(&query.after, now_ms);
+        let total = state.bans().count(now_ms);
         page(bans, total, query, |_, ban| {
             let matches = ban.value.contains(&query.filter) || ban.reason.contains(&query.filter);
             matches.then(|| ban_view(ban, now_ms))

@@ -62,8 +62,10 @@ struct Findings {
 }
 
 pub(super) async fn run(comparison: Comparison) -> Result<RulesPreview, AdminError> {
-    let (comparison, mut found) = (Arc::new(comparison), Findings::default());
-    let (mut behind, mut have_all_answered) = (String::new(), true);
+    let comparison = Arc::new(comparison);
+    let mut found = Findings::default();
+    let mut behind = String::new();
+    let mut have_all_answered = true;
     let deadline = Instant::now() + SESSIONS_TIMEOUT;
     while !found.is_cut_short {
         let reading = Sessions::read(&comparison.operator, &behind);
@@ -84,10 +86,8 @@ pub(super) async fn run(comparison: Comparison) -> Result<RulesPreview, AdminErr
 
 impl Sessions {
     async fn read(operator: &Operator, behind: &str) -> Self {
-        let (ops, shards) = (
-            operator.cluster().ops(),
-            usize::from(operator.cluster().shards().count()),
-        );
+        let ops = operator.cluster().ops();
+        let shards = usize::from(operator.cluster().shards().count());
         let query = SessionQuery {
             behind: behind.to_owned(),
             limit: PAGE as u64,
@@ -133,7 +133,8 @@ impl Sessions {
         found: Vec<ClientSubscription>,
         mut query: SubscriptionQuery,
     ) -> Option<SubscriptionQuery> {
-        let (is_full, last) = (found.len() == PAGE, &self.facts.last()?.client);
+        let is_full = found.len() == PAGE;
+        let last = &self.facts.last()?.client;
         for one in found {
             if one.client > *last {
                 return None;
@@ -154,9 +155,12 @@ impl Comparison {
     }
 
     fn accepts(&self, permissions: Option<&Permissions>, filter: &TopicFilter) -> bool {
-        permissions.is_none_or(|rules| match self.accepts_wide {
-            true => rules.coverage(filter) != Coverage::Nothing,
-            false => rules.may_subscribe(filter),
+        permissions.is_none_or(|rules| {
+            if self.accepts_wide {
+                rules.coverage(filter) != Coverage::Nothing
+            } else {
+                rules.may_subscribe(filter)
+            }
         })
     }
 
@@ -180,9 +184,10 @@ impl Comparison {
                 let Some(filter) = filter.filter(|filter| !self.accepts(after.as_ref(), filter)) else {
                     continue;
                 };
-                match self.accepts(before.as_ref(), &filter) {
-                    true => change.subscriptions.push(subscription.clone()),
-                    false => found.undecided += usize::from(!change.exact),
+                if self.accepts(before.as_ref(), &filter) {
+                    change.subscriptions.push(subscription.clone());
+                } else {
+                    found.undecided += usize::from(!change.exact);
                 }
             }
             if is_late() {
@@ -199,7 +204,8 @@ impl Comparison {
 
     /// A user is judged as a client whose id is its name.
     fn add_users(&self, mut found: Findings) -> Findings {
-        let (deadline, mut behind) = (Instant::now() + USERS_TIMEOUT, String::new());
+        let deadline = Instant::now() + USERS_TIMEOUT;
+        let mut behind = String::new();
         let is_late = || Instant::now() > deadline;
         loop {
             let names: Vec<String> = self.operator.cluster().read_access(|state| {

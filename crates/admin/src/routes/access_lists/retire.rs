@@ -38,7 +38,7 @@ async fn retire(
     let operator = this.ready()?;
     let sessions = operator.cluster().sessions();
     let session = operator.cluster().ops().session(&client, 0).await;
-    let session = session.map_err(|_| unavailable("the session's shard did not respond"))?;
+    let session = session.map_err(|_| AdminError::unavailable("the session's shard did not respond"))?;
     let logged_in_as = session.map(|session| session.facts.user);
     let user = user_to_remove(&operator, (&client, logged_in_as.as_deref()), &request).await?;
     let retained = retained_topics(&operator, &request.retained).await?;
@@ -50,12 +50,15 @@ async fn retire(
     if let Some(user) = &user {
         users::check_removal(&lists, user).await?;
         // Removing the user closes the connection, which would publish the will.
-        sessions.discard_will(&client).await.map_err(unavailable)?;
+        let discarded = sessions.discard_will(&client).await;
+        discarded.map_err(AdminError::unavailable)?;
         notes = users::remove(&lists, user, false).await?.0;
     }
     // The device may have reconnected with a new will.
-    sessions.discard_will(&client).await.map_err(unavailable)?;
-    let ended = operator.disconnect(&client, true).await.map_err(unavailable)?;
+    let discarded = sessions.discard_will(&client).await;
+    discarded.map_err(AdminError::unavailable)?;
+    let ended = operator.disconnect(&client, true).await;
+    let ended = ended.map_err(AdminError::unavailable)?;
     let session = logged_in_as.is_some() || ended != Disconnected::Unknown;
     if !session && user.is_none() && retained.is_empty() {
         let reason = format!("client `{client}` has no session, no stored user and no such retained message");
@@ -85,9 +88,7 @@ async fn user_to_remove(
     let user = logged_in_as.unwrap_or(client);
     match (&request.user, request.keep_user) {
         (Some(_), true) => {
-            return Err(AdminError::Invalid(
-                "`user` and `keep_user` exclude each other".to_owned(),
-            ));
+            return Err(AdminError::invalid("`user` and `keep_user` exclude each other"));
         }
         (Some(named), false) if is_stored(named) => return Ok(Some(named.clone())),
         // The repetition of a request that failed half-way finds no user.
@@ -106,7 +107,7 @@ async fn user_to_remove(
     };
     let found = cluster.ops().sessions(&query).await;
     if found.shards < usize::from(cluster.shards().count()) {
-        return Err(unavailable(
+        return Err(AdminError::unavailable(
             "a shard did not respond, so other clients of the user are unknown",
         ));
     }
@@ -126,17 +127,10 @@ async fn retained_topics(operator: &Operator, filters: &[String]) -> Result<Vec<
     for filter in filters {
         TopicFilter::parse(filter.as_str().into())
             .map_err(|error| AdminError::Invalid(format!("`{filter}`: {error}")))?;
-        let found = operator
-            .cluster()
-            .shards()
-            .retained(filter, RETAINED_MAX + 1)
-            .await;
-        topics.extend(
-            found
-                .map_err(unavailable)?
-                .into_iter()
-                .map(|message| message.topic),
-        );
+        let shards = operator.cluster().shards();
+        let found = shards.retained(filter, RETAINED_MAX + 1).await;
+        let found = found.map_err(AdminError::unavailable)?;
+        topics.extend(found.into_iter().map(|message| message.topic));
         if topics.len() > RETAINED_MAX {
             return Err(AdminError::Invalid(format!(
                 "`{filter}`: more than {RETAINED_MAX} retained messages match: name only the device's own topics"
@@ -153,14 +147,10 @@ async fn delete_retained(operator: &Operator, topics: &[String]) -> Result<(), A
     });
     for (topic, outcome) in topics.iter().zip(operator.retain(deletions.collect()).await) {
         if let Outcome::Refused(reason) | Outcome::Failed(reason) = outcome {
-            return Err(unavailable(format!(
+            return Err(AdminError::unavailable(format!(
                 "the retained message of `{topic}` was not deleted: {reason}"
             )));
         }
     }
     Ok(())
-}
-
-fn unavailable(error: impl ToString) -> AdminError {
-    AdminError::Unavailable(error.to_string())
 }

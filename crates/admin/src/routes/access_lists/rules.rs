@@ -31,9 +31,7 @@ async fn rules(lists: Lists) -> Reply<RulesView> {
         view.warnings = rule_warnings::of_text(&view.items.join("\n"), "", lists.around.are_client_ids_free);
         Json(view)
     });
-    warned
-        .await
-        .map_err(|error| AdminError::Unavailable(error.to_string()))
+    warned.await.map_err(AdminError::unavailable)
 }
 
 /// The rules without their warnings.

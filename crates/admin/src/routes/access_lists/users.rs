@@ -89,9 +89,7 @@ async fn add_user(lists: Lists, Json(user): Json<UserRequest>) -> Changed {
 )]
 async fn change_user(lists: Lists, Path(name): Path<String>, Json(user): Json<UserRequest>) -> Changed {
     if !user.name.is_empty() && user.name != name {
-        return Err(AdminError::Invalid(
-            "a user cannot be renamed: add a new one".to_owned(),
-        ));
+        return Err(AdminError::invalid("a user cannot be renamed: add a new one"));
     }
     store(&lists, UserRequest { name, ..user }, true).await
 }
@@ -160,10 +158,8 @@ pub(super) async fn remove(lists: &Lists, name: &str, force: bool) -> Changed {
 )]
 async fn groups(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<GroupView>> {
     Json(lists.cluster.read_access(|state| {
-        let (groups, total) = (
-            state.users().groups_after(&query.after),
-            state.users().group_count(),
-        );
+        let groups = state.users().groups_after(&query.after);
+        let total = state.users().group_count();
         page(groups, total, &query, |name, members| {
             name.contains(&query.filter).then(|| GroupView {
                 name: name.to_owned(),

@@ -106,7 +106,8 @@ async fn save_stream_messages(
 )]
 async fn restore_stream(this: ThisNode, Json(request): Json<RestoreStream>) -> Reply<StreamRestored> {
     check_count(request.items.len(), "messages")?;
-    let (operator, saved) = (this.ready()?, &request.stream);
+    let operator = this.ready()?;
+    let saved = &request.stream;
     let backup = parse_backup_id(&request.backup)?;
     let present = operator.cluster().streams().find(&saved.name);
     if present
@@ -180,9 +181,7 @@ impl Position {
                 end,
                 is_in_dead_letters: section != 0,
             }),
-            _ => Err(AdminError::Invalid(
-                "`after` is not the `next` value of a previous part".to_owned(),
-            )),
+            _ => Err(AdminError::wrong_cursor("part")),
         }
     }
 }
@@ -199,12 +198,13 @@ async fn read_part(
     if at.is_in_dead_letters {
         let read = streams.dead_letters(stream, at.partition, ReadDeadLetters { from, count_max });
         let found = read.await.map_err(failed)?;
-        let next = match found.records.is_empty() {
-            true => Position::start_of(at.partition + 1),
-            false => Position {
+        let next = if found.records.is_empty() {
+            Position::start_of(at.partition + 1)
+        } else {
+            Position {
                 from: found.next,
                 ..at
-            },
+            }
         };
         return Ok((found.records, next));
     }

@@ -32,7 +32,8 @@ pub(super) fn routes() -> Routes {
 )]
 async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> Reply<Page<DeadLetterView>> {
     let operator = this.ready()?;
-    let (group, limit) = (find_group(&operator, &query.name)?, limit_of(query.limit));
+    let group = find_group(&operator, &query.name)?;
+    let limit = limit_of(query.limit);
     let (mut partition, mut from) = match query.after.as_str() {
         "" => (0, 0),
         after => parse_id(&group, after).map(|(partition, offset)| (partition, offset.saturating_add(1)))?,
@@ -51,12 +52,8 @@ async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> 
     }
     let more = items.len() > limit;
     items.truncate(limit);
-    Ok(Json(Page {
-        next: items.last().filter(|_| more).map(|last| last.id.clone()),
-        items,
-        covers: this.covers_all(&operator),
-        notes: Vec::new(),
-    }))
+    let next = items.last().filter(|_| more).map(|last| last.id.clone());
+    Ok(Json(this.page(&operator, items, next)))
 }
 
 /// One dead letter with its payload and properties.
@@ -113,7 +110,8 @@ async fn discard_dead_letters(
 async fn take_out(this: &Node, selection: &DeadLetterSelection, discards: bool) -> Reply<DeadLetterCount> {
     let operator = this.ready()?;
     let group = find_group(&operator, &selection.name)?;
-    let (mut count, mut result) = (0, Ok(()));
+    let mut count = 0;
+    let mut result = Ok(());
     for (partition, offsets) in offsets_by_partition(&group, selection)? {
         let requeue = Requeue { offsets, discards };
         match operator
@@ -148,7 +146,7 @@ fn offsets_by_partition(
     selection: &DeadLetterSelection,
 ) -> Result<Vec<(usize, Vec<u64>)>, AdminError> {
     if selection.all != selection.ids.is_empty() {
-        return Err(AdminError::Invalid("specify either `ids` or `all`".to_owned()));
+        return Err(AdminError::invalid("specify either `ids` or `all`"));
     }
     check_count(selection.ids.len(), "ids")?;
     let mut offsets = vec![BTreeSet::new(); group.shards.len()];

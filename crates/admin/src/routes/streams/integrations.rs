@@ -115,7 +115,7 @@ async fn skip_message(this: ThisNode, Json(request): Json<SkipRequest>) -> Reply
 )]
 async fn try_integration(this: ThisNode, Json(request): Json<TrialMessage>) -> Reply<TrialResult> {
     let payload = decode(&request.payload, request.encoding);
-    let payload = payload.ok_or_else(|| AdminError::Invalid("`payload` is not base64".to_owned()))?;
+    let payload = payload.ok_or_else(|| AdminError::invalid("`payload` is not base64"))?;
     let message = this.operator()?.checked_message(Publication {
         topic: request.topic,
         payload: payload.into(),
@@ -123,7 +123,8 @@ async fn try_integration(this: ThisNode, Json(request): Json<TrialMessage>) -> R
         publisher: request.client_id,
         ..Publication::default()
     });
-    let (name, message) = (request.name, message.map_err(AdminError::Invalid)?);
+    let name = request.name;
+    let message = message.map_err(AdminError::Invalid)?;
     let result = (this.process.try_integration)(name.clone(), message).await;
     let missing = || AdminError::NotFound(format!("this node's configuration has no integration {name:?}"));
     let result = result.ok_or_else(missing)?;
@@ -150,7 +151,8 @@ pub(super) async fn refuse_if_configured(operator: &Operator, name: &str) -> Res
 }
 
 async fn set_paused(this: &Node, name: &str, is_paused: bool) -> Result<(), AdminError> {
-    let (operator, name) = (this.ready()?, stream_name(name));
+    let operator = this.ready()?;
+    let name = stream_name(name);
     let changed = operator
         .cluster()
         .streams()
@@ -188,7 +190,8 @@ fn retried_view(message: &proto::RetriedMessage) -> RetriedMessage {
 }
 
 fn view(status: &StreamStatus, now_ms: u64) -> Option<IntegrationView> {
-    let (name, election) = (status.stream.integration()?, election(status));
+    let name = status.stream.integration()?;
+    let election = election(status);
     let report = election
         .and_then(|election| election.report.clone())
         .unwrap_or_default();

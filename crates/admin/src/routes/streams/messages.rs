@@ -61,12 +61,8 @@ async fn stored_messages(
     }
     let has_more = readers.iter().any(|reader| reader.end() > reader.unread.start);
     let ends: Vec<String> = readers.iter().map(|reader| reader.end().to_string()).collect();
-    Ok(Json(Page {
-        items,
-        covers: this.covers_all(&operator),
-        next: has_more.then(|| ends.join("-")),
-        notes: Vec::new(),
-    }))
+    let next = has_more.then(|| ends.join("-"));
+    Ok(Json(this.page(&operator, items, next)))
 }
 
 /// The offset in each partition before which the page begins.
@@ -76,9 +72,7 @@ fn ends_of(cursor: &str, partitions: usize) -> Result<Vec<u64>, AdminError> {
     }
     match cursor.split('-').map(str::parse).collect::<Result<Vec<u64>, _>>() {
         Ok(ends) if ends.len() == partitions => Ok(ends),
-        _ => Err(AdminError::Invalid(
-            "`after` is not the `next` value of a previous page".to_owned(),
-        )),
+        _ => Err(AdminError::wrong_cursor("page")),
     }
 }
 

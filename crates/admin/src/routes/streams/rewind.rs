@@ -67,11 +67,8 @@ async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewo
 async fn backlog_of(operator: &Operator, group_id: u64) -> Option<u64> {
     let all = operator.cluster().streams().status().await;
     let status = all.into_iter().find(|status| status.stream.id == group_id)?;
-    let mut backlog = 0;
-    for facts in status.partitions {
-        backlog += facts?.backlog;
-    }
-    Some(backlog)
+    let partitions = status.partitions.into_iter();
+    partitions.map(|facts| Some(facts?.backlog)).sum()
 }
 
 /// Parses a time in RFC 3339, a duration ago, or `now`.
@@ -90,12 +87,12 @@ fn millis_ago(text: &str, wall_ms: u64) -> Result<u64, String> {
         )
     })?;
     let at_ms = u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
-    match at_ms <= wall_ms + CLOCK_SKEW_MS_MAX {
-        true => Ok(wall_ms.saturating_sub(at_ms)),
-        false => Err(format!(
+    if at_ms > wall_ms + CLOCK_SKEW_MS_MAX {
+        return Err(format!(
             "{text:?} is in the future: check its time zone, or write \"now\" to skip the backlog"
-        )),
+        ));
     }
+    Ok(wall_ms.saturating_sub(at_ms))
 }
 
 #[cfg(test)]
