@@ -194,22 +194,8 @@ impl Scenario {
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Pairs => "pairs",
-            Self::FanIn => "fan-in",
-            Self::FanOut => "fan-out",
-            Self::Wildcards => "wildcards",
-            Self::Idle => "idle",
-            Self::ConnectCycle => "connect-cycle",
-            Self::Takeover => "takeover",
-            Self::Subscribe => "subscribe",
-            Self::Failover => "failover",
-            Self::Offline => "offline",
-            Self::Retained => "retained",
-            Self::Rollout => "rollout",
-            Self::Workers => "workers",
-            Self::Backlog => "backlog",
-        })
+        let value = clap::ValueEnum::to_possible_value(self).ok_or(fmt::Error)?;
+        f.write_str(value.get_name())
     }
 }
 

@@ -130,14 +130,10 @@ impl Driver {
             if let Poll::Ready(Err(error)) = self.client.poll_flush(context) {
                 return Poll::Ready(Err(error.into()));
             }
-            let mut has_worked = match self.client.poll_fill(context) {
-                Poll::Ready(Ok(())) => match self.receive_batch() {
-                    Ok(()) => true,
-                    Err(error) => return Poll::Ready(Err(error)),
-                },
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                Poll::Pending => false,
-            };
+            let mut has_worked = self.client.poll_fill(context)?.is_ready();
+            if has_worked {
+                self.receive_batch()?;
+            }
             if let (Some(publisher), Stage::Load) = (&mut self.publisher, stage) {
                 has_worked |= publisher.publish(&mut self.client, &self.stats, context);
             }
@@ -150,11 +146,7 @@ impl Driver {
             if !has_worked {
                 // Some bytes are still unwritten. Either they are written now, or the socket is
                 // full and wakes this task when it has room.
-                match self.client.poll_flush(context) {
-                    Poll::Ready(Ok(())) => {}
-                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
-                    Poll::Pending => return Poll::Pending,
-                }
+                std::task::ready!(self.client.poll_flush(context))?;
             }
         }
     }

@@ -39,6 +39,25 @@ impl Plan {
             _ => pairs(args, root),
         }
     }
+
+    /// A plan in which each message has one receiver.
+    fn one_to_one(topics: Vec<String>, subscribers: Vec<SubscriberPlan>) -> Self {
+        Self {
+            topics,
+            subscribers,
+            turns: 1,
+            receivers: 1,
+            is_shared: false,
+        }
+    }
+
+    /// A plan in which `count` equal subscribers receive every message.
+    pub(crate) fn broadcast(topics: Vec<String>, subscriber: SubscriberPlan, count: usize) -> Self {
+        Self {
+            receivers: u16::try_from(count).expect("checked with the arguments"),
+            ..Self::one_to_one(topics, vec![subscriber; count])
+        }
+    }
 }
 
 fn pairs(args: &Args, root: &str) -> Plan {
@@ -47,13 +66,8 @@ fn pairs(args: &Args, root: &str) -> Plan {
         filters: vec![topic.clone()],
         sources: index..index + 1,
     });
-    Plan {
-        subscribers: subscribers.collect(),
-        topics,
-        turns: 1,
-        receivers: 1,
-        is_shared: false,
-    }
+    let subscribers = subscribers.collect();
+    Plan::one_to_one(topics, subscribers)
 }
 
 /// Like `pairs`, with the numbered topics of each publisher dealt to its subscribers.
@@ -81,13 +95,7 @@ fn fan_in(args: &Args, root: &str) -> Plan {
         filters: vec![topic.clone()],
         sources: 0..args.publishers,
     };
-    Plan {
-        topics: vec![topic; args.publishers],
-        subscribers: vec![subscriber],
-        turns: 1,
-        receivers: 1,
-        is_shared: false,
-    }
+    Plan::one_to_one(vec![topic; args.publishers], vec![subscriber])
 }
 
 fn fan_out(args: &Args, root: &str) -> Plan {
@@ -96,14 +104,7 @@ fn fan_out(args: &Args, root: &str) -> Plan {
         filters: vec![topic.clone()],
         sources: 0..1,
     };
-    let receivers = u16::try_from(args.subscribers).expect("checked with the arguments");
-    Plan {
-        topics: vec![topic],
-        subscribers: vec![subscriber; args.subscribers],
-        turns: 1,
-        receivers,
-        is_shared: false,
-    }
+    Plan::broadcast(vec![topic], subscriber, args.subscribers)
 }
 
 /// Half of the subscribers use `+`, the others `#`. The additional filters are of both kinds and
@@ -130,13 +131,7 @@ fn wildcards(args: &Args, root: &str) -> Plan {
             sources: index..index + 1,
         }
     };
-    Plan {
-        topics,
-        subscribers: (0..args.pairs).map(subscriber).collect(),
-        turns: 1,
-        receivers: 1,
-        is_shared: false,
-    }
+    Plan::one_to_one(topics, (0..args.pairs).map(subscriber).collect())
 }
 
 /// Each worker has an equal part of the publishers below a topic level of its own. Only with

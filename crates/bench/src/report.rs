@@ -11,7 +11,7 @@ use crate::fleet::RunTotals;
 use crate::process::{ProcessSample, RunSample};
 
 /// Settings and results of a run.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     /// Name of the scenario.
     pub scenario: String,
@@ -182,25 +182,7 @@ impl Report {
             rate: args.rate,
             window: args.window,
             persistent: args.persistent,
-            connections: 0,
-            seconds: 0.0,
-            published: 0,
-            delivered: 0,
-            delivered_in_all: 0,
-            published_per_second: 0.0,
-            delivered_per_second: 0.0,
-            latency_us: None,
-            lost: 0,
-            duplicated: 0,
-            out_of_order: None,
-            unexpected: 0,
-            given_up: 0,
-            failures: Vec::new(),
-            behind_schedule_ms: None,
-            phases: Vec::new(),
-            resident_bytes_per_connection: None,
-            broker: None,
-            generator: None,
+            ..Self::default()
         }
     }
 

@@ -73,14 +73,7 @@ fn plan(context: &Context) -> Plan {
         filters: vec![format!("{root}/#")],
         sources: 0..context.args.pairs,
     };
-    let receivers = u16::try_from(context.args.subscribers).expect("checked with the arguments");
-    Plan {
-        topics,
-        subscribers: vec![subscriber; context.args.subscribers],
-        turns: 1,
-        receivers,
-        is_shared: false,
-    }
+    Plan::broadcast(topics, subscriber, context.args.subscribers)
 }
 
 /// Waits for the last message of each publisher, since QoS 0 has no acknowledgement of storage.

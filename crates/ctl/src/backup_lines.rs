@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::progress::ReadProgress;
 
@@ -88,6 +89,22 @@ impl BackupLines {
             }
         }
         Ok(self.waiting.pop_front())
+    }
+
+    /// Parses lines until `is_full` accepts their number and size. Empty at the end.
+    pub(super) fn next_batch(
+        &mut self,
+        is_full: impl Fn(usize, usize) -> bool,
+    ) -> anyhow::Result<Vec<Value>> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while !is_full(batch.len(), bytes)
+            && let Some(line) = self.next_line()?
+        {
+            bytes += line.text.len();
+            batch.push(line.parse()?);
+        }
+        Ok(batch)
     }
 
     /// The part of the file read so far, such as ` (40 %)`.

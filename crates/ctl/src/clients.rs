@@ -16,6 +16,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
     let Some(command) = noun.command() else {
         return list(ctl, &noun.flags);
     };
+    let subscriptions = |client: &str| format!("/api/v1/clients/{}/subscriptions", escaped(client));
     match command {
         ClientsCommand::List(flags) => list(ctl, flags),
         ClientsCommand::Show { client } => show(ctl, client),
@@ -29,20 +30,12 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
                 filter: filter.clone(),
                 qos: Some(*qos),
             };
-            ctl.send(
-                "POST",
-                &format!("/api/v1/clients/{}/subscriptions", escaped(client)),
-                &request,
-            )?;
+            ctl.send("POST", &subscriptions(client), &request)?;
             ctl.done()
         }
         ClientsCommand::Unsubscribe { client, filter } => ctl.change(
             "DELETE",
-            &format!(
-                "/api/v1/clients/{}/subscriptions?filter={}",
-                escaped(client),
-                escaped(filter)
-            ),
+            &format!("{}?filter={}", subscriptions(client), escaped(filter)),
         ),
         ClientsCommand::Behind { limit } => behind(ctl, *limit),
         ClientsCommand::Retire {

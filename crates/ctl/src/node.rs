@@ -66,14 +66,12 @@ pub(super) fn log(ctl: &Ctl<'_>, level: Option<&str>) -> anyhow::Result<ExitCode
 pub(super) fn config(ctl: &Ctl<'_>, set: bool) -> anyhow::Result<ExitCode> {
     let mut settings: Items<Setting> = ctl.get("/api/v1/config")?;
     settings.items.retain(|one| !set || one.origin != "default");
-    if ctl.is_json() {
-        return ctl.write_json(&json!(settings));
-    }
     let rows = settings.items.iter().map(|one| {
         let key = format!("{}.{}", cell(&one.section), cell(&one.key));
         [key, cell(&one.value), cell(&one.origin)]
     });
-    ctl.write(&table(["KEY", "VALUE", "SOURCE"], rows.collect()))
+    let text = table(["KEY", "VALUE", "SOURCE"], rows.collect());
+    ctl.print(&json!(settings), &text)
 }
 
 /// Triggers a reload, and prints the changed files and keys.

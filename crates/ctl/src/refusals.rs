@@ -59,11 +59,8 @@ fn path(query: &RefusalQuery) -> String {
 /// none: nodes of older versions reject `filter`.
 pub(super) fn recent(ctl: &Ctl<'_>, query: RefusalQuery) -> Vec<Value> {
     let limit = Some(RECENT);
-    items(
-        &ctl.get(&path(&RefusalQuery { limit, ..query }))
-            .unwrap_or_default(),
-    )
-    .to_vec()
+    let found = ctl.get(&path(&RefusalQuery { limit, ..query }));
+    items(&found.unwrap_or_default()).to_vec()
 }
 
 /// Formats refusals as a section below other output. Empty if there are none.

@@ -10,6 +10,7 @@ use api::{List, NewRules, RulesHistory, RulesRollback, RulesVersion, RulesView};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::backup_streams::status_of;
 use super::transfer::{self, ExportFlags, ImportFlags};
 use super::{Ctl, Refused};
 use access_lists::rules;
@@ -207,12 +208,11 @@ fn add(ctl: &Ctl<'_>, new: &[String], before: Option<usize>, dry_run: DryRun) ->
         rules.items.splice(line - 1..line - 1, added);
         store(ctl, &rules, dry_run).inspect(|_| warn_of_shadowed(&rules.items, new))
     };
-    let is_conflict =
-        |error: &anyhow::Error| matches!(error.downcast_ref(), Some(Refused { status: 409, .. }));
+
     for _ in 1..ATTEMPTS_MAX {
         match attempt() {
             // A line number may mean another place after a change.
-            Err(error) if before.is_none() && is_conflict(&error) => {}
+            Err(error) if before.is_none() && status_of(&error) == Some(409) => {}
             result => return result,
         }
     }

@@ -13,18 +13,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Shows which nodes would be removed, without changing anything.
 pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Result<ExitCode> {
     let found = ask(ctl, "GET", to, fewer_copies)?;
-    if ctl.is_json() {
-        return ctl.write_json(&found);
-    }
     let lines = found
         .going
         .iter()
         .map(|member| format!("would leave: {}\n", describe(member)));
     let lines = warning(&found) + &lines.collect::<String>();
-    ctl.write(&format!(
-        "{lines}{} of {} nodes would stay\n",
-        found.to, found.members
-    ))
+    let text = format!("{lines}{} of {} nodes would stay\n", found.to, found.members);
+    ctl.print(&found, &text)
 }
 
 /// Removes nodes until `to` are left. Prints a line after each change; with JSON output, prints

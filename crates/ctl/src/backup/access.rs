@@ -5,7 +5,7 @@ use access_lists::export::Export;
 use anyhow::Context;
 use api::{Format, List, RulesView, UserPage};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Outcome;
 use crate::Ctl;
@@ -107,14 +107,7 @@ pub(super) fn restore_list(
     let name = list.as_str();
     let mut count = 0;
     loop {
-        let (mut batch, mut bytes) = (Vec::<Value>::new(), 0);
-        while batch.len() < BATCH
-            && bytes < BATCH_BYTES
-            && let Some(line) = lines.next_line()?
-        {
-            bytes += line.text.len();
-            batch.push(line.parse()?);
-        }
+        let batch = lines.next_batch(|count, bytes| count >= BATCH || bytes >= BATCH_BYTES)?;
         if batch.is_empty() {
             let text = format!("restored: {count} {name}\n");
             return Ok(Outcome {

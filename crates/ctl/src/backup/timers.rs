@@ -53,7 +53,7 @@ pub(super) fn restore(
     let mut known = 0;
     let mut failed = 0;
     loop {
-        let items = next_batch(lines, &pace)?;
+        let items = lines.next_batch(|count, bytes| pace.is_full(count, bytes))?;
         if items.is_empty() {
             break;
         }
@@ -77,16 +77,4 @@ pub(super) fn restore(
         json: json!({"restored": restored, "known": known, "failed": failed}),
         text: format!("{restored} timers set, {known} already pending, {failed} failed\n"),
     })
-}
-
-fn next_batch(lines: &mut BackupLines, pace: &Pace) -> anyhow::Result<Vec<Value>> {
-    let mut batch = Vec::new();
-    let mut bytes = 0;
-    while !pace.is_full(batch.len(), bytes)
-        && let Some(line) = lines.next_line()?
-    {
-        bytes += line.text.len();
-        batch.push(line.parse()?);
-    }
-    Ok(batch)
 }
