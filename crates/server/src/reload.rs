@@ -8,6 +8,7 @@ mod expiry;
 mod stamps;
 
 use std::collections::HashMap;
+use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -208,7 +209,10 @@ impl Reloader {
             state.retry_at_s = error.retry_at_s;
             error.problems
         })?;
-        let reload = self.broker.with(Broker::reload);
+        let start = |broker: &Broker| -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> {
+            Box::pin(broker.reload())
+        };
+        let reload = self.broker.with(start);
         reload.ok_or("the node is stopping")?.await?;
         // The point of no return: the new values are valid, and the broker uses them.
         self.certificates.apply(renewal);
