@@ -39,8 +39,7 @@ section! {
         /// Not set: 20.
         deliveries_max: Option<u32> = None;
         /// Whether a group gives stored QoS 0 messages with QoS 1 to members that have subscribed
-        /// with QoS 1 or 2. Not set: a declared group keeps its value. Another one gets `true`,
-        /// once all nodes run version 0.3.0 or later.
+        /// with QoS 1 or 2. Not set: a declared group keeps its value. Another one gets `true`.
         raise_qos_0: Option<bool> = None;
     }
 }

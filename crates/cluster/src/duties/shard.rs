@@ -138,6 +138,10 @@ impl ShardDuties<'_> {
     /// Ends this node's membership once it is told to leave and has nothing left: no clients, no
     /// replicas, and no vote in the meta group.
     async fn retire_when_empty(&self) {
+        // Its replicas cannot move yet, and its drain would keep the protocol from being raised.
+        if !self.meta.uses_protocol(protocol::OLDEST) {
+            return;
+        }
         let leaving = self.meta.read(|state| {
             let me = state.member(self.local.id.0);
             me.is_some_and(|member| member.leaving)

@@ -74,6 +74,7 @@ impl Membership {
                 reason,
                 "closing all client connections until this node is a member with a lease again"
             ),
+            (Phase::Joining, Phase::Joining) => warn!(reason, "starting another incarnation"),
             _ => info!(?from, ?to, reason, incarnation, "node state changed"),
         }
         if to == Phase::Left {

@@ -57,12 +57,7 @@ impl Membership {
 
     async fn run_renewals(&self) {
         let mut renew = Ticks::new(RENEW_INTERVAL);
-        loop {
-            tokio::select! {
-                biased;
-                () = self.local.lifecycle.stop.cancelled() => return,
-                () = renew.tick() => {}
-            }
+        while renew.tick_unless(&self.local.lifecycle.stop).await {
             if !self.local.identity.has_cluster() || self.is_retired() {
                 continue;
             }

@@ -41,7 +41,7 @@ impl Node {
         };
         self.commit_at_start(Command::Join(join)).await?;
         // No other node has a replica of the meta group, so none has to agree. But another member
-        // may return as an older version.
+        // may return as an older version that is still supported.
         let members = self.meta.read(|state| state.members().count());
         let version = if members == 1 {
             self.local.config.protocol

@@ -686,11 +686,6 @@ impl<M: Machine> RaftGroup<M> {
     /// Purges the log up to an index that a checkpoint covers. Keeps entries that followers need
     /// after a snapshot.
     pub(crate) async fn purge(&self, covered: u64) {
-        let checkpointed = || Some(self.machine.checkpointed()?.log_id?.index);
-        debug_assert!(
-            covered <= checkpointed().unwrap_or(0),
-            "a durable checkpoint covers purged entries"
-        );
         let mut index = self
             .kept_log
             .purgeable(covered, |follower| self.matched(follower));

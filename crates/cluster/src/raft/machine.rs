@@ -243,10 +243,6 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             index >= requested,
             "a checkpoint has all that was applied before it"
         );
-        debug_assert!(
-            index <= self.machine.applied_index().0,
-            "a checkpoint is not ahead of the state"
-        );
         record_snapshot_step(SnapshotStep::Write, began.elapsed());
         Ok(self.snapshot(&applied))
     }

@@ -203,7 +203,10 @@ impl Shard {
         self.write(&mut disk, prepared.changes, prepared.spill_to, &prepared.needed)?;
         self.saved_pinned_bytes
             .store(prepared.pinned_bytes, Ordering::Relaxed);
-        *self.checkpointed.lock() = Some(applied.clone());
+        let previous = self.checkpointed.lock().replace(applied.clone());
+        let index = index_of(&applied);
+        debug_assert!(previous.is_none_or(|previous| index_of(&previous) <= index));
+        debug_assert!(self.purgeable() <= index, "a checkpoint covers purged entries");
         Ok(applied)
     }
 
