@@ -397,7 +397,10 @@ mod tests {
             qos: 1,
             ..NewMessage::default()
         };
-        assert_eq!(operator.publish(vec![message]).await, [Outcome::Done(true)]);
+        assert_eq!(
+            operator.publish(vec![message]).await[0].outcome,
+            Outcome::Done(true)
+        );
         assert!(operator.cluster().streams().local_facts().partitions[0].oldest_ms > 0);
 
         clock.ahead_ms.store(3_600_000, Relaxed);

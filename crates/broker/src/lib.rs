@@ -222,7 +222,7 @@ impl Broker {
     ///
     /// # Errors
     /// A file cannot be read, or a key does not belong to its certificate: all stays as it was.
-    pub fn reload(&self) -> impl Future<Output = Result<(), String>> + Send + 'static {
+    pub fn reload(&self) -> impl Future<Output = Result<(), String>> + Send + use<> {
         let node = Arc::clone(&self.node);
         let tls = self.tls.clone();
         async move {

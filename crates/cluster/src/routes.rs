@@ -164,9 +164,7 @@ impl Routes {
             }
         };
         let removals = self.meta.group.machine.run_removals();
-        let all =
-            futures_util::future::join4(removals, self.run_tables(), corrections, self.run_retirement());
-        self.local.lifecycle.stop.run_until_cancelled(all).await;
+        futures_util::future::join4(removals, self.run_tables(), corrections, self.run_retirement()).await;
     }
 }
 

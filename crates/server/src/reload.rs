@@ -8,7 +8,6 @@ mod expiry;
 mod stamps;
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -209,10 +208,7 @@ impl Reloader {
             state.retry_at_s = error.retry_at_s;
             error.problems
         })?;
-        let start = |broker: &Broker| -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> {
-            Box::pin(broker.reload())
-        };
-        let reload = self.broker.with(start);
+        let reload = self.broker.with(Broker::reload);
         reload.ok_or("the node is stopping")?.await?;
         // The point of no return: the new values are valid, and the broker uses them.
         self.certificates.apply(renewal);

@@ -152,7 +152,7 @@ async fn publish(
     for message in &mut messages {
         message.token_name.clone_from(&granted.name);
     }
-    let results = operator.publish_with_receipts(messages).await;
+    let results = operator.publish(messages).await;
     let outcomes = topics.into_iter().zip(results).map(|(topic, published)| Outcome {
         id: published.id,
         timer: published.timer.map(hex::encode),

@@ -174,8 +174,7 @@ pub(crate) struct Repair<'a> {
 impl Repair<'_> {
     /// Looks for damage, and asks for a restart when it can be repaired.
     pub(crate) async fn run(&self) {
-        let work = async { tokio::join!(self.keep_records(), self.verify_regularly(), self.await_repair()) };
-        self.local.lifecycle.stop.run_until_cancelled(work).await;
+        tokio::join!(self.keep_records(), self.verify_regularly(), self.await_repair());
     }
 
     /// Keeps the gauges and the file of the peers up to date.

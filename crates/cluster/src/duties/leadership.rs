@@ -84,8 +84,7 @@ impl Leadership {
                 sleep_until(next_tick(CHECK_INTERVAL)).await;
             }
         };
-        let both = futures_util::future::join(handing_over, self.step_down_when_slow());
-        self.local.lifecycle.stop.run_until_cancelled(both).await;
+        futures_util::future::join(handing_over, self.step_down_when_slow()).await;
     }
 
     /// Transfers the meta group after this leader had no recent quorum for a lease. Its heartbeats may

@@ -43,9 +43,9 @@ impl Stalls {
 impl Health {
     /// Measures stalls until the node stops.
     pub(crate) async fn run_stall_watch(&self) {
-        let stop = &self.local.lifecycle.stop;
         let mut due = next_tick(WATCH_INTERVAL);
-        while stop.run_until_cancelled(sleep_until(due)).await.is_some() {
+        loop {
+            sleep_until(due).await;
             let delay = due.elapsed();
             let lease = self.meta.agreed().lease;
             self.state.lock().stalls.observe(delay, lease);

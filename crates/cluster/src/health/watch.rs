@@ -58,7 +58,6 @@ impl Health {
         loop {
             tokio::select! {
                 biased;
-                () = self.local.lifecycle.stop.cancelled() => return,
                 Some(probed) = watch.probes.next() => watch.record_probe(probed),
                 () = ticks.tick() => {
                     let limit = self.meta.agreed().lease;

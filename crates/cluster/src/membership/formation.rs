@@ -98,11 +98,8 @@ impl Membership {
     /// Looks for a cluster until this node can join one, or has founded one.
     pub(crate) async fn run_formation(&self) {
         if self.local.peer_config().is_some_and(PeerConfig::has_dns_seed) {
-            self.local
-                .lifecycle
-                .stop
-                .run_until_cancelled(sleep(DNS_DELAY))
-                .await;
+            let stop = &self.local.lifecycle.stop;
+            stop.run_until_cancelled(sleep(DNS_DELAY)).await;
         }
         let mut said = StatusLog::default();
         while !self.meta.is_founded() && !self.local.lifecycle.is_stopping() {

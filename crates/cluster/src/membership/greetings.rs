@@ -24,20 +24,17 @@ impl Membership {
     /// Greets the other nodes while this node has no lease, and watches for other clusters.
     pub(crate) async fn run_greetings(&self) {
         let mut said = StatusLog::default();
-        let greeting = async {
-            loop {
-                if self.meta.is_founded() && !self.is_retired() {
-                    self.check_other_cluster().await;
-                    self.check_data();
-                    self.log_hold(&mut said);
-                    if !self.local.lease.is_held() {
-                        self.greet_some().await;
-                    }
+        loop {
+            if self.meta.is_founded() && !self.is_retired() {
+                self.check_other_cluster().await;
+                self.check_data();
+                self.log_hold(&mut said);
+                if !self.local.lease.is_held() {
+                    self.greet_some().await;
                 }
-                sleep_until(next_tick(PAUSE)).await;
             }
-        };
-        self.local.lifecycle.stop.run_until_cancelled(greeting).await;
+            sleep_until(next_tick(PAUSE)).await;
+        }
     }
 
     /// Logs why this node is kept from serving.

@@ -38,11 +38,7 @@ impl Membership {
         let lease = &self.local.lease;
         loop {
             let expiry = Instant::now() + lease.left().clamp(LAPSE_CHECK_INTERVAL, 2 * RENEW_INTERVAL);
-            tokio::select! {
-                biased;
-                () = self.local.lifecycle.stop.cancelled() => return,
-                () = sleep_until(expiry.min(next_tick(RENEW_INTERVAL))) => {}
-            }
+            sleep_until(expiry.min(next_tick(RENEW_INTERVAL))).await;
             if !lease.is_held() {
                 let mut is_cut_off = self.health.is_cut_off();
                 fault!(self.local.config.faults, closes_at_lapse => is_cut_off = true);

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use tracing::{debug, error};
 
 use super::Node;
 use crate::base::simulation_env;
 use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Rejoin, Repair, ShardDuties, clock_record, pulse};
-use crate::local::{LifeEvent, LocalNode};
+use crate::local::LifeEvent;
 use crate::shard::ShardTarget;
 use crate::ticket_keys::KeySharing;
 
@@ -33,42 +34,39 @@ impl Node {
         }
         if self.local.links.peers.is_some() {
             self.membership.refresh_members();
-            self.spawn(async |node| node.membership.run_greetings().await);
-            self.spawn(async |node| node.leadership.run_hand_over().await);
-            self.spawn(async |node| node.health.run_stall_watch().await);
+            self.spawn_endless(async |node| node.membership.run_greetings().await);
+            self.spawn_endless(async |node| node.leadership.run_hand_over().await);
+            self.spawn_endless(async |node| node.health.run_stall_watch().await);
             self.spawn(async |node| node.rejoin().run().await);
         }
         self.spawn(async |node| pulse::run(&node.meta, &node.shards, &node.local.lifecycle.stop).await);
         self.spawn(async |node| node.membership.run_lease().await);
-        self.spawn(async |node| node.membership.run_lapse_watch().await);
-        self.spawn(async |node| node.health.run_watch(&node.shards).await);
-        let LocalNode {
-            clock,
-            identity,
-            lifecycle,
-            ..
-        } = &*self.local;
-        lifecycle.spawn(clock_record::run(
-            clock.clone(),
-            identity.clone(),
-            lifecycle.stop.clone(),
-        ));
+        self.spawn_endless(async |node| node.membership.run_lapse_watch().await);
+        self.spawn_endless(async |node| node.health.run_watch(&node.shards).await);
+        self.spawn(async |node| clock_record::run(&node.local).await);
         self.spawn(async |node| node.ops.run_measure().await);
         self.spawn(async |node| node.disk_watch().run().await);
-        self.spawn(async |node| node.repair().run().await);
-        self.spawn(async |node| {
+        self.spawn_endless(async |node| node.repair().run().await);
+        self.spawn_endless(async |node| {
             let has_grown = || _ = node.membership.handle(LifeEvent::RoutesAnnounced);
             node.routes.run_announcer(has_grown).await;
         });
-        self.spawn(async |node| node.routes.run_upkeep().await);
-        self.spawn(async |node| node.shards.run_body_cleanup().await);
-        self.spawn(async |node| node.streams.run_upkeep().await);
-        self.spawn(async |node| node.key_sharing().run().await);
+        self.spawn_endless(async |node| node.routes.run_upkeep().await);
+        self.spawn_endless(async |node| node.shards.run_body_cleanup().await);
+        self.spawn_endless(async |node| node.streams.run_upkeep().await);
+        self.spawn_endless(async |node| node.key_sharing().run().await);
         self.spawn(async |node| node.meta_duties().run().await);
         self.spawn(async |node| node.shard_duties().run().await);
         self.spawn(async |node| node.checkpointer().run().await);
     }
 
+    /// Runs a task that is dropped when the node stops.
+    fn spawn_endless<F: Future + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
+        let stop = self.local.lifecycle.stop.clone();
+        self.spawn(|node| stop.run_until_cancelled_owned(task(node)).map(drop));
+    }
+
+    /// Runs a task that watches for the stop itself, so that it can finish a step.
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
         self.local.lifecycle.spawn(task(self.clone()));
     }

@@ -10,7 +10,7 @@ use tracing::info;
 use super::{MemberRefusal, Ops};
 use crate::base::{ProposeError, fault};
 use crate::membership::Hold;
-use crate::raft::{Machine, group_of};
+use crate::raft::{META_GROUP, Machine};
 use crate::shard::Slot;
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -214,18 +214,13 @@ impl Ops {
     /// Replicas with the same index have the same digest. Shard n is group n + 1.
     #[doc(hidden)]
     pub fn digests(&self) -> Vec<(u64, u64, u64)> {
-        let meta = self.meta.group.machine.digest();
-        let meta = (0, meta.0, meta.1);
-        let shards = self.shards.slots.iter().filter_map(|slot| {
-            let replica = slot.replica()?;
-            let group = group_of(slot.id);
-            Some(
-                replica
-                    .machine
-                    .read_applied(|state, index| (group, index.0, state.digest())),
-            )
-        });
-        std::iter::once(meta).chain(shards).collect()
+        let (index, digest) = self.meta.group.machine.digest();
+        let mut digests = vec![(META_GROUP, index, digest)];
+        for replica in self.shards.replicas() {
+            let digest = |state: &ShardState, index: LogIndex| (replica.id, index.0, state.digest());
+            digests.push(replica.machine.read_applied(digest));
+        }
+        digests
     }
 
     /// The first broken invariant of a replica on this node, for tests. Reads all their state.

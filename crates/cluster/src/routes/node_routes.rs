@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_proto::{ChangeRoutes, LogIndex, ShareMember, meta_command};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::announcer::Batch;
 use super::{Routes, within};
@@ -67,27 +67,11 @@ impl Routes {
                 self.announcer.next(&self.patterns())
             };
             if let Some(batch) = batch {
-                let is_announced = self.announce(batch).await;
-                let pause = sleep(ANNOUNCE_RETRY_DELAY);
-                if !is_announced
-                    && self
-                        .local
-                        .lifecycle
-                        .stop
-                        .run_until_cancelled(pause)
-                        .await
-                        .is_none()
-                {
-                    return;
+                if !self.announce(batch).await {
+                    sleep(ANNOUNCE_RETRY_DELAY).await;
                 }
-                continue;
-            }
-            let pause_until = self.next_announcement();
-            tokio::select! {
-                biased;
-                () = self.local.lifecycle.stop.cancelled() => return,
-                () = self.announcer.changed.notified() => {}
-                () = sleep_until(pause_until) => {}
+            } else {
+                let _ = timeout_at(self.next_announcement(), self.announcer.changed.notified()).await;
             }
         }
     }

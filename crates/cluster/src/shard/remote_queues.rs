@@ -138,11 +138,7 @@ impl Shards {
     /// Frees the bodies that were read in vain, until the node stops.
     pub(crate) async fn run_body_cleanup(&self) {
         loop {
-            tokio::select! {
-                biased;
-                () = self.local.lifecycle.stop.cancelled() => return,
-                () = tokio::time::sleep_until(crate::time::next_tick(CLEANUP_INTERVAL)) => {}
-            }
+            tokio::time::sleep_until(crate::time::next_tick(CLEANUP_INTERVAL)).await;
             self.replicas()
                 .for_each(|replica| replica.machine.drop_unfetched());
             self.named_bodies.forget_recent();

@@ -26,28 +26,25 @@ impl Streams {
         let mut ticks = Ticks::new(INTERVAL);
         let mut ceiling = Ceiling::default();
         let mut drops = Drops::new();
-        let upkeep = async {
-            loop {
-                let generation = self.generation();
-                let streams = self.all();
-                drops.report(&streams, &self.shards);
-                let commands = self
-                    .shards
-                    .slots
-                    .iter()
-                    .filter_map(|slot| Some((slot.id, self.due(slot, &streams)?)));
-                self.propose_all(commands).await;
-                tokio::select! {
-                    biased;
-                    () = ticks.tick() => {
-                        self.sample().await;
-                        self.limit_sizes(&mut ceiling).await;
-                    }
-                    () = self.changed(generation) => {}
+        loop {
+            let generation = self.generation();
+            let streams = self.all();
+            drops.report(&streams, &self.shards);
+            let commands = self
+                .shards
+                .slots
+                .iter()
+                .filter_map(|slot| Some((slot.id, self.due(slot, &streams)?)));
+            self.propose_all(commands).await;
+            tokio::select! {
+                biased;
+                () = ticks.tick() => {
+                    self.sample().await;
+                    self.limit_sizes(&mut ceiling).await;
                 }
+                () = self.changed(generation) => {}
             }
-        };
-        self.local.lifecycle.stop.run_until_cancelled(upkeep).await;
+        }
     }
 
     /// Commands that fail are proposed again in the next pass.

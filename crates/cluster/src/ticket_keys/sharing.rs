@@ -29,16 +29,12 @@ pub(crate) struct KeySharing<'a> {
 impl KeySharing<'_> {
     /// Runs until the node stops.
     pub(crate) async fn run(&self) {
-        let sharing = async {
-            let mut confirmed = Confirmed::new();
-            loop {
-                self.prune();
-                self.send(&mut confirmed).await;
-                let _ =
-                    tokio::time::timeout_at(next_tick(CHECK_INTERVAL), self.keys.created.notified()).await;
-            }
-        };
-        self.local.lifecycle.stop.run_until_cancelled(sharing).await;
+        let mut confirmed = Confirmed::new();
+        loop {
+            self.prune();
+            self.send(&mut confirmed).await;
+            let _ = tokio::time::timeout_at(next_tick(CHECK_INTERVAL), self.keys.created.notified()).await;
+        }
     }
 
     /// Takes the keys of another member.

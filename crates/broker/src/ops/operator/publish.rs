@@ -90,12 +90,8 @@ pub struct Published {
 impl Operator {
     /// Publishes messages in order, and returns once all destinations have answered. Retained
     /// messages are stored before they are delivered.
-    pub async fn publish(&self, messages: Vec<NewMessage>) -> Vec<Outcome> {
-        self.publish_as(PUBLISHER, messages).await
-    }
-
-    /// Like `publish`. Also returns the ids of the messages, and waits for receipts where they ask.
-    pub async fn publish_with_receipts(&self, messages: Vec<NewMessage>) -> Vec<Published> {
+    /// Waits for receipts where the messages ask for that.
+    pub async fn publish(&self, messages: Vec<NewMessage>) -> Vec<Published> {
         let began = tokio::time::Instant::now();
         let waits: Vec<_> = messages.iter().map(|message| message.wait).collect();
         if waits.iter().any(Option::is_some)
@@ -150,12 +146,7 @@ impl Operator {
     /// Like `publish`, for a bridge with this stream. That stream does not get the messages. A full
     /// disk is a failure instead of a refusal, since the bridge can wait.
     pub async fn publish_as(&self, publisher: &str, messages: Vec<NewMessage>) -> Vec<Outcome> {
-        let source = if publisher == PUBLISHER {
-            Source::Api
-        } else {
-            Source::Bridge(publisher)
-        };
-        let (live, outcomes) = self.validate(source, messages).await;
+        let (live, outcomes) = self.validate(Source::Bridge(publisher), messages).await;
         self.send_all(publisher, live, outcomes).await
     }
 

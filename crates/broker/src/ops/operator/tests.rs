@@ -35,7 +35,8 @@ async fn published_message_reports_whether_it_had_subscribers() {
         message("nobody", "2", 1),
         message("a/+", "3", 1),
     ];
-    let outcomes = operator.publish(sent).await;
+    let published = operator.publish(sent).await;
+    let outcomes: Vec<Outcome> = published.into_iter().map(|one| one.outcome).collect();
     assert_eq!(outcomes[..2], [Outcome::Done(true), Outcome::Done(false)]);
     assert!(matches!(outcomes[2], Outcome::Refused(_)), "{outcomes:?}");
     assert_eq!(received(&client), [("1".to_owned(), QoS::AtLeastOnce)]);
