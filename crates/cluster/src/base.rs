@@ -12,7 +12,6 @@ mod status_log;
 pub(crate) mod times;
 mod view;
 
-pub(crate) use crate::fault;
 pub(crate) use cluster_state::protocol;
 pub(crate) use config::STATE_CACHE_BYTES;
 pub use config::{AckLevel, Config, PeerConfig};
@@ -20,6 +19,7 @@ pub use ending::{Ended, Ending};
 pub(crate) use errors::storage_failed;
 pub use errors::{ProposeError, StartError};
 pub use fault_injection::FaultInjection;
+pub(crate) use fault_injection::fault;
 pub(crate) use node_queues::NodeQueues;
 pub use observer::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker, ShareStrategy, StreamPolicy};
 pub use refusal_page::RefusalPage;

@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
 
 use crate::base::times::announce_timeout;
-use crate::base::{ProposeError, fault};
+use crate::base::{ProposeError, fault, protocol};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::shard::Shards;
@@ -155,7 +155,8 @@ impl Routes {
             let mut discovery = Discovery::default();
             loop {
                 sleep_until(next_tick(UPKEEP_INTERVAL)).await;
-                if self.local.is_alone() || self.local.lifecycle.is_stopping() {
+                let awaits_upgrade = !self.meta.uses_protocol(protocol::OLDEST);
+                if self.local.is_alone() || self.local.lifecycle.is_stopping() || awaits_upgrade {
                     continue;
                 }
                 self.discover(&mut discovery).await;

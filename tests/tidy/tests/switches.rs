@@ -39,7 +39,7 @@ fn every_fault_switch_is_one_marked_line_that_a_simulation_uses() {
             "give it a line of its own: {line}"
         );
     }
-    let product = product.join("\n");
+    let product = product.concat().replace("faults()", "faults");
     let simulations = lines(&["tests/simulation"]).join("\n");
     for flag in flags {
         assert!(
@@ -47,7 +47,7 @@ fn every_fault_switch_is_one_marked_line_that_a_simulation_uses() {
             "{flag} has no effect"
         );
         assert!(
-            !product.contains(&format!(".{flag}()")),
+            !product.contains(&format!("faults.{flag}")),
             "read {flag} only with `fault!`"
         );
         assert!(simulations.contains(flag), "no simulation sets {flag}");

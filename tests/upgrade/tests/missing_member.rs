@@ -87,7 +87,7 @@ async fn data_of_protocol_4_stays_unchanged_until_the_last_member_has_started() 
     let mut cluster = two_of_three(3, "layout-3").await?;
     let declare = "shares declare $share/early/jobs";
     let refused = block_in_place(|| ctl(cluster.admin_addr(0), declare, ""));
-    let is_explained = matches!(&refused, Err(error) if format!("{error:#}").contains("upgrade of a member"));
+    let is_explained = matches!(&refused, Err(error) if format!("{error:#}").contains("not ready"));
     ensure!(is_explained, "{refused:?}");
     cluster.launch(2)?;
     block_in_place(|| cluster.wait_ready(&[0, 1, 2], LIMIT))?;

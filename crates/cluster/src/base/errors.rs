@@ -14,9 +14,6 @@ pub enum ProposeError {
     /// The target node is declared down or has left the cluster.
     #[error("the node is down")]
     Gone,
-    /// The cluster's protocol is too old, as far as this node knows. Nothing was proposed.
-    #[error("the node is still starting, or waits for the upgrade of a member: see /readyz?verbose")]
-    Outdated,
     /// This node is shutting down.
     #[error("the node is stopping")]
     Stopping,

@@ -17,6 +17,7 @@ macro_rules! fault {
         }
     };
 }
+pub(crate) use fault;
 
 /// Defines [`FaultInjection`] with a public field for each flag, and a method of the same name that
 /// reads it.

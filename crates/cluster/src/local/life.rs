@@ -145,7 +145,7 @@ pub(super) struct Life {
     /// The time of the last event.
     now: Instant,
     phase_since: Instant,
-    /// In a pause, the start of the period in which other nodes have served without a break.
+    /// The start of the period in which other nodes have served beside this paused one.
     lone_since: Instant,
     actions: Vec<LifeAction>,
 }

@@ -11,7 +11,7 @@ use cluster_proto::{Member, NodeId};
 use super::Membership;
 use crate::base::fault;
 
-/// The most voters of a new cluster. All founding nodes must choose the same, whatever their version.
+/// The most voters of a new cluster. Every version has this limit.
 const FOUNDING_VOTERS_MAX: usize = 5;
 /// The fewest voters that survive a failure. Two nodes have one voter, so that losing the other
 /// node does no harm.

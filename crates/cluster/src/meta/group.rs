@@ -20,7 +20,7 @@ use transport::Channel;
 
 use super::machine::Meta;
 use super::settings::configured_settings;
-use crate::base::{ProposeError, StartError, protocol};
+use crate::base::{ProposeError, StartError};
 use crate::local::{Delivery, KnowsLeader, LocalNode, retry};
 use crate::raft::{META_GROUP, Machine, Payload, RaftGroup};
 
@@ -69,17 +69,6 @@ impl MetaGroup {
     /// Whether the cluster uses this version of the protocol, or a later one.
     pub(crate) fn uses_protocol(&self, version: u32) -> bool {
         self.protocol() >= version
-    }
-
-    /// Refuses changes of data while the cluster waits for an upgrade. Its members may still go back
-    /// to a version that would apply them differently.
-    pub(crate) fn require_protocol(&self) -> Result<(), ProposeError> {
-        // The first check takes no lock, and implies the second.
-        if self.local.lease.keeps_clients() || self.uses_protocol(protocol::OLDEST) {
-            Ok(())
-        } else {
-            Err(ProposeError::Outdated)
-        }
     }
 
     /// Starts to use a later version of the protocol. Nodes without it are refused from then on.

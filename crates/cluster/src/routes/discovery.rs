@@ -8,7 +8,6 @@ use cluster_state::meta::SAMPLE_MAX;
 use tracing::info;
 
 use super::Routes;
-use crate::base::protocol;
 
 /// Slots of the table that are read under one lock, and for one sample.
 const SLOTS_PER_BATCH: usize = 1_000;
@@ -30,7 +29,6 @@ impl Routes {
         let generation = self.meta.read(MetaState::routes_generation);
         let is_due = self.meta.group.leads()
             && (pass.next_slot > 0 || pass.generation != generation)
-            && self.meta.uses_protocol(protocol::OLDEST)
             && self.meta.agreed().replication_factor > 1;
         if !is_due {
             return;

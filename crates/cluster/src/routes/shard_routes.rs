@@ -37,9 +37,6 @@ pub(super) struct Comparison {
 impl Routes {
     /// Corrects the routes to a shard, if this node leads it.
     pub(super) async fn reconcile(&self, slot: &Slot, comparison: &mut Comparison) {
-        if self.meta.require_protocol().is_err() {
-            return;
-        }
         let Some(group) = slot.led_here() else {
             *comparison = Comparison::default();
             return;

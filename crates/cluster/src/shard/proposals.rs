@@ -65,9 +65,6 @@ impl Shards {
         role: RoundRole,
         done: BatchDone,
     ) {
-        if let Err(error) = self.meta.require_protocol() {
-            return done(Err(error));
-        }
         match self.slot(shard) {
             Some(slot) => slot
                 .proposer

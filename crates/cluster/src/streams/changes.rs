@@ -216,7 +216,6 @@ impl Streams {
 
     /// Commits a change, and waits until every node that serves clients has applied it.
     async fn change(&self, name: &str, change: Change) -> Result<(), StreamError> {
-        self.meta.require_protocol()?;
         let command = Command::ChangeStream(ChangeStream {
             name: name.to_owned(),
             change: Some(change),

@@ -205,7 +205,7 @@ pub(crate) async fn request(cluster: &Cluster, client: &str, command: Command) -
         .unwrap()
 }
 
-/// Connects a durable session through a node.
+/// Connects a persistent session through a node.
 pub(crate) async fn connect(cluster: &Cluster, client: &str) -> Connected {
     let connect = Connect {
         client: client.into(),
