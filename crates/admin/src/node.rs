@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use crate::BuildInfo;
 use crate::error::AdminError;
 
-/// The broker, shared by all handlers. `None` once the shutdown has begun.
+/// The broker, shared by all handlers until the shutdown takes it out.
 #[derive(Clone)]
 pub struct SharedBroker(Arc<RwLock<Option<Broker>>>);
 

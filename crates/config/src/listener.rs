@@ -231,7 +231,7 @@ impl Listener {
         }
     }
 
-    /// The TLS files, each with its key.
+    /// The TLS files, each with the name of its setting.
     pub fn tls_files(&self) -> [(&'static str, &Option<PathBuf>); 4] {
         [
             ("cert", &self.cert),

@@ -562,7 +562,7 @@ pub(crate) enum ClusterCommand {
 }
 
 /// Reads a duration with units, or a plain number of seconds.
-fn duration(text: &str) -> Result<Duration, UnitError> {
+pub(crate) fn duration(text: &str) -> Result<Duration, UnitError> {
     match text.parse() {
         Ok(seconds) => Ok(Duration::from_secs(seconds)),
         Err(_) => text.parse().map(TimeSpan::get),

@@ -44,9 +44,9 @@ pub(crate) struct RestoreFlags {
     /// Only check that the backup is complete and undamaged. Needs no node.
     #[arg(long)]
     dry_run: bool,
-    /// After the check of the backup, wait up to this many seconds for the node to be ready.
-    #[arg(long, value_name = "SECONDS", conflicts_with = "dry_run")]
-    wait: Option<u64>,
+    /// After the check of the backup, wait up to this time for the node to be ready.
+    #[arg(long, value_name = "TIME", value_parser = super::arguments::duration, conflicts_with = "dry_run")]
+    wait: Option<Duration>,
     /// Maximum number of lines of sessions, streams and timers to restore per second.
     #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
@@ -162,8 +162,8 @@ pub(super) fn restore(ctl: &Ctl<'_>, flags: &RestoreFlags) -> anyhow::Result<Exi
     if flags.dry_run {
         return all.print(ctl);
     }
-    if let Some(seconds) = flags.wait {
-        await_readiness(ctl, Duration::from_secs(seconds)).context("nothing was restored")?;
+    if let Some(within) = flags.wait {
+        await_readiness(ctl, within).context("nothing was restored")?;
     }
     let progress = || Progress::new(flags.progress.progress);
     let mut lines = archive.body()?;

@@ -13,7 +13,7 @@ use super::question::TopicAnswer;
 const TOPICS_MAX: usize = 64;
 /// A permission is renewed if it is used in the last third of its time.
 const RENEWAL_DIVISOR: u64 = 3;
-/// Renewals ignore a cached answer in this last part of its time, which begins before theirs.
+/// Renewals ignore a cached answer in the last half of its time, so they get a newer one.
 pub(super) const STALE_DIVISOR: u64 = RENEWAL_DIVISOR - 1;
 
 #[derive(Default)]

@@ -22,7 +22,7 @@ pub(crate) struct Quotas {
     pub(crate) memory: Arc<QueueMemory>,
     pub(crate) connections: Arc<ConnectionSlots>,
     pub(crate) sessions: SessionQuota,
-    /// Retained messages and timers in the whole cluster.
+    /// Retained messages and timers in the whole cluster. Their counts share calls to other nodes.
     pub(crate) stored: Usage,
     pub(crate) receipts: PendingReceipts,
     pub(crate) tenants: Tenants,

@@ -118,3 +118,30 @@ impl Lease {
         at.saturating_duration_since(self.started).as_nanos() as u64
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_proto::LogIndex;
+
+    use super::*;
+    use crate::local::{DataState, Renewal};
+
+    #[test]
+    fn readers_see_the_end_of_the_lease_without_an_event() {
+        let lease = Lease::default();
+        let handle = |event| lease.handle(|| event, drop);
+        let until = lease.started + Duration::from_secs(3600);
+        handle(LifeEvent::Admitted);
+        assert!(!lease.is_held());
+
+        let meta_index = LogIndex(0);
+        handle(LifeEvent::Answered(Renewal::Granted { until, meta_index }));
+        assert!(lease.is_held() && !lease.serves(), "it has not caught up");
+        assert!(!lease.has_lapsed_at(until - Duration::from_nanos(1)) && lease.has_lapsed_at(until));
+
+        handle(LifeEvent::BecameAlone);
+        assert!(!lease.has_lapsed_at(until));
+        handle(LifeEvent::DataChecked(DataState::Contradicted));
+        assert!(!lease.is_held());
+    }
+}

@@ -223,6 +223,9 @@ impl Life {
                 self.limit_pause(is_cut_off, others_serve);
             }
             LifeEvent::DataChecked(data) => self.data = data,
+            LifeEvent::DeclaredDown if self.phase == Phase::Joining => {
+                self.actions.push(LifeAction::Next(RenewalStep::BeginIncarnation));
+            }
             LifeEvent::DeclaredDown => self.end_incarnation("this node was declared down"),
             LifeEvent::Retired => self.enter(Phase::Left, "this node has left the cluster"),
             LifeEvent::BecameAlone if self.size != ClusterSize::Alone => {

@@ -324,7 +324,7 @@ impl<S: Stream> PendingConnection<'_, S> {
 
     /// Makes this connection the owner of its session. The previous one is asked to close first, so
     /// that its last acknowledgements are committed before this one reads the session. If its node
-    /// loses its lease instead, a message may be repeated.
+    /// is declared down instead, a message may be repeated.
     async fn take_session(
         &mut self,
         connect: &CheckedConnect,
@@ -557,7 +557,7 @@ async fn ask_for_session<'a>(
     )
 }
 
-/// Notifies an unreachable node that its connection has lost its session. Epochs already fence that
+/// Tells a node that its connection has lost its session. Epochs already fence that
 /// connection, so the attempts end after `NOTIFY_TIMEOUT`.
 async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by: KickedBy) {
     let until = Instant::now() + NOTIFY_TIMEOUT;

@@ -143,7 +143,7 @@ impl Operator {
         join_all(results).await
     }
 
-    /// Like `publish`, for a bridge with this stream. That stream does not get the messages. A full
+    /// Publishes for the bridge with this stream. That stream does not get the messages. A full
     /// disk is a failure instead of a refusal, since the bridge can wait.
     pub async fn publish_as(&self, publisher: &str, messages: Vec<NewMessage>) -> Vec<Outcome> {
         let (live, outcomes) = self.validate(Source::Bridge(publisher), messages).await;
