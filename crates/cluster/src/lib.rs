@@ -27,7 +27,7 @@ pub mod access {
     pub use cluster_state::access::*;
 }
 
-pub use base::times::{BEAT, LEASE_MIN, OVERLAP, TAKEOVER_WAIT};
+pub use base::times::{ANNOUNCE_TIMEOUT, BEAT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP, TAKEOVER_WAIT};
 pub use base::{
     AckLevel, Config, ConnectionSummary, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute, Observer,
     OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo,

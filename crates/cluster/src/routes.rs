@@ -27,7 +27,7 @@ use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
 
-use crate::base::times::announce_timeout;
+use crate::base::times::ANNOUNCE_TIMEOUT;
 use crate::base::{ProposeError, fault, protocol};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
@@ -112,7 +112,7 @@ impl Routes {
             return Ok(());
         }
         let shard = shard.unwrap_or_default();
-        within(announce_timeout(self.meta.agreed().down_after), async {
+        within(ANNOUNCE_TIMEOUT, async {
             self.local.lease.outlast_pause().await;
             let index = self.add_shard_routes(&shard).await?;
             let index = index.max(self.announcer.announced().await);

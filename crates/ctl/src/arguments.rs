@@ -563,10 +563,12 @@ pub(crate) enum ClusterCommand {
 
 /// Reads a duration with units, or a plain number of seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, UnitError> {
-    match text.parse() {
-        Ok(seconds) => Ok(Duration::from_secs(seconds)),
-        Err(_) => text.parse().map(TimeSpan::get),
-    }
+    let time = match text.parse() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => text.parse().map(TimeSpan::get)?,
+    };
+    // Longer times would overflow a deadline.
+    Ok(time.min(Duration::from_secs(u32::MAX.into())))
 }
 
 #[cfg(test)]
@@ -578,6 +580,8 @@ mod tests {
         for (text, seconds) in [("0", 0), ("240", 240), ("90s", 90), ("1h30m", 5400)] {
             assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
+        let longest = duration(&u64::MAX.to_string()).unwrap();
+        assert!(std::time::Instant::now().checked_add(longest).is_some());
         for text in ["-1", "soon", "5x"] {
             assert!(duration(text).is_err(), "{text}");
         }

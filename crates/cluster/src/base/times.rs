@@ -96,10 +96,13 @@ pub(crate) fn barrier_timeout(down_after: Duration) -> Duration {
     down_after + ms(10_000)
 }
 
-/// Time limit for announcing a subscription: a pause of this node, or a commit and its barrier.
-pub(crate) fn announce_timeout(down_after: Duration) -> Duration {
-    (barrier_timeout(down_after) + ms(5000)).max(PAUSE_MAX)
-}
+/// Time limit for announcing a subscription. The client's later packets wait behind its SUBSCRIBE,
+/// so it must not take longer than a pause.
+pub const ANNOUNCE_TIMEOUT: Duration = PAUSE_MAX;
+/// The longest `down_after` with which a SUBSCRIBE outlasts the death of another node.
+pub const DOWN_AFTER_MAX: Duration = ANNOUNCE_TIMEOUT.saturating_sub(FAILOVER).saturating_sub(OVERLAP);
+
+const _: () = assert!(is_shorter(DEFAULT_DOWN_AFTER, DOWN_AFTER_MAX));
 
 // Health
 
@@ -111,6 +114,8 @@ pub(crate) const LATE_AFTER: Duration = WATCH_INTERVAL.saturating_mul(2);
 pub(crate) const LATE_RECENTLY: Duration = WATCH_INTERVAL.saturating_add(RENEWAL_GAP);
 /// Time limit for one probe. The peer is late until one is answered.
 pub(crate) const PROBE_TIMEOUT: Duration = LATE_AFTER.saturating_mul(2);
+/// Time that a node waits for calls before it serves alone. A cluster probes its missing members.
+pub(crate) const CALLER_WAIT: Duration = WATCH_INTERVAL.saturating_mul(4);
 /// A timer that fires this late shows a stall of the process.
 pub(crate) const STALL_MIN: Duration = WATCH_INTERVAL;
 /// A single stall counts for at most this long, so that it makes no node sick.

@@ -101,7 +101,7 @@ impl Checkpointer<'_> {
         }
     }
 
-    /// Checkpoints a shard and purges its log. False: the disk has no room for the checkpoint.
+    /// Checkpoints a shard and purges its log. False: the disk has no room, or the replica is gone.
     async fn checkpoint_shard(&self, group: &RaftGroup<Shard>) -> bool {
         let bytes = group.machine.unwritten_state_bytes();
         let Some(_room) = self
@@ -117,6 +117,8 @@ impl Checkpointer<'_> {
             // Nothing has changed since the last checkpoint, so the followers have had time to
             // receive the end of the log.
             Ok(false) => self.settle(group).await,
+            // The replica has moved to another node meanwhile.
+            Err(error) if error.is_stopped() => return false,
             Err(error) => tracing::error!(%error, group = group.id, "writing a shard's checkpoint failed"),
         }
         group.purge(group.machine.purgeable()).await;

@@ -11,10 +11,8 @@ use tracing::warn;
 
 use super::Membership;
 use crate::base::simulation_env;
+use crate::base::times::CALLER_WAIT;
 
-/// Time that a node waits for calls before it founds a cluster alone. A cluster calls a missing
-/// member about once a second.
-const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The file with the other cluster's address during a conflict. A restarted node asks there before
 /// it serves.
@@ -79,7 +77,7 @@ impl Membership {
     pub(crate) async fn await_caller(&self) -> Option<HelloResponse> {
         self.local.links.peers.as_ref()?;
         let begun = Instant::now();
-        while begun.elapsed() < FOUNDING_DELAY && !self.meta.is_founded() {
+        while begun.elapsed() < CALLER_WAIT && !self.meta.is_founded() {
             if let Some(answer) = self.ask_caller().await {
                 return Some(answer);
             }

@@ -13,7 +13,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::peer_service::Service;
 use crate::base::{
-    AckLevel, Config, Observer, STATE_CACHE_BYTES, StartError, simulation_env, storage_failed,
+    AckLevel, Config, Observer, STATE_CACHE_BYTES, StartError, simulation_env, storage_failed, times,
 };
 use crate::duties::damage;
 use crate::local::{
@@ -318,6 +318,10 @@ impl Node {
         }
         self.meta.group.lead_if_alone().await?;
         let is_alone = self.meta.group.is_only_replica().await?;
+        if is_alone && self.meta.started_as_only_voter && self.local.links.peers.is_some() {
+            // The disk may be a copy from before the cluster grew. Only a peer's call can show that.
+            tokio::time::sleep(times::CALLER_WAIT).await;
+        }
         self.spawn_proposers();
         if is_alone {
             self.start_single_node().await?;

@@ -1,6 +1,7 @@
 //! The errors of a replica.
 
 use openraft::error::{Fatal, RaftError};
+use openraft::metrics::WaitError;
 
 use super::types::TypeConfig;
 
@@ -16,7 +17,7 @@ pub(crate) enum ReplicaError {
     #[error(transparent)]
     Raft(#[from] RaftError<TypeConfig>),
     #[error(transparent)]
-    Wait(#[from] openraft::metrics::WaitError),
+    Wait(#[from] WaitError),
     #[error(transparent)]
     Storage(#[from] storage::StorageError),
     #[error(transparent)]
@@ -28,4 +29,14 @@ pub(crate) enum ReplicaError {
     /// A failure that is only logged, here or by the peer.
     #[error("{0}")]
     Other(String),
+}
+
+impl ReplicaError {
+    /// Whether the replica has stopped. `RaftGroup::failure` tells if that was not on purpose.
+    pub(crate) fn is_stopped(&self) -> bool {
+        matches!(
+            self,
+            Self::Ended(Fatal::Stopped) | Self::Wait(WaitError::ShuttingDown)
+        )
+    }
 }

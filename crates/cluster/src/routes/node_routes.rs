@@ -11,7 +11,7 @@ use crate::raft::Machine;
 use crate::time::next_tick;
 
 /// Time limit for a change of this node's routes.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(30);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause before a failed announcement is repeated.
 const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Shortest and longest pause of the announcer.
@@ -91,7 +91,7 @@ impl Routes {
         // A route that has become keyed leaves the meta group only when its holders have it.
         let is_moved = async |filters: &[String]| {
             filters.is_empty()
-                || within(ANNOUNCE_TIMEOUT, self.wait_until_used(filters, LogIndex(0)))
+                || within(BATCH_TIMEOUT, self.wait_until_used(filters, LogIndex(0)))
                     .await
                     .is_ok()
         };
@@ -110,7 +110,7 @@ impl Routes {
             incarnation: self.local.identity.incarnation().0,
         };
         let change = meta_command::Command::ChangeRoutes(change);
-        match self.meta.propose(change, ANNOUNCE_TIMEOUT).await {
+        match self.meta.propose(change, BATCH_TIMEOUT).await {
             Ok((index, response)) if response.accepted => {
                 self.announcer.committed(batch, index);
                 true

@@ -45,7 +45,7 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
     for problem in problems {
         add_problem(problem, &mut draft);
     }
-    for Problem { path, message } in config.doubts().into_iter().chain(times::doubt(&config.cluster)) {
+    for Problem { path, message } in config.doubts().into_iter().chain(times::doubts(&config.cluster)) {
         let origin = origin_of(&path, &draft);
         draft.warnings.push(
             Mistake {

@@ -1,23 +1,31 @@
 //! Compares the configured times of a cluster with those that are built in.
 
 use broker::config::{Cluster, DOWN_MARGIN, Problem};
-use cluster::{LEASE_MIN, OVERLAP};
+use cluster::{ANNOUNCE_TIMEOUT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP};
 
 // In every valid configuration, a lease is over before its node is declared down.
 const _: () = assert!(DOWN_MARGIN.as_nanos() >= OVERLAP.as_nanos());
 
-/// A warning about a lease that is safe, but too short to outlast an election.
-pub(super) fn doubt(config: &Cluster) -> Option<Problem> {
-    if config.lease_timeout.get() >= LEASE_MIN {
-        return None;
+/// Warnings about times that are safe, but let the failure of one node disturb all clients.
+pub(super) fn doubts(config: &Cluster) -> Vec<Problem> {
+    let mut doubts = Vec::new();
+    if config.lease_timeout.get() < LEASE_MIN {
+        let message = format!(
+            "{} does not outlast an election: when one node fails, all others may pause or close their \
+             clients. Use at least \"{}ms\"",
+            config.lease_timeout,
+            LEASE_MIN.as_millis()
+        );
+        doubts.push(Problem::new("cluster.lease_timeout", message));
     }
-    let message = format!(
-        "{} does not outlast an election: when one node fails, all others may pause or close their clients. \
-         Use at least \"{}ms\"",
-        config.lease_timeout,
-        LEASE_MIN.as_millis()
-    );
-    Some(Problem::new("cluster.lease_timeout", message))
+    if config.down_after.get() > DOWN_AFTER_MAX {
+        let message = format!(
+            "a SUBSCRIBE waits only {ANNOUNCE_TIMEOUT:?} until a silent node is declared down, and then fails. \
+             Use at most \"{DOWN_AFTER_MAX:?}\""
+        );
+        doubts.push(Problem::new("cluster.down_after", message));
+    }
+    doubts
 }
 
 #[cfg(test)]
@@ -27,12 +35,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lease_below_the_advised_one_is_doubted() {
+    fn only_times_beyond_the_advised_ones_are_doubted() {
         let mut config = Cluster::default();
-        assert!(doubt(&config).is_none());
+        assert!(doubts(&config).is_empty());
         config.lease_timeout = TimeSpan::from_millis(2199);
-        assert!(doubt(&config).unwrap().message.ends_with("at least \"2200ms\""));
+        config.down_after = TimeSpan::from_millis(18_001);
+        assert!(doubts(&config)[0].message.ends_with("at least \"2200ms\""));
+        assert!(doubts(&config)[1].message.ends_with("at most \"18s\""));
         config.lease_timeout = TimeSpan::from_millis(2200);
-        assert!(doubt(&config).is_none());
+        config.down_after = TimeSpan::from_secs(18);
+        assert!(doubts(&config).is_empty());
     }
 }

@@ -57,12 +57,17 @@ impl Operator {
         let refuses = |node: &usize| {
             !self.world.is_ready(*node) && matches!(self.status(*node).hold, Some(Hold::OlderCopy(_)))
         };
+        let mut has_served = false;
         wait_until("the old volume is refused", PATIENCE, || {
+            has_served |= first.iter().any(|node| self.world.is_ready(*node));
             first.iter().all(refuses)
         })
         .await?;
         sleep(ELECTIONS).await;
-        ensure!(first.iter().all(refuses), "the old volume serves clients");
+        ensure!(
+            !has_served && first.iter().all(refuses),
+            "the old volume serves clients"
+        );
         self.inject(&first, Fault::Wipe).await;
         self.inject(&first, Fault::Restart).await;
         self.wait_ready().await?;
