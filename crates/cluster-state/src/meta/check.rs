@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::MetaState;
-use crate::meta::{Destination, RouteTarget};
+use super::{Destination, MetaState, RouteTarget};
+use crate::shard::check::require;
 
 impl MetaState {
     /// Checks the invariants.
@@ -63,8 +63,4 @@ impl MetaState {
             format!("{routes} routes, {} in the index", self.routes.listed())
         })
     }
-}
-
-fn require(holds: bool, rule: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(rule()) }
 }

@@ -238,6 +238,6 @@ impl ShardState {
     }
 }
 
-fn require(holds: bool, rule: impl FnOnce() -> String) -> Result<(), String> {
+pub(crate) fn require(holds: bool, rule: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(rule()) }
 }

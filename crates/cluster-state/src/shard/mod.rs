@@ -10,7 +10,7 @@ mod answer;
 mod append;
 mod assignments;
 mod backup;
-mod check;
+pub(crate) mod check;
 mod checkpoint;
 mod connect;
 mod deadlines;

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use cluster_proto::{Found, Incarnation, Member, NodeDown, NodeId, Place, meta_command::Command};
+use cluster_proto::{Incarnation, Member, NodeDown, NodeId, Place, meta_command::Command};
 use cluster_state::spread_around;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::base::times::BEAT;
@@ -55,11 +56,11 @@ impl MetaDuties<'_> {
             // returns.
             let mut judges = self.meta.group.has_quorum();
             fault!(self.local.config.faults, judges_without_quorum => judges = leads);
-            self.membership.heartbeats.leading(judges);
+            self.membership.heartbeats.leading_at(judges, Instant::now());
             if !leads || self.local.lifecycle.is_stopping() {
                 continue;
             }
-            self.commit_founding().await;
+            let _ = self.meta.commit_founding(META_TIMEOUT).await;
             self.declare_down().await;
             self.raise_protocol().await;
             self.meta.group.finish_abandoned_change().await;
@@ -122,20 +123,8 @@ impl MetaDuties<'_> {
             .into_iter()
             .filter(|node| *node != self.local.id && !gone.contains(node));
         others
-            .map(|node| self.membership.heartbeats.protocol_of(node))
+            .map(|node| self.membership.heartbeats.protocol_at(node, Instant::now()))
             .collect()
-    }
-
-    /// Commits the first command of a new cluster.
-    async fn commit_founding(&self) {
-        if self.meta.read(|state| !state.cluster_id().is_empty()) {
-            return;
-        }
-        let found = Found {
-            cluster_id: self.local.identity.cluster_id(),
-            shards: u32::from(self.local.config.shards),
-        };
-        let _ = self.meta.propose(Command::Found(found), META_TIMEOUT).await;
     }
 
     async fn declare_down(&self) {
@@ -144,10 +133,12 @@ impl MetaDuties<'_> {
             return;
         }
         for node in self.meta.live_members() {
-            let incarnation = self.incarnation_of(node);
-            let Some(incarnation) = incarnation.filter(|last| self.membership.is_overdue(node, *last)) else {
+            let Some(member) = self.meta.member(node) else {
                 continue;
             };
+            if !self.membership.is_overdue(node, Incarnation(member.incarnation)) {
+                continue;
+            }
             warn!(
                 target: "audit",
                 event = "member down",
@@ -158,16 +149,11 @@ impl MetaDuties<'_> {
             );
             let down = NodeDown {
                 node: node.0,
-                incarnation: incarnation.0,
+                incarnation: member.incarnation,
                 ..NodeDown::default()
             };
             let _ = self.meta.propose(Command::NodeDown(down), META_TIMEOUT).await;
         }
-    }
-
-    fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
-        self.meta
-            .read(|state| state.member(node.0).map(|member| Incarnation(member.incarnation)))
     }
 
     /// Takes one step towards the wanted membership of the meta group: all members have its log,

@@ -138,18 +138,14 @@ impl ShardDuties<'_> {
     /// Ends this node's membership once it is told to leave and has nothing left: no clients, no
     /// replicas, and no vote in the meta group.
     async fn retire_when_empty(&self) {
-        // Its replicas cannot move yet, and its drain would keep the protocol from being raised.
-        if !self.meta.uses_protocol(protocol::OLDEST) {
+        let is_leaving = self.meta.member(self.local.id).is_some_and(|me| me.leaving);
+        // A drain would keep an outdated protocol from being raised, and no replica can move before.
+        if !is_leaving || !self.meta.uses_protocol(protocol::OLDEST) {
             return;
         }
-        let leaving = self.meta.read(|state| {
-            let me = state.member(self.local.id.0);
-            me.is_some_and(|member| member.leaving)
-        });
         let has_some = |slot: &Arc<Slot>| slot.replica().is_some() || self.meta.is_placed_here(slot.id);
-        let has_clients = leaving && !self.local.observer.leaving();
-        if !leaving
-            || has_clients
+        let has_clients = !self.local.observer.leaving();
+        if has_clients
             || self.shards.slots.iter().any(has_some)
             || self.meta.group.members().voters.contains(&self.local.id)
         {

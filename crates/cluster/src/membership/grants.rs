@@ -103,15 +103,14 @@ impl Membership {
 
     /// Admits a node, as the leader of the meta group. None: the command was not committed.
     pub(crate) async fn admit_member(&self, member: Member) -> Option<JoinAnswer> {
-        if !has_room_for(&member, &self.meta.members()) {
-            return Some(JoinAnswer {
-                reason: format!(
-                    "the cluster has {MEMBERS_MAX} members, which is the limit: remove one first"
-                ),
-                ..JoinAnswer::default()
-            });
+        let members = self.meta.members();
+        let mut refusal = self.planned_size.refusal(&member.name, &members);
+        if !has_room_for(&member, &members) {
+            refusal = Some(format!(
+                "the cluster has {MEMBERS_MAX} members, which is the limit: remove one first"
+            ));
         }
-        if let Some(reason) = self.planned_size.refusal(&member.name, &self.meta.members()) {
+        if let Some(reason) = refusal {
             return Some(JoinAnswer {
                 reason,
                 ..JoinAnswer::default()

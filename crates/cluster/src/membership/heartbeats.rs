@@ -96,11 +96,7 @@ impl Heartbeats {
 
     /// The latest version of the cluster protocol that a member supports. `None`: it is silent or
     /// stopping, and may return as another version.
-    pub(crate) fn protocol_of(&self, node: NodeId) -> Option<u32> {
-        self.protocol_at(node, Instant::now())
-    }
-
-    fn protocol_at(&self, node: NodeId, now: Instant) -> Option<u32> {
+    pub(crate) fn protocol_at(&self, node: NodeId, now: Instant) -> Option<u32> {
         let reports = self.reports.lock();
         let silent_for = now.saturating_duration_since(*reports.heard.get(&node)?);
         if silent_for >= RENEWAL_GAP || reports.draining.contains(&node) {
@@ -116,11 +112,7 @@ impl Heartbeats {
 
     /// Records whether this node leads the meta group with a quorum. Called often, so that the
     /// start of a leadership is noticed.
-    pub(crate) fn leading(&self, leads: bool) {
-        self.leading_at(leads, Instant::now());
-    }
-
-    fn leading_at(&self, leads: bool, now: Instant) {
+    pub(crate) fn leading_at(&self, leads: bool, now: Instant) {
         let mut reports = self.reports.lock();
         match (leads, reports.leading_since) {
             (true, None) => reports.leading_since = Some(now),
@@ -180,7 +172,7 @@ mod tests {
         let heard = Heartbeats::default();
         heard.note_protocol(NodeId(7), 2);
         assert_eq!(
-            heard.protocol_of(NodeId(7)),
+            heard.protocol_at(NodeId(7), Instant::now()),
             None,
             "the node has not renewed its lease"
         );

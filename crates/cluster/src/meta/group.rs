@@ -71,6 +71,18 @@ impl MetaGroup {
         self.protocol() >= version
     }
 
+    /// Commits the first command of a new cluster, unless that is done.
+    pub(crate) async fn commit_founding(&self, within: Duration) -> Result<(), ProposeError> {
+        if self.read(|state| !state.cluster_id().is_empty()) {
+            return Ok(());
+        }
+        let found = cluster_proto::Found {
+            cluster_id: self.local.identity.cluster_id(),
+            shards: u32::from(self.local.config.shards),
+        };
+        self.propose(Command::Found(found), within).await.map(drop)
+    }
+
     /// Starts to use a later version of the protocol. Nodes without it are refused from then on.
     pub(crate) async fn raise_protocol(&self, version: u32, within: Duration) -> Result<(), ProposeError> {
         if self.uses_protocol(version) {

@@ -18,7 +18,7 @@ use transport::{PeerService, Proof, Reply};
 use super::Node;
 use crate::base::times::TAKEOVER_WAIT;
 use crate::base::{KickedBy, fault};
-use crate::local::{CANNOT_CATCH_UP, failed};
+use crate::local::failed;
 use crate::raft::{META_GROUP, Machine, RaftGroup, ReplicaError, rpc};
 
 /// Time limit for a barrier. The node that asks repeats its request.
@@ -224,10 +224,10 @@ impl PeerService for Service {
         node.check_certificate(from, proof)?;
         node.membership.record_introduction(from);
         if node.membership.cannot_catch_up() {
-            Err(refused(CANNOT_CATCH_UP))
-        } else {
-            Ok(())
+            let name = &node.local.config.name;
+            return Err(refused(format!("{name} runs on an older copy: see its log")));
         }
+        Ok(())
     }
 
     fn seen(&self, node: NodeId, from: &str, others: &[Sighting]) {

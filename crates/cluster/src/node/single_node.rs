@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Found, Join, NodeDown, Place, RewindSource, meta_command::Command, shard_command};
+use cluster_proto::{Join, NodeDown, Place, RewindSource, meta_command::Command, shard_command};
 use cluster_state::ShardState;
 use futures_util::future::join_all;
-use tokio::sync::oneshot;
 
 use super::Node;
 use crate::base::{ProposeError, StartError, protocol};
@@ -29,13 +28,10 @@ impl Node {
     /// node's last run.
     pub(crate) async fn start_single_node(self: &Arc<Self>) -> Result<(), StartError> {
         self.meta.group.wait_for_lead().await?;
-        if self.meta.read(|state| state.cluster_id().is_empty()) {
-            let found = Found {
-                cluster_id: self.local.identity.cluster_id(),
-                shards: u32::from(self.local.config.shards),
-            };
-            self.commit_at_start(Command::Found(found)).await?;
-        }
+        self.meta
+            .commit_founding(COMMAND_TIMEOUT)
+            .await
+            .map_err(meta_failed)?;
         let join = Join {
             member: Some(self.membership.own_member()),
         };
@@ -166,14 +162,8 @@ impl Node {
             !connected.is_empty()
         };
         while is_connected() {
-            let (done, proposed) = oneshot::channel();
             let commands = self.sessions.disconnect_commands(slot, &group, earlier.clone());
-            let answer = Box::new(move |result: Result<_, _>| {
-                // The receiver waits below.
-                let _ = done.send(result.is_ok());
-            });
-            slot.proposer.propose(commands, answer);
-            if !proposed.await.unwrap_or(false) {
+            if self.shards.request_batch(slot.id, commands).await.is_err() {
                 // The duties for shards repeat it.
                 return;
             }
