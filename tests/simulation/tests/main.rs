@@ -24,6 +24,7 @@ mod rounds;
 mod routes;
 mod shared;
 mod slow_takeover;
+mod split_votes;
 mod storm;
 mod streams;
 mod transfers;

@@ -513,10 +513,7 @@ impl RaftCall {
             RaftCall::Append(request) => Body::AppendEntries(group.append(request).await?),
             RaftCall::Snapshot(chunk) => Body::SnapshotProgress(group.receive_chunk(chunk).await?),
             RaftCall::Vote(request) => Body::Vote(group.grant_vote(&request).await?),
-            RaftCall::PreVote(request) => {
-                let answer = group.raft.pre_vote(rpc::vote_request(&request)).await?;
-                Body::Vote(rpc::voted_to_proto(&answer))
-            }
+            RaftCall::PreVote(request) => Body::Vote(group.grant_pre_vote(&request).await?),
             RaftCall::Transfer(request) => {
                 let answer = group.raft.handle_transfer_leader(rpc::transfer(&request)).await?;
                 Body::TransferLeader(TransferLeaderAnswer {

@@ -58,6 +58,7 @@ pub(crate) struct RaftGroup<M: Machine> {
     pub(crate) machine: Arc<M>,
     vote_pause: Arc<VotePause>,
     heartbeats: Arc<HeartbeatAnswers>,
+    rival_term: Arc<AtomicU64>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
     notices: Arc<CommitNotices>,
@@ -124,8 +125,10 @@ impl<M: Machine> RaftGroup<M> {
             volume: volume.clone(),
             kept_log: kept_log.clone(),
             notices: notices.clone(),
+            rival_term: Arc::default(),
             last_outside_round: log_store.last_outside_round.clone(),
         };
+        let rival_term = network.rival_term.clone();
         let node = volume.node;
         let raft = Raft::new(node, Arc::new(config), network, log_store, state_machine).await;
         let raft = raft.map_err(|error| failed(error.to_string()))?;
@@ -136,6 +139,7 @@ impl<M: Machine> RaftGroup<M> {
             machine,
             vote_pause,
             heartbeats,
+            rival_term,
             volume,
             kept_log,
             notices,
@@ -322,6 +326,16 @@ impl<M: Machine> RaftGroup<M> {
     /// Drops the chunks of a snapshot that will not be completed.
     pub(crate) fn drop_stale_snapshot(&self) {
         self.snapshot.drop_stale(self.machine.applied_index().0);
+    }
+
+    /// Tells a candidate whether it would get this replica's vote.
+    pub(crate) async fn grant_pre_vote(&self, request: &RequestVote) -> Result<VoteAnswer, ReplicaError> {
+        let answer = self.raft.pre_vote(rpc::vote_request(request)).await?;
+        let candidate = request.vote.and_then(|vote| vote.leader).unwrap_or_default();
+        if answer.vote_granted && NodeId(candidate.node) < self.node {
+            self.rival_term.fetch_max(candidate.term, Ordering::Relaxed);
+        }
+        Ok(rpc::voted_to_proto(&answer))
     }
 
     /// Handles a candidate's request for this replica's vote.

@@ -49,6 +49,8 @@ pub(crate) struct Network {
     pub(super) volume: Arc<Volume>,
     pub(super) kept_log: Arc<KeptLog>,
     pub(super) notices: Arc<CommitNotices>,
+    /// The latest term for which this replica has granted a pre-vote to a node with a lower id.
+    pub(super) rival_term: Arc<AtomicU64>,
     /// The index of the last entry whose sync must not wait.
     pub(super) last_outside_round: Arc<AtomicU64>,
 }
@@ -257,7 +259,13 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             return Err(unreachable(PROMISED).into());
         }
         let body = call_request::Body::PreVote(rpc::vote_request_to_proto(self.network.group, &request));
-        match self.call(body, SIGNAL_TIMEOUT).await? {
+        let rival_term = self.network.rival_term.load(Ordering::Relaxed);
+        let answer = self.call(body, SIGNAL_TIMEOUT).await?;
+        // Campaigns that cross would split the vote. Yield once in a term: the rival may never win.
+        if self.network.rival_term.load(Ordering::Relaxed) > rival_term {
+            return Err(unreachable("this replica yields to another candidate").into());
+        }
+        match answer {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
             _ => Err(unexpected()),
         }
