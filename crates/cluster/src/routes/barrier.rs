@@ -46,7 +46,8 @@ impl RouteBarrier {
         links: &Links,
         index: LogIndex,
     ) -> Result<(), ProposeError> {
-        if !meta.wait_applied(index, time_limit(meta)).await {
+        let time_limit = barrier_timeout(meta.agreed().down_after);
+        if !meta.wait_applied(index, time_limit).await {
             return Err(ProposeError::NoQuorum);
         }
         let members = meta.live_members().into_iter();
@@ -75,17 +76,13 @@ impl RouteBarrier {
                 continue;
             }
             drop(applied);
-            if begun.elapsed() > time_limit(meta) {
+            if begun.elapsed() > barrier_timeout(meta.agreed().down_after) {
                 metrics::counter!("flotilla_route_barrier_timeouts_total").increment(1);
                 return Err(ProposeError::NoQuorum);
             }
             sleep(PAUSE).await;
         }
     }
-}
-
-fn time_limit(meta: &MetaGroup) -> Duration {
-    barrier_timeout(meta.agreed().down_after)
 }
 
 async fn ask(meta: &MetaGroup, links: &Links, node: NodeId, index: LogIndex) -> Option<LogIndex> {
