@@ -6,19 +6,21 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Cluster, ClusterOptions, ctl, wait_for};
 use tokio::task::block_in_place;
-use upgrade_tests::{Away, check, unpack};
+use upgrade_tests::{Away, Examples, Webhook, check, unpack};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const CONFIG: &str = "[limits]\nsession_expiry_max = '49710d6h28m14s'\n[[streams]]\nname = '$queue/other'\n";
 const REMEDY: &str = "flotilla ctl cluster forget node-3";
 
+async fn two_of_three() -> Result<Cluster> {
+    start_two(2, "layout-2-protocol-3", ClusterOptions::default()).await
+}
+
 /// Starts two of three nodes from an archive, and waits until both name the third.
-async fn two_of_three(layout: u32, archive: &str) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(ClusterOptions {
-        movable: true,
-        config: CONFIG.to_owned(),
-        ..ClusterOptions::default()
-    })?;
+async fn start_two(layout: u32, archive: &str, mut options: ClusterOptions) -> Result<Cluster> {
+    options.movable = true;
+    options.config += CONFIG;
+    let mut cluster = Cluster::prepare(options)?;
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/{archive}/three.tar.gz"));
     unpack(&cluster, &archive)?.opened_after(&cluster, Duration::from_secs(60))?;
     cluster.launch(0)?;
@@ -40,7 +42,7 @@ async fn two_of_three(layout: u32, archive: &str) -> Result<Cluster> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_serve_when_the_last_member_has_started() -> Result<()> {
-    let mut cluster = two_of_three(2, "layout-2-protocol-3").await?;
+    let mut cluster = two_of_three().await?;
     cluster.launch(2)?;
     block_in_place(|| cluster.wait_ready(&[0, 1, 2], LIMIT))?;
     let declared = wait_for(async || cluster.log(0).contains("declared=1 refused=0"), LIMIT).await;
@@ -50,7 +52,7 @@ async fn nodes_serve_when_the_last_member_has_started() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_serve_when_the_last_member_is_forgotten() -> Result<()> {
-    let mut cluster = two_of_three(2, "layout-2-protocol-3").await?;
+    let mut cluster = two_of_three().await?;
     block_in_place(|| {
         ctl(cluster.admin_addr(0), "cluster forget node-3", "")?;
         cluster.wait_ready(&[0, 1], LIMIT)?;
@@ -62,7 +64,7 @@ async fn nodes_serve_when_the_last_member_is_forgotten() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_node_serves_after_a_recovery() -> Result<()> {
-    let mut cluster = two_of_three(2, "layout-2-protocol-3").await?;
+    let mut cluster = two_of_three().await?;
     block_in_place(|| {
         cluster.stop(1)?;
         cluster.stop(0)?;
@@ -84,13 +86,15 @@ async fn a_waiting_node_serves_after_a_recovery() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_protocol_4_stays_unchanged_until_the_last_member_has_started() -> Result<()> {
-    let mut cluster = two_of_three(3, "layout-3").await?;
+    let examples = Examples { protocol: 4 };
+    let webhook = Webhook::start().await?;
+    let mut cluster = start_two(3, "layout-3", examples.options(&webhook)).await?;
     let declare = "shares declare $share/early/jobs";
     let refused = block_in_place(|| ctl(cluster.admin_addr(0), declare, ""));
     let is_explained = matches!(&refused, Err(error) if format!("{error:#}").contains("not ready"));
     ensure!(is_explained, "{refused:?}");
     cluster.launch(2)?;
     block_in_place(|| cluster.wait_ready(&[0, 1, 2], LIMIT))?;
-    check(&cluster, Away::AMinute).await?;
+    examples.check(&cluster, &webhook, Away::AMinute).await?;
     block_in_place(|| ctl(cluster.admin_addr(0), declare, "")).map(drop)
 }
