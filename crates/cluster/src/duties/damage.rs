@@ -155,7 +155,7 @@ async fn confirm(peers: &Peers, addresses: &BTreeSet<String>, me: &Introduction)
             .refill_refusal
     };
     let refusals = join_all(addresses.iter().map(ask)).await.into_iter().flatten();
-    // On the wire, the empty text confirms. It sorts before every reason.
+    // A peer confirms with the empty text, which sorts before every reason.
     match refusals.min() {
         Some(refusal) if refusal.is_empty() => Ok(()),
         Some(refusal) => Err(refusal),

@@ -7,7 +7,7 @@ use super::Membership;
 use crate::local::{LifeAction, LifeEvent, Phase, RenewalStep};
 
 impl Membership {
-    /// Handles an event. Only those of the task that renews the lease return a step for it.
+    /// Handles an event. Returns the next step of the renewal task, if the event asks for one.
     pub(crate) fn handle(&self, event: LifeEvent) -> Option<RenewalStep> {
         self.handle_observed(|| event)
     }

@@ -72,7 +72,7 @@ impl Membership {
         Some(lease)
     }
 
-    /// Has the members declared down whose lease is over, if a takeover waits for them.
+    /// Marks a member to be declared down if its lease is over and a takeover waits for it.
     fn end_expired_leases(&self, awaited: &[u64]) {
         let length = self.meta.agreed().lease;
         let mut expired = self.meta.live_members();

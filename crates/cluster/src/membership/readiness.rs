@@ -16,7 +16,7 @@ use crate::shard::Slot;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Membership {
-    /// Makes the attempts that the node's life asks for. A new one replaces a void one.
+    /// Catches up when `local::life` asks for it. Starts again if the lease was broken meanwhile.
     pub(super) async fn run_catch_up(&self, mut attempts: watch::Receiver<CatchUp>) {
         while attempts.changed().await.is_ok() {
             let attempt = *attempts.borrow_and_update();

@@ -33,7 +33,7 @@ impl Membership {
         }
     }
 
-    /// Reports a lapse of the lease. A task of its own, so that nothing can delay it.
+    /// Reports a lapse of the lease. A task of its own, so that no renewal can delay it.
     pub(crate) async fn run_lapse_watch(&self) {
         let lease = &self.local.lease;
         loop {

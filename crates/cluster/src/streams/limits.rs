@@ -72,7 +72,7 @@ impl Sizes<'_> {
             let keeps_up =
                 facts.oldest_ms + KEEPING_UP_MS > self.now_ms || facts.backlog_bytes() <= small_bytes;
             if !keeps_up && facts.backlog >= backlog_max {
-                // Without a size, the group refuses messages and deletes nothing.
+                // A trim without a size makes the group refuse messages, and deletes nothing.
                 trims.push((id, self.trim(None, SizeLimit::Ceiling)));
             }
         }

@@ -3,7 +3,7 @@
 use broker::config::{Cluster, DOWN_MARGIN, Problem};
 use cluster::{ANNOUNCE_TIMEOUT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP};
 
-// In every valid configuration, a lease is over before its node is declared down.
+// A lease is over before its node is declared down, in every valid configuration.
 const _: () = assert!(DOWN_MARGIN.as_nanos() >= OVERLAP.as_nanos());
 
 /// Warnings about times that are safe, but let the failure of one node disturb all clients.
