@@ -5,6 +5,10 @@
 pub const SEGMENTS: u32 = 4;
 /// Route patterns are replaced and removed.
 pub const PATTERN_RETIREMENT: u32 = 5;
+/// The messages of one batch of an outbox may reach shards and nodes in any order.
+pub const OUTBOX_WINDOWS: u32 = 6;
+/// One call reads the queues of many sessions of a shard.
+pub const BATCHED_FETCHES: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///
@@ -17,4 +21,4 @@ pub const OLDEST: u32 = 5;
 ///
 /// Add a version for each command or field that older nodes would ignore, and name it above.
 /// Propose the command only if `MetaGroup::uses_protocol` is true for that name.
-pub const LATEST: u32 = 5;
+pub const LATEST: u32 = 6;
