@@ -27,6 +27,10 @@ impl Subscribers {
         self.by_session.iter().map(|(id, options)| (*id, options))
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.by_session.len()
+    }
+
     pub(crate) fn is_route(&self) -> bool {
         self.queueing > 0
     }

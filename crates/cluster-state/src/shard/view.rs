@@ -3,7 +3,8 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use cluster_proto::{LastDisconnect, Owner, ShareMember, Subscription, Totals};
+use cluster_proto::shard_command::Command;
+use cluster_proto::{LastDisconnect, Owner, ShardCommand, ShareMember, Subscription, Totals};
 
 use super::session::StoredSession;
 use super::{MessageId, ShardState, subscribe};
@@ -145,6 +146,24 @@ impl ShardState {
                 || is_near(session.queue.bytes(), limits.bytes_max)
         });
         near.count() as u64
+    }
+
+    /// An upper bound of the deliveries that a command would add to queues now. Its cost does not
+    /// depend on the number of subscribers.
+    pub fn fan_out(&self, command: &ShardCommand) -> usize {
+        match &command.command {
+            Some(Command::Append(append)) if append.only_client.is_empty() => {
+                let mut count = 0;
+                if let Some(publication) = &append.publication {
+                    self.filters
+                        .for_each_match(&publication.topic, |subscribers| count += subscribers.len());
+                }
+                count
+            }
+            Some(Command::Append(_) | Command::RestoreMessage(_)) => 1,
+            Some(Command::QueueRetained(queue)) => queue.copies.len(),
+            _ => 0,
+        }
     }
 
     /// Whether a connection with this epoch owns the session.
