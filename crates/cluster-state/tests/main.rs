@@ -10,6 +10,7 @@ mod cost;
 mod golden;
 mod hand_over;
 mod histories;
+mod memory;
 mod meta;
 mod origins;
 mod pacing;

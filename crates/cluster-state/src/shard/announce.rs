@@ -46,6 +46,12 @@ impl Announcements {
         self.missing.contains(filter)
     }
 
+    /// The text of a filter. All subscriptions of a filter with a route share one copy.
+    pub(super) fn intern(&self, filter: &str) -> Arc<str> {
+        let known = self.missing.get(filter).or_else(|| self.announced.get(filter));
+        known.map_or_else(|| filter.into(), Arc::clone)
+    }
+
     /// Records whether a filter has subscriptions above QoS 0.
     pub(super) fn route_changed(&mut self, filter: &Arc<str>, is_route: bool) {
         let announced = self.announced.contains(filter);
@@ -139,7 +145,7 @@ impl ShardState {
         }
         for filter in filters {
             if !self.announcements.announced.contains(filter.as_str()) {
-                let filter: Arc<str> = filter.as_str().into();
+                let filter = self.announcements.intern(filter);
                 let is_route = self.is_route(&filter);
                 self.announcements.insert(Arc::clone(&filter), is_route);
                 self.announcements.changed.insert(filter);

@@ -94,7 +94,7 @@ impl ShardState {
     }
 
     fn is_client(&self, id: SessionId, client: &str) -> bool {
-        self.sessions.find(client) == Some(id)
+        self.sessions.entry(id).is_some_and(|(name, _)| **name == *client)
     }
 
     fn find_subscription(&self, client: &str, filter: &str) -> Option<Match> {

@@ -26,6 +26,7 @@ impl ShardState {
         self.origins.check()?;
         self.partitions.check()?;
         self.check_pinned_bytes()?;
+        self.check_near_limit()?;
         self.check_totals()
     }
 
@@ -135,7 +136,7 @@ impl ShardState {
         let mut expected = BTreeMap::new();
         let mut shares: BTreeMap<Arc<str>, BTreeSet<_>> = BTreeMap::new();
         for (_, id, session) in self.sessions.iter() {
-            for (filter, options) in &session.subscriptions {
+            for (filter, options) in session.subscriptions.iter() {
                 if filter.starts_with("$share/") {
                     shares.entry(Arc::clone(filter)).or_default().insert(id);
                 } else {
@@ -180,6 +181,18 @@ impl ShardState {
         }
         require(self.pinned_bytes() == expected, || {
             format!("{} pinned bytes, expected {expected}", self.pinned_bytes())
+        })
+    }
+
+    fn check_near_limit(&self) -> Result<(), String> {
+        let near = self
+            .sessions
+            .iter()
+            .filter(|(_, _, session)| session.is_near_limit());
+        let expected = near.count() as u64;
+        let counted = self.queues_near_limit();
+        require(counted == expected, || {
+            format!("{counted} queues near their limit, expected {expected}")
         })
     }
 

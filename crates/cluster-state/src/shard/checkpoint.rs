@@ -20,6 +20,7 @@ use super::queue::Queue;
 use super::record;
 use super::session::{Options, QueueLimits, SessionId, StoredSession, Sweep};
 use super::sources::Sources;
+use super::will::StoredWill;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of};
 use crate::placement::digest_of;
 
@@ -201,7 +202,9 @@ impl RecordsByKind {
         }
         for filter in self.announced {
             let is_route = state.is_route(&filter);
-            state.announcements.insert(filter, is_route);
+            state
+                .announcements
+                .insert(state.announcements.intern(&filter), is_route);
         }
         if let Some(id) = state.messages.unreferenced() {
             return Err(fault(
@@ -223,7 +226,7 @@ impl ShardState {
             user: record.user.into(),
             expiry_s: record.session_expiry_s,
             expires_at_ms: record.expires_at_ms,
-            will: record.will.map(Box::new),
+            will: record.will.map(StoredWill::encode),
             will_due_ms: record.will_due_ms,
             window: record.window,
             last_disconnect: record.last_disconnect,
@@ -316,6 +319,7 @@ impl ShardState {
             .map_err(|detail| fault(key, detail))?;
         self.totals.queued_messages += session.queue.len() - messages_before;
         self.totals.queued_bytes += session.queue.bytes() - bytes_before;
+        self.sessions.count_near_limit(id);
         Ok(())
     }
 

@@ -187,7 +187,7 @@ impl ShardState {
         };
         let will = self.sessions.replace_will(id, None);
         if delay_over && let Some(will) = will {
-            self.publish_will(context, &client, will, effects);
+            self.publish_will(context, &client, will.decode(), effects);
         }
         Some(id)
     }
@@ -293,7 +293,7 @@ impl ShardState {
         }
         let client = Arc::clone(client);
         if let Some(will) = self.sessions.replace_will(id, None) {
-            self.publish_will(context, &client, will, effects);
+            self.publish_will(context, &client, will.decode(), effects);
         }
     }
 

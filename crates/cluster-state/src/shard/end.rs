@@ -70,14 +70,14 @@ impl ShardState {
         self.totals.sessions -= 1;
         self.totals.queued_messages -= session.queue.len();
         self.totals.queued_bytes -= session.queue.bytes();
-        for message in session.queue.messages().chain(session.inbound.into_values()) {
+        for message in session.queue.messages().chain(session.inbound.values().copied()) {
             self.messages.release(message, effects);
         }
         report_dropped(session.queue.len(), effects);
         // Publish the will after `hand_over`. Both add to the outbox, whose order must be the same
         // on all replicas, including those that run an older version.
         if let Some(will) = session.will {
-            self.publish_will(context, &client, *will, effects);
+            self.publish_will(context, &client, will.decode(), effects);
         }
         effects.push(Effect::SessionEnded { client, reason });
     }
@@ -96,7 +96,7 @@ impl ShardState {
         self.deadlines.set(session.expires_at_ms, Due::Expiry, client);
         let client = Arc::clone(client);
         if let Some(will) = self.sessions.replace_will(id, None) {
-            self.publish_will(context, &client, will, effects);
+            self.publish_will(context, &client, will.decode(), effects);
         }
         self.sessions.session_changed(id);
     }

@@ -26,7 +26,7 @@ impl ShardState {
         let Some((_, session)) = self.sessions.get_mut(id) else {
             return answer::done();
         };
-        if session.inbound.contains_key(&packet_id) {
+        if session.inbound.get(&packet_id).is_some() {
             return answer::done();
         }
         session.inbound.insert(packet_id, context.message());
@@ -48,7 +48,7 @@ impl ShardState {
         let Some((_, session)) = self.sessions.get_mut(id) else {
             return answer::done();
         };
-        let Some(message) = session.inbound.remove(&packet_id) else {
+        let Some((_, message)) = session.inbound.remove(&packet_id) else {
             return answer::existed(vec![false]);
         };
         self.sessions.queue_changed(id);

@@ -33,12 +33,14 @@ mod retained_copies;
 mod rising;
 mod session;
 mod share;
+mod small_map;
 mod sources;
 mod subscribe;
 mod surplus;
 mod tick;
 mod timers;
 mod view;
+mod will;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

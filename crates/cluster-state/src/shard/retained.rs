@@ -21,7 +21,8 @@ const LEVELS_MAX: usize = 64;
 
 #[derive(Default, Debug)]
 pub(crate) struct Retained {
-    topics: BTreeMap<Arc<str>, Publication>,
+    /// Boxed, because up to half of the places in a tree are unused.
+    topics: BTreeMap<Arc<str>, Box<Publication>>,
     bytes: u64,
     /// Number and bytes of messages for each quota owner that has any.
     owners: BTreeMap<String, (u64, u64)>,
@@ -48,7 +49,7 @@ impl Retained {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Publication> {
-        self.topics.values()
+        self.topics.values().map(Box::as_ref)
     }
 
     pub(crate) fn set(&mut self, publication: Publication, deadlines: &mut Deadlines) {
@@ -72,7 +73,7 @@ impl Retained {
         self.bytes += size_of(&publication);
         self.add_to_owner(&publication);
         deadlines.set(deadline(&publication), Due::Retained, &topic);
-        self.topics.insert(topic, publication);
+        self.topics.insert(topic, Box::new(publication));
     }
 
     fn add_to_owner(&mut self, publication: &Publication) {
@@ -118,7 +119,7 @@ impl Retained {
 /// A search for the retained messages that match a filter, in topic order. A wildcard may check
 /// every topic and match few, so the limit is on the number of checked topics.
 struct Search<'a> {
-    topics: &'a BTreeMap<Arc<str>, Publication>,
+    topics: &'a BTreeMap<Arc<str>, Box<Publication>>,
     /// The search starts here, at a topic or between two topics.
     from: &'a str,
     now_ms: u64,
@@ -145,7 +146,7 @@ impl<'a> Search<'a> {
     }
 
     /// All topics from this position on.
-    fn topics_from(&self, position: &str) -> btree_map::Range<'a, Arc<str>, Publication> {
+    fn topics_from(&self, position: &str) -> btree_map::Range<'a, Arc<str>, Box<Publication>> {
         self.topics
             .range::<str, _>((Bound::Included(position), Bound::Unbounded))
     }

@@ -1,6 +1,6 @@
 //! A client's session, and the table of all sessions of a shard.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -11,9 +11,10 @@ use cluster_proto::{
 use prost::Message;
 
 use super::MessageId;
-use super::messages::size_of;
 use super::queue::Queue;
 use super::record;
+use super::small_map::SmallMap;
+use super::will::StoredWill;
 use crate::encoding::Changes;
 
 /// `session_expiry_s` of a session that never expires. [MQTT5 3.1.2.11.2]
@@ -82,7 +83,7 @@ pub(crate) struct StoredSession {
     /// Set while disconnected. `None`: never.
     pub(crate) expires_at_ms: Option<u64>,
     /// Changed only by [`Sessions::replace_will`], which counts its size.
-    pub(crate) will: Option<Box<Will>>,
+    pub(crate) will: Option<Box<StoredWill>>,
     /// Set while disconnected if a will is to be published.
     pub(crate) will_due_ms: Option<u64>,
     pub(crate) last_disconnect: Option<LastDisconnect>,
@@ -91,18 +92,20 @@ pub(crate) struct StoredSession {
     /// The client is away, and a `waiting` receipt has said so.
     pub(crate) is_absence_reported: bool,
     pub(crate) limits: QueueLimits,
+    /// Whether `Sessions::near_limit` counts this session.
+    pub(crate) is_counted_near_limit: bool,
     /// The most deliveries that can be in flight, over all connections that have left some. 0:
     /// unknown.
     pub(crate) window: u32,
-    pub(crate) subscriptions: BTreeMap<Arc<str>, Options>,
+    pub(crate) subscriptions: SmallMap<Arc<str>, Options>,
     /// The position of each subscription that has not got all its retained messages, by filter.
-    pub(crate) retained: BTreeMap<Arc<str>, RetainedPosition>,
+    pub(crate) retained: SmallMap<Arc<str>, RetainedPosition>,
     /// The position of each subscription that reads a stream, by filter.
-    pub(crate) streams: BTreeMap<Arc<str>, StreamPosition>,
+    pub(crate) streams: SmallMap<Arc<str>, StreamPosition>,
     pub(crate) queue: Queue,
     pub(crate) sweep: Sweep,
     /// QoS 2 messages from the client that await their PUBREL.
-    pub(crate) inbound: BTreeMap<u16, MessageId>,
+    pub(crate) inbound: SmallMap<u16, MessageId>,
     /// Changes since the last checkpoint.
     pub(crate) dirty: Dirty,
 }
@@ -112,7 +115,7 @@ pub(crate) struct Dirty {
     /// Whether `Sessions::dirty` has this session.
     listed: bool,
     session: bool,
-    filters: BTreeSet<Arc<str>>,
+    filters: SmallMap<Arc<str>, ()>,
 }
 
 impl StoredSession {
@@ -126,6 +129,13 @@ impl StoredSession {
         let fits = |has: u64, more: u64, max: u64| max == 0 || has.saturating_add(more) <= max;
         fits(self.queue.len(), messages, self.limits.messages_max)
             && fits(self.queue.bytes(), bytes, self.limits.bytes_max)
+    }
+
+    /// Whether the queue is more than 80 % full, by messages or bytes.
+    pub(crate) fn is_near_limit(&self) -> bool {
+        let is_near = |has: u64, max: u64| max != 0 && has > max - max.div_ceil(5);
+        is_near(self.queue.len(), self.limits.messages_max)
+            || is_near(self.queue.bytes(), self.limits.bytes_max)
     }
 
     /// Takes in the window of a new connection.
@@ -146,8 +156,7 @@ impl StoredSession {
     }
 
     pub(crate) fn will_bytes(&self) -> u64 {
-        let publication = self.will.as_ref().and_then(|will| will.publication.as_ref());
-        publication.map_or(0, size_of)
+        self.will.as_ref().map_or(0, |will| will.size)
     }
 
     fn encode_session(&self) -> Vec<u8> {
@@ -157,7 +166,7 @@ impl StoredSession {
             user: self.user.to_string(),
             session_expiry_s: self.expiry_s,
             expires_at_ms: self.expires_at_ms,
-            will: self.will.as_deref().cloned(),
+            will: self.will.as_deref().map(StoredWill::decode),
             will_due_ms: self.will_due_ms,
             queue_messages_max: self.limits.messages_max,
             queue_bytes_max: self.limits.bytes_max,
@@ -200,9 +209,9 @@ impl StoredSession {
             record::client_key(record::QUEUE, client, &[]),
             Some(self.encode_queue()),
         );
-        for filter in dirty.filters {
-            let options = self.subscriptions.get(&filter);
-            changes.insert(subscription_key(client, &filter), options.map(encode_options));
+        for filter in dirty.filters.keys() {
+            let options = self.subscriptions.get(filter);
+            changes.insert(subscription_key(client, filter), options.map(encode_options));
         }
         self.queue.take_dirty(client, changes);
     }
@@ -216,7 +225,7 @@ impl StoredSession {
             record::client_key(record::QUEUE, client, &[]),
             value(&|| self.encode_queue()),
         );
-        for (filter, options) in &self.subscriptions {
+        for (filter, options) in self.subscriptions.iter() {
             changes.insert(
                 subscription_key(client, filter),
                 value(&|| encode_options(options)),
@@ -226,7 +235,7 @@ impl StoredSession {
             changes.extend(
                 self.dirty
                     .filters
-                    .iter()
+                    .keys()
                     .map(|filter| (subscription_key(client, filter), None)),
             );
         }
@@ -263,6 +272,7 @@ pub(crate) struct Sessions {
     /// Records of sessions that ended since the last checkpoint.
     gone: Changes,
     will_bytes: u64,
+    near_limit: u64,
 }
 
 impl Sessions {
@@ -359,18 +369,19 @@ impl Sessions {
         self.leave_space(&client);
         self.free.push(id);
         self.will_bytes -= session.will_bytes();
+        self.near_limit -= u64::from(session.is_counted_near_limit);
         session.records(&client, true, &mut self.gone);
         Some((client, session))
     }
 
     /// Sets or removes a session's will, and returns the previous one.
-    pub(crate) fn replace_will(&mut self, id: SessionId, will: Option<Will>) -> Option<Will> {
+    pub(crate) fn replace_will(&mut self, id: SessionId, will: Option<Will>) -> Option<Box<StoredWill>> {
         let (_, session) = self.get_mut(id)?;
         let removed = session.will_bytes();
-        let previous = std::mem::replace(&mut session.will, will.map(Box::new));
+        let previous = std::mem::replace(&mut session.will, will.map(StoredWill::encode));
         let added = session.will_bytes();
         self.will_bytes = self.will_bytes + added - removed;
-        previous.map(|will| *will)
+        previous
     }
 
     /// Size of the wills of all sessions.
@@ -378,8 +389,24 @@ impl Sessions {
         self.will_bytes
     }
 
+    /// Number of sessions whose queue is near its limit.
+    pub(crate) fn near_limit(&self) -> u64 {
+        self.near_limit
+    }
+
+    /// Updates that number after a change of a session's queue or limits.
+    pub(crate) fn count_near_limit(&mut self, id: SessionId) {
+        let Some((_, session)) = self.get_mut(id) else {
+            return;
+        };
+        let is_near = session.is_near_limit();
+        let was_near = std::mem::replace(&mut session.is_counted_near_limit, is_near);
+        self.near_limit = self.near_limit + u64::from(is_near) - u64::from(was_near);
+    }
+
     /// Records a change of the queue, or of the QoS 2 messages from the client.
     pub(crate) fn queue_changed(&mut self, id: SessionId) {
+        self.count_near_limit(id);
         if let Some((_, session)) = self.get_mut(id)
             && !session.dirty.listed
         {
@@ -399,7 +426,7 @@ impl Sessions {
     pub(crate) fn subscription_changed(&mut self, id: SessionId, filter: Arc<str>) {
         self.queue_changed(id);
         if let Some((_, session)) = self.get_mut(id) {
-            session.dirty.filters.insert(filter);
+            session.dirty.filters.insert(filter, ());
         }
     }
 
@@ -414,7 +441,7 @@ impl Sessions {
             return;
         };
         for filter in filters {
-            if session.dirty.filters.remove(filter) {
+            if session.dirty.filters.remove(filter).is_some() {
                 self.gone.insert(subscription_key(client, filter), None);
             }
         }

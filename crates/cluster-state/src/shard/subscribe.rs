@@ -1,7 +1,7 @@
 //! Subscriptions of persistent sessions. Plain ones are matched in the shard. Members of shared
 //! subscriptions are known to all nodes, and the publisher's node selects one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -12,12 +12,13 @@ use cluster_proto::{
 use mqtt_topic::{SubscriptionFilter, TopicFilter};
 
 use super::session::{Options, SessionId, StoredSession};
+use super::small_map::SmallMap;
 use super::{ApplyContext, Effect, ShardState, answer, record};
 
 /// The subscriptions of one filter.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Subscribers {
-    by_session: BTreeMap<SessionId, Options>,
+    by_session: SmallMap<SessionId, Options>,
     /// Number of subscriptions above QoS 0, whose messages are queued.
     queueing: usize,
 }
@@ -43,7 +44,7 @@ impl Subscribers {
 
     fn remove(&mut self, id: SessionId) {
         let removed = self.by_session.remove(&id);
-        self.queueing -= usize::from(removed.is_some_and(|options| options.qos > 0));
+        self.queueing -= usize::from(removed.is_some_and(|(_, options)| options.qos > 0));
     }
 }
 
@@ -106,13 +107,14 @@ impl ShardState {
         context: &ApplyContext,
         id: SessionId,
         parsed: &SubscriptionFilter,
-        filter: &Arc<str>,
+        filter: &str,
         options: Options,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return false;
         };
+        let filter = &self.announcements.intern(filter);
         let existed = session
             .subscriptions
             .insert(Arc::clone(filter), options)
@@ -190,7 +192,7 @@ impl ShardState {
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return false;
         };
-        let Some((filter, options)) = session.subscriptions.remove_entry(filter) else {
+        let Some((filter, options)) = session.subscriptions.remove(filter) else {
             return false;
         };
         session.retained.remove(&filter);
@@ -239,7 +241,7 @@ impl ShardState {
         let Some((_, session)) = self.sessions.get_mut(id) else {
             return false;
         };
-        let filter: Arc<str> = filter.into();
+        let filter = self.announcements.intern(filter);
         session.subscriptions.insert(Arc::clone(&filter), options);
         self.filter_bytes += filter.len() as u64;
         match parsed {

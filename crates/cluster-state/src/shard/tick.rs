@@ -115,7 +115,7 @@ impl ShardState {
         let client = client.clone();
         session.will_due_ms = None;
         if let Some(will) = self.sessions.replace_will(id, None) {
-            self.publish_will(context, &client, will, effects);
+            self.publish_will(context, &client, will.decode(), effects);
         }
         self.sessions.session_changed(id);
     }

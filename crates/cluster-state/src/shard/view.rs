@@ -133,19 +133,9 @@ impl ShardState {
         session.map_or(0, |session| session.queue.next_sequence())
     }
 
-    /// Number of sessions whose queue is more than 80 % full, by messages or bytes. Checks every
-    /// session.
+    /// Number of sessions whose queue is more than 80 % full, by messages or bytes.
     pub fn queues_near_limit(&self) -> u64 {
-        if self.totals.queued_messages == 0 {
-            return 0;
-        }
-        let is_near = |has: u64, max: u64| max != 0 && has > max - max.div_ceil(5);
-        let near = self.sessions.iter().filter(|(_, _, session)| {
-            let limits = session.limits;
-            is_near(session.queue.len(), limits.messages_max)
-                || is_near(session.queue.bytes(), limits.bytes_max)
-        });
-        near.count() as u64
+        self.sessions.near_limit()
     }
 
     /// An upper bound of the deliveries that a command would add to queues now. Its cost does not
@@ -193,7 +183,9 @@ impl ShardState {
     /// A session's subscriptions, ordered by filter. Empty for an unknown client.
     pub fn subscriptions(&self, client: &str) -> Vec<Subscription> {
         let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
-        let subscriptions = session.into_iter().flat_map(|session| &session.subscriptions);
+        let subscriptions = session
+            .into_iter()
+            .flat_map(|session| session.subscriptions.iter());
         subscriptions
             .map(|(filter, options)| options.with_filter(filter))
             .collect()
@@ -244,13 +236,11 @@ impl ShardState {
             .take_while(|(owner, owner_incarnation, _)| *owner == node && *owner_incarnation <= incarnation);
         let view = |(.., client): &(u64, u64, Arc<str>)| {
             let session = self.sessions.get(self.sessions.find(client)?)?;
-            let from_shares = session
-                .subscriptions
-                .range::<str, _>((Bound::Included("$share/"), Bound::Unbounded));
+            let from_shares = session.subscriptions.iter_from("$share/");
             let shares = from_shares.map(|(filter, _)| filter);
-            let will = session.will.as_ref().and_then(|will| will.publication.as_ref());
+            let will = session.will.as_ref().and_then(|will| will.decode().publication);
             Some(OwnedSession {
-                retained_will: will.filter(|will| will.retain).map(|will| will.topic.clone()),
+                retained_will: will.filter(|will| will.retain).map(|will| will.topic),
                 client: Arc::clone(client),
                 epoch: session.owner.epoch,
                 shares: shares

@@ -356,12 +356,13 @@ fn clients_with_subscriptions(slot: &Slot, behind: &str) -> Option<Vec<String>> 
 }
 
 fn keepers(slot: &Slot, of: &KeepersOf) -> Option<Inspected> {
-    let mut clients = std::collections::BTreeSet::new();
+    let mut clients = Vec::new();
     slot.replica()?.machine.read(|state| {
-        state.keepers(&of.topic, &mut |client| {
-            clients.insert(client.clone());
-        });
+        state.keepers(&of.topic, &mut |client| clients.push(client.clone()));
     });
+    // Sort outside the shard's lock: a broadcast topic has all sessions of the shard.
+    clients.sort_unstable();
+    clients.dedup();
     let listed = clamp_items(of.listed_max);
     Some(Inspected {
         keepers: Some(Keepers {
