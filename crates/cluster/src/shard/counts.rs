@@ -116,8 +116,7 @@ impl Shards {
         sum(led.map(|group| group.machine.totals()))
     }
 
-    /// Number of sessions with a nearly full queue, in the shards that this node leads. Visits
-    /// every session.
+    /// Number of sessions with a nearly full queue, in the shards that this node leads.
     pub fn queues_near_limit(&self) -> u64 {
         let led = self.led_here();
         led.map(|group| group.machine.read(ShardState::queues_near_limit))
