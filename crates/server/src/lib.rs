@@ -29,6 +29,7 @@ mod tokens;
 use std::path::Path;
 use std::process::ExitCode;
 
+use admin::SharedBroker;
 use clap::{CommandFactory, FromArgMatches};
 use terminal::EXIT_WRONG_CONFIGURATION;
 
@@ -66,8 +67,14 @@ fn parse_command_line() -> Command {
 /// - 5: the API token is missing or not sufficient
 /// - 101: a panic
 pub fn main() -> ExitCode {
+    main_with(drop)
+}
+
+/// Like [`main`], for programs that add to a node. `flotilla start` calls `on_start` within its
+/// runtime, before the node reports that it is ready.
+pub fn main_with(on_start: fn(SharedBroker)) -> ExitCode {
     let result = match parse_command_line() {
-        Command::Start(flags) => start::run(&flags).map(|()| ExitCode::SUCCESS),
+        Command::Start(flags) => start::run(&flags, on_start).map(|()| ExitCode::SUCCESS),
         Command::CheckConfig(arguments) => check_config::run(&arguments),
         Command::Certs(arguments) => certs::run(&arguments),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),

@@ -39,15 +39,15 @@ const HASH_MEMORY_IDLE: Duration = Duration::from_secs(5);
 /// Time for which the start waits until new integrations collect messages.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(flags: &ConfigFlags) -> anyhow::Result<()> {
-    run_node(flags).inspect_err(|_| {
+pub(crate) fn run(flags: &ConfigFlags, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
+    run_node(flags, on_start).inspect_err(|_| {
         if let Some(hint) = config::system_file_hint(flags) {
             eprintln!("flotilla: {hint}");
         }
     })
 }
 
-fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
+fn run_node(flags: &ConfigFlags, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
     // Each file is stamped before it is read, so that a change in between causes a reload.
     let stamps = Stamps::of(config::file_to_read(flags).as_slice());
     let loaded = config::load(flags)?;
@@ -69,7 +69,7 @@ fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
         no_config: true,
         ..flags.clone()
     };
-    let result = runtime.block_on(serve(flags, loaded, stamps, report, Arc::new(log)));
+    let result = runtime.block_on(serve(flags, loaded, stamps, report, Arc::new(log), on_start));
     // Only connection tasks can be left, and they hold nothing that must be saved. Their
     // timers may panic while the runtime shuts down.
     panics::stop_exiting_on_panic();
@@ -118,6 +118,7 @@ async fn serve(
     stamps: Stamps,
     mut report: StartReport,
     log: Arc<LogControl>,
+    on_start: fn(SharedBroker),
 ) -> anyhow::Result<AfterStop> {
     let systemd = Notifier::from_environment();
     tokio::spawn(systemd.clone().run_watchdog());
@@ -165,6 +166,7 @@ async fn serve(
         started,
     });
     report.finish(broker.clone());
+    on_start(broker.clone());
     set_health_checks(&health, &broker, &integrations);
     systemd.ready();
 
