@@ -19,7 +19,7 @@ use self::plan::{CI, FULL, Load, Part, PartKind, TEST};
 pub(crate) use self::plan::{KAFKA, UPGRADES};
 use self::report::Report;
 use self::tests::Executable;
-use crate::{fuzz, step, tools, upgrade};
+use crate::{fuzz, measure, step, tools, upgrade};
 
 /// CPU time of the fuzzer in `cargo xtask full`.
 const FUZZ_SECONDS: u64 = 300;
@@ -88,6 +88,9 @@ pub(crate) fn full(names: &[String]) -> Result<()> {
 }
 
 fn run_part(part: &Part) -> Result<()> {
+    if part.kind == PartKind::Fleet {
+        return step::run("fleet", measure::command("fleet").args(["--devices", "100000"]));
+    }
     if part.kind == PartKind::Fuzz {
         tools::install(&part.tool_names())?;
         return fuzz::all(FUZZ_SECONDS);

@@ -23,7 +23,7 @@ cargo xtask COMMAND
   fix                    applies the automatic fixes of clippy and rustfmt
   ci                     installs tools, and runs `lint`, `test`, and the tests with real clients, clusters and the chart
   full [PART..]          installs tools, and runs all other tests: variants, seeds, five-nodes, upgrade, kubernetes,
-                         kafka, packages, browser, hostile, libraries, fuzz
+                         kafka, packages, browser, hostile, libraries, fleet, fuzz
   tools [NAME..]         only installs tools
   crash [--rounds N]     kills a broker under load N times (default 100) and checks that all delivery guarantees hold
   hostile [--within MS]  runs the tests with hostile clients one by one; a well-behaved client must always be
@@ -48,9 +48,12 @@ cargo xtask COMMAND
                          measures three nodes, and compares them with one node and with their targets
   compare --everyday [OPTIONS]
                          measures the cores that 9,000 reporting devices take on three nodes and on one
+  fleet [--devices N] [--nodes N] [--until STEP] [--baseline FILE] [--plot FILE] [OPTIONS]
+                         connects N devices (default 100000), drains, kills and restarts their nodes, and checks that
+                         nothing is lost and that the cluster stays calm
   growth [--sizes N,N,..] [--only KIND] [--minutes N]
-                         measures time, memory and waiting clients for 10,000 to a million sessions, retained
-                         messages, filters and queued references
+                         measures time, memory and waiting clients for 10,000 to a million retained messages,
+                         filters and queued references
   scale [--only processes|simulation|idle] [--nodes N,N,..] [--devices N] [--operations N] [--seconds N]
         [--program FILE] [--beside FILE] [--load FILE]
                          counts the work for a device on 3, 6 and 9 processes and on 3, 27 and 100 simulated nodes,
@@ -110,7 +113,9 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "simulate" => simulate::run(rest),
         "upgrade" => upgrade::run(rest),
         "fuzz" => fuzz::run(rest),
-        "cluster" | "compare" | "growth" | "scale" | "streams" | "train" => measure::run(command, rest),
+        "cluster" | "compare" | "fleet" | "growth" | "scale" | "streams" | "train" => {
+            measure::run(command, rest)
+        }
         "integrations" => loads::integrations(rest),
         "users" => loads::users(rest),
         "pgo" => release::pgo(rest),

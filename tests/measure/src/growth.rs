@@ -1,4 +1,4 @@
-//! `cargo xtask growth`: the cost of sessions, retained messages, filters, queued references and
+//! `cargo xtask growth`: the cost of retained messages, filters, queued references and
 //! timers in large numbers, and the waiting time of other clients meanwhile.
 
 mod load;
@@ -28,7 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// includes some.
 const CONFIG: &str = "\
 [limits]
-sessions_max = 0
 retained_messages_max = 0
 timers_max = 0
 retained_bytes_max = \"0B\"

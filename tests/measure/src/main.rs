@@ -3,6 +3,7 @@
 mod bench;
 mod cluster;
 mod compare;
+mod fleet;
 mod growth;
 mod nodes;
 mod page;
@@ -22,6 +23,8 @@ enum Task {
     Cluster(cluster::Options),
     /// Measures Flotilla and other brokers under the same load.
     Compare(compare::Options),
+    /// Connects a large fleet, and drains, kills and restarts its nodes.
+    Fleet(fleet::Options),
     /// Measures time, memory and waiting clients while a node's state grows.
     Growth(growth::Options),
     /// Counts the work for a device on real and simulated clusters.
@@ -44,6 +47,7 @@ fn main() -> Result<()> {
     match task {
         Task::Cluster(options) => cluster::run(&options),
         Task::Compare(options) => compare::run(&options),
+        Task::Fleet(options) => fleet::run(&options),
         Task::Growth(options) => growth::run(&options),
         Task::Scale(options) => scale::run(&options),
         Task::Storm(options) => storm::run(&options),

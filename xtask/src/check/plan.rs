@@ -24,6 +24,8 @@ pub(crate) enum PartKind {
     Tests,
     /// The tests get the program and the commit of the last release, and also run if ignored.
     Upgrade,
+    /// It runs `cargo xtask fleet` instead of tests.
+    Fleet,
     /// It runs the fuzzer instead of tests.
     Fuzz,
 }
@@ -91,7 +93,7 @@ pub(crate) static CI: Part = Part {
 };
 
 /// The parts of `cargo xtask full`.
-pub(crate) static FULL: [Part; 11] = [
+pub(crate) static FULL: [Part; 12] = [
     Part {
         name: "variants",
         tests: &[BROKEN_VARIANTS],
@@ -184,6 +186,11 @@ pub(crate) static FULL: [Part; 11] = [
     Part {
         name: "hostile",
         tests: &["tests/hostile::"],
+        ..EMPTY
+    },
+    Part {
+        name: "fleet",
+        kind: PartKind::Fleet,
         ..EMPTY
     },
     Part {

@@ -22,7 +22,6 @@ const PAYLOAD: &str = "0123456789abcdef";
 
 #[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
 pub(super) enum Kind {
-    Sessions,
     Retained,
     Filters,
     References,
@@ -46,7 +45,6 @@ impl Load {
 
     pub(super) async fn add(&self, kind: Kind) -> Result<()> {
         match kind {
-            Kind::Sessions => self.visit(self.size, true).await,
             Kind::Retained => self.retain(PAYLOAD).await,
             Kind::Filters => self.subscribe().await,
             Kind::References => self.queue().await,
@@ -56,10 +54,9 @@ impl Load {
 
     pub(super) async fn remove(&self, kind: Kind) -> Result<()> {
         match kind {
-            Kind::Sessions => self.visit(self.size, false).await,
             Kind::Retained => self.retain("").await,
-            Kind::Filters => self.visit(self.size.div_ceil(FILTERS_OF_SESSION), false).await,
-            Kind::References => self.visit(READERS, false).await,
+            Kind::Filters => self.end_sessions(self.size.div_ceil(FILTERS_OF_SESSION)).await,
+            Kind::References => self.end_sessions(READERS).await,
             Kind::Timers => self.await_timers().await,
         }
     }
@@ -69,11 +66,11 @@ impl Load {
         Client::connect(self.address, options.persistent_if(is_persistent)).await
     }
 
-    /// Connects this many clients once. A client that is not persistent removes its session.
-    async fn visit(&self, clients: u64, is_persistent: bool) -> Result<()> {
+    /// Connects this many clients with a clean session, which removes the stored one.
+    async fn end_sessions(&self, clients: u64) -> Result<()> {
         share(clients, async |numbers| {
             for number in numbers {
-                self.connect(number, is_persistent).await?.disconnect().await?;
+                self.connect(number, false).await?.disconnect().await?;
             }
             Ok(())
         })

@@ -1,0 +1,146 @@
+//! The results of a run, as JSON and as a Markdown table.
+
+use serde::{Deserialize, Serialize};
+
+use crate::page;
+
+const HEADING: &str = "step | seconds | CPU µs for a device | MiB written | peak MiB of memory \
+                       | slowest PINGRESP, ms | leader changes";
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct RunResults {
+    pub(super) devices: usize,
+    pub(super) nodes: usize,
+    pub(super) is_multiplexed: bool,
+    pub(super) budget_mib: u64,
+    pub(super) steps: Vec<StepResult>,
+    pub(super) samples: Vec<Sample>,
+}
+
+/// The figures of a step. Resources are those of all nodes together.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct StepResult {
+    pub(super) name: String,
+    pub(super) begun_seconds: f64,
+    pub(super) seconds: f64,
+    pub(super) cpu_seconds: f64,
+    pub(super) written_bytes: u64,
+    pub(super) peak_resident_bytes: u64,
+    pub(super) final_resident_bytes: u64,
+    pub(super) slowest_ping_ms: u64,
+    pub(super) leader_changes: u64,
+    pub(super) incidents: String,
+    pub(super) failures: Vec<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Sample {
+    pub(super) seconds: f64,
+    pub(super) connected: usize,
+    pub(super) resident_bytes: u64,
+    pub(super) slowest_ping_ms: u64,
+}
+
+impl StepResult {
+    pub(super) fn fail(&mut self, failure: String) {
+        println!("FAILED in {}: {failure}", self.name);
+        self.failures.push(failure);
+    }
+}
+
+impl RunResults {
+    fn step(&self, name: &str) -> Option<&StepResult> {
+        self.steps.iter().find(|step| step.name == name)
+    }
+
+    fn cpu_us_each(&self, step: &StepResult) -> f64 {
+        step.cpu_seconds * 1e6 / self.devices as f64
+    }
+
+    pub(super) fn title(&self) -> String {
+        let sockets = if self.is_multiplexed {
+            "multiplexed"
+        } else {
+            "real"
+        };
+        let Self {
+            devices,
+            nodes,
+            budget_mib,
+            ..
+        } = self;
+        format!(
+            "{devices} devices on {nodes} nodes, with {sockets} sockets and a budget of {budget_mib} MiB a node"
+        )
+    }
+
+    /// The sentence on the memory of a device. It is empty before the fleet has rested.
+    pub(super) fn memory_at_rest(&self) -> String {
+        let (Some(start), Some(rest)) = (self.step("start"), self.step("rest")) else {
+            return String::new();
+        };
+        let bytes = rest
+            .final_resident_bytes
+            .saturating_sub(start.final_resident_bytes)
+            / self.devices as u64;
+        format!("A device at rest takes {bytes} bytes of memory, on all nodes together.")
+    }
+
+    pub(super) fn line(&self, step: &StepResult) -> String {
+        format!(
+            "== {}: {:.1} s, {:.0} CPU µs a device, {} MiB written, peak {} MiB, ping {} ms, {} leader changes | {}",
+            step.name,
+            step.seconds,
+            self.cpu_us_each(step),
+            step.written_bytes >> 20,
+            step.peak_resident_bytes >> 20,
+            step.slowest_ping_ms,
+            step.leader_changes,
+            step.incidents
+        )
+    }
+
+    pub(super) fn table(&self, baseline: Option<&Self>) -> String {
+        let mut heading = HEADING.to_owned();
+        if let Some(baseline) = baseline {
+            heading += &format!(" | × CPU at {} devices", baseline.devices);
+        }
+        // The first step has no devices.
+        page::table(
+            &heading,
+            self.steps.iter().skip(1).map(|step| self.row(step, baseline)),
+        )
+    }
+
+    fn row(&self, step: &StepResult, baseline: Option<&Self>) -> String {
+        let cpu_us = self.cpu_us_each(step);
+        let mut row = format!(
+            "{} | {:.1} | {cpu_us:.0} | {} | {} | {} | {}",
+            step.name,
+            step.seconds,
+            step.written_bytes >> 20,
+            step.peak_resident_bytes >> 20,
+            step.slowest_ping_ms,
+            step.leader_changes
+        );
+        if let Some(baseline) = baseline {
+            let ratio = baseline
+                .step(&step.name)
+                .map(|same| cpu_us / baseline.cpu_us_each(same));
+            row += &format!(" | {}", page::shown(ratio, 2));
+        }
+        row
+    }
+
+    pub(super) fn failures(&self) -> Vec<String> {
+        let mut failures = Vec::new();
+        for step in &self.steps {
+            failures.extend(
+                step.failures
+                    .iter()
+                    .map(|failure| format!("{}: {failure}", step.name)),
+            );
+        }
+        failures
+    }
+}
