@@ -3,6 +3,7 @@
 use cluster_proto::shard_command::Command;
 use cluster_proto::{Append, Connect, RewindSource};
 use cluster_state::source_number;
+use proptest::prelude::*;
 
 use crate::common::{Shard, clean, message, will};
 
@@ -72,4 +73,64 @@ fn messages_for_members_are_applied_once_in_any_order() {
     shard.append_with(for_member(2, 1));
     shard.append_with(for_member(3, 1));
     assert_eq!(shard.payloads("c")[4..], ["3"]);
+}
+
+fn in_window(number: u64, floor: u64) -> Append {
+    Append {
+        source_floor: Some(source_number(floor)),
+        ..from_outbox(number, &number.to_string())
+    }
+}
+
+#[test]
+fn a_late_repetition_without_a_floor_is_ignored_after_the_window_has_moved() {
+    let mut shard = Shard::new();
+    shard.subscriber("c", "a", 1);
+    shard.append_with(in_window(5, 0));
+    shard.append_with(in_window(20, 10));
+    shard.restart();
+    shard.append_with(from_outbox(5, "5"));
+    shard.append_with(in_window(11, 1));
+    assert_eq!(shard.payloads("c"), ["5", "20", "11"]);
+}
+
+const BATCH: u64 = 6;
+
+/// A leader's attempt at a batch: its order if it uses the window, and how far it gets.
+fn attempt() -> impl Strategy<Value = (Option<Vec<u64>>, usize)> {
+    let order = Just((1..=BATCH).collect::<Vec<_>>()).prop_shuffle();
+    (proptest::option::of(order), 0..=BATCH as usize)
+}
+
+proptest! {
+    #[test]
+    fn interrupted_batches_are_applied_once_in_either_form(
+        attempts in proptest::collection::vec(attempt(), 1..10),
+    ) {
+        let mut shard = Shard::new();
+        shard.subscriber("c", "a", 1);
+        let mut sent = Vec::new();
+        let mut expected = Vec::new();
+        let mut done = 0;
+        for (order, length) in attempts {
+            for place in 0..length {
+                let number = done + order.as_ref().map_or(place as u64 + 1, |order| order[place]);
+                let ascending = from_outbox(number, &number.to_string());
+                let windowed = in_window(number, number.saturating_sub(BATCH));
+                sent.extend([ascending.clone(), windowed.clone()]);
+                shard.append_with(if order.is_some() { windowed } else { ascending });
+                if !expected.contains(&number.to_string()) {
+                    expected.push(number.to_string());
+                }
+            }
+            while expected.contains(&(done + 1).to_string()) {
+                done += 1;
+            }
+            shard.restart();
+        }
+        for late in sent {
+            shard.append_with(late);
+        }
+        prop_assert_eq!(shard.payloads("c"), expected);
+    }
 }

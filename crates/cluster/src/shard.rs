@@ -7,6 +7,7 @@ mod counts;
 mod intake;
 mod machine;
 mod named_bodies;
+mod outbox_waiters;
 mod proposals;
 mod publish_order;
 mod queue_end;
@@ -57,6 +58,8 @@ pub struct Shards {
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
     rounds: Rounds,
+    /// One for each shard.
+    outbox_waiters: Vec<Arc<outbox_waiters::OutboxWaiters>>,
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
@@ -73,6 +76,7 @@ impl Shards {
         Self {
             local: local.clone(),
             meta: meta.clone(),
+            outbox_waiters: slots.iter().map(|_| Arc::default()).collect(),
             slots,
             log: Arc::new(log),
             context,

@@ -13,6 +13,7 @@ mod idle_groups;
 mod joint_changes;
 mod keyed_routes;
 mod lapses;
+mod late_wills;
 mod lost_entries;
 mod one_owner;
 mod procedures;

@@ -63,6 +63,31 @@ impl SharedCounter {
     }
 }
 
+/// An event after which messages may arrive out of order.
+#[derive(Clone, Copy)]
+pub(crate) enum Overtaking {
+    /// A connection has ended while its messages were on their way.
+    ConnectionEnded,
+    /// Another node has not confirmed a client's QoS 0 messages in time.
+    Qos0Unconfirmed,
+    /// QoS 0 messages were sent although the end of the subscriber's queue is not known.
+    QueueUnknown,
+    /// The leader has not answered for retained messages, so this node publishes them again.
+    RetainedResent,
+    /// Too many topics have changed while a subscriber receives its retained messages.
+    TooManyTopics,
+}
+
+impl Overtaking {
+    const WORDS: [&str; 5] = [
+        "connection_ended",
+        "qos0_unconfirmed",
+        "queue_unknown",
+        "retained_resent",
+        "too_many_topics",
+    ];
+}
+
 /// Handles of all metrics of the broker.
 pub(crate) struct Metrics {
     /// Open connections by transport and protocol version.
@@ -82,6 +107,7 @@ pub(crate) struct Metrics {
     pub(crate) delivery_duration: Histogram,
     proxy_rejected: [Counter; Rejection::REASONS.len()],
     denied: [Counter; Denied::WORDS.len()],
+    overtakings: [Counter; Overtaking::WORDS.len()],
     pub(crate) traffic: Traffic,
     pub(crate) trace_lines_lost: Counter,
     pub(crate) no_subscribers: Counter,
@@ -191,6 +217,7 @@ impl Metrics {
                 Rejection::REASONS,
             ),
             denied: counters("flotilla_access_denied_total", "action", Denied::WORDS),
+            overtakings: counters("flotilla_overtakings_total", "reason", Overtaking::WORDS),
             traffic: Traffic::new(),
             trace_lines_lost: counter!("flotilla_trace_lines_lost_total"),
             no_subscribers: counter!("flotilla_messages_dropped_total", "reason" => "no_subscribers"),
@@ -268,6 +295,10 @@ impl Metrics {
             &self.dropped_rate_limited,
         ];
         reasons.into_iter().map(SharedCounter::total).sum()
+    }
+
+    pub(crate) fn overtaking(&self, reason: Overtaking) {
+        self.overtakings[reason as usize].increment(1);
     }
 
     /// Gauge of open connections by transport and protocol version.
@@ -554,6 +585,10 @@ fn describe_cluster() {
     describe_counter!(
         "flotilla_subscribe_announcements_total",
         "Subscriptions announced to the other nodes before SUBACK, by outcome"
+    );
+    describe_counter!(
+        "flotilla_overtakings_total",
+        "Events after which messages may have arrived out of order, by reason"
     );
     describe_counter!(
         "flotilla_fences_total",

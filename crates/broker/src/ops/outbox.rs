@@ -4,7 +4,8 @@
 //! destinations before it is marked as done. After a failure it is sent again, and destinations
 //! that already have it ignore it.
 
-use std::iter::Peekable;
+mod stages;
+
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use access::Principal;
 use cluster::proto::{OutboxDone, shard_command::Command};
 use cluster::{OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RefusalKind, ShardId};
 use foldhash::{HashSet, HashSetExt};
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
@@ -31,9 +33,7 @@ use crate::routing::message::{from_stored, login_of};
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
 use crate::routing::retained_order::{self, RetainedPublish};
-
-/// Maximum size of a part sent together, unless a single message is larger.
-const PART_BYTES_MAX: usize = 1 << 20;
+use stages::{Path, Stages};
 
 /// Batches with more messages take turns, and let other tasks run in between.
 const LARGE_BATCH: usize = 128;
@@ -88,7 +88,7 @@ async fn send_with_retry(
 }
 
 async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<(), ProposeError> {
-    // Send all messages in the same lane, so that their numbers increase at every destination.
+    // Send all messages in the same lane, so that they stay in order.
     let lane: Arc<str> = format!("outbox {shard}").into();
     loop {
         let mut messages = node.cluster.shards().outbox(shard, OUTBOX_BATCH_MAX).await?;
@@ -99,43 +99,53 @@ async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<
         for message in &mut messages {
             complete(node, message);
         }
-        let Some(last) = messages.last() else {
+        if messages.is_empty() {
             return Ok(());
-        };
-        let up_to = last.number;
-        assign(&node.dispatcher, shard, &messages).await?;
-        // Send a part before each retained message, which takes another path to its subscribers,
-        // and whenever it reaches the maximum size, since a part is one log entry.
-        let mut part = Vec::new();
-        let mut bytes = 0;
-        let mut messages = messages.into_iter().peekable();
-        while let Some(message) = messages.next() {
-            if !is_allowed(node, &message) {
-                continue;
-            }
-
-            let size = message.publication.payload.len() + message.publication.properties.len();
-            bytes += size;
-            if bytes > PART_BYTES_MAX || changes_path(&part, &message) {
-                send(node, shard, &lane, &mut part).await?;
-                bytes = size;
-            }
-            // Messages for other members of a shared subscription are retained already.
-            if message.publication.retain && message.share().is_none() {
-                send(node, shard, &lane, &mut part).await?;
-                retain(node, shard, run_of_retained(node, message, &mut messages)).await?;
-                continue;
-            }
-            part.push(message);
         }
-        send(node, shard, &lane, &mut part).await?;
-        let done = cluster::command(Command::OutboxDone(OutboxDone { up_to }));
-        node.cluster.shards().request(shard, done).await?;
-        node.dispatcher.outbox_dedup.done(shard, up_to);
+        assign(&node.dispatcher, shard, &messages).await?;
+        send_batch(node, shard, &lane, messages).await?;
         if node.stopping.is_cancelled() {
             return Ok(());
         }
     }
+}
+
+/// Sends messages stage by stage, and marks them as done.
+async fn send_batch(
+    node: &Arc<Node>,
+    shard: ShardId,
+    lane: &Arc<str>,
+    messages: Vec<OutboxMessage>,
+) -> Result<(), ProposeError> {
+    let shards = node.cluster.shards();
+    let path_of = |message: &OutboxMessage| Path::of(message, shards.count());
+    // Ascending numbers are cheaper for shards to remember, and a single path keeps them so.
+    let is_unordered =
+        shards.has_outbox_windows() && messages.iter().any(|message| path_of(message) != Path::Direct);
+    let mut messages = messages.into_iter();
+    while messages.len() > 0 {
+        let mut stages = Stages::new(is_unordered);
+        let mut up_to = 0;
+        while !stages.is_full()
+            && let Some(message) = messages.next()
+        {
+            up_to = message.number;
+            if is_allowed(node, &message) {
+                stages.push(path_of(&message), message);
+            }
+        }
+        let to_published = |message| published(node, shard, message, is_unordered);
+        for stage in stages.finish() {
+            let parts = stage
+                .into_iter()
+                .map(|(path, part)| send(node, lane, path, part.messages, to_published));
+            check_results(&join_all(parts).await.concat())?;
+        }
+        let done = cluster::command(Command::OutboxDone(OutboxDone { up_to }));
+        shards.request(shard, done).await?;
+        node.dispatcher.outbox_dedup.done(shard, up_to);
+    }
+    Ok(())
 }
 
 /// Turns an event into its message, and gives a will its time.
@@ -147,14 +157,6 @@ fn complete(node: &Node, message: &mut OutboxMessage) {
         OutboxKind::Will(_) => node.sender_properties.renew_time(publication),
         OutboxKind::Plain | OutboxKind::Shared(_) | OutboxKind::Fired(_) => {}
     }
-}
-
-/// Whether only one of a message and an earlier one of its client has QoS 0. They take different
-/// paths to a persistent session, so the earlier one has to arrive first.
-fn changes_path(part: &[OutboxMessage], next: &OutboxMessage) -> bool {
-    let next = &next.publication;
-    let mut earlier = part.iter().map(|message| &message.publication);
-    earlier.any(|earlier| (earlier.qos == 0) != (next.qos == 0) && earlier.publisher == next.publisher)
 }
 
 /// Checks a message against the current access rules. A will may be published a day after its
@@ -238,62 +240,37 @@ fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     is_allowed
 }
 
-/// A retained message and the next ones that can be published with it. They have one shard, which
-/// stores all or none, so their numbers arrive in order. They have one QoS, so all or none are
-/// repeated if its leader does not answer.
-fn run_of_retained(
-    node: &Node,
-    first: OutboxMessage,
-    rest: &mut Peekable<impl Iterator<Item = OutboxMessage>>,
-) -> Vec<OutboxMessage> {
-    let kind = |message: &OutboxMessage| {
-        let stored = &message.publication;
-        let shard = node.cluster.shards().shard_of_topic(&stored.topic);
-        (stored.retain && message.share().is_none(), shard, stored.qos)
-    };
-    let size = |message: &OutboxMessage| {
-        let stored = &message.publication;
-        stored.topic.len() + stored.payload.len() + stored.properties.len()
-    };
-    let wanted = kind(&first);
-    let mut bytes = size(&first);
-    let mut run = vec![first];
-    while let Some(next) = rest.next_if(|next| kind(next) == wanted && bytes + size(next) <= PART_BYTES_MAX) {
-        bytes += size(&next);
-        run.extend(is_allowed(node, &next).then_some(next));
+/// Sends messages on their path, and waits for all their destinations.
+async fn send(
+    node: &Arc<Node>,
+    lane: &Arc<str>,
+    path: Path,
+    messages: Vec<OutboxMessage>,
+    to_published: impl Fn(OutboxMessage) -> Option<PublishedMessage>,
+) -> Vec<RoutingResult> {
+    if path == Path::Direct {
+        let messages = messages.into_iter().filter_map(to_published).collect();
+        return distribute::publish(&node.dispatcher, lane, messages).await;
     }
-    run
-}
-
-/// Stores retained messages in the shard of their topics, and sends them to the subscribers.
-async fn retain(node: &Arc<Node>, shard: ShardId, run: Vec<OutboxMessage>) -> Result<(), ProposeError> {
-    let to_publish = |message: OutboxMessage| {
-        let stored = message.publication.clone();
-        published(node, shard, message).map(|published| RetainedPublish {
-            stored,
-            published,
+    let to_retained = |message: OutboxMessage| {
+        Some(RetainedPublish {
+            stored: message.publication.clone(),
+            published: to_published(message)?,
             role: cluster::RoundRole::Skips,
         })
     };
-    let messages = run.into_iter().filter_map(to_publish).collect();
-    check_results(&retained_order::publish(&node.dispatcher, messages).await)
-}
-
-async fn send(
-    node: &Arc<Node>,
-    shard: ShardId,
-    lane: &Arc<str>,
-    part: &mut Vec<OutboxMessage>,
-) -> Result<(), ProposeError> {
-    let messages = part
-        .drain(..)
-        .filter_map(|message| published(node, shard, message));
-    check_results(&distribute::publish(&node.dispatcher, lane, messages.collect()).await)
+    let messages = messages.into_iter().filter_map(to_retained).collect();
+    retained_order::publish(&node.dispatcher, messages).await
 }
 
 /// Keeps the name of the original publisher, which No Local and the hash strategies of shared
 /// subscriptions depend on.
-fn published(node: &Node, shard: ShardId, message: OutboxMessage) -> Option<PublishedMessage> {
+fn published(
+    node: &Node,
+    shard: ShardId,
+    message: OutboxMessage,
+    is_unordered: bool,
+) -> Option<PublishedMessage> {
     let position = Position::of(&message.publication);
     Some(PublishedMessage {
         login: user_of(node, &message).as_deref().map(login_of),
@@ -303,6 +280,7 @@ fn published(node: &Node, shard: ShardId, message: OutboxMessage) -> Option<Publ
             shard,
             number: message.number,
         }),
+        is_unordered,
         share: message.share().cloned(),
         follows: true,
         follows_backlog: position.is_will(),

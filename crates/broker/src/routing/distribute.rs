@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cluster::ProposeError;
-use cluster::proto::{Login, ShardResponse};
+use cluster::proto::{Login, ShardResponse, shard_command::Command};
 use foldhash::{HashMap, HashMapExt};
 use mqtt_codec::{QoS, ReasonCode};
 use mqtt_topic::TopicName;
@@ -30,6 +30,9 @@ pub(crate) struct PublishedMessage {
     pub(crate) message: LiveMessage,
     /// Number in an outbox. Destinations use it to ignore repeated messages.
     pub(crate) source: Option<OutboxId>,
+    /// It may reach shards before lower numbers of its outbox. The outbox's leader decides this for
+    /// a whole batch, because the node that routes it may not know of a new protocol yet.
+    pub(crate) is_unordered: bool,
     /// Restricts delivery to one member of this shared subscription.
     pub(crate) share: Option<Arc<str>>,
     /// The publisher has earlier messages in queues, which a QoS 0 message must not overtake.
@@ -116,6 +119,10 @@ pub(crate) fn distribute(
     let mut outgoing = Outgoing::new();
     let mut previous: Option<Arc<str>> = None;
     let mut is_held_back = false;
+    let last_unordered = messages
+        .last()
+        .filter(|last| last.is_unordered)
+        .and_then(|last| last.source);
     for (index, published) in messages.into_iter().enumerate() {
         let found = routes.get(published.message.publication.topic());
         let is_unroutable = found.is_none() && published.share.is_none();
@@ -142,9 +149,26 @@ pub(crate) fn distribute(
     if let Some(publisher) = previous.and_then(|last| publishers.get_mut(&last)) {
         outgoing.append(publisher.flush(dispatcher));
     }
+    if let Some(last) = last_unordered {
+        set_floor(
+            &mut outgoing,
+            dispatcher.cluster.shards().source_floor(last.number),
+        );
+    }
     Distribution {
         results,
         answers: send(dispatcher, lane, outgoing),
+    }
+}
+
+/// Makes shards remember the numbers of these appends one by one.
+fn set_floor(outgoing: &mut Outgoing<usize>, floor: u64) {
+    for proposal in &mut outgoing.proposals {
+        for command in &mut proposal.commands {
+            if let Some(Command::Append(append)) = &mut command.command {
+                append.source_floor = Some(floor);
+            }
+        }
     }
 }
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cluster::ShardId;
 use cluster::proto::Assignment;
+use cluster::{OUTBOX_BATCH_MAX, ShardId};
 use foldhash::{HashMap, HashSet};
 use parking_lot::Mutex;
 
@@ -16,14 +16,41 @@ pub(crate) struct OutboxId {
     pub(crate) number: u64,
 }
 
+/// The numbers seen of one outbox. Those of a batch may arrive in any order.
+#[derive(Debug)]
+struct Window {
+    highest: AtomicU64,
+    /// One above the highest number with each remainder. No two numbers of a batch share a place.
+    next: [AtomicU64; OUTBOX_BATCH_MAX],
+}
+
+impl Window {
+    fn new() -> Self {
+        Self {
+            highest: AtomicU64::new(0),
+            next: [const { AtomicU64::new(0) }; OUTBOX_BATCH_MAX],
+        }
+    }
+
+    /// Records a number. False: it was seen before, or its batch is done.
+    fn insert(&self, number: u64) -> bool {
+        let length = OUTBOX_BATCH_MAX as u64;
+        let highest = self.highest.fetch_max(number, Ordering::AcqRel);
+        if highest.saturating_sub(number) >= length {
+            return false;
+        }
+        self.next[(number % length) as usize].fetch_max(number + 1, Ordering::AcqRel) <= number
+    }
+}
+
 /// A message for a shared subscription: its shard, its number and the group.
 type ShareKey = (ShardId, u64, Arc<str>);
 
-/// The highest number seen of each shard. That is enough, since an outbox is sent in order.
+/// The messages of all outboxes that this node has delivered.
 #[derive(Debug)]
 pub(crate) struct OutboxDedup {
-    /// One above the highest number, for each shard.
-    next: Vec<AtomicU64>,
+    /// One for each shard.
+    windows: Vec<Window>,
     /// Messages in progress that a member of a shared subscription has. No shard keeps the session
     /// of these members.
     shared: Mutex<HashSet<ShareKey>>,
@@ -34,7 +61,7 @@ pub(crate) struct OutboxDedup {
 impl OutboxDedup {
     pub(crate) fn new(shards: u16) -> Self {
         Self {
-            next: (0..shards).map(|_| AtomicU64::new(0)).collect(),
+            windows: (0..shards).map(|_| Window::new()).collect(),
             shared: Mutex::default(),
             assigned: Mutex::default(),
         }
@@ -42,10 +69,8 @@ impl OutboxDedup {
 
     /// Whether the subscribers of this node have not had the message yet.
     pub(crate) fn is_new(&self, source: OutboxId) -> bool {
-        let Some(next) = self.next.get(usize::from(source.shard)) else {
-            return true;
-        };
-        next.fetch_max(source.number + 1, Ordering::AcqRel) <= source.number
+        let window = self.windows.get(usize::from(source.shard));
+        window.is_none_or(|window| window.insert(source.number))
     }
 
     /// Records that a member of a shared subscription has the message.
@@ -87,6 +112,18 @@ impl OutboxDedup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_number_of_a_batch_is_new_once_in_any_order() {
+        let window = Window::new();
+        let length = OUTBOX_BATCH_MAX as u64;
+        assert!((1..=length).rev().all(|number| window.insert(number)));
+        for number in (100..100 + length).rev() {
+            assert_eq!(window.insert(number), number > length);
+        }
+        assert!(window.insert(10 * length));
+        assert!((0..=9 * length).all(|number| !window.insert(number)));
+    }
 
     #[test]
     fn a_batch_that_comes_again_brings_only_what_is_behind_it() {

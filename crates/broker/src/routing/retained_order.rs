@@ -19,6 +19,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::observe::metrics::Overtaking;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute::{
     Distribution, PublishedMessage, REFUSED, RoutingResult, distribute, topics_of,
@@ -33,6 +34,8 @@ use crate::routing::registry::Registry;
 
 /// Lane for all retained messages to another node, which keeps them in order.
 const LANE: &str = "retained";
+/// The bit of `RetainedMessage.source_shard` that carries `PublishedMessage::is_unordered`.
+const UNORDERED: u32 = 1 << 31;
 /// Time for connections and batches to end when the node stops.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two checks whether they have ended.
@@ -128,7 +131,7 @@ async fn publish_there(
 ) -> Vec<RoutingResult> {
     let request = messages.iter().map(|message| RetainedMessage {
         publication: Some(message.published.position.stamp(message.stored.clone())),
-        source_shard: message.published.source.map(|source| u32::from(source.shard)),
+        source_shard: encode_source(&message.published),
         source_number: message.published.source.map_or(0, |source| source.number),
         follows: message.published.follows,
         may_wait: message.role != RoundRole::Skips,
@@ -143,18 +146,35 @@ async fn publish_there(
     {
         ForwardedRetained::Done(answers) => answers.into_iter().map(RoutingResult::from).collect(),
         ForwardedRetained::NotDone => publish_here(dispatcher, messages).await,
-        ForwardedRetained::Unknown => publish_again(dispatcher, messages).await,
+        ForwardedRetained::Unknown => {
+            dispatcher.metrics.overtaking(Overtaking::RetainedResent);
+            publish_again(dispatcher, messages).await
+        }
     }
 }
 
+fn encode_source(message: &PublishedMessage) -> Option<u32> {
+    let flag = if message.is_unordered { UNORDERED } else { 0 };
+    Some(u32::from(message.source?.shard) | flag)
+}
+
+fn decode_source(shard: u32, number: u64) -> Option<OutboxId> {
+    Some(OutboxId {
+        shard: ShardId::decode(shard & !UNORDERED)?,
+        number,
+    })
+}
+
 /// Publishes messages again that another node may have published. QoS 0 messages must not arrive
-/// twice.
+/// twice, so they are left out unless they have a number in an outbox.
 async fn publish_again(dispatcher: &Arc<Dispatcher>, messages: Vec<RetainedPublish>) -> Vec<RoutingResult> {
-    let is_qos_0 = |message: &RetainedPublish| message.published.message.qos == QoS::AtMostOnce;
-    let lost: Vec<bool> = messages.iter().map(is_qos_0).collect();
+    let is_left_out = |message: &RetainedPublish| {
+        message.published.message.qos == QoS::AtMostOnce && message.published.source.is_none()
+    };
+    let lost: Vec<bool> = messages.iter().map(is_left_out).collect();
     let again = messages
         .into_iter()
-        .filter(|message| !is_qos_0(message))
+        .filter(|message| !is_left_out(message))
         .collect();
     let mut results = publish_here(dispatcher, again).await.into_iter();
     let unknown = RoutingResult::failed(ReasonCode::UnspecifiedError);
@@ -195,7 +215,9 @@ pub(crate) fn publish_for_peer(
 /// `place`: its index among the messages of one client, which count as one report.
 fn from_peer(message: RetainedMessage, place: usize) -> Option<RetainedPublish> {
     let stored = message.publication?;
-    let shard = message.source_shard.and_then(ShardId::decode);
+    let source = message
+        .source_shard
+        .and_then(|shard| decode_source(shard, message.source_number));
     Some(RetainedPublish {
         role: match (message.may_wait, place) {
             (false, _) => RoundRole::Skips,
@@ -205,10 +227,8 @@ fn from_peer(message: RetainedMessage, place: usize) -> Option<RetainedPublish> 
         published: PublishedMessage {
             publisher: stored.publisher.as_str().into(),
             message: from_stored(&stored)?,
-            source: shard.map(|shard| OutboxId {
-                shard,
-                number: message.source_number,
-            }),
+            source,
+            is_unordered: message.source_shard.is_some_and(|shard| shard & UNORDERED != 0),
             share: None,
             follows: message.follows,
             follows_backlog: message.follows_backlog,

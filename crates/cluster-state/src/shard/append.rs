@@ -45,7 +45,8 @@ impl ShardState {
         };
         let all = command.only_client.is_empty();
         let source_command = match command.source_floor {
-            _ if all => SourceCommand::Append,
+            Some(floor) if all => SourceCommand::AppendFrom(floor),
+            None if all => SourceCommand::Append,
             Some(floor) => SourceCommand::ShareFrom(&command.share_filter, floor),
             None => SourceCommand::Share(&command.share_filter),
         };

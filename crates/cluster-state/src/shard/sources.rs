@@ -7,6 +7,9 @@ use cluster_proto::{RewindSource, ShardResponse, SharedNumbers, SourceRecord};
 
 use super::{ShardState, answer};
 
+/// The name in a window for the appends to plain subscriptions. No group or stream has it.
+const PLAIN: &str = "";
+
 /// The `source_number` of the commands for a message with this number in its outbox.
 pub fn source_number(outbox_number: u64) -> u64 {
     outbox_number << 16
@@ -18,6 +21,9 @@ pub fn source_number(outbox_number: u64) -> u64 {
 pub(crate) enum SourceCommand<'a> {
     /// Append to the queues of all plain subscriptions.
     Append,
+    /// The same, with the lowest number that the source may still repeat. These commands may arrive
+    /// out of order. A repetition may have either form.
+    AppendFrom(u64),
     /// Store as the retained message.
     Retain,
     /// Append to the queue of the selected member of this shared subscription. Selecting another
@@ -46,24 +52,45 @@ impl Applied {
         self.retained = false;
         self.shares.clear();
     }
+
+    fn has_appended(&self, number: u64) -> bool {
+        number < self.number
+            || (number == self.number && self.appended)
+            || self.window.contains(PLAIN, number)
+    }
+
+    /// Records a command that may be out of order. `Append` ignores the floor, so `number` has to
+    /// cover the plain appends that leave the window.
+    fn note_in_window(&mut self, name: &str, number: u64, floor: u64) {
+        if let Some(plain) = self.window.numbers.get(PLAIN)
+            && let Some(&done) = plain.range(..floor).next_back()
+            && done >= self.number
+        {
+            self.begin(done);
+            self.appended = true;
+        }
+        self.window.note(name, number, floor);
+    }
 }
 
-/// The `ShareFrom` commands applied from one source.
+/// The `AppendFrom` and `ShareFrom` commands applied from one source.
 #[derive(Default, Debug)]
 struct Window {
     /// All below this number are done.
     floor: u64,
-    /// The numbers from `floor` on, for each shared subscription.
+    /// The numbers from `floor` on, for each shared subscription and for `PLAIN`.
     numbers: BTreeMap<String, BTreeSet<u64>>,
 }
 
 impl Window {
     fn has(&self, filter: &str, number: u64) -> bool {
-        number < self.floor
-            || self
-                .numbers
-                .get(filter)
-                .is_some_and(|numbers| numbers.contains(&number))
+        number < self.floor || self.contains(filter, number)
+    }
+
+    fn contains(&self, filter: &str, number: u64) -> bool {
+        self.numbers
+            .get(filter)
+            .is_some_and(|numbers| numbers.contains(&number))
     }
 
     fn note(&mut self, filter: &str, number: u64, floor: u64) {
@@ -125,15 +152,16 @@ impl ShardState {
 }
 
 impl Sources {
-    /// Whether a command was applied before. Sources send in ascending order.
+    /// Whether a command was applied before. One without a floor arrives after all lower numbers.
     pub(crate) fn has(&self, source: Option<u32>, number: u64, command: SourceCommand<'_>) -> bool {
         let Some(applied) = source.and_then(|source| self.0.get(&source)) else {
             return false;
         };
         match command {
             SourceCommand::ShareFrom(filter, _) => applied.window.has(filter, number),
+            SourceCommand::AppendFrom(_) => number < applied.window.floor || applied.has_appended(number),
+            SourceCommand::Append => applied.has_appended(number),
             _ if number != applied.number => number < applied.number,
-            SourceCommand::Append => applied.appended,
             SourceCommand::Retain => applied.retained,
             SourceCommand::Share(filter) => applied.shares.contains(filter),
         }
@@ -143,14 +171,19 @@ impl Sources {
     pub(crate) fn note(&mut self, source: Option<u32>, number: u64, command: SourceCommand<'_>) {
         let Some(source) = source else { return };
         let applied = self.0.entry(source).or_default();
-        if number > applied.number && !matches!(command, SourceCommand::ShareFrom(..)) {
+        let has_floor = matches!(
+            command,
+            SourceCommand::AppendFrom(_) | SourceCommand::ShareFrom(..)
+        );
+        if number > applied.number && !has_floor {
             applied.begin(number);
         }
         match command {
             SourceCommand::Append => applied.appended = true,
             SourceCommand::Retain => applied.retained = true,
             SourceCommand::Share(filter) => drop(applied.shares.insert(filter.to_owned())),
-            SourceCommand::ShareFrom(filter, floor) => applied.window.note(filter, number, floor),
+            SourceCommand::ShareFrom(filter, floor) => applied.note_in_window(filter, number, floor),
+            SourceCommand::AppendFrom(floor) => applied.note_in_window(PLAIN, number, floor),
         }
     }
 

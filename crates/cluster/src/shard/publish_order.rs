@@ -1,25 +1,29 @@
 //! Order of published messages: forwards retained messages to the leader of their topic's shard,
 //! and waits until a client's earlier messages, such as its old will, have left the outbox.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
     AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, ShardId,
     call_request, call_response, failed::Reason,
 };
-use tokio::sync::watch;
+use cluster_state::protocol;
 use tokio::time::timeout;
 use transport::{Channel, PeerError, Reply};
 
-use super::Shards;
+use super::outbox_waiters::{OutboxProgress, ProgressSource};
 use super::reads::PAUSE;
+use super::{Shards, Slot};
 use crate::base::fault;
-use crate::local::{Delivery, failed, retry};
+use crate::local::{Delivery, LocalNode, failed, retry};
 
 /// Time limit for a forwarded message. Longer than the time until a silent node is declared down.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Waiting ends if an outbox makes no progress for this long. Electing a new leader takes less.
 const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for another node to send an answer that is due.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of forwarding retained messages.
 #[derive(Debug)]
@@ -32,15 +36,58 @@ pub enum ForwardedRetained {
     Unknown,
 }
 
-/// Waits until the outbox has delivered its messages up to this number. False: no progress for too
-/// long.
-async fn reaches(mut passed: watch::Receiver<u64>, number: u64) -> bool {
-    while *passed.borrow_and_update() < number {
-        if !matches!(timeout(OUTBOX_TIMEOUT, passed.changed()).await, Ok(Ok(()))) {
-            return false;
+/// A shard's outbox, as this node's replica or another node shows it.
+struct ShardOutbox {
+    local: Arc<LocalNode>,
+    slot: Arc<Slot>,
+}
+
+impl ProgressSource for ShardOutbox {
+    async fn next(&self, passed: u64, wanted: u64) -> OutboxProgress {
+        // The time for retries begins with the first failure, since the outbox may have advanced until then.
+        if let Some(progress) = self.observe(passed, wanted).await {
+            return progress;
+        }
+        let progress = retry(OUTBOX_TIMEOUT, PAUSE, || self.observe(passed, wanted));
+        progress.await.unwrap_or(OutboxProgress::Stalled)
+    }
+}
+
+impl ShardOutbox {
+    /// `None`: the replica is gone, or the other node does not answer.
+    async fn observe(&self, passed: u64, wanted: u64) -> Option<OutboxProgress> {
+        let here = self.slot.replica().map(|replica| replica.machine.watch_outbox());
+        if let Some(mut outbox) = here {
+            return match timeout(OUTBOX_TIMEOUT, outbox.wait_for(|now| *now > passed)).await {
+                Ok(now) => Some(OutboxProgress::Passed(*now.ok()?)),
+                Err(_) => Some(OutboxProgress::Stalled),
+            };
+        }
+        // The call's own time limit is longer, because it would discard the known leader.
+        let asked = self.ask(wanted, 2 * OUTBOX_TIMEOUT);
+        match timeout(OUTBOX_TIMEOUT + ANSWER_TIMEOUT, asked).await {
+            Ok(progress) => progress,
+            // The node would have reported a stall by now. So the outbox advances, if the node answers at all.
+            Err(_) => self.ask(0, ANSWER_TIMEOUT).await,
         }
     }
-    true
+
+    async fn ask(&self, number: u64, within: Duration) -> Option<OutboxProgress> {
+        let delivery = Delivery {
+            channel: Channel::Waiting,
+            within,
+        };
+        let body = call_request::Body::AwaitOutbox(AwaitOutbox {
+            shard: u32::from(self.slot.id),
+            number,
+        });
+        let links = &self.local.links;
+        match links.ask_leader(self.slot.as_ref(), delivery, body, Some).await {
+            Ok(_) => Some(OutboxProgress::Passed(number)),
+            Err(Some(failed)) if failed.reason() == Reason::Unknown => Some(OutboxProgress::Stalled),
+            Err(_) => None,
+        }
+    }
 }
 
 /// The `source_shard` under which the messages of a shard's outbox are stored as retained ones. A run
@@ -80,39 +127,27 @@ impl Shards {
         }
     }
 
-    /// Waits until a shard's outbox has delivered its messages up to this number. False: timed out.
+    /// Whether shards take the messages of an outbox's batch in any order.
+    pub fn has_outbox_windows(&self) -> bool {
+        self.meta.uses_protocol(protocol::OUTBOX_WINDOWS)
+    }
+
+    /// Waits until a shard's outbox has delivered its messages up to this number. False: it has made
+    /// no progress for ten seconds.
     pub async fn outbox_passed(&self, shard: ShardId, number: u64) -> bool {
         let Some(slot) = self.slot(shard) else {
             return false;
         };
-        if let Some(replica) = slot.replica() {
-            return reaches(replica.machine.watch_outbox(), number).await;
+        if let Some(replica) = slot.replica()
+            && *replica.machine.watch_outbox().borrow() >= number
+        {
+            return true;
         }
-        let delivery = Delivery {
-            channel: Channel::Waiting,
-            within: OUTBOX_TIMEOUT,
+        let outbox = ShardOutbox {
+            local: Arc::clone(&self.local),
+            slot: Arc::clone(slot),
         };
-        let passed = retry(OUTBOX_TIMEOUT, PAUSE, || async {
-            if slot.leader().is_none() || self.local.links.peers.is_none() {
-                return Some(false);
-            }
-            let body = call_request::Body::AwaitOutbox(AwaitOutbox {
-                shard: u32::from(shard),
-                number,
-            });
-            match self
-                .local
-                .links
-                .ask_leader(slot.as_ref(), delivery, body, Some)
-                .await
-            {
-                Ok(_) => Some(true),
-                // The outbox has made no progress at the leader.
-                Err(Some(failed)) if failed.reason() == Reason::Unknown => Some(false),
-                Err(_) => None,
-            }
-        });
-        passed.await.unwrap_or(false)
+        self.outbox_waiters[usize::from(shard)].wait(number, outbox).await
     }
 
     pub(crate) async fn answer_outbox(&self, asked: AwaitOutbox) -> call_response::Body {

@@ -108,7 +108,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             delivering,
             ..
         } = &mut *accepted;
-        publishing.follow_outbox(client, connected.outbox_number);
+        publishing.follow_outbox(connected.outbox_number);
         delivering.continue_retained(client, cursors);
         accepted.auto_subscribe();
         Ok(accepted)

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::Delivering;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, OUT_MAX};
+use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, Event, Follows, LiveMessage};
 use crate::routing::position::{Position, key_of};
 
@@ -215,8 +216,15 @@ impl Delivering {
             };
             let shards = Arc::clone(handle.shards());
             let client = handle.client().clone();
-            // The messages go on if there is no answer: out of order is better than lost.
-            let end = async move { shards.queue_end(&client, Some(asked.node)).await.unwrap_or(0) };
+            let metrics = Arc::clone(&handle.node.metrics);
+            let end = async move {
+                let end = shards.queue_end(&client, Some(asked.node)).await;
+                // The messages go on if there is no answer: out of order is better than lost.
+                end.unwrap_or_else(|_| {
+                    metrics.overtaking(Overtaking::QueueUnknown);
+                    0
+                })
+            };
             order.asking = Some((asked, end.boxed()));
             order.asked_before = order.next_number;
         }

@@ -234,7 +234,7 @@ impl Delivering {
                 );
                 if is_value && outcome == DeliveryOutcome::Sent {
                     let payload = publication.payload_slice();
-                    self.work.superseded.note(topic, payload);
+                    self.work.superseded.note(topic, payload, &client.node.metrics);
                 }
                 continue;
             }
@@ -267,9 +267,11 @@ impl Delivering {
         let value = is_value.then(|| delivery.publication.clone());
         let is_delivered = self.deliver(client, delivery);
         if is_delivered && let Some(value) = value {
-            self.work
-                .superseded
-                .note(value.topic().as_str(), value.payload_slice());
+            self.work.superseded.note(
+                value.topic().as_str(),
+                value.payload_slice(),
+                &client.node.metrics,
+            );
         }
     }
 

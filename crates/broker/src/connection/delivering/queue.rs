@@ -146,7 +146,9 @@ impl Delivering {
         let sent = &delivery.publication;
         self.note(client, outcome, topic, qos, sent.payload_len(), sent.size());
         if is_value && outcome == DeliveryOutcome::Sent {
-            self.work.superseded.note(topic, &queued.publication.payload);
+            self.work
+                .superseded
+                .note(topic, &queued.publication.payload, &client.node.metrics);
         }
     }
 

@@ -6,6 +6,8 @@ use std::hash::BuildHasher;
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
 
+use crate::observe::metrics::{Metrics, Overtaking};
+
 /// Limit of remembered topics. Beyond it a client may get an old value after a new one.
 const TOPICS_MAX: usize = 100_000;
 
@@ -50,7 +52,7 @@ impl SupersededTopics {
     }
 
     /// Remembers a value that was sent to the client.
-    pub(super) fn note(&mut self, topic: &str, payload: &[u8]) {
+    pub(super) fn note(&mut self, topic: &str, payload: &[u8], metrics: &Metrics) {
         let value = SentValue {
             digest: digest(payload),
             reading: self.reading,
@@ -59,6 +61,8 @@ impl SupersededTopics {
             *known = value;
         } else if self.topics.len() < TOPICS_MAX {
             self.topics.insert(topic.into(), value);
+        } else {
+            metrics.overtaking(Overtaking::TooManyTopics);
         }
     }
 

@@ -3,18 +3,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mqtt_codec::{PacketId, QoS, ReasonCode};
 use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
-use tracing::debug;
 
 use super::answers::conclude;
 use super::order::CONFIRM_TIMEOUT;
 use super::{HeldPublish, Publishing, ReportDetector};
 use crate::connection::{Client, End};
+use crate::observe::metrics::Overtaking;
 use crate::routing::distribute::{PublishedMessage, RoutingResult};
 use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::mailbox::LiveMessage;
@@ -31,6 +32,8 @@ struct Summary {
 /// Retained messages that are being published. Without messages, it only waits for earlier ones.
 pub(super) struct RetainedRun {
     messages: Vec<Summary>,
+    /// The wait for the client's messages in the outbox, which comes first. False: it has stalled.
+    outbox: Option<BoxFuture<'static, bool>>,
     published: BoxFuture<'static, Vec<RoutingResult>>,
 }
 
@@ -43,8 +46,22 @@ impl RetainedRun {
         };
         Self {
             messages: Vec::new(),
+            outbox: None,
             published: Box::pin(published),
         }
+    }
+
+    /// Fails if the outbox has stalled: a late will would replace the client's newer message.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<RoutingResult>, End>> {
+        if let Some(outbox) = &mut self.outbox {
+            if !ready!(outbox.poll_unpin(cx)) {
+                // A connection that is ending may poll again.
+                *outbox = std::future::ready(false).boxed();
+                return Poll::Ready(Err(End::Unavailable));
+            }
+            self.outbox = None;
+        }
+        self.published.poll_unpin(cx).map(Ok)
     }
 }
 
@@ -72,13 +89,15 @@ impl Publishing {
     }
 
     /// Whether a message has to wait for QoS 2 messages in the session's shard. That takes several
-    /// syncs, so one on another topic waits only if it has QoS 0 and they are released.
+    /// syncs, so one on another topic waits only if it has QoS 0 and they are released. Every
+    /// message waits for those of an earlier connection, such as its will.
     pub(super) fn follows_qos_2(&self, message: &LiveMessage) -> bool {
         let has_released = self.has_released();
         if !has_released && !self.order.has_unreleased() {
             return false;
         }
-        has_released && message.qos == QoS::AtMostOnce
+        self.order.follows_outbox
+            || has_released && message.qos == QoS::AtMostOnce
             || self.order.may_have_qos_2(message.publication.topic())
     }
 
@@ -101,18 +120,31 @@ impl Publishing {
     }
 
     /// Counts the QoS 0 messages that are still held when the connection ends. For the others,
-    /// the client misses an acknowledgement.
+    /// the client misses an acknowledgement. Messages that are on their way may be overtaken.
     pub(crate) fn count_abandoned(&self, client: &Client) {
         let abandoned = self.work.held.iter().filter(|held| held.packet_id.is_none());
-        client.node.metrics.dropped(QoS::AtMostOnce, abandoned.count());
+        let metrics = &client.node.metrics;
+        metrics.dropped(QoS::AtMostOnce, abandoned.count());
+        let mut is_under_way = self.work.batches_under_way > 0;
+        match &self.work.run {
+            Some(run) if run.outbox.is_some() => {
+                let abandoned = run.messages.iter().filter(|held| held.packet_id.is_none());
+                metrics.dropped(QoS::AtMostOnce, abandoned.count());
+            }
+            Some(_) => is_under_way = true,
+            None => {}
+        }
+        if is_under_way {
+            metrics.overtaking(Overtaking::ConnectionEnded);
+        }
     }
 
     /// Holds new messages back until the shard's outbox has sent the client's earlier ones, up to
-    /// this number.
-    pub(crate) fn follow_outbox(&mut self, client: &Client, number: u64) {
-        if number > 0 {
-            self.publish_run(client, Vec::new(), number);
-        }
+    /// this number. The wait begins with the first message, so a stalled outbox ends only the
+    /// connections that publish.
+    pub(crate) fn follow_outbox(&mut self, number: u64) {
+        self.released.fetch_max(number, Ordering::AcqRel);
+        self.order.follows_outbox = number > 0;
     }
 
     /// Publishes held messages in their order, as far as possible now.
@@ -120,7 +152,7 @@ impl Publishing {
         let mut any = false;
         loop {
             if let Some(run) = &mut self.work.run {
-                let Poll::Ready(results) = run.published.as_mut().poll(cx) else {
+                let Poll::Ready(results) = run.poll(cx)? else {
                     return Ok(any);
                 };
                 any = true;
@@ -193,11 +225,12 @@ impl Publishing {
             return false;
         }
         let released = self.released.swap(0, Ordering::AcqRel);
+        self.order.follows_outbox = false;
         if is_retained {
             let run = self.take_retained_run();
             self.publish_run(client, run, released);
         } else if released > 0 {
-            self.follow_outbox(client, released);
+            self.publish_run(client, Vec::new(), released);
         } else {
             self.route_first(client);
         }
@@ -277,24 +310,22 @@ impl Publishing {
                 position: held.position,
                 message: held.message,
                 source: None,
+                is_unordered: false,
                 share: None,
                 follows,
             },
         });
         let retained: Vec<_> = retained.collect();
         let dispatcher = Arc::clone(&client.node.dispatcher);
-        let shard = client.handle.shard;
-        let published = async move {
-            if behind > 0 && !dispatcher.cluster.shards().outbox_passed(shard, behind).await {
-                debug!(
-                    client_id = &*client_id,
-                    "publishing a retained message although earlier messages of the client are not routed yet"
-                );
-            }
-            retained_order::publish(&dispatcher, retained).await
-        };
+        let outbox = (behind > 0).then(|| {
+            let shards = Arc::clone(client.handle.shards());
+            let shard = client.handle.shard;
+            async move { shards.outbox_passed(shard, behind).await }.boxed()
+        });
+        let published = async move { retained_order::publish(&dispatcher, retained).await };
         self.work.run = Some(Box::new(RetainedRun {
             messages,
+            outbox,
             published: Box::pin(published),
         }));
     }
@@ -321,5 +352,22 @@ impl Publishing {
             topic,
         );
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_published_behind_a_stalled_outbox() {
+        let mut run = RetainedRun::waiting_for(async {});
+        run.outbox = Some(async { false }.boxed());
+        let cx = &mut Context::from_waker(Waker::noop());
+        for _ in 0..3 {
+            assert!(matches!(run.poll(cx), Poll::Ready(Err(End::Unavailable))));
+        }
     }
 }

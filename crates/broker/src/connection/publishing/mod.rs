@@ -42,7 +42,7 @@ pub(super) struct Publishing {
     throttle: Option<Box<Throttle>>,
     reports: ReportDetector,
     order: Order,
-    /// Number of the client's last released QoS 2 message in the shard's outbox; 0: none.
+    /// Number of the client's last will or released QoS 2 message in the shard's outbox; 0: none.
     released: Arc<AtomicU64>,
     work: Work,
 }

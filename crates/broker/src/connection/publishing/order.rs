@@ -15,6 +15,7 @@ use mqtt_topic::TopicName;
 use super::held::RetainedRun;
 use super::{HeldPublish, Publishing};
 use crate::connection::handle::SessionHandle;
+use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::Event;
 use crate::routing::position::{Position, key_of};
 use crate::routing::proposal::is_rejected;
@@ -36,6 +37,8 @@ pub(super) struct Order {
     is_at_qos_0: bool,
     /// The next QoS 0 message has to follow earlier messages in queues, or a will.
     pub(super) has_earlier: bool,
+    /// An earlier connection has left messages in the outbox, and none has waited for them yet.
+    pub(super) follows_outbox: bool,
     /// QoS 0 messages were routed since the last flush.
     pub(super) has_unsent_qos_0: bool,
     /// The key of the will's topic. An earlier connection's will may be in a backlog.
@@ -161,6 +164,12 @@ impl Publishing {
         let lane = handle.client();
         let confirmations = under_way.nodes.drain(..).map(|node| routes.forwarded(node, lane));
         let confirmed = tokio::time::timeout(within, join_all(confirmations));
+        let metrics = Arc::clone(&handle.node.metrics);
+        let confirmed = async move {
+            if confirmed.await.is_err() {
+                metrics.overtaking(Overtaking::Qos0Unconfirmed);
+            }
+        };
         self.work.run = Some(Box::new(RetainedRun::waiting_for(confirmed)));
         true
     }

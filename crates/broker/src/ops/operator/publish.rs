@@ -199,6 +199,7 @@ impl Operator {
             login: login.clone(),
             message,
             source: None,
+            is_unordered: false,
             share: None,
             follows: false,
             follows_backlog: false,
