@@ -122,7 +122,7 @@ impl Lane {
             return;
         }
         let route = self.route(dispatcher, message.publication.topic());
-        if route.subscribers.is_empty() {
+        if !route.has_subscribers() {
             return;
         }
         let mut last = message;

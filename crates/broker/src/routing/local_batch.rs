@@ -53,6 +53,9 @@ impl LocalBatch {
         route: Arc<Route>,
         message: LiveMessage,
     ) {
+        let route = dispatcher
+            .router
+            .for_message(route, message.publication.topic(), message.qos);
         // A mailbox admits a batch by its highest QoS. So other topics join only with the same QoS.
         if let Some((current, messages)) = &mut self.current
             && (Arc::ptr_eq(current, &route)

@@ -221,7 +221,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             }
         }
         let is_new = || source.is_none_or(|source| dispatcher.outbox_dedup.is_new(source));
-        if !route.subscribers.is_empty() && is_new() {
+        if route.has_subscribers() && is_new() {
             self.local.push(dispatcher, &self.client, route, pending.message);
         }
         Routed {

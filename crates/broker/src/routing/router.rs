@@ -1,18 +1,24 @@
 //! The router: which connections of this node, other nodes and shards get messages of a topic.
 //! Publishers cache the answers, which are valid until a related filter changes.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+mod subscribers;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
 use cluster::proto::Stream;
 use cluster::{Cluster, Destinations, NodeId, NodeRoute, ShardId};
 use foldhash::{HashMap, HashMapExt};
+use mqtt_codec::QoS;
 use mqtt_topic::{FilterChanges, FilterTree, TopicFilter, TopicName};
 use parking_lot::RwLock;
 
 use crate::routing::backlog::GroupRoute;
 use crate::routing::mailbox::{DeliveryOptions, Mailbox};
 use crate::routing::share::{ClusterMember, Leaving, LocalMember, ShareGroup};
+use subscribers::Subscribers;
 
 /// Entries that are visited before subscribers can get the lock.
 const PLACES_PER_BATCH: usize = 1_000;
@@ -33,6 +39,9 @@ pub(crate) struct Subscriber {
 #[derive(Default, Debug)]
 pub(crate) struct Route {
     pub(crate) subscribers: Vec<Subscriber>,
+    /// `Some`: `subscribers` omits a fleet whose shards deliver the messages above QoS 0. The first
+    /// QoS 0 message lists all subscribers here.
+    with_fleets: Option<OnceLock<Arc<Route>>>,
     /// There is a subscriber without a queue in a shard.
     pub(crate) is_live: bool,
     pub(crate) groups: Vec<GroupRoute>,
@@ -66,8 +75,12 @@ impl PartialEq for Subscriber {
 }
 
 impl Route {
+    pub(crate) fn has_subscribers(&self) -> bool {
+        !self.subscribers.is_empty() || self.with_fleets.is_some()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.subscribers.is_empty()
+        !self.has_subscribers()
             && self.groups.is_empty()
             && self.streams.is_empty()
             && self.nodes.is_empty()
@@ -77,9 +90,8 @@ impl Route {
 
 #[derive(Default, Debug)]
 struct Entry {
-    /// Sorted by the connection's id.
-    subscribers: Vec<Subscriber>,
-    groups: Vec<Arc<ShareGroup>>,
+    subscribers: Subscribers,
+    groups: Box<[Arc<ShareGroup>]>,
 }
 
 /// Subscriptions of this node's connections, and all members of shared subscriptions.
@@ -111,16 +123,8 @@ impl Router {
             is_partial: !others.is_complete(),
             nodes: others.nodes,
             shards: others.shards,
-            ..Route::default()
+            ..self.route_here(topic)
         };
-        self.table.read().for_each_match(topic, |entry| {
-            route.subscribers.extend_from_slice(&entry.subscribers);
-            let groups = entry.groups.iter().cloned();
-            route.groups.extend(groups.map(|members| GroupRoute {
-                members,
-                backlog: None,
-            }));
-        });
         for group in &mut route.groups {
             group.backlog = cluster.streams().find(&group.members.name);
         }
@@ -135,20 +139,52 @@ impl Router {
                 route.groups.push(without_members(stream));
             }
         }
-        leave_out_unreadable(&mut route.subscribers, topic);
-        merge_overlapping(&mut route.subscribers);
         route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.persistent);
         route
     }
 
-    /// Finds only the connections of this node that subscribe to a topic.
+    /// Finds only the connections of this node and the groups that subscribe to a topic.
     pub(crate) fn route_here(&self, topic: &str) -> Route {
+        self.find(topic, false)
+    }
+
+    /// The route whose `subscribers` are complete for a message, given the route of its topic.
+    #[inline]
+    pub(crate) fn for_message(&self, route: Arc<Route>, topic: &TopicName, qos: QoS) -> Arc<Route> {
+        match &route.with_fleets {
+            Some(complete) if qos == QoS::AtMostOnce => {
+                Arc::clone(complete.get_or_init(|| Arc::new(self.find(topic.as_str(), true))))
+            }
+            _ => route,
+        }
+    }
+
+    fn find(&self, topic: &str, lists_fleets: bool) -> Route {
         let mut route = Route::default();
-        self.table.read().for_each_match(topic, |entry| {
-            route.subscribers.extend_from_slice(&entry.subscribers);
+        let mut filters = 0;
+        let table = self.table.read();
+        table.for_each_match(topic, |entry| {
+            filters += 1;
+            route.subscribers.extend(entry.subscribers.listed().cloned());
+            match entry.subscribers.queued() {
+                Some(queued) if lists_fleets => route.subscribers.extend(queued.values().cloned()),
+                Some(_) => route.with_fleets = Some(OnceLock::new()),
+                None => {}
+            }
+            let groups = entry.groups.iter().cloned();
+            route.groups.extend(groups.map(|members| GroupRoute {
+                members,
+                backlog: None,
+            }));
         });
+        if route.with_fleets.is_some() {
+            add_overlapping(&mut route.subscribers, &table, topic);
+        }
+        drop(table);
         leave_out_unreadable(&mut route.subscribers, topic);
-        merge_overlapping(&mut route.subscribers);
+        if filters > 1 {
+            merge_overlapping(&mut route.subscribers);
+        }
         route
     }
 
@@ -161,17 +197,9 @@ impl Router {
     pub(crate) fn subscribe(&self, filter: &TopicFilter, subscriber: Subscriber) -> bool {
         let mut table = self.table.write();
         let subscribers = &mut table.get_or_insert_with(filter, Entry::default).subscribers;
-        if subscribers.is_empty() {
-            // Most filters belong to one device.
-            subscribers.reserve_exact(1);
-        }
-        let position = subscribers.binary_search_by_key(&subscriber.mailbox.id, |s| s.mailbox.id);
-        match position {
-            Ok(found) => subscribers[found] = subscriber,
-            Err(place) => subscribers.insert(place, subscriber),
-        }
+        let is_new = subscribers.insert(subscriber);
         self.changes.note(filter.as_str());
-        position.is_err()
+        is_new
     }
 
     /// Removes a connection's subscription. True: there was one.
@@ -180,13 +208,9 @@ impl Router {
         let Some(entry) = table.get_mut(filter) else {
             return false;
         };
-        let Ok(found) = entry
-            .subscribers
-            .binary_search_by_key(&connection, |s| s.mailbox.id)
-        else {
+        if !entry.subscribers.remove(connection) {
             return false;
-        };
-        entry.subscribers.remove(found);
+        }
         if entry.subscribers.is_empty() && entry.groups.is_empty() {
             table.remove(filter);
         }
@@ -236,7 +260,9 @@ impl Router {
                 self.groups
                     .write()
                     .insert(Arc::clone(&group.name), Arc::clone(&group));
-                groups.push(group);
+                let mut longer = std::mem::take(groups).into_vec();
+                longer.push(group);
+                *groups = longer.into();
                 self.changes.note(filter.as_str());
                 groups.last().expect("one was pushed above")
             }
@@ -257,7 +283,9 @@ impl Router {
         if !entry.groups[place].is_empty() {
             return;
         }
-        entry.groups.remove(place);
+        let mut shorter = std::mem::take(&mut entry.groups).into_vec();
+        shorter.remove(place);
+        entry.groups = shorter.into();
         self.groups.write().remove(name);
         if entry.subscribers.is_empty() && entry.groups.is_empty() {
             table.remove(filter);
@@ -300,7 +328,7 @@ impl Router {
         self.for_each_entry(|filter, entry| {
             for subscriber in entry
                 .subscribers
-                .iter()
+                .listed()
                 .filter(|subscriber| !subscriber.persistent)
             {
                 visit(filter, &subscriber.mailbox, &subscriber.grant);
@@ -341,6 +369,18 @@ fn without_members(stream: Arc<Stream>) -> GroupRoute {
         members: Arc::new(ShareGroup::new(&stream.name)),
         backlog: Some(stream),
     }
+}
+
+/// Adds the omitted subscriptions of connections that are listed for another filter. Without them,
+/// a client would get a message both directly and from its shard.
+fn add_overlapping(subscribers: &mut Vec<Subscriber>, table: &FilterTree<Entry>, topic: &str) {
+    let persistent = subscribers.iter().filter(|subscriber| subscriber.persistent);
+    let listed: BTreeSet<u64> = persistent.map(|subscriber| subscriber.mailbox.id).collect();
+    table.for_each_match(topic, |entry| {
+        if let Some(queued) = entry.subscribers.queued() {
+            subscribers.extend(listed.iter().filter_map(|id| queued.get(id)).cloned());
+        }
+    });
 }
 
 /// Removes subscribers whose rules do not allow the topic.

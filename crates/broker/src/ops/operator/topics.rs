@@ -227,7 +227,13 @@ impl Operator {
         )?;
         let is_stored = qos > 0;
         let direct = |persistent: bool, granted: QoS| !(persistent && is_stored && granted > QoS::AtMostOnce);
-        let receivers = route
+        let lowest = if is_stored {
+            QoS::AtLeastOnce
+        } else {
+            QoS::AtMostOnce
+        };
+        let local = node.dispatcher.router.for_message(route.clone(), &name, lowest);
+        let receivers = local
             .subscribers
             .iter()
             .filter(|subscriber| direct(subscriber.persistent, subscriber.grant.qos));
