@@ -8,15 +8,19 @@ use foldhash::HashMap;
 use crate::limits::queue_memory::{QueueMemory, SHARE_BYTES};
 use crate::routing::mailbox::{Mailbox, Waiting};
 
-/// A shortage that lasts this many checks is caused by what sockets hold.
+/// A shortage that lasts this many rounds is caused by what sockets hold.
 const ROUNDS_MAX: u32 = 16;
+/// Connections that a check visits on average. With more of them, rounds are several checks apart.
+const VISITS_PER_CHECK: usize = 25_000;
 
 /// The state of a shortage.
 #[derive(Default)]
 pub(super) struct Shedding {
-    /// Checks since it began. Dropping a shared message frees it only with its last holder, so each
+    /// Rounds since it began. Dropping a shared message frees it only with its last holder, so each
     /// round asks for twice as much.
     rounds: u32,
+    /// Visits of the last round that later checks have not made up for.
+    visits: usize,
 }
 
 /// One tenant, with those of its connections that have messages waiting.
@@ -29,11 +33,17 @@ struct Holders {
 impl Shedding {
     /// Asks connections to drop messages, if the memory is above its limit.
     pub(super) fn check(&mut self, memory: &QueueMemory, mailboxes: impl FnOnce() -> Vec<Arc<Mailbox>>) {
+        self.visits = self.visits.saturating_sub(VISITS_PER_CHECK);
         let Some(excess) = memory.excess() else {
             self.rounds = 0;
             return memory.set_shortage(SHARE_BYTES, false);
         };
-        let tenants = by_tenant(mailboxes());
+        if self.visits > 0 {
+            return;
+        }
+        let mailboxes = mailboxes();
+        self.visits = mailboxes.len();
+        let tenants = by_tenant(mailboxes);
         let tenant_level = level(tenants.iter().map(|tenant| tenant.used).collect(), excess);
         let mut lowest_share = SHARE_BYTES;
         for tenant in tenants.iter().filter(|tenant| tenant.used > tenant_level) {
@@ -183,5 +193,18 @@ mod tests {
             losses[0] == 0 && losses[1..].iter().all(|loss| *loss >= 70),
             "{losses:?}"
         );
+    }
+
+    #[test]
+    fn a_shortage_does_not_visit_a_large_fleet_at_every_check() {
+        let memory = QueueMemory::new(1000, Arc::default());
+        let mailbox = Mailbox::new(1, "c".into(), 0, 0, &memory.holder(""));
+        let mut held = mailbox.memory();
+        held.set(1_000_000);
+        let mut shedding = Shedding::default();
+        for _ in 0..8 {
+            shedding.check(&memory, || vec![Arc::clone(&mailbox); 4 * VISITS_PER_CHECK]);
+        }
+        assert_eq!(shedding.rounds, 2);
     }
 }
