@@ -17,6 +17,7 @@ mod testing;
 pub use ::config;
 pub use auth::edited_file;
 pub use limits::descriptors::RESERVED as RESERVED_DESCRIPTORS;
+pub use limits::overload::account::lowest_budget;
 pub use net::ListenerError;
 pub use net::certificates;
 pub use net::proxy_protocol;
@@ -274,6 +275,11 @@ impl Broker {
     /// Whether the node is being taken out of service, or is out of it.
     pub fn is_draining(&self) -> bool {
         self.node.drain.phase() != DrainPhase::Serving
+    }
+
+    /// The time limit for a stop that begins now.
+    pub fn stop_timeout(&self) -> Duration {
+        drain::stop_timeout(&self.node)
     }
 
     /// The drain that a stop begins with: over when all clients are gone, or were asked to go as

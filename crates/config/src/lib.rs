@@ -7,6 +7,7 @@ mod section;
 mod admin;
 mod auth;
 mod auth_http;
+mod budget;
 mod choices;
 mod cluster;
 mod doubts;
@@ -121,8 +122,9 @@ section! {
         /// and no delay if no other node serves.
         load_balancer_wait: Option<TimeSpan> = None;
         /// Clients disconnected per second, so that the other nodes can take them. A shutdown on
-        /// SIGTERM disconnects faster if it has to: ten seconds of `node.stop_timeout`, or half of
-        /// the time after the delay if that is less, are reserved for the steps after the drain.
+        /// SIGTERM disconnects faster if `node.stop_timeout` requires it, or if no other node serves.
+        /// The steps after the drain get ten seconds and one more for each 25,000 sessions, but at
+        /// most half of the time after the delay.
         connections_per_second: u32 = 500, 1 => 1_000_000;
     }
 }
@@ -133,6 +135,7 @@ section! {
     pub struct Limits {
         /// Client connections of this node. Further ones are closed after accept; MQTT clients get
         /// reason code 0x97 (quota exceeded).
+        /// Not set: one for each 10 KiB of the memory budget, if that is above the default.
         connections_max: u32 = 100_000, 1 => 10_000_000;
         /// Connections of this node from one IP address, or from one /64 block of IPv6. Behind a
         /// trusted proxy, the address in the PROXY header counts. Further ones are refused with
@@ -181,17 +184,21 @@ section! {
         /// Sessions in the whole cluster, of connected and of disconnected clients. At the limit, a
         /// client without a stored session is refused with 0x97 (quota exceeded); clients that
         /// resume a session are accepted. 0: no limit.
+        /// Not set: one for each 4 KiB of the memory budget, if that is above the default.
         sessions_max: u32 = 1_000_000, 0 => 100_000_000;
         /// Retained messages in the whole cluster, counted ten times a second. At the limit, a new
         /// one is refused with 0x97 (quota exceeded), and so is a CONNECT with a retained will.
         /// Where MQTT has no reason code (QoS 1 and 2 before 5.0), the connection is closed. A
         /// message that replaces one of at least the same size is accepted. 0: no limit.
+        /// Not set: one for each 2 KiB of the memory budget, if that is above the default.
         retained_messages_max: u32 = 1_000_000, 0 => 100_000_000;
         /// Bytes of retained messages in the whole cluster, counted and refused in the same way.
         /// Each node that has a replica holds them in memory. 0B: no limit.
+        /// Not set: a quarter of the memory budget, if that is above the default.
         retained_bytes_max: ByteSize = ByteSize::from_gib(1), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
         /// Timers in the whole cluster, counted and refused like retained messages. A timer that
         /// replaces one with its key is not counted again. 0: no limit.
+        /// Not set: one for each 4 KiB of the memory budget, if that is above the default.
         timers_max: u32 = 1_000_000, 0 => 100_000_000;
         /// Bytes of the messages of all timers, which are kept on disk. 0B: no limit.
         timer_bytes_max: ByteSize = ByteSize::from_gib(1), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
@@ -400,6 +407,11 @@ section! {
 }
 
 impl Node {
+    /// `stop_timeout` if it is set, and otherwise that of a node with few clients.
+    pub fn shortest_stop_timeout(&self) -> TimeSpan {
+        self.stop_timeout
+    }
+
     /// Name of the node in logs and the dashboard: the configured one, or the host name.
     pub fn shown_name(&self) -> String {
         let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();

@@ -78,10 +78,16 @@ impl Loaded {
 }
 
 /// Loads the configuration from the flags, the environment, and the file that is named or found.
+/// Limits that are not set follow from the memory budget on this machine.
 pub(crate) fn load(flags: &ConfigFlags) -> Result<Loaded, Mistakes> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
-    load_with(flags, variables)
+    let mut loaded = load_with(flags, variables)?;
+    if let Some(budget) = broker::lowest_budget(loaded.config.overload.memory_max.get()) {
+        let is_set = |key| loaded.draft.settings.contains_key(&("limits", key));
+        loaded.config.limits.grow_with_budget(budget, is_set);
+    }
+    Ok(loaded)
 }
 
 fn load_with(

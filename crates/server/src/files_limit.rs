@@ -4,8 +4,10 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Raises the limit, and warns if it is still too low for `limits.connections_max`.
-pub(crate) fn raise(connections_max: u32) {
+use crate::config::Loaded;
+
+/// Raises the limit, and warns if it is still too low for a configured `limits.connections_max`.
+pub(crate) fn raise(loaded: &Loaded) {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         let raised = Rlimit {
@@ -20,8 +22,9 @@ pub(crate) fn raise(connections_max: u32) {
     let Some(open_files_max) = getrlimit(Resource::Nofile).current else {
         return;
     };
+    let connections_max = loaded.config.limits.connections_max;
     let needed = u64::from(connections_max) + broker::RESERVED_DESCRIPTORS;
-    if open_files_max < needed {
+    if open_files_max < needed && loaded.is_set("limits", "connections_max") {
         warn!(
             open_files_max,
             connections_max,

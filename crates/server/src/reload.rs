@@ -261,8 +261,8 @@ impl Reloader {
         if new.log.level != state.config.log.level {
             self.log.set(&new.log.level)?;
         }
-        if new.limits.connections_max > state.config.limits.connections_max {
-            files_limit::raise(new.limits.connections_max);
+        if new.limits.connections_max != state.config.limits.connections_max {
+            files_limit::raise(loaded);
         }
         state.config.adopt(new);
         self.broker.with(|broker| broker.set_limits(new));

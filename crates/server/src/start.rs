@@ -55,13 +55,7 @@ fn run_node(flags: &ConfigFlags, on_start: fn(SharedBroker)) -> anyhow::Result<(
     let log = log::init(&loaded.config.log)?;
     panics::exit_on_panic();
     let report = StartReport::begin(flags, &loaded);
-    // A first try in a terminal does not need room for the default number of connections.
-    let is_trial = report.is_interactive && !loaded.is_set("limits", "connections_max");
-    files_limit::raise(if is_trial {
-        0
-    } else {
-        loaded.config.limits.connections_max
-    });
+    files_limit::raise(&loaded);
     let runtime = runtime(loaded.config.node.worker_threads)?;
     // A reload reads the same file as this start, whichever files appear later.
     let flags = ConfigFlags {

@@ -3,7 +3,7 @@
 use config::Config;
 use rustix::process::{Resource, getrlimit};
 
-use super::overload::account::Accountant;
+use super::overload::account::lowest_budget;
 
 /// Memory budget for each unfinished connection. One with the largest CONNECT takes a quarter of it.
 const BUDGET_PER_HANDSHAKE: u64 = 512 << 10;
@@ -56,8 +56,7 @@ impl Capacity {
 
 /// The node's memory budget in bytes, before the regular checks have begun.
 pub(crate) fn memory_budget(config: &Config) -> u64 {
-    let account = Accountant::default().update(config.overload.memory_max.get(), 0);
-    account.map_or(u64::MAX, |account| account.budget)
+    lowest_budget(config.overload.memory_max.get()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

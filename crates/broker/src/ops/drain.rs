@@ -17,9 +17,16 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 /// Interval between two searches for connected clients, once all known ones were asked to
 /// disconnect.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
-/// Part of `node.stop_timeout` reserved for the steps after the drain; half of the time after the
-/// wait for load balancers, if that is less.
+/// Part of `node.stop_timeout` reserved for the steps after the drain, with few sessions.
 const STOP_RESERVE: Duration = Duration::from_secs(10);
+/// Rate for which the default `node.stop_timeout` has time.
+const STOP_CONNECTIONS_PER_SECOND: u64 = 2_500;
+/// Sessions for which the last checkpoint gets another second.
+const CHECKPOINT_SESSIONS_PER_SECOND: u64 = 25_000;
+/// Upper bound of the default `node.stop_timeout`. The systemd unit waits longer.
+const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(300);
+/// Lowest rate of a stop while no other node serves, so that none has to be spared.
+const ALONE_CONNECTIONS_PER_SECOND: u32 = 10_000;
 /// The default wait for load balancers: two failed checks at intervals of two seconds, and a margin.
 const BALANCER_WAIT: Duration = Duration::from_secs(5);
 
@@ -66,9 +73,7 @@ async fn run_request(node: &Arc<Node>, request: Option<Request>) {
             continue;
         }
         node.drain.enter(request, DrainPhase::Asking);
-        if disconnector.waiting.is_empty() {
-            disconnector.waiting = node.registry.newest_first();
-        }
+        disconnector.refill(left, || node.registry.newest_first());
         disconnector.disconnect_due(Instant::now());
         sleep(if disconnector.waiting.is_empty() {
             SEARCH_INTERVAL
@@ -76,6 +81,7 @@ async fn run_request(node: &Arc<Node>, request: Option<Request>) {
             TICK
         })
         .await;
+        disconnector.is_alone = request.until.is_some() && !node.cluster.ops().others_serve();
     }
 }
 
@@ -88,7 +94,7 @@ fn balancer_wait(node: &Node) -> Duration {
     if !node.cluster.is_ready() || !node.cluster.ops().others_serve() {
         return Duration::ZERO;
     }
-    BALANCER_WAIT.min(node.config.node.stop_timeout.get() / 3)
+    BALANCER_WAIT.min(node.config.node.shortest_stop_timeout().get() / 3)
 }
 
 /// Clients to disconnect, with the rate limit for that.
@@ -98,6 +104,10 @@ pub(crate) struct Disconnector {
     pub(crate) waiting: Vec<Arc<Mailbox>>,
     allowance: f64,
     last_asked: Instant,
+    /// Connections at the last call of `refill`.
+    connected: usize,
+    /// The node stops, and no other one serves.
+    is_alone: bool,
 }
 
 impl Disconnector {
@@ -120,15 +130,26 @@ impl Disconnector {
             waiting: Vec::new(),
             allowance: 1.0,
             last_asked: Instant::now(),
+            connected: 0,
+            is_alone: false,
         }
     }
 
-    /// Disconnects as many of the waiting clients as the rate allows by `now`.
+    /// Lists the clients again once all known ones were asked, and their number has stopped falling.
+    fn refill(&mut self, connected: usize, list: impl FnOnce() -> Vec<Arc<Mailbox>>) {
+        if self.waiting.is_empty() && connected >= self.connected {
+            self.waiting = list();
+        }
+        self.connected = connected;
+    }
+
+    /// Disconnects as many of the waiting clients as the rate allows by `now`, or more if the
+    /// deadline needs it.
     pub(crate) fn disconnect_due(&mut self, now: Instant) {
-        let per_second = self.per_second(now);
-        let since = now.saturating_duration_since(self.last_asked).min(2 * TICK);
+        let since = now.saturating_duration_since(self.last_asked);
         self.last_asked = now;
-        self.allowance = (self.allowance + per_second * since.as_secs_f64()).min(per_second.max(1.0));
+        let due = self.due_by_rate(since).max(self.due_by_deadline(since, now));
+        self.allowance = self.allowance.min(1.0) + due;
         while self.allowance >= 1.0
             && let Some(mailbox) = self.waiting.pop()
         {
@@ -137,21 +158,50 @@ impl Disconnector {
         }
     }
 
-    /// The requested rate, or a higher one if the deadline needs it.
-    fn per_second(&self, now: Instant) -> f64 {
-        let requested = f64::from(self.request.connections_per_second);
-        let Some(until) = self.request.until else {
-            return requested;
-        };
-        let left = until.saturating_duration_since(now).max(TICK);
-        requested.max(self.waiting.len() as f64 / left.as_secs_f64())
+    fn due_by_rate(&self, since: Duration) -> f64 {
+        let mut per_second = self.request.connections_per_second;
+        if self.is_alone {
+            per_second = per_second.max(ALONE_CONNECTIONS_PER_SECOND);
+        }
+        f64::from(per_second) * since.min(2 * TICK).as_secs_f64()
+    }
+
+    /// A late tick gets its whole share. Otherwise a busy node would end with a burst.
+    fn due_by_deadline(&self, since: Duration, now: Instant) -> f64 {
+        let waiting = self.waiting.len() as f64;
+        match self.request.until {
+            None => 0.0,
+            Some(until) if until <= now => waiting,
+            Some(until) => waiting * since.div_duration_f64(since + (until - now)),
+        }
     }
 }
 
-/// Drains the node for a shutdown, within its part of `node.stop_timeout`.
+/// The time limit for a stop that begins now.
+pub(crate) fn stop_timeout(node: &Node) -> Duration {
+    let sessions = node.cluster.shards().local_totals().sessions;
+    let config = &node.config.node;
+    stop_timeout_for(config, node.registry.len() as u64, sessions)
+}
+
+fn stop_timeout_for(config: &config::Node, connections: u64, sessions: u64) -> Duration {
+    if let Some(configured) = Some(config.stop_timeout) {
+        return configured.get();
+    }
+    let drain = Duration::from_secs(connections / STOP_CONNECTIONS_PER_SECOND);
+    STOP_TIMEOUT_MAX.min(config.shortest_stop_timeout().get() + drain + checkpoint_time(sessions))
+}
+
+fn checkpoint_time(sessions: u64) -> Duration {
+    Duration::from_secs(sessions / CHECKPOINT_SESSIONS_PER_SECOND)
+}
+
+/// Drains the node for a shutdown, within its part of `node.stop_timeout`. That is at least half of
+/// the time after the wait for load balancers.
 pub(crate) async fn to_stop(node: &Node) {
-    let stop_timeout = node.config.node.stop_timeout.get();
-    let reserve = STOP_RESERVE.min(stop_timeout.saturating_sub(balancer_wait(node)) / 2);
+    let stop_timeout = stop_timeout(node);
+    let wanted = STOP_RESERVE + checkpoint_time(node.cluster.shards().local_totals().sessions);
+    let reserve = wanted.min(stop_timeout.saturating_sub(balancer_wait(node)) / 2);
     let until = Instant::now() + (stop_timeout - reserve);
     let configured = node.live().connections_per_second;
     node.drain.begin(configured, Some(until));
@@ -223,5 +273,36 @@ mod tests {
     fn shutdown_disconnects_all_clients_before_the_deadline() {
         let mut disconnector = disconnector(1000, 1, Some(5 * SECOND));
         assert_eq!(left_after(&mut disconnector, 101), 0);
+    }
+
+    #[test]
+    fn late_ticks_keep_the_pace_of_a_shutdown() {
+        let mut disconnector = disconnector(1000, 1, Some(100 * SECOND));
+        let until = disconnector.request.until.unwrap();
+        for seconds_left in (50..100).rev() {
+            disconnector.disconnect_due(until - seconds_left * SECOND);
+        }
+        let left = disconnector.waiting.len();
+        assert!((490..=510).contains(&left), "{left} after half of the time");
+    }
+
+    #[test]
+    fn shutdown_without_other_nodes_does_not_use_up_its_time() {
+        let mut disconnector = disconnector(1000, 1, Some(100 * SECOND));
+        disconnector.is_alone = true;
+        assert_eq!(left_after(&mut disconnector, 2), 0);
+    }
+
+    #[test]
+    fn clients_are_not_listed_again_while_they_leave() {
+        let mut disconnector = disconnector(0, 1, None);
+        let mut listed = Vec::new();
+        for connected in [900, 600, 300, 1, 1] {
+            disconnector.refill(connected, || {
+                listed.push(connected);
+                Vec::new()
+            });
+        }
+        assert_eq!(listed, [900, 1]);
     }
 }

@@ -101,6 +101,20 @@ impl Accountant {
     }
 }
 
+/// The lowest budget of all accounts, in bytes. It does not depend on the memory in use. `None`:
+/// the machine's memory is unknown, and nothing else limits it.
+pub fn lowest_budget(memory_max: u64) -> Option<u64> {
+    let machine = machine_bytes();
+    let groups = limited_groups(machine.unwrap_or(u64::MAX));
+    let of_groups = groups.iter().map(|group| allowed(group.charge().limit));
+    let configured = (memory_max > 0).then_some(memory_max);
+    of_groups.chain(configured).min().or(machine.map(allowed))
+}
+
+fn allowed(limit: u64) -> u64 {
+    limit / 10 * ALLOWED_TENTHS
+}
+
 /// Chooses the account that is closest to its budget. Limits of control groups always count,
 /// because the kernel kills a process that exceeds them. The machine's memory counts only without
 /// any other limit.
@@ -110,7 +124,6 @@ fn fullest(resident: Resident, memory_max: u64, groups: &[Charge], machine: Opti
         in_use: resident.in_use,
         budget,
     };
-    let allowed = |bytes: u64| bytes / 10 * ALLOWED_TENTHS;
     let of_group = |group: &Charge| match group.charged {
         Some(charged) => Account {
             kind: MemoryKind::ControlGroup,
