@@ -28,13 +28,15 @@ mod testing;
 mod throttle;
 mod timer;
 
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use mqtt_codec::WriteQueue;
 use mqtt_topic::TopicName;
 use tokio::time::Instant;
 
+use crate::limits::crowd::Tickets;
 use crate::net::Stream;
 use crate::routing::mailbox::{Close, Event};
 
@@ -77,6 +79,7 @@ pub(crate) struct Connection<S> {
     /// An empty buffer that is swapped with the mailbox's.
     events: Vec<Event>,
     timer: Timer,
+    tickets: Tickets,
 }
 
 /// The time at which deliveries that finish now are replicated. All connections of a node use the
@@ -95,7 +98,8 @@ pub(crate) fn serve<S: Stream>(mut connection: Box<Connection<S>>) -> impl Futur
         // The closing future is boxed, so that the task of an idle connection stays small.
         let ending = {
             let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
-            Box::pin(connection.end(end))
+            let crowd = Arc::clone(&connection.client.node.crowd);
+            crowd.in_turns(connection.end(end))
         };
         ending.await;
     }
@@ -124,6 +128,7 @@ impl<S: Stream> Connection<S> {
             operation: Operation::default(),
             events: Vec::new(),
             timer: Timer::new(),
+            tickets: Tickets::default(),
         })
     }
 
@@ -153,6 +158,8 @@ impl<S: Stream> Connection<S> {
 
     /// One turn of the task.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
+        let urgency = || self.client.handle.mailbox.urgency(cx.waker());
+        ready!(self.client.node.crowd.poll_turn(&mut self.tickets, cx, urgency));
         let began = self.client.begin_turn();
         self.client.follow_traces(self.client.out.len());
         self.client.report_due_repeats();
@@ -195,6 +202,7 @@ impl<S: Stream> Connection<S> {
             let read = self.poll_input(cx);
             self.settle();
             progress |= read?;
+            progress |= self.poll_ping(cx)?;
             if self.client.is_fenced() {
                 return self.pause(cx);
             }
@@ -272,6 +280,9 @@ impl<S: Stream> Connection<S> {
         let deadlines = [
             keep_alive,
             throttled,
+            self.operation
+                .answers_pings_from()
+                .filter(|from| *from > client.steady),
             self.socket.check_progress(client, is_read)?,
             client.deadline(),
             self.delivering.deadline(client, borrowing.is_some()),

@@ -13,6 +13,9 @@ use super::subscribing::Step;
 
 /// Time after the CONNACK in which requests count as a part of the CONNECT.
 const FIRST_MS: u64 = 10_000;
+/// A PINGREQ waits for earlier packets for one or two of these periods. Clients use its answer as
+/// a sign that those are handled, so it overtakes only slow ones.
+const PING_PERIOD_MS: u64 = 500;
 
 pub(super) enum Answer {
     /// A SUBSCRIBE or UNSUBSCRIBE is ready for its next step.
@@ -32,6 +35,8 @@ pub(super) struct Operation {
     asks_service: bool,
     /// The request is about a PUBLISH, which would be dropped together with it.
     is_for_message: bool,
+    /// The period from which pings are answered during a wait for the cluster; 0: there is no wait.
+    ping_period: u32,
     /// Held while a new connection has a request.
     subscribe_room: Option<SubscribeRoom>,
     /// `None`: nobody but the client is changing its subscriptions.
@@ -61,6 +66,22 @@ impl Operation {
 
     pub(super) fn is_running(&self) -> bool {
         self.request.is_some()
+    }
+
+    /// Records whether the client's input waits for the cluster.
+    #[inline]
+    pub(super) fn note_wait(&mut self, waits: bool, steady: u64) {
+        if !waits {
+            self.ping_period = 0;
+        } else if self.ping_period == 0 {
+            self.ping_period = (steady / PING_PERIOD_MS + 2) as u32;
+        }
+    }
+
+    /// The time from which pings are answered, if the input waits for the cluster.
+    #[inline]
+    pub(super) fn answers_pings_from(&self) -> Option<u64> {
+        (self.ping_period > 0).then(|| u64::from(self.ping_period) * PING_PERIOD_MS)
     }
 
     #[inline]

@@ -35,6 +35,7 @@ impl<S: Stream> Connection<S> {
             return Ok(false);
         }
         self.client.session.resume_keep_alive(steady);
+        self.operation.note_wait(false, steady);
         let before = self.socket.buffered();
         if before > 0 {
             self.decode()?;
@@ -43,6 +44,33 @@ impl<S: Stream> Connection<S> {
             }
         }
         self.read(cx)
+    }
+
+    /// Answers a PINGREQ that is next in line, while earlier packets wait long for the cluster.
+    /// Ok(true): there was one.
+    pub(super) fn poll_ping(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+        let steady = self.client.steady;
+        let operation = &mut self.operation;
+        operation.note_wait(operation.is_running() || self.publishing.pauses_reads(), steady);
+        // A PINGRESP must not seem to confirm a PUBLISH or a CONNECT that may still be refused.
+        if operation.answers_pings_from().is_none_or(|from| steady < from)
+            || operation.holds_message()
+            || operation.holds_connack()
+            || self.client.out.len() >= OUT_MAX
+        {
+            return Ok(false);
+        }
+        let before = self.socket.buffered();
+        let has_ping = self.contained(|this| this.socket.has_ping(cx));
+        self.client.tally.received.bytes += (self.socket.buffered() - before) as u64;
+        match has_ping {
+            Ok(true) => self.decode_packet(),
+            Ok(false) => Ok(false),
+            Err(error) => {
+                self.client.record_read_error(&error);
+                Err(End::Lost)
+            }
+        }
     }
 
     /// Reads once, and decodes the input. Ok(true): something was done.
@@ -114,31 +142,39 @@ impl<S: Stream> Connection<S> {
             && self.client.out.len() < OUT_MAX
             && self.publishing.throttled_until(self.client.steady).is_none()
         {
-            let before = self.socket.buffered();
-            let packet = match self.contained(|this| this.socket.decode()) {
-                Ok(Some(packet)) => packet,
-                Ok(None) => return Ok(()),
-                Err(error) => return Err(End::Protocol(error.into())),
-            };
-            if matches!(packet, Packet::PingReq) {
-                self.release_buffers();
-            }
-            let client = &mut self.client;
-            client.tally.received_packets.add(packet.packet_type());
-            if client.is_traced() {
-                client.trace_received(&packet, before - self.socket.buffered());
-            }
-            if let Packet::Publish(publish) = &packet {
-                self.publishing.count(client, publish);
-            }
-            let handled = self.contained(|Self { client, .. }| {
-                client.session.handle(packet, client.steady, &mut client.out)
-            });
-            if let Some(action) = handled.map_err(End::Protocol)? {
-                self.act(action)?;
+            if !self.decode_packet()? {
+                break;
             }
         }
         Ok(())
+    }
+
+    /// Handles the next packet. Ok(false): it is not complete.
+    #[inline(always)]
+    fn decode_packet(&mut self) -> Result<bool, End> {
+        let before = self.socket.buffered();
+        let packet = match self.contained(|this| this.socket.decode()) {
+            Ok(Some(packet)) => packet,
+            Ok(None) => return Ok(false),
+            Err(error) => return Err(End::Protocol(error.into())),
+        };
+        if matches!(packet, Packet::PingReq) {
+            self.release_buffers();
+        }
+        let client = &mut self.client;
+        client.tally.received_packets.add(packet.packet_type());
+        if client.is_traced() {
+            client.trace_received(&packet, before - self.socket.buffered());
+        }
+        if let Packet::Publish(publish) = &packet {
+            self.publishing.count(client, publish);
+        }
+        let handled = self
+            .contained(|Self { client, .. }| client.session.handle(packet, client.steady, &mut client.out));
+        if let Some(action) = handled.map_err(End::Protocol)? {
+            self.act(action)?;
+        }
+        Ok(true)
     }
 
     /// Runs a step that changes only this connection. A panic in it ends the task, not the process.
@@ -201,10 +237,11 @@ mod tests {
     use std::time::Duration;
 
     use mqtt_codec::ProtocolVersion;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::connection::testing::connect_over;
+    use crate::connection::testing::{connect, connect_over};
     use crate::net::handshakes::Handshakes;
     use crate::testing::node;
 
@@ -236,5 +273,21 @@ mod tests {
 
         let end = connection.poll(cx);
         assert!(matches!(end, Poll::Ready(End::Left(_))), "{end:?}");
+    }
+
+    #[tokio::test]
+    async fn pings_are_answered_while_other_packets_wait_for_the_cluster() {
+        let (_files, node) = node().await;
+        let (mut connection, mut client) = connect(&node, "c", ProtocolVersion::V3_1_1, true).await;
+        connection.operation.start(std::future::pending());
+        client.write_all(&[0xC0, 0, 0xC0, 0]).await.unwrap();
+        client.write_all(&DISCONNECT).await.unwrap();
+        let mut answers = [0; 8];
+        let reading = tokio::time::timeout(Duration::from_secs(30), client.read_exact(&mut answers));
+        tokio::select! {
+            end = std::future::poll_fn(|cx| connection.poll(cx)) => panic!("{end:?}"),
+            read = reading => read.unwrap().unwrap(),
+        };
+        assert_eq!(answers[4..], [0xD0, 0, 0xD0, 0], "two follow the CONNACK");
     }
 }

@@ -113,6 +113,19 @@ impl<S: Stream> Socket<S> {
         poll_read(&mut self.stream, cx, &mut self.input, room)
     }
 
+    /// Whether the next packet is a PINGREQ. Reads at most two bytes to find out. The end of the
+    /// stream is left to a later read.
+    pub(super) fn has_ping(&mut self, cx: &mut Context<'_>) -> std::io::Result<bool> {
+        const PINGREQ: [u8; 2] = [0xC0, 0];
+        while self.input.len() < PINGREQ.len() {
+            let read = self.poll_read(cx, PINGREQ.len() - self.input.len())?;
+            if matches!(read, Poll::Pending | Poll::Ready(0)) {
+                break;
+            }
+        }
+        Ok(self.input.starts_with(&PINGREQ))
+    }
+
     /// Records that `read` bytes of a packet of `size` bytes have arrived.
     pub(super) fn note_read(&mut self, account: &Account, read: usize, size: usize) {
         self.received_bytes.add(read);
