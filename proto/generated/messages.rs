@@ -1433,9 +1433,9 @@ pub struct Append {
     /// regardless of Retain As Published.
     #[prost(bool, tag = "6")]
     pub retained: bool,
-    /// Set with `share_filter`: the source repeats no message below this `source_number`. Those from
-    /// here on are remembered one by one, because a repeated batch may select members in other shards,
-    /// so that they arrive in any order. Since protocol 4.
+    /// The source repeats no message below this `source_number`. Those from here on may arrive in any
+    /// order, and are remembered one by one. Since protocol 4 with `share_filter`, and since protocol 6
+    /// without it.
     #[prost(uint64, optional, tag = "7")]
     pub source_floor: ::core::option::Option<u64>,
     /// The member has borrowed the message within its window, so its queue's limits do not apply.
@@ -3169,7 +3169,7 @@ pub struct CallRequest {
     pub id: u64,
     #[prost(
         oneof = "call_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 33, 36, 37, 39"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 33, 36, 37, 39, 41, 42"
     )]
     pub body: ::core::option::Option<call_request::Body>,
 }
@@ -3243,6 +3243,10 @@ pub mod call_request {
         ReadRetainedPages(super::ReadRetainedPages),
         #[prost(message, tag = "39")]
         KeyedRoutes(super::KeyedRoutesRequest),
+        #[prost(message, tag = "41")]
+        FetchQueues(super::FetchQueues),
+        #[prost(message, tag = "42")]
+        Batch(super::RequestBatch),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3251,7 +3255,7 @@ pub struct CallResponse {
     pub id: u64,
     #[prost(
         oneof = "call_response::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 30, 33, 36, 37, 39, 40"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 30, 33, 36, 37, 39, 40, 41, 42"
     )]
     pub body: ::core::option::Option<call_response::Body>,
 }
@@ -3316,6 +3320,66 @@ pub mod call_response {
         OwnRoutes(super::OwnRoutes),
         #[prost(message, tag = "40")]
         FoundRoutes(super::FoundRoutes),
+        #[prost(message, tag = "41")]
+        FetchedQueues(super::FetchedQueues),
+        #[prost(message, tag = "42")]
+        Batch(super::ResponseBatch),
+    }
+}
+/// Independent requests of many clients in one call. Since protocol 6.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RequestBatch {
+    #[prost(message, repeated, tag = "1")]
+    pub requests: ::prost::alloc::vec::Vec<BatchedRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchedRequest {
+    #[prost(oneof = "batched_request::Body", tags = "1, 2, 3, 4, 5")]
+    pub body: ::core::option::Option<batched_request::Body>,
+}
+/// Nested message and enum types in `BatchedRequest`.
+pub mod batched_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "1")]
+        Kick(super::Kick),
+        #[prost(message, tag = "2")]
+        PublishRetained(super::PublishRetained),
+        #[prost(message, tag = "3")]
+        FlushProposals(super::FlushProposals),
+        #[prost(message, tag = "4")]
+        AskQueueEnd(super::AskQueueEnd),
+        #[prost(message, tag = "5")]
+        ReadRetainedPages(super::ReadRetainedPages),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResponseBatch {
+    /// In the order of the requests.
+    #[prost(message, repeated, tag = "1")]
+    pub responses: ::prost::alloc::vec::Vec<BatchedResponse>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchedResponse {
+    #[prost(oneof = "batched_response::Body", tags = "1, 2, 3, 4, 5, 6")]
+    pub body: ::core::option::Option<batched_response::Body>,
+}
+/// Nested message and enum types in `BatchedResponse`.
+pub mod batched_response {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "1")]
+        Done(super::Empty),
+        #[prost(message, tag = "2")]
+        Failed(super::Failed),
+        #[prost(message, tag = "3")]
+        Kicked(super::Kicked),
+        #[prost(message, tag = "4")]
+        RetainedPublished(super::RetainedPublished),
+        #[prost(uint64, tag = "5")]
+        QueueEnd(u64),
+        #[prost(message, tag = "6")]
+        RetainedPages(super::RetainedPages),
     }
 }
 /// Publishes retained messages through the leader of their topics' shards. It stores and routes them
@@ -3346,6 +3410,9 @@ pub struct RetainedMessage {
     /// It may wait for the next round.
     #[prost(bool, tag = "7")]
     pub may_wait: bool,
+    /// It may reach shards before lower numbers of its outbox. Since protocol 6.
+    #[prost(bool, tag = "8")]
+    pub is_unordered: bool,
 }
 /// The facts about a publisher that only integrations need.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3960,6 +4027,24 @@ pub struct Fetched {
     /// The term of the answering leader.
     #[prost(uint64, tag = "5")]
     pub term: u64,
+    /// The queue has no further messages. Later ones cause a notice.
+    #[prost(bool, tag = "6")]
+    pub is_last: bool,
+    /// The queue was not read: its bodies are on disk, or the answer is full. Only in `FetchedQueues`.
+    #[prost(bool, tag = "7")]
+    pub is_deferred: bool,
+}
+/// Reads the queues of many sessions of one shard. Since protocol 6.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FetchQueues {
+    #[prost(message, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<FetchQueue>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FetchedQueues {
+    /// In the order of the request.
+    #[prost(message, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<Fetched>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueuedMessage {
@@ -3977,6 +4062,9 @@ pub struct QueuedMessage {
     pub received: bool,
     #[prost(bool, tag = "7")]
     pub from_share: bool,
+    /// In place of `publication`: its index among the earlier publications of `FetchedQueues`.
+    #[prost(uint32, optional, tag = "8")]
+    pub same_as: ::core::option::Option<u32>,
 }
 /// Notifies the owner of sessions that their queues have new messages. Sent only if the owner has no
 /// replica of the shard.
@@ -4099,6 +4187,9 @@ pub struct HealthReport {
     /// The node has stopped serving for the rest of this incarnation, and can be declared down.
     #[prost(bool, tag = "7")]
     pub is_out: bool,
+    /// A replica stays behind its leader, even if it makes progress.
+    #[prost(bool, tag = "8")]
+    pub is_busy: bool,
 }
 /// The meta group leader's finding about a sick node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

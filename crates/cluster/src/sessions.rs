@@ -27,6 +27,7 @@ pub struct Sessions {
     membership: Arc<Membership>,
     /// One for each shard.
     admissions: Vec<Arc<admission::Admission>>,
+    takeovers: takeover::Takeovers,
 }
 
 impl Sessions {
@@ -42,6 +43,7 @@ impl Sessions {
             shards: shards.clone(),
             membership: membership.clone(),
             admissions: admission::Admission::of_shards(shards.count(), local.config.faults),
+            takeovers: takeover::Takeovers::default(),
         }
     }
 

@@ -3,7 +3,10 @@
 mod backlog;
 mod body_cache;
 mod cache;
+mod client_calls;
 mod counts;
+mod fetch_answers;
+mod fetch_calls;
 mod intake;
 mod machine;
 mod named_bodies;
@@ -28,13 +31,14 @@ use cluster_proto::ShardId;
 use cluster_state::shard_of;
 use storage::{GroupId, GroupLog, RaftLog};
 
-use crate::base::{NodeQueues, StartError, fault, simulation_env, storage_failed};
+use crate::base::{InUse, NodeQueues, RetryGate, StartError, fault, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
 use crate::time::Rounds;
 
 pub(crate) use body_cache::Bodies;
+pub(crate) use client_calls::batched_response;
 pub(crate) use intake::{Arrival, propose_here};
 pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
 pub use named_bodies::NamedBody;
@@ -58,6 +62,8 @@ pub struct Shards {
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
     rounds: Rounds,
+    client_calls: client_calls::ClientCalls,
+    queue_end_retries: InUse<ShardId, RetryGate>,
     /// One for each shard.
     outbox_waiters: Vec<Arc<outbox_waiters::OutboxWaiters>>,
     queue_notices: queue_notices::QueueNotices,
@@ -77,10 +83,12 @@ impl Shards {
             local: local.clone(),
             meta: meta.clone(),
             outbox_waiters: slots.iter().map(|_| Arc::default()).collect(),
+            remote_queues: RemoteQueues::new(slots.len()),
             slots,
             log: Arc::new(log),
             context,
-            remote_queues: RemoteQueues::default(),
+            client_calls: InUse::default(),
+            queue_end_retries: InUse::default(),
             rounds: Rounds::new(local.clock.clone(), local.config.faults),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
@@ -171,8 +179,7 @@ impl Shards {
         let group =
             Arc::new(RaftGroup::start(id, log, machine, peers, self.local.volume.clone(), faults).await?);
         slot.set_replica(Some(group.clone()));
-        let here = |client: &str| self.shard_of_client(client) == slot.id;
-        for (client, epoch, waker) in self.remote_queues.wakers(here) {
+        for (client, epoch, waker) in self.remote_queues.wakers(slot.id) {
             group.machine.attach(&client, epoch, waker);
         }
         group.machine.enable_effects(self.local.is_alone());

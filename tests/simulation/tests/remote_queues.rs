@@ -1,11 +1,13 @@
 //! A device on a node without a replica of its session gets each message, although no further
-//! message follows that would wake it.
+//! message follows that would wake it. Many such devices share their calls.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message};
-use simulator::{Fault, Options, World, connect, for_seeds, is_caught, run};
+use simulator::{Fault, NodeRecorder, Options, World, connect, for_seeds, is_caught, run};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{START, sound};
@@ -138,4 +140,79 @@ fn new_leader_without_a_notice_is_caught() {
     catches(Danger::LeaderFailsBeforeNotice, |options| {
         options.faults.leads_silently = true
     });
+}
+
+const FLEET: usize = 1000;
+
+/// Connects devices that have the shard, the node and the subscription of the scene's device.
+async fn connect_fleet(world: &World, scene: &Scene) -> Result<Vec<Client>> {
+    let shard_of = |id: &str| cluster::shard_of(id, world.options.shards);
+    let ids = (0..u32::MAX).map(|number| format!("device-{number}"));
+    let ids: Vec<_> = ids
+        .filter(|id| shard_of(id) == shard_of(DEVICE))
+        .take(FLEET)
+        .collect();
+    let mut fleet = Vec::new();
+    for wave in ids.chunks(25) {
+        let connecting = wave.iter().map(async |id| {
+            let (mut device, _) = connect(scene.far, ConnectOptions::v5(id.clone()).persistent()).await?;
+            device.subscribe(DEVICE, 1).await?;
+            anyhow::Ok(device)
+        });
+        fleet.extend(try_join_all(connecting).await?);
+    }
+    Ok(fleet)
+}
+
+async fn broadcast_in_few_calls(world: &World, recorder: &NodeRecorder) -> Result<()> {
+    let mut scene = Scene::start(world).await?;
+    let mut fleet = connect_fleet(world, &scene).await?;
+    let calls = || {
+        let [_, _, calls, _] = recorder.totals();
+        calls as usize
+    };
+    let mut receive = async |step: &str, before: usize| {
+        for message in try_join_all(fleet.iter_mut().map(Client::receive)).await? {
+            ensure!(
+                message.publication.payload_slice() == b"open",
+                "{step}: another payload"
+            );
+        }
+        // Heartbeats and elections count, too.
+        let made = calls() - before;
+        ensure!(made < FLEET, "{step}: {made} calls for {FLEET} devices");
+        Ok(())
+    };
+
+    let before = calls();
+    scene.publish().await?;
+    scene.receive(AFTER_FAULT).await?;
+    receive("QoS 1", before).await?;
+
+    // Each device's connection asks for the end of its queue.
+    let before = calls();
+    scene.publisher.publish(Message::new(DEVICE, "open")).await?;
+    scene.receive(AFTER_FAULT).await?;
+    receive("QoS 0 behind QoS 1", before).await?;
+
+    let before = calls();
+    world.fault(Fault::OneWay(scene.leader, scene.far));
+    scene.publish().await?;
+    world.fault(Fault::Crash(scene.leader));
+    world.fault(Fault::Heal);
+    scene.receive(AFTER_FAULT).await?;
+    receive("new leader", before).await
+}
+
+#[test]
+fn broadcast_takes_fewer_calls_than_devices() {
+    let recorder = Arc::new(NodeRecorder::default());
+    let counted = recorder.clone();
+    recorder
+        .record(|| {
+            run(&five(0), async move |world| {
+                broadcast_in_few_calls(&world, &counted).await
+            })
+        })
+        .unwrap();
 }

@@ -1,5 +1,5 @@
-//! Questions about filters that wait for other nodes. One request to a node is under way at a time,
-//! and the next one carries the questions that have come meanwhile.
+//! Questions that wait for other nodes. One task sends a node's questions, and each request carries
+//! those that have come since the last one.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -49,17 +49,36 @@ impl Links {
             return Err(None);
         }
         let answer = peers.call(leader, delivery.channel, body, delivery.within).await;
-        let refusal = match answer {
-            Ok(answer) => match accept(answer) {
-                Some(accepted) => return Ok(accepted),
-                None => None,
-            },
-            Err(PeerError::Failed(failed)) => Some(failed),
-            Err(_) => None,
-        };
-        group.learn_leader(refusal.as_ref().and_then(|failed| NodeId::known(failed.leader)));
-        Err(refusal)
+        leader_answer(group, leader, answer, accept)
     }
+}
+
+/// Accepts the answer of a presumed leader, or records what its failure says about the leader.
+///
+/// # Errors
+/// The refusal, if the node sent one.
+pub(crate) fn leader_answer<T>(
+    group: &impl KnowsLeader,
+    asked: NodeId,
+    answer: Result<call_response::Body, PeerError>,
+    accept: impl FnOnce(call_response::Body) -> Option<T>,
+) -> Result<T, Option<Failed>> {
+    let refusal = match answer {
+        Ok(answer) => match accept(answer) {
+            Some(accepted) => return Ok(accepted),
+            None => None,
+        },
+        Err(PeerError::Failed(failed)) => Some(failed),
+        // The request has not left this node.
+        Err(PeerError::Busy | PeerError::TooLarge(_)) => return Err(None),
+        Err(_) => None,
+    };
+    let named = refusal.as_ref().and_then(|failed| NodeId::known(failed.leader));
+    // A late failure of the previous leader says nothing about its successor.
+    if named.is_some() || group.leader() == Some(asked) {
+        group.learn_leader(named);
+    }
+    Err(refusal)
 }
 
 /// Repeats an attempt until it has a result.
@@ -91,4 +110,33 @@ pub(crate) fn failed(reason: Reason, leader: Option<NodeId>) -> call_response::B
         leader: leader.map_or(0, |leader| leader.0),
         detail: String::new(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    impl KnowsLeader for Cell<Option<NodeId>> {
+        fn leader(&self) -> Option<NodeId> {
+            self.get()
+        }
+
+        fn learn_leader(&self, leader: Option<NodeId>) {
+            self.set(leader);
+        }
+    }
+
+    #[test]
+    fn only_its_own_failure_discards_a_leader() {
+        let keeps_leader = |asked, error| {
+            let group = Cell::new(Some(NodeId(1)));
+            assert!(leader_answer(&group, NodeId(asked), Err(error), Some).is_err());
+            group.get().is_some()
+        };
+        assert!(keeps_leader(1, PeerError::Busy));
+        assert!(keeps_leader(2, PeerError::Late));
+        assert!(!keeps_leader(1, PeerError::Late));
+    }
 }

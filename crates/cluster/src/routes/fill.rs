@@ -23,7 +23,7 @@ use super::shard_routes::shard_route;
 use super::table::Table;
 use super::{Routes, keyed_request};
 use crate::base::fault;
-use crate::local::{Delivery, failed};
+use crate::local::{Delivery, failed, retry};
 
 /// Time limit for a source to catch up with the holder's meta group.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,6 +31,8 @@ const READ: Delivery = Delivery {
     channel: Channel::Data,
     within: Duration::from_secs(2),
 };
+/// Time for which a later page is asked for again, before its source is read from the start.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
 /// Sources that are read at the same time.
 const READS_MAX: usize = 16;
 /// Pause after a pass.
@@ -137,12 +139,15 @@ impl Routes {
             meta_index: self.meta.applied_index().0,
             ..ReadOwnRoutes::default()
         };
+        let mut page = self.read_page(source, read.clone()).await?;
         loop {
-            let page = self.read_page(source, read.clone()).await?;
             self.change_tables(&page.routes?);
             let Some(next) = page.next else { return Some(()) };
             read.behind = next;
             tokio::task::yield_now().await;
+            page = retry(RESUME_TIMEOUT, PAUSE, || self.read_page(source, read.clone()))
+                .await
+                .ok()?;
         }
     }
 

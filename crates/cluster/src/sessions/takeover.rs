@@ -2,16 +2,28 @@
 
 use std::time::Duration;
 
-use cluster_proto::{Empty, Kick, NodeId, Owner, call_request, call_response, kick};
-use tokio::time::{Instant, sleep};
-use transport::{Channel, Peers};
+use cluster_proto::{Empty, Kick, NodeId, Owner, batched_request, call_response, kick};
+use tokio::time::{Instant, timeout};
+use transport::Channel;
 
 use super::Sessions;
 use crate::base::times::{LATE_AFTER, TAKEOVER_WAIT, takeover_timeout};
-use crate::base::{KickedBy, fault};
+use crate::base::{InUse, KickedBy, RetryGate, fault};
+use crate::local::Delivery;
 
 /// Pause between two requests to a node that cannot be reached.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+const KICK: Delivery = Delivery {
+    channel: Channel::Data,
+    within: TAKEOVER_WAIT,
+};
+
+/// The waits that all takeovers from one node share.
+#[derive(Default)]
+pub(super) struct Takeovers {
+    kicks: InUse<NodeId, RetryGate>,
+    lease_checks: InUse<NodeId, RetryGate>,
+}
 
 /// The state of a client's previous connection after a request to close it.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,11 +42,11 @@ impl Sessions {
     /// serve the client for as long as it renews its lease, so wait for the end of that.
     pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
         fault!(self.local.config.faults, no_kicks => return PreviousConnection::Closed(String::new()));
-        let peers = match &self.local.links.peers {
-            Some(peers) if previous.node_id() != self.local.id => peers,
-            _ => return PreviousConnection::Closed(String::new()),
-        };
-        let asked = ask(peers, previous.node_id(), question(previous, client, &by));
+        if self.local.peers_for(previous.node_id()).is_none() {
+            return PreviousConnection::Closed(String::new());
+        }
+        // Boxed, so that a connection without a takeover does not carry the call's state.
+        let asked = Box::pin(self.ask_to_close(previous.node_id(), question(previous, client, &by)));
         tokio::select! {
             biased;
             ended = self.await_lease_end(previous.node_id()) => ended,
@@ -47,31 +59,37 @@ impl Sessions {
     async fn await_lease_end(&self, node: NodeId) -> PreviousConnection {
         let begun = Instant::now();
         let limit = takeover_timeout(self.meta.agreed().down_after);
-        while self.meta.is_live(node) {
-            if begun.elapsed() >= limit || !self.local.lease.is_held() {
-                return PreviousConnection::MayBeOpen;
+        let check = || async {
+            if !self.meta.is_live(node) {
+                return Some(PreviousConnection::NodeDown);
             }
-            sleep(RETRY_DELAY).await;
+            if !self.local.lease.is_held() {
+                return Some(PreviousConnection::MayBeOpen);
+            }
             if begun.elapsed() >= LATE_AFTER {
-                fault!(self.local.config.faults, assumes_lease_ends => break);
+                fault!(self.local.config.faults, assumes_lease_ends => return Some(PreviousConnection::NodeDown));
                 self.membership.awaited.lock().insert(node);
             }
-        }
-        PreviousConnection::NodeDown
+            None
+        };
+        let checks = self.takeovers.lease_checks.get(node);
+        let ended = timeout(limit, checks.repeat(RETRY_DELAY, check)).await;
+        ended.unwrap_or(PreviousConnection::MayBeOpen)
     }
-}
 
-/// Asks a node until it answers. Returns the address of the closed connection.
-async fn ask(peers: &Peers, node: NodeId, question: Kick) -> String {
-    loop {
-        let body = call_request::Body::Kick(question.clone());
-        match peers.call(node, Channel::Data, body, TAKEOVER_WAIT).await {
-            Ok(call_response::Body::Kicked(kicked)) => return kicked.address,
-            Ok(_) => return String::new(),
-            // The process has exited, and its connections with it.
-            Err(error) if error.is_connection_refused() => return String::new(),
-            Err(_) => sleep(RETRY_DELAY).await,
-        }
+    /// Asks a node until it answers. Returns the address of the closed connection.
+    async fn ask_to_close(&self, node: NodeId, question: Kick) -> String {
+        let attempt = || async {
+            let request = batched_request::Body::Kick(question.clone());
+            match self.shards.call_for_client(node, KICK, request).await {
+                Ok(call_response::Body::Kicked(kicked)) => Some(kicked.address),
+                Ok(_) => Some(String::new()),
+                // The process has exited, and its connections with it.
+                Err(error) if error.is_connection_refused() => Some(String::new()),
+                Err(_) => None,
+            }
+        };
+        self.takeovers.kicks.get(node).repeat(RETRY_DELAY, attempt).await
     }
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cluster_proto::{
-    AskQueueEnd, Empty, FlushProposals, NodeId, call_request, call_response, failed::Reason,
+    AskQueueEnd, Empty, FlushProposals, NodeId, batched_request, call_response, failed::Reason,
 };
 use tokio::time::timeout;
 use transport::Channel;
@@ -12,13 +12,17 @@ use transport::Channel;
 use super::slot::Slot;
 use super::{PAUSE, Shards};
 use crate::base::ProposeError;
-use crate::local::{Delivery, failed, retry};
+use crate::local::{Delivery, failed, leader_answer};
 
 /// Time limit for each step. Electing a new leader takes less.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const ASK: Delivery = Delivery {
     channel: Channel::Data,
     within: Duration::from_secs(1),
+};
+const FLUSH: Delivery = Delivery {
+    channel: Channel::Waiting,
+    within: STEP_TIMEOUT,
 };
 
 impl Shards {
@@ -40,17 +44,17 @@ impl Shards {
             let ask = AskQueueEnd {
                 client: client.to_owned(),
             };
-            if slot.led_here().is_some() {
+            let leader = self.leader_to_ask(slot)?;
+            if leader == self.local.id {
                 return accept(self.answer_queue_end(&ask));
             }
-            let body = call_request::Body::AskQueueEnd(ask);
-            self.local
-                .links
-                .ask_leader(slot.as_ref(), ASK, body, accept)
-                .await
-                .ok()
+            let request = batched_request::Body::AskQueueEnd(ask);
+            let answer = self.call_for_client(leader, ASK, request).await;
+            leader_answer(slot.as_ref(), leader, answer, accept).ok()
         };
-        retry(STEP_TIMEOUT, PAUSE, attempt).await
+        let retries = self.queue_end_retries.get(slot.id);
+        let end = timeout(STEP_TIMEOUT, retries.repeat(PAUSE, attempt)).await;
+        end.map_err(|_| ProposeError::NoQuorum)
     }
 
     /// Waits for a node's proposals. Those of a node that does not answer were not acknowledged.
@@ -58,14 +62,11 @@ impl Shards {
         let flush = FlushProposals {
             shard: slot.id.into(),
         };
-        match self.local.peers_for(node) {
-            Some(peers) => {
-                let body = call_request::Body::FlushProposals(flush);
-                drop(peers.call(node, Channel::Waiting, body, STEP_TIMEOUT).await);
-            }
-            None => {
-                self.answer_flush(flush).await;
-            }
+        if self.local.peers_for(node).is_some() {
+            let request = batched_request::Body::FlushProposals(flush);
+            drop(self.call_for_client(node, FLUSH, request).await);
+        } else {
+            self.answer_flush(flush).await;
         }
     }
 

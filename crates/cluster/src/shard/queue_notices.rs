@@ -11,7 +11,7 @@ use std::time::Duration;
 use cluster_proto::{NodeId, QueuesGrew, ShardId, call_request};
 use parking_lot::Mutex;
 use tokio::time::sleep;
-use transport::Channel;
+use transport::{Channel, PeerError, Peers};
 
 use super::slot::Slot;
 use super::{Shard, Shards};
@@ -22,6 +22,8 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Bytes of the client ids in one notice. Beyond that it is a notice for all sessions.
 const NAMED_BYTES_MAX: usize = 1 << 20;
+/// Sessions in one call. Its receiver wakes them at once.
+const CALL_SESSIONS_MAX: usize = 2048;
 
 /// The unsent notices, by receiver and shard. Each entry has a task that sends them.
 #[derive(Default)]
@@ -63,6 +65,24 @@ impl Notice {
         for client in lost.clients {
             self.add(Some(client), lost.term);
         }
+    }
+
+    /// Sends the notice in parts. After a failure it names the sessions that are left.
+    async fn send(&mut self, peers: &Peers, owner: NodeId, shard: ShardId) -> Result<(), PeerError> {
+        while !self.is_empty() {
+            let clients = self.clients.iter().take(CALL_SESSIONS_MAX);
+            let grew = call_request::Body::QueuesGrew(QueuesGrew {
+                shard: u32::from(shard),
+                clients: clients.map(ToString::to_string).collect(),
+                term: self.term,
+            });
+            peers.call(owner, Channel::Data, grew, NOTICE_TIMEOUT).await?;
+            self.is_for_all = false;
+            for _ in 0..self.clients.len().min(CALL_SESSIONS_MAX) {
+                self.clients.pop_first();
+            }
+        }
+        Ok(())
     }
 
     fn is_empty(&self) -> bool {
@@ -130,19 +150,10 @@ impl Shards {
 
     async fn send_notices(self: Arc<Self>, to: (NodeId, ShardId)) {
         let (owner, shard) = to;
-        while let Some(notice) = self.take_notice(to)
+        while let Some(mut notice) = self.take_notice(to)
             && let Some(peers) = &self.local.links.peers
         {
-            let grew = call_request::Body::QueuesGrew(QueuesGrew {
-                shard: u32::from(shard),
-                clients: notice.clients.iter().map(ToString::to_string).collect(),
-                term: notice.term,
-            });
-            if peers
-                .call(owner, Channel::Data, grew, NOTICE_TIMEOUT)
-                .await
-                .is_ok()
-            {
+            if notice.send(peers, owner, shard).await.is_ok() {
                 continue;
             }
             self.queue_notices

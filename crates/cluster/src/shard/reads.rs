@@ -5,18 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    Epoch, FetchQueue, Fetched, GroupMembership, LogIndex, NodeId, QueuedMessage, ReadIndex, ReadIndexAnswer,
-    ShardId, ShardVoters, call_request, call_response, failed::Reason,
+    GroupMembership, LogIndex, NodeId, ReadIndex, ReadIndexAnswer, ShardId, ShardVoters, call_request,
+    call_response, failed::Reason,
 };
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{Instant, sleep};
 use transport::Channel;
 
 use super::Shards;
 use super::machine::Shard;
-use super::retained::{answer_bytes, withhold};
 use super::slot::Slot;
-use crate::base::{Fetch, ProposeError, Queued};
+use crate::base::ProposeError;
 use crate::local::{Delivery, failed, retry};
 use crate::raft::{RaftGroup, group_of};
 
@@ -118,49 +116,9 @@ impl Shards {
             Err(failed(Reason::NoQuorum, None))
         }
     }
-
-    /// Answers the node that owns a session with a part of the session's queue, as the leader of
-    /// the shard.
-    pub(crate) async fn answer_fetch(self: &Arc<Self>, request: FetchQueue) -> call_response::Body {
-        let slot = self.slot_of_number(request.shard);
-        let Some(group) = slot.and_then(|slot| slot.led_here()) else {
-            return not_leader(slot);
-        };
-        let begun = Instant::now();
-        let term = group.term();
-        let mut is_sure = false;
-        loop {
-            let fetched = group.machine.fetch(
-                &request.client,
-                Epoch(request.epoch),
-                request.from_sequence,
-                request.messages_max as usize,
-                usize::try_from(request.bytes_max).unwrap_or(usize::MAX),
-            );
-            match fetched {
-                Fetch::Gone if is_sure => return call_response::Body::Fetched(Fetched::default()),
-                // A new leader may not have applied the owner's CONNECT yet.
-                Fetch::Gone => match group.read_index().await {
-                    Ok(index) => is_sure = group.wait_applied(index, REQUEST_TIMEOUT).await,
-                    Err(leader) => return failed(Reason::NotLeader, leader),
-                },
-                Fetch::Ready {
-                    messages,
-                    next_sequence,
-                } => {
-                    return call_response::Body::Fetched(Fetched {
-                        term,
-                        ..fetched_within(messages, next_sequence, &request)
-                    });
-                }
-                Fetch::Loading if begun.elapsed() > REQUEST_TIMEOUT => return failed(Reason::Busy, None),
-                Fetch::Loading => sleep(Duration::from_millis(5)).await,
-            }
-        }
-    }
 }
 
-fn not_leader(slot: Option<&Arc<Slot>>) -> call_response::Body {
+pub(super) fn not_leader(slot: Option<&Arc<Slot>>) -> call_response::Body {
     slot.map_or_else(
         || failed(Reason::NotLeader, None),
         |slot| slot.refusal(Reason::NotLeader),
@@ -208,34 +166,5 @@ async fn answer_for(slot: &Slot, with_membership: bool) -> call_response::Body {
             is_changing: members.is_joint,
         }),
         Err(leader) => failed(Reason::NotLeader, leader),
-    }
-}
-
-/// The answer with the messages that its receiver has memory for.
-fn fetched_within(mut messages: Vec<Queued>, end: u64, request: &FetchQueue) -> Fetched {
-    let size = |queued: &Queued| answer_bytes(&queued.publication);
-    let all: usize = messages.iter().map(size).sum();
-    let is_cut = withhold(&mut messages, size, request.reserved_bytes, usize::MAX) > 0;
-    let after_last = messages
-        .last()
-        .map_or(request.from_sequence, |last| last.sequence + 1);
-    Fetched {
-        owned: true,
-        next_sequence: if is_cut { after_last } else { end },
-        withheld_bytes: (all - messages.iter().map(size).sum::<usize>()) as u64,
-        messages: messages.into_iter().map(to_proto).collect(),
-        term: 0,
-    }
-}
-
-fn to_proto(queued: Queued) -> QueuedMessage {
-    QueuedMessage {
-        sequence: queued.sequence,
-        publication: Some(queued.publication.as_ref().clone()),
-        qos: u32::from(queued.qos),
-        retain: queued.retain,
-        subscription_ids: queued.subscription_ids,
-        received: queued.received,
-        from_share: queued.from_share,
     }
 }

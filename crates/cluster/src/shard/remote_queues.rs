@@ -2,38 +2,45 @@
 //! are read from the shard's leader, which sends a notice when they grow (`queue_notices`).
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cluster_proto::{Epoch, FetchQueue, Fetched, NodeId, QueuesGrew, call_request, call_response};
+use cluster_proto::{Epoch, FetchQueue, NodeId, QueuesGrew, ShardId};
+use cluster_state::shard_of;
+use futures_util::future::join_all;
 use memory::SESSION_READ_BYTES;
 use parking_lot::Mutex;
-use prost::Message;
+use tokio::sync::Notify;
 use tokio::time::sleep;
-use transport::Channel;
 
-use super::retained::answer_bytes;
+use super::Shards;
+use super::fetch_calls::{FetchLine, QueuePart, is_large};
 use super::slot::Slot;
-use super::{Bodies, Shards};
-use crate::base::{Fetch, Queued, SessionWaker};
-use crate::local::Delivery;
+use crate::base::{Fetch, SessionWaker};
 
-const FETCH: Delivery = Delivery {
-    channel: Channel::Data,
-    within: Duration::from_secs(3),
-};
 /// Pause after a request without an answer.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Pause between two reads while this node's new replica catches up. The leader sends no notices to
 /// a member of the group.
 const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The connected sessions without a replica here, by client id.
+/// The connected sessions without a replica here, by shard.
+pub(crate) struct RemoteQueues(Vec<ShardReaders>);
+
 #[derive(Default)]
-pub(crate) struct RemoteQueues {
+struct ShardReaders {
     sessions: Mutex<BTreeMap<String, RemoteReader>>,
+    small_fetches: Mutex<FetchLine>,
+    /// These wait for memory, which must not hold up the small ones.
+    large_fetches: Mutex<FetchLine>,
+    new_leader: Notify,
+    /// Held while all queues are checked.
+    checking: tokio::sync::Mutex<()>,
+    /// A task waits for `checking`.
+    is_check_due: AtomicBool,
 }
 
 /// A connection that reads its session's queue from the shard's leader.
@@ -51,10 +58,26 @@ enum FetchState {
     Idle,
     Asked,
     /// Messages from this sequence number on.
-    Answered(u64, Fetch),
+    Answered(u64, QueuePart),
+    /// The last answer has reached the end of the queue, which spares one request from there.
+    ReachedEnd(u64),
+    /// The connection has found nothing from this sequence number on, and waits to be woken.
+    Drained(u64),
 }
 
 impl RemoteQueues {
+    pub(super) fn new(shards: usize) -> Self {
+        Self((0..shards).map(|_| ShardReaders::default()).collect())
+    }
+
+    fn of_shard(&self, shard: ShardId) -> &ShardReaders {
+        &self.0[usize::from(shard)]
+    }
+
+    fn of_client(&self, client: &str) -> &ShardReaders {
+        self.of_shard(ShardId(shard_of(client, self.0.len() as u16)))
+    }
+
     pub(crate) fn attach(&self, client: &str, epoch: Epoch, waker: Arc<dyn SessionWaker>) {
         let session = RemoteReader {
             epoch,
@@ -63,11 +86,14 @@ impl RemoteQueues {
             expected_bytes: 0,
             has_grown: false,
         };
-        self.sessions.lock().insert(client.to_owned(), session);
+        self.of_client(client)
+            .sessions
+            .lock()
+            .insert(client.to_owned(), session);
     }
 
     pub(crate) fn detach(&self, client: &str, epoch: Epoch) {
-        let mut sessions = self.sessions.lock();
+        let mut sessions = self.of_client(client).sessions.lock();
         if sessions.get(client).is_some_and(|session| session.epoch == epoch) {
             sessions.remove(client);
         }
@@ -75,20 +101,35 @@ impl RemoteQueues {
 
     /// Whether the connection with this epoch reads its queue from the shard's leader.
     pub(crate) fn has(&self, client: &str, epoch: Epoch) -> bool {
-        let sessions = self.sessions.lock();
-        sessions.get(client).is_some_and(|session| session.epoch == epoch)
+        self.of_client(client).with(client, epoch, |_| ()).is_some()
     }
 
     /// The connections of a shard's sessions, for a replica that has just started here.
-    pub(crate) fn wakers(
-        &self,
-        of_shard: impl Fn(&str) -> bool,
-    ) -> Vec<(Arc<str>, Epoch, Arc<dyn SessionWaker>)> {
-        let sessions = self.sessions.lock();
-        let of_shard = sessions.iter().filter(|(client, _)| of_shard(client));
-        of_shard
+    pub(crate) fn wakers(&self, shard: ShardId) -> Vec<(Arc<str>, Epoch, Arc<dyn SessionWaker>)> {
+        let sessions = self.of_shard(shard).sessions.lock();
+        sessions
+            .iter()
             .map(|(client, session)| (client.as_str().into(), session.epoch, session.waker.clone()))
             .collect()
+    }
+}
+
+impl ShardReaders {
+    /// Runs `change` on the connection with this epoch, if it is still there.
+    fn with<T>(&self, client: &str, epoch: Epoch, change: impl FnOnce(&mut RemoteReader) -> T) -> Option<T> {
+        let mut sessions = self.sessions.lock();
+        sessions
+            .get_mut(client)
+            .filter(|session| session.epoch == epoch)
+            .map(change)
+    }
+
+    fn line(&self, is_large: bool) -> &Mutex<FetchLine> {
+        if is_large {
+            &self.large_fetches
+        } else {
+            &self.small_fetches
+        }
     }
 
     fn wake(&self, client: &str) {
@@ -100,13 +141,37 @@ impl RemoteQueues {
         waker.into_iter().for_each(|waker| waker.queue_grew());
     }
 
-    /// Wakes the sessions whose client ids `is_chosen` accepts.
-    fn wake_some(&self, is_chosen: impl Fn(&str) -> bool) {
+    /// Visits up to `count` sessions after `cursor`, and moves it. Returns a fetch without room for
+    /// messages for each drained session, and wakes the others. `None`: no session is left.
+    fn next_probes(
+        &self,
+        shard: ShardId,
+        cursor: &mut Bound<String>,
+        count: usize,
+    ) -> Option<Vec<FetchQueue>> {
+        let mut probes = Vec::new();
+        let mut wakers = Vec::new();
+        let mut last = None;
         let mut sessions = self.sessions.lock();
-        let chosen = sessions.iter_mut().filter(|(client, _)| is_chosen(client));
-        let wakers: Vec<_> = chosen.map(|(_, session)| session.note_growth()).collect();
+        for (client, session) in sessions.range_mut((cursor.clone(), Bound::Unbounded)).take(count) {
+            last = Some(client);
+            match session.reading {
+                FetchState::Drained(from_sequence) => probes.push(FetchQueue {
+                    shard: shard.into(),
+                    client: client.clone(),
+                    epoch: session.epoch.0,
+                    from_sequence,
+                    messages_max: 1,
+                    bytes_max: 1,
+                    reserved_bytes: 1,
+                }),
+                _ => wakers.push(session.note_growth()),
+            }
+        }
+        *cursor = Bound::Excluded(last?.clone());
         drop(sessions);
         wakers.into_iter().for_each(|waker| waker.queue_grew());
+        Some(probes)
     }
 }
 
@@ -115,24 +180,101 @@ impl RemoteReader {
         self.has_grown = true;
         self.waker.clone()
     }
+
+    /// The known result of a fetch. `None`: the caller has to ask the leader.
+    fn take_answer(&mut self, from: u64) -> Option<Fetch> {
+        match std::mem::replace(&mut self.reading, FetchState::Asked) {
+            FetchState::Asked => Some(Fetch::Loading),
+            FetchState::Answered(start, part) if start == from && !part.has_no_messages() => {
+                self.reading = match part.fetched {
+                    Fetch::Ready { next_sequence, .. } if part.is_last => {
+                        FetchState::ReachedEnd(next_sequence)
+                    }
+                    _ => FetchState::Idle,
+                };
+                Some(part.fetched)
+            }
+            FetchState::Answered(start, part) if start == from && part.is_empty() && !self.has_grown => {
+                self.reading = FetchState::Drained(from);
+                Some(part.fetched)
+            }
+            FetchState::ReachedEnd(end) if end == from && !self.has_grown => {
+                self.reading = FetchState::Drained(from);
+                self.expected_bytes = 0;
+                Some(Fetch::Ready {
+                    messages: Vec::new(),
+                    next_sequence: end,
+                })
+            }
+            _ => {
+                self.has_grown = false;
+                None
+            }
+        }
+    }
 }
 
 impl Shards {
     /// Wakes sessions whose queues have grown, as reported by the leader of their shard.
-    pub(crate) fn queues_grew(&self, leader: NodeId, grew: &QueuesGrew) {
+    pub(crate) fn queues_grew(self: &Arc<Self>, leader: NodeId, grew: &QueuesGrew) {
         let Some(slot) = self.slot_of_number(grew.shard) else {
             return;
         };
+        let readers = self.remote_queues.of_shard(slot.id);
         if slot.noticed_term.fetch_max(grew.term, Ordering::Relaxed) < grew.term {
             slot.learn_leader(Some(leader));
+            readers.new_leader.notify_waiters();
         }
-        if grew.clients.is_empty() {
-            self.remote_queues
-                .wake_some(|client| self.shard_of_client(client) == slot.id);
+        if grew.clients.is_empty() && !readers.is_check_due.swap(true, Ordering::SeqCst) {
+            self.spawn_until_stop(self.clone().check_all_queues(slot.clone()));
         }
-        grew.clients
-            .iter()
-            .for_each(|client| self.remote_queues.wake(client));
+        grew.clients.iter().for_each(|client| readers.wake(client));
+    }
+
+    fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.local.lifecycle.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// Checks the queues of a shard page by page. Connections with nothing to read stay asleep.
+    async fn check_all_queues(self: Arc<Self>, slot: Arc<Slot>) {
+        let readers = self.remote_queues.of_shard(slot.id);
+        let _checking = readers.checking.lock().await;
+        readers.is_check_due.store(false, Ordering::SeqCst);
+        let limits = self.fetch_limits();
+        let mut cursor = Bound::Unbounded;
+        while let Some(probes) =
+            readers.next_probes(slot.id, &mut cursor, limits.calls_max * limits.sessions_max)
+        {
+            join_all(
+                probes
+                    .chunks(limits.sessions_max)
+                    .map(|batch| self.check_queues(&slot, batch)),
+            )
+            .await;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Wakes these sessions, unless the leader confirms that they have nothing to read.
+    async fn check_queues(&self, slot: &Slot, probes: &[FetchQueue]) {
+        let parts = self.ask_queues(slot, probes).await.unwrap_or_default();
+        for (index, probe) in probes.iter().enumerate() {
+            if !parts.get(index).is_some_and(QueuePart::is_empty) {
+                self.remote_queues.of_shard(slot.id).wake(&probe.client);
+            }
+        }
+    }
+
+    /// Makes the next fetch of a session ask the leader, even if the last one reached the end of the
+    /// queue. For a connection that adds to its own queue: the notice may come after the response.
+    pub fn forget_queue_end(&self, client: &str, epoch: Epoch) {
+        self.remote_queues
+            .of_client(client)
+            .with(client, epoch, |session| {
+                if let FetchState::ReachedEnd(_) = session.reading {
+                    session.reading = FetchState::Idle;
+                }
+            });
     }
 
     /// Frees the bodies that were read in vain, until the node stops.
@@ -147,117 +289,100 @@ impl Shards {
 
     /// The part of a queue that `Shards::fetch` returns. Asks the shard's leader in the background
     /// if there is no answer yet.
-    pub(crate) fn fetch_remote(self: &Arc<Self>, slot: &Arc<Slot>, request: FetchQueue) -> Fetch {
-        let mut sessions = self.remote_queues.sessions.lock();
-        let Some(session) = sessions
-            .get_mut(&request.client)
-            .filter(|session| session.epoch == Epoch(request.epoch))
-        else {
-            return Fetch::Gone;
-        };
-        let has_grown = session.has_grown;
-        // After other answers the connection asks again by itself.
-        let is_outdated = |fetched: &Fetch| {
-            has_grown && matches!(fetched, Fetch::Ready { messages, .. } if messages.is_empty())
-        };
-        match std::mem::replace(&mut session.reading, FetchState::Asked) {
-            FetchState::Asked => Fetch::Loading,
-            FetchState::Answered(from, fetched)
-                if from == request.from_sequence && !is_outdated(&fetched) =>
-            {
-                session.reading = FetchState::Idle;
-                fetched
-            }
-            FetchState::Idle | FetchState::Answered(..) => {
-                let request = FetchQueue {
-                    reserved_bytes: session.expected_bytes.max(SESSION_READ_BYTES) as u64,
-                    ..request
-                };
-                session.has_grown = false;
-                drop(sessions);
-                tokio::spawn(self.clone().ask_queue(slot.clone(), request));
-                Fetch::Loading
-            }
+    pub(crate) fn fetch_remote(self: &Arc<Self>, slot: &Arc<Slot>, mut request: FetchQueue) -> Fetch {
+        let readers = self.remote_queues.of_shard(slot.id);
+        let known = readers.with(&request.client, Epoch(request.epoch), |session| {
+            request.reserved_bytes = session.expected_bytes.max(SESSION_READ_BYTES) as u64;
+            session.take_answer(request.from_sequence)
+        });
+        if let Some(fetched) = known.unwrap_or(Some(Fetch::Gone)) {
+            return fetched;
         }
+        let is_large = is_large(&request);
+        let limits = self.fetch_limits();
+        if readers.line(is_large).lock().add(request, limits) {
+            self.spawn_until_stop(self.clone().send_fetches(slot.clone(), is_large));
+        }
+        Fetch::Loading
     }
 
-    async fn ask_queue(self: Arc<Self>, slot: Arc<Slot>, request: FetchQueue) {
-        let (client, epoch, from) = (request.client.clone(), request.epoch, request.from_sequence);
-        let accept = |answer| match answer {
-            // A leader that was replaced without knowing it lacks the latest messages.
-            call_response::Body::Fetched(fetched) => {
-                let is_replaced = (1..slot.noticed_term.load(Ordering::Relaxed)).contains(&fetched.term);
-                (!is_replaced).then_some(fetched)
-            }
-            _ => None,
-        };
-        let reserved = self.context.bodies.reserve(request.reserved_bytes as usize).await;
-        let body = call_request::Body::FetchQueue(request);
-        let answer = self
-            .local
-            .links
-            .ask_leader(slot.as_ref(), FETCH, body, accept)
-            .await;
-        let is_answered = answer.is_ok();
-        let expected_bytes = answer.as_ref().map_or(0, expected_after);
-        let is_empty = answer.as_ref().is_ok_and(|fetched| fetched.messages.is_empty());
-        // An empty answer is kept, too: the next notice asks again.
-        let reading = match answer {
-            Ok(fetched) if !fetched.messages.is_empty() || fetched.withheld_bytes == 0 => {
-                FetchState::Answered(from, ready(&self.context.bodies, fetched))
-            }
-            _ => FetchState::Idle,
-        };
-        drop(reserved);
-        let waker = {
-            let mut sessions = self.remote_queues.sessions.lock();
-            let Some(session) = sessions
-                .get_mut(&client)
-                .filter(|session| session.epoch == Epoch(epoch))
+    /// Sends the fetches of a line until none is left.
+    async fn send_fetches(self: Arc<Self>, slot: Arc<Slot>, is_large: bool) {
+        let readers = self.remote_queues.of_shard(slot.id);
+        let mut deferred = Vec::new();
+        loop {
+            let limits = self.fetch_limits();
+            let Some(batch) = readers
+                .line(is_large)
+                .lock()
+                .take(std::mem::take(&mut deferred), limits)
             else {
                 return;
             };
-            session.reading = reading;
-            session.expected_bytes = expected_bytes;
-            session.waker.clone()
-        };
-        if !is_answered {
-            sleep(RETRY_DELAY).await;
-        }
-        waker.queue_grew();
-        if is_empty && (slot.replica().is_some() || self.meta.placement(slot.id).contains(&self.local.id)) {
-            sleep(CATCH_UP_DELAY).await;
-            self.remote_queues.wake(&client);
+            let asking = async {
+                let parts = self.ask_queues(&slot, &batch).await;
+                if parts.is_none() && slot.led_here().is_none() {
+                    sleep(RETRY_DELAY).await;
+                }
+                parts
+            };
+            let parts = tokio::select! {
+                biased;
+                parts = asking => parts,
+                () = readers.new_leader.notified() => None,
+            };
+            if let Some(parts) = parts {
+                deferred = self.hand_over(&slot, batch, parts);
+                continue;
+            }
+            // The connections fetch again, perhaps from a replica that has started here meanwhile.
+            for request in batch {
+                readers.with(&request.client, Epoch(request.epoch), |session| {
+                    session.reading = FetchState::Idle
+                });
+                readers.wake(&request.client);
+            }
         }
     }
-}
 
-/// The size of all messages that the leader had for an answer. The next one is likely to be as
-/// large.
-fn expected_after(fetched: &Fetched) -> usize {
-    let sent = fetched
-        .messages
-        .iter()
-        .filter_map(|message| message.publication.as_ref());
-    sent.map(answer_bytes).sum::<usize>() + fetched.withheld_bytes as usize
-}
-
-fn ready(bodies: &Bodies, fetched: Fetched) -> Fetch {
-    if !fetched.owned {
-        return Fetch::Gone;
+    /// Gives the sessions their answers, and wakes them. Returns the deferred fetches.
+    fn hand_over(
+        self: &Arc<Self>,
+        slot: &Slot,
+        batch: Vec<FetchQueue>,
+        parts: Vec<QueuePart>,
+    ) -> Vec<FetchQueue> {
+        let readers = self.remote_queues.of_shard(slot.id);
+        let is_catching_up =
+            slot.replica().is_some() || self.meta.placement(slot.id).contains(&self.local.id);
+        let mut deferred = Vec::new();
+        let mut polling = Vec::new();
+        for (request, mut part) in batch.into_iter().zip(parts) {
+            if let Fetch::Loading = part.fetched {
+                deferred.push(request);
+                continue;
+            }
+            // Without notices, the end of a queue is out of date at once.
+            part.is_last &= !is_catching_up;
+            if is_catching_up && part.is_empty() {
+                polling.push(request.client.clone());
+            }
+            let waker = readers.with(&request.client, Epoch(request.epoch), |session| {
+                session.expected_bytes = part.available_bytes;
+                session.reading = FetchState::Answered(request.from_sequence, part);
+                session.waker.clone()
+            });
+            waker.into_iter().for_each(|waker| waker.queue_grew());
+        }
+        if !polling.is_empty() {
+            self.spawn_until_stop(self.clone().wake_later(slot.id, polling));
+        }
+        deferred
     }
-    let buffer_bytes = fetched.encoded_len();
-    let messages = fetched.messages.into_iter().map(|message| Queued {
-        sequence: message.sequence,
-        publication: bodies.adopt(message.publication.unwrap_or_default(), buffer_bytes),
-        qos: message.qos as u8,
-        retain: message.retain,
-        subscription_ids: message.subscription_ids,
-        received: message.received,
-        from_share: message.from_share,
-    });
-    Fetch::Ready {
-        messages: messages.collect(),
-        next_sequence: fetched.next_sequence,
+
+    async fn wake_later(self: Arc<Self>, shard: ShardId, clients: Vec<String>) {
+        sleep(CATCH_UP_DELAY).await;
+        let readers = self.remote_queues.of_shard(shard);
+        clients.iter().for_each(|client| readers.wake(client));
     }
 }

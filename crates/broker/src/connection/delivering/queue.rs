@@ -96,6 +96,9 @@ impl Delivering {
         let messages_max = client.session.send_quota().min(FETCH_MESSAGES).min(messages);
         let bytes_max = FETCH_BYTES.min(bytes);
         let handle = &client.handle;
+        if self.awaits_copies() {
+            handle.shards().forget_queue_end(client.id(), handle.epoch);
+        }
         handle.shards().fetch(
             client.id(),
             handle.epoch,

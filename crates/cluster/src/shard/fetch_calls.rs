@@ -1,0 +1,192 @@
+//! Calls that read queues from a shard's leader. A fetch is sent at once if a call is free.
+//! Otherwise it shares the next call with the other fetches that have waited.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cluster_proto::{FetchQueue, FetchQueues, Fetched, Publication, call_request, call_response};
+use memory::SESSION_READ_BYTES;
+use prost::Message;
+use transport::Channel;
+
+use super::fetch_answers::ANSWER_BYTES_FULL;
+use super::retained::answer_bytes;
+use super::slot::Slot;
+use super::{Bodies, Shards};
+use crate::base::{Fetch, Queued, protocol};
+use crate::local::Delivery;
+
+const FETCH: Delivery = Delivery {
+    channel: Channel::Data,
+    within: Duration::from_secs(3),
+};
+
+/// Bounds for the calls of one `FetchLine`.
+#[derive(Clone, Copy)]
+pub(super) struct FetchLimits {
+    pub(super) calls_max: usize,
+    /// Sessions in one call.
+    pub(super) sessions_max: usize,
+}
+
+const BATCHES: FetchLimits = FetchLimits {
+    calls_max: 4,
+    sessions_max: 256,
+};
+const SINGLE_CALLS: FetchLimits = FetchLimits {
+    calls_max: 64,
+    sessions_max: 1,
+};
+
+/// Fetches that wait for a call. A connection has at most one.
+#[derive(Default)]
+pub(super) struct FetchLine {
+    waiting: VecDeque<FetchQueue>,
+    senders: usize,
+}
+
+impl FetchLine {
+    /// Adds a fetch. True: the caller has to send batches until `take` returns none.
+    pub(super) fn add(&mut self, request: FetchQueue, limits: FetchLimits) -> bool {
+        self.waiting.push_back(request);
+        let is_free = self.senders < limits.calls_max;
+        self.senders += usize::from(is_free);
+        is_free
+    }
+
+    /// The next batch. The `deferred` fetches of the last one go to the end of the line.
+    pub(super) fn take(&mut self, deferred: Vec<FetchQueue>, limits: FetchLimits) -> Option<Vec<FetchQueue>> {
+        self.waiting.extend(deferred);
+        let count = self.waiting.len().min(limits.sessions_max);
+        if count == 0 {
+            self.senders -= 1;
+            self.waiting.shrink_to(limits.sessions_max);
+            return None;
+        }
+        Some(self.waiting.drain(..count).collect())
+    }
+}
+
+/// The leader's answer for one session.
+pub(super) struct QueuePart {
+    /// `Loading`: the leader has deferred the fetch.
+    pub(super) fetched: Fetch,
+    /// The size of all messages that the leader had, sent or withheld.
+    pub(super) available_bytes: usize,
+    /// The queue has no further messages.
+    pub(super) is_last: bool,
+}
+
+impl QueuePart {
+    pub(super) fn has_no_messages(&self) -> bool {
+        matches!(&self.fetched, Fetch::Ready { messages, .. } if messages.is_empty())
+    }
+
+    /// Whether the session has nothing to read.
+    pub(super) fn is_empty(&self) -> bool {
+        self.has_no_messages() && self.available_bytes == 0
+    }
+}
+
+/// Whether a fetch has to wait for memory.
+pub(super) fn is_large(request: &FetchQueue) -> bool {
+    request.reserved_bytes > SESSION_READ_BYTES as u64
+}
+
+impl Shards {
+    pub(super) fn fetch_limits(&self) -> FetchLimits {
+        if self.meta.uses_protocol(protocol::BATCHED_FETCHES) {
+            BATCHES
+        } else {
+            SINGLE_CALLS
+        }
+    }
+
+    /// Reads queues with one call. `None`: the leader has not answered.
+    pub(super) async fn ask_queues(&self, slot: &Slot, requests: &[FetchQueue]) -> Option<Vec<QueuePart>> {
+        let bodies = &self.context.bodies;
+        // Held until the bodies count by themselves.
+        let _reserved = bodies.reserve(bytes_to_reserve(requests)).await;
+        let body = if self.meta.uses_protocol(protocol::BATCHED_FETCHES) {
+            call_request::Body::FetchQueues(FetchQueues {
+                queues: requests.to_vec(),
+            })
+        } else {
+            call_request::Body::FetchQueue(requests.first()?.clone())
+        };
+        let accept = |answer| {
+            let queues = match answer {
+                call_response::Body::Fetched(fetched) => vec![fetched],
+                call_response::Body::FetchedQueues(fetched) => fetched.queues,
+                _ => return None,
+            };
+            // A leader that was replaced without knowing it lacks the latest messages.
+            let ended_terms = 1..slot.noticed_term.load(Ordering::Relaxed);
+            let is_replaced = queues.iter().any(|queue| ended_terms.contains(&queue.term));
+            (!is_replaced && queues.len() == requests.len()).then_some(queues)
+        };
+        let queues = self
+            .local
+            .links
+            .ask_leader(slot, FETCH, body, accept)
+            .await
+            .ok()?;
+        let buffer_bytes = queues.iter().map(Message::encoded_len).sum();
+        let mut earlier = Vec::new();
+        queues
+            .into_iter()
+            .map(|queue| part_of(queue, bodies, buffer_bytes, &mut earlier))
+            .collect()
+    }
+}
+
+/// The largest possible answer to the large fetches.
+fn bytes_to_reserve(requests: &[FetchQueue]) -> usize {
+    let large = requests.iter().filter(|request| is_large(request));
+    let sizes = large.map(|request| request.reserved_bytes as usize);
+    let largest = sizes.clone().max().unwrap_or(0);
+    sizes.sum::<usize>().min(ANSWER_BYTES_FULL + largest)
+}
+
+/// Decodes one queue of an answer. `earlier` collects the answer's bodies. `None`: one is missing.
+fn part_of(
+    queue: Fetched,
+    bodies: &Bodies,
+    buffer_bytes: usize,
+    earlier: &mut Vec<Arc<Publication>>,
+) -> Option<QueuePart> {
+    let mut available_bytes = queue.withheld_bytes as usize;
+    let mut messages = Vec::with_capacity(queue.messages.len());
+    for message in queue.messages {
+        let index = message.same_as.map_or(earlier.len(), |index| index as usize);
+        earlier.extend(message.publication.map(|body| bodies.adopt(body, buffer_bytes)));
+        let publication = earlier.get(index)?.clone();
+        available_bytes += answer_bytes(&publication);
+        messages.push(Queued {
+            sequence: message.sequence,
+            publication,
+            qos: message.qos as u8,
+            retain: message.retain,
+            subscription_ids: message.subscription_ids,
+            received: message.received,
+            from_share: message.from_share,
+        });
+    }
+    let fetched = if queue.is_deferred {
+        Fetch::Loading
+    } else if queue.owned {
+        Fetch::Ready {
+            messages,
+            next_sequence: queue.next_sequence,
+        }
+    } else {
+        Fetch::Gone
+    };
+    Some(QueuePart {
+        fetched,
+        available_bytes,
+        is_last: queue.is_last,
+    })
+}
