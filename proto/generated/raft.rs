@@ -116,6 +116,22 @@ pub struct SegmentList {
     #[prost(message, repeated, tag = "1")]
     pub segments: ::prost::alloc::vec::Vec<SegmentLength>,
 }
+/// The runs with the short records of a store, the oldest first. Since layout 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RunList {
+    #[prost(message, repeated, tag = "1")]
+    pub runs: ::prost::alloc::vec::Vec<Run>,
+}
+/// The size of a run of sorted records.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Run {
+    #[prost(uint32, tag = "1")]
+    pub blocks: u32,
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
 /// The last log entry that a checkpoint includes, and the membership at that point.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Applied {

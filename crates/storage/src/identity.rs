@@ -12,8 +12,17 @@ use parking_lot::Mutex;
 use crate::files::{Lock, Mount, failed};
 use crate::{Files, StorageError};
 
-/// The latest layout of the data directory. Layout 3 has segment files.
-pub const LAYOUT: u64 = 3;
+/// The later layouts of the data directory, named after what they add.
+#[derive(Clone, Copy, Debug)]
+pub enum Layout {
+    /// Message bodies and long records in segment files.
+    Segments = 3,
+    /// Short records in sorted runs.
+    Runs = 4,
+}
+
+/// The latest layout of the data directory.
+pub const LAYOUT: u64 = Layout::Runs as u64;
 /// The layout with message bodies in the state store. A directory has it until its cluster's
 /// protocol is raised, so that a node can go back to an older version.
 const FIRST_LAYOUT: u64 = 2;
@@ -76,10 +85,10 @@ impl DataDir {
         &self.files
     }
 
-    /// Marks the directory as one of the latest layout. The change is durable when this returns.
-    pub(crate) fn raise_layout(&self) -> Result<Identity, StorageError> {
+    /// Marks the directory as one of a later layout. The change is durable when this returns.
+    pub(crate) fn raise_layout(&self, layout: Layout) -> Result<Identity, StorageError> {
         self.change(None, |identity| {
-            identity.layout = LAYOUT;
+            identity.layout = identity.layout.max(layout as u64);
             Ok(())
         })
     }
@@ -363,7 +372,7 @@ mod tests {
 
     #[test]
     fn data_of_an_older_or_a_newer_layout_is_refused_and_left_as_it_is() {
-        for (layout, found) in [("", 1), ("layout = 4\n", 4)] {
+        for (layout, found) in [("", 1), ("layout = 5\n", 5)] {
             let dir = tempfile::tempdir().unwrap();
             let text = format!("{layout}node = 00000000000000ab\nshards = 16\nincarnation = 7\n");
             let path = dir.path().join("IDENTITY");
@@ -374,7 +383,7 @@ mod tests {
             assert!(
                 refused
                     .to_string()
-                    .contains(&format!("has layout {found} and this version reads layout 3"))
+                    .contains(&format!("has layout {found} and this version reads layout 4"))
             );
             assert_eq!(std::fs::read_to_string(path).unwrap(), text);
         }

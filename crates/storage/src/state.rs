@@ -1,17 +1,19 @@
 //! Checkpoints of state machines in a `Kv`. No value there is large: long records go to segment
-//! files, or are split if the store has none.
+//! files, or are split if the store has none. A store with segments packs its short records.
 
 mod journal;
 mod long_values;
+mod runs;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use long_values::LongValues;
+use runs::{PACKED_BYTES_MAX, Runs};
 
 use crate::types::Write;
 use crate::types::bodies_tree;
-use crate::{GroupId, Kv, SegmentDir, SegmentKey, Segments, SharedKv, StorageError};
+use crate::{GroupId, Kv, Layout, SegmentDir, SegmentKey, Segments, SharedKv, StorageError};
 
 /// A record's key and its new value, or `None` to remove it.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
@@ -33,6 +35,8 @@ const IN_SEGMENT: u8 = 2;
 /// The most writes in one batch. The store keeps all replaced pages in memory until a batch is
 /// written.
 const WRITES_PER_BATCH: usize = 1024;
+/// Merging runs may take this part of the free disk space.
+const FREE_PART_TO_MERGE: u64 = 4;
 
 /// The records of one group, as of its last checkpoint. They are read on demand.
 pub struct StateStore {
@@ -74,8 +78,15 @@ impl StateStore {
         Ok(store)
     }
 
-    /// A record's value.
+    /// A record's value. Finding a packed one may take as long as a scan.
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        match self.get_unpacked(key)? {
+            Some(value) => Ok(Some(value)),
+            None => Runs::open(&|key| self.get_unpacked(key))?.get(key),
+        }
+    }
+
+    fn get_unpacked(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         let head = self.kv.get(self.tree, key)?;
         head.map(|head| self.value(key, &head)).transpose()
     }
@@ -97,9 +108,30 @@ impl StateStore {
 
     /// Visits the records whose key starts with the prefix, in order.
     pub fn scan(&self, prefix: &[u8], visit: VisitRecord<'_>) -> Result<(), StorageError> {
+        let read = |key: &[u8]| self.get_unpacked(key);
+        let mut packed = Runs::open(&read)?.all().peekable();
+        let mut visit_packed = |before: &[u8], visit: VisitRecord<'_>| {
+            while let Some(record) = packed.next_if(|next| !matches!(next, Ok((key, _)) if **key >= *before))
+            {
+                if let (key, Some(value)) = record?
+                    && key.starts_with(prefix)
+                {
+                    visit(&key, value)?;
+                }
+            }
+            Ok(())
+        };
+        self.scan_unpacked(prefix, &mut |key, value| {
+            visit_packed(key, visit)?;
+            visit(key, value)
+        })?;
+        visit_packed(&[runs::PREFIX], visit)
+    }
+
+    fn scan_unpacked(&self, prefix: &[u8], visit: VisitRecord<'_>) -> Result<(), StorageError> {
         let mut failed = None;
         self.kv.range(self.tree, prefix, &mut |key, value| {
-            if key.first() >= Some(&long_values::PREFIX) {
+            if key.first() >= Some(&runs::PREFIX) {
                 return ControlFlow::Break(());
             }
             let visited = self.value(key, value).and_then(|value| visit(key, value));
@@ -118,14 +150,36 @@ impl StateStore {
     pub fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> Result<(), StorageError> {
         let mut writes = Vec::new();
         let mut records = Vec::new();
-        for (key, value) in BTreeMap::from_iter(changes) {
-            self.remove_pieces(&key, &mut writes)?;
-            match value {
-                None => writes.push((key, None)),
-                Some(value) => records.push((key, value)),
-            }
+        let changes = BTreeMap::from_iter(changes);
+        for (key, value) in self.pack(changes, &|key| self.get_unpacked(key))? {
+            self.remove_unpacked(&key, &mut writes)?;
+            records.extend(value.map(|value| (key, value)));
         }
         self.write_records(writes, records)
+    }
+
+    /// Moves short values into a new run, if the layout has runs. Returns the changes of unpacked
+    /// records, in order. Each changed key loses its value in the place that does not get the new one.
+    fn pack(
+        &self,
+        changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+        read: runs::Read<'_>,
+    ) -> Result<Vec<Change>, StorageError> {
+        let mut unpacked: Vec<Change> = changes.into_iter().collect();
+        let directory = self.long.as_ref().map(LongValues::directory);
+        let Some(directory) = directory.filter(|directory| directory.has_layout(Layout::Runs)) else {
+            return Ok(unpacked);
+        };
+        let take_short = |(key, value): &mut Change| {
+            (
+                key.clone(),
+                value.take_if(|value| value.len() <= PACKED_BYTES_MAX),
+            )
+        };
+        let packed: Vec<Change> = unpacked.iter_mut().map(take_short).collect();
+        let room = directory.space()?.free_bytes / FREE_PART_TO_MERGE;
+        unpacked.extend(Runs::open(read)?.add(&packed, room)?);
+        Ok(unpacked)
     }
 
     /// Makes all checkpoints durable, and gives up the segments that they no longer name.
@@ -175,10 +229,13 @@ impl StateStore {
         self.apply(changes)
     }
 
-    /// Adds the removal of everything that a record has outside its first piece.
-    fn remove_pieces(&mut self, key: &[u8], writes: &mut Vec<Write>) -> Result<(), StorageError> {
-        let head = self.kv.get(self.tree, key)?;
-        match (head.as_deref().and_then(<[u8]>::split_first), &mut self.long) {
+    /// Adds the removal of an unpacked record with all its pieces, if it exists.
+    fn remove_unpacked(&mut self, key: &[u8], writes: &mut Vec<Write>) -> Result<(), StorageError> {
+        let Some(head) = self.kv.get(self.tree, key)? else {
+            return Ok(());
+        };
+        writes.push((key.to_vec(), None));
+        match (head.split_first(), &mut self.long) {
             (Some((&CUT, rest)), _) => {
                 let count = rest.first_chunk().map_or(0, |count| u32::from_be_bytes(*count));
                 writes.extend((0..count).map(|number| (continuation_key(key, number), None)));
@@ -235,7 +292,10 @@ impl StateStore {
         if let Some(long) = &mut self.long {
             long.remove_all();
         }
-        self.write_records(writes, records.into_iter().collect())
+        let changes = records.into_iter().map(|(key, value)| (key, Some(value)));
+        let unpacked = self.pack(changes.collect(), &|_| Ok(None))?.into_iter();
+        let records = unpacked.filter_map(|(key, value)| Some((key, value?)));
+        self.write_records(writes, records.collect())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use storage::{GroupId, RaftLog};
+use storage::{GroupId, Layout, RaftLog};
 use tokio::time::Instant;
 
 use super::damage::may_repair;
@@ -42,7 +42,7 @@ impl Checkpointer<'_> {
                 }
                 return;
             }
-            self.enable_segments().await;
+            self.raise_layout().await;
             self.meta.group.drop_stale_snapshot();
             let all = taken.elapsed() >= config.checkpoint_interval || self.is_space_due();
             let mut purged = false;
@@ -80,21 +80,26 @@ impl Checkpointer<'_> {
 
     /// Checkpoints every group once, before the node stops.
     pub(crate) async fn checkpoint_all(&self) {
-        self.enable_segments().await;
+        self.raise_layout().await;
         for replica in self.shards.replicas() {
             self.checkpoint_shard(&replica).await;
         }
         checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
     }
 
-    /// Raises the layout of the data directory, once no member can go back to version 0.1.0.
-    async fn enable_segments(&self) {
+    /// Raises the layout of the data directory, once no member can go back to a version without it.
+    async fn raise_layout(&self) {
         fault!(self.local.config.faults, keeps_layout_2 => return);
         let segments = self.shards.context.segments.clone();
-        if segments.is_enabled() || !self.meta.uses_protocol(protocol::SEGMENTS) {
+        let layout = if self.meta.uses_protocol(protocol::RUNS) {
+            Layout::Runs
+        } else {
+            Layout::Segments
+        };
+        if segments.has_layout(layout) || !self.meta.uses_protocol(protocol::SEGMENTS) {
             return;
         }
-        if let Ok(Err(error)) = simulation_env::blocking(move || segments.enable()).await
+        if let Ok(Err(error)) = simulation_env::blocking(move || segments.enable(layout)).await
             && !self.local.disk.is_short()
         {
             tracing::warn!(%error, "raising the layout of the data directory failed: trying again");

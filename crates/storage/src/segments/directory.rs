@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster_proto::raft::SegmentLength;
 
 use super::file::SegmentFile;
 use super::{Segment, Segments};
 use crate::files::{Mount, failed};
-use crate::{DataDir, DiskSpace, GroupId, Kv, LAYOUT, StorageError};
+use crate::{DataDir, DiskSpace, GroupId, Kv, Layout, StorageError};
 
 /// A segment takes at most this part of the disk, so that space comes back in small steps.
 const DISK_PARTS: u64 = 1024;
@@ -25,7 +25,7 @@ struct Directory {
     file_bytes: u64,
     /// No number is used twice while the node runs: a late removal must not hit a new file.
     next_number: AtomicU64,
-    is_enabled: AtomicBool,
+    layout: AtomicU64,
 }
 
 impl SegmentDir {
@@ -42,7 +42,7 @@ impl SegmentDir {
         Ok(Self(Arc::new(Directory {
             file_bytes: file_bytes.min(for_disk.max(FILE_BYTES_MIN)),
             next_number: AtomicU64::new(last.unwrap_or(0) + 1),
-            is_enabled: AtomicBool::new(layout == Some(LAYOUT)),
+            layout: AtomicU64::new(layout.unwrap_or(0)),
             data_dir,
             path,
         })))
@@ -50,15 +50,20 @@ impl SegmentDir {
 
     /// Whether segments may be written.
     pub fn is_enabled(&self) -> bool {
-        self.0.is_enabled.load(Ordering::Acquire)
+        self.has_layout(Layout::Segments)
     }
 
-    /// Allows segments to be written. From now on, versions without them refuse the data directory.
+    /// Whether the data directory has this layout or a later one.
+    pub fn has_layout(&self, layout: Layout) -> bool {
+        self.0.layout.load(Ordering::Acquire) >= layout as u64
+    }
+
+    /// Allows a layout to be written. From now on, versions without it refuse the data directory.
     /// Blocks.
-    pub fn enable(&self) -> Result<(), StorageError> {
-        if !self.is_enabled() {
-            self.0.data_dir.raise_layout()?;
-            self.0.is_enabled.store(true, Ordering::Release);
+    pub fn enable(&self, layout: Layout) -> Result<(), StorageError> {
+        if !self.has_layout(layout) {
+            self.0.data_dir.raise_layout(layout)?;
+            self.0.layout.fetch_max(layout as u64, Ordering::Release);
         }
         Ok(())
     }

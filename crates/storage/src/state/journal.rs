@@ -62,7 +62,7 @@ pub(super) fn remove(kv: &dyn Kv, tree: u64) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn encode(key: &[u8], value: Option<&[u8]>, out: &mut Vec<u8>) {
+pub(super) fn encode(key: &[u8], value: Option<&[u8]>, out: &mut Vec<u8>) {
     out.extend_from_slice(&(key.len() as u32).to_be_bytes());
     out.extend_from_slice(key);
     out.push(value.is_some().into());
@@ -72,7 +72,7 @@ fn encode(key: &[u8], value: Option<&[u8]>, out: &mut Vec<u8>) {
     }
 }
 
-fn decode(mut input: &[u8]) -> Option<Vec<Write>> {
+pub(super) fn decode(mut input: &[u8]) -> Option<Vec<Write>> {
     fn bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
         let (length, rest) = input.split_first_chunk()?;
         let (bytes, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;

@@ -43,8 +43,12 @@ impl LongValues {
         })
     }
 
+    pub(super) fn directory(&self) -> &SegmentDir {
+        self.segments.directory()
+    }
+
     pub(super) fn is_enabled(&self) -> bool {
-        self.segments.directory().is_enabled()
+        self.directory().is_enabled()
     }
 
     pub(super) fn has_unmoved(&self) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use storage::{Change, DataDir, Files, SegmentDir, SimulatedDisk, StateStore, StorageError};
+use storage::{Change, DataDir, Files, Layout, SegmentDir, SimulatedDisk, StateStore, StorageError};
 
 const FILE_BYTES: u64 = 64 << 10;
 const CHECKPOINTS: u64 = 14;
@@ -64,7 +64,10 @@ fn expected(checkpoints: u64) -> Records {
 fn write(store: &mut StateStore, segments: &SegmentDir, first: u64) -> u64 {
     let mut checkpoint = |number| {
         if number >= 3 {
-            segments.enable()?;
+            segments.enable(Layout::Segments)?;
+        }
+        if number >= 6 {
+            segments.enable(Layout::Runs)?;
         }
         store.move_to_segments(10_000)?;
         store.apply(changes(number))?;
@@ -112,6 +115,47 @@ fn a_checkpoint_is_whole_after_a_power_failure_at_any_place() {
     }
 }
 
+/// Keys change between packed, plain and long values and removal, across a change of the layout.
+#[test]
+fn packed_records_read_like_a_map_also_after_a_power_failure() {
+    let disk = SimulatedDisk::new(1);
+    let mut model = BTreeMap::new();
+    for number in 0..60u32 {
+        let (mut store, segments) = open(&disk).unwrap();
+        let mut found = Vec::new();
+        let visit = &mut |key: &[u8], value| {
+            found.push((key.to_vec(), Some(value)));
+            Ok(())
+        };
+        store.scan(&[], visit).unwrap();
+        assert!(found == Vec::from_iter(model.clone()), "checkpoint {number}");
+        let layout = if number < 5 {
+            Layout::Segments
+        } else {
+            Layout::Runs
+        };
+        segments.enable(layout).unwrap();
+        let change = |index: u32| {
+            let random = (index * 61 + number).wrapping_mul(2_654_435_761) >> 8;
+            let bytes = [None, Some(0), Some(30), Some(2000), Some(3000), Some(7000)][random as usize % 6];
+            let key = (random % 1201).to_be_bytes().to_vec();
+            (key, bytes.map(|bytes| vec![number as u8; bytes]))
+        };
+        let count = if number % 20 == 0 { 1500 } else { number };
+        store.apply((0..count).map(change)).unwrap();
+        model.extend((0..count).map(change));
+        let (key, _) = change(0);
+        assert!(store.get(&key).unwrap() == model[&key]);
+        model.retain(|_, value| value.is_some());
+        if number == 50 {
+            model.pop_first();
+            store.replace(read(&store).unwrap().into_iter().skip(1)).unwrap();
+        }
+        store.sync().unwrap();
+        disk.crash();
+    }
+}
+
 #[test]
 fn a_disk_that_does_not_sync_is_caught() {
     let is_caught = (0..8).any(|seed| {
@@ -127,7 +171,7 @@ fn a_disk_that_does_not_sync_is_caught() {
 fn replaced_records_give_their_space_back() {
     let disk = SimulatedDisk::new(1);
     let (mut store, segments) = open(&disk).unwrap();
-    segments.enable().unwrap();
+    segments.enable(Layout::Segments).unwrap();
     for number in 0..100 {
         store.apply(changes(number)).unwrap();
         store.sync().unwrap();
@@ -150,7 +194,7 @@ fn the_size_on_a_real_disk_follows_the_records() {
     let data_dir = DataDir::open(folder.path()).unwrap();
     data_dir.start_identity(1).unwrap();
     let segments = SegmentDir::open(Arc::new(data_dir), FILE_BYTES).unwrap();
-    segments.enable().unwrap();
+    segments.enable(Layout::Segments).unwrap();
     let kv = Files::Real
         .open_kv(&folder.path().join("state"), 1 << 20)
         .unwrap();
@@ -163,7 +207,7 @@ fn the_size_on_a_real_disk_follows_the_records() {
 fn a_damaged_record_does_not_stop_later_checkpoints() {
     let disk = SimulatedDisk::new(1);
     let (mut store, segments) = open(&disk).unwrap();
-    segments.enable().unwrap();
+    segments.enable(Layout::Segments).unwrap();
     store.apply(changes(0)).unwrap();
     store.sync().unwrap();
     disk.damage(&files(&disk)[0], 0).unwrap();
@@ -175,7 +219,7 @@ fn a_damaged_record_does_not_stop_later_checkpoints() {
 fn damage_anywhere_in_a_segment_is_an_error_that_names_the_file() {
     let disk = SimulatedDisk::new(1);
     let (mut store, segments) = open(&disk).unwrap();
-    segments.enable().unwrap();
+    segments.enable(Layout::Segments).unwrap();
     store
         .apply([b"a", b"b"].map(|key| (key.to_vec(), Some(vec![7; 8_000]))))
         .unwrap();
