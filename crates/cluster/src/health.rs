@@ -1,8 +1,8 @@
 //! The health of nodes. Each node watches its disk, its replicas and its peers, and reports with
 //! each renewal of its lease. The meta group's leader names the sick nodes in its answers.
 //!
-//! A sick node gives up its leaderships. Unless only its links are slow, it also stops serving and
-//! is declared down, so that nobody waits for it. Its replicas go on voting. It returns after a
+//! A sick node gives up its leaderships. Unless it is only busy or far away, it also stops serving
+//! and is declared down, so that nobody waits for it. Its replicas go on voting. It returns after a
 //! probation, which it counts itself, so none of this is in the replicated log.
 
 mod diagnosis;
@@ -99,7 +99,7 @@ impl Health {
             let cut_off = finding(self.local.id, Symptom::Unreachable, Restriction::Leadership);
             state.probation.note(cut_off, now);
         }
-        state.observed = watch.report();
+        state.observed = watch.report(lease);
         state.silent = watch.silent(lease);
         state.serving = serving;
         state.is_deaf = is_deaf;
@@ -131,6 +131,7 @@ impl Health {
             is_out: self.local.lease.is_in(Phase::Sick),
             ..state.observed.clone()
         };
+        report.is_busy &= !is_catching_up;
         report.is_late |= state.stalls.are_recent();
         if state.stalls.are_lasting() && report.symptom() == Symptom::None {
             report.set_symptom(Symptom::Unreachable);

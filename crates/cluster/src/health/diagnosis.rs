@@ -53,6 +53,7 @@ impl Observations<'_> {
         }
         for (node, report) in self.reports {
             let slow = finding(*node, Symptom::SlowLinks, Restriction::Leadership);
+            let busy = finding(*node, Symptom::Apply, Restriction::Leadership);
             // A damaged node stops by itself, and only if the others can repair it.
             let damaged = finding(*node, Symptom::Damage, Restriction::Leadership);
             let recovering = report.recovering.map(|last| Finding {
@@ -62,6 +63,7 @@ impl Observations<'_> {
             });
             let mild = recovering
                 .into_iter()
+                .chain(report.is_busy.then_some(busy))
                 .chain(self.has_slow_links(report).then_some(slow))
                 .chain((report.symptom() == Symptom::Damage).then_some(damaged));
             if let Some(strongest) = mild.max_by_key(|finding| finding.restriction) {
@@ -293,6 +295,17 @@ mod tests {
             [(1, Leadership)]
         );
         assert_eq!(restricted(3, &[far(60), healthy(), healthy()]), []);
+    }
+
+    #[test]
+    fn a_busy_node_only_gives_up_leadership() {
+        let busy = || HealthReport {
+            is_busy: true,
+            is_late: true,
+            ..healthy()
+        };
+        assert_eq!(restricted(3, &[busy(), healthy(), healthy()]), [(1, Leadership)]);
+        assert_eq!(restricted(3, &[busy(), busy(), healthy()]), []);
     }
 
     #[test]

@@ -20,6 +20,9 @@ pub(super) struct Lag {
     is_lasting: bool,
     /// The remaining time for which the last delay is recent.
     recent_for: Duration,
+    completed: u64,
+    /// The part of `waited` since any work was last completed.
+    stood_still: Duration,
 }
 
 impl Lag {
@@ -32,6 +35,12 @@ impl Lag {
         } else {
             self.waited += WATCH_INTERVAL;
         }
+        self.stood_still = if completed == self.completed {
+            self.waited.min(self.stood_still + WATCH_INTERVAL)
+        } else {
+            Duration::ZERO
+        };
+        self.completed = completed;
         let lateness_max = limit.saturating_sub(LATE_AFTER).max(LATE_AFTER);
         // The limit falls when the lease is shortened.
         self.lateness = self.lateness.min(lateness_max);
@@ -56,8 +65,10 @@ impl Lag {
         self.is_lasting &= was_lasting;
     }
 
+    /// Whether the work is late, or was for long enough to count towards a lasting delay. Otherwise
+    /// the first node to be late again would be blamed for a delay that all have shared.
     pub(super) fn was_recently_late(&self) -> bool {
-        !self.recent_for.is_zero()
+        !self.recent_for.is_zero() || self.lateness > LATE_AFTER
     }
 
     /// The time for which the oldest work has been waiting.
@@ -72,6 +83,11 @@ impl Lag {
     /// Whether the work is late, and has been for long.
     pub(super) fn is_lasting(&self) -> bool {
         self.is_lasting
+    }
+
+    /// Whether the delay lasts, and nothing at all was completed for `limit`.
+    pub(super) fn is_stuck(&self, limit: Duration) -> bool {
+        self.is_lasting && self.stood_still >= limit
     }
 }
 
@@ -110,14 +126,30 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_stays_recent_for_two_seconds() {
+    fn a_delay_stays_recent_for_two_seconds_and_a_long_one_until_it_has_faded() {
+        let recent_observations = |stuck| {
+            let mut lag = Lag::default();
+            (0..stuck).for_each(|_| lag.observe(1, 0, Duration::from_secs(3)));
+            let recent = (0..100).filter(|_| {
+                lag.observe(1, 1, Duration::from_secs(3));
+                lag.was_recently_late()
+            });
+            recent.count()
+        };
+        assert_eq!([3, 10].map(recent_observations), [3, 15]);
+    }
+
+    #[test]
+    fn work_that_falls_behind_is_stuck_only_without_progress() {
+        let limit = Duration::from_secs(3);
         let mut lag = Lag::default();
-        (0..10).for_each(|_| lag.observe(1, 0, Duration::from_secs(3)));
-        let recent = (0..10).filter(|_| {
-            lag.observe(1, 1, Duration::from_secs(3));
-            lag.was_recently_late()
-        });
-        assert_eq!(recent.count(), 3);
+        for observation in 0..=100 {
+            lag.observe(1000, observation / 4, limit);
+            assert!(!lag.is_stuck(limit));
+        }
+        assert!(lag.is_lasting());
+        (0..6).for_each(|_| lag.observe(1000, 25, limit));
+        assert!(lag.is_stuck(limit));
     }
 
     #[test]

@@ -205,12 +205,19 @@ impl Watch {
         (!is_slower(latest.as_millis() as u32, shortest.as_millis() as u32)).then_some(shortest)
     }
 
-    pub(super) fn report(&self) -> HealthReport {
+    /// Whether a replica holds up more than this node's own clients, or serves none of them. Other
+    /// nodes wait for that of the meta group before each SUBACK.
+    fn has_stuck_replica(&self, limit: Duration) -> bool {
+        self.replicas.get(&META_GROUP).is_some_and(Lag::is_lasting)
+            || self.replicas.values().any(|lag| lag.is_stuck(limit))
+    }
+
+    pub(super) fn report(&self, limit: Duration) -> HealthReport {
         let symptom = if self.is_damaged {
             Symptom::Damage
         } else if self.disk.is_lasting() {
             Symptom::Disk
-        } else if self.replicas.values().any(Lag::is_lasting) {
+        } else if self.has_stuck_replica(limit) {
             Symptom::Apply
         } else {
             Symptom::None
@@ -218,6 +225,7 @@ impl Watch {
         HealthReport {
             symptom: symptom.into(),
             is_late: self.disk.was_recently_late() || self.replicas.values().any(Lag::was_recently_late),
+            is_busy: self.replicas.values().any(Lag::is_lasting),
             late_peers: NodeId::encode_all(&self.peers(|link| link.lag.is_late())),
             unreachable_peers: NodeId::encode_all(&self.peers(|link| link.lag.is_lasting())),
             round_trip_ms: self
