@@ -105,7 +105,9 @@ section! {
         watch_files: TimeSpan = TimeSpan::from_millis(400), TimeSpan::ZERO => TimeSpan::from_secs(3600);
         /// Time limit for a shutdown on SIGTERM, including the drain. When it is over, the process
         /// exits even if the shutdown is not complete. Acknowledged messages are not lost.
-        stop_timeout: TimeSpan = TimeSpan::from_secs(15), TimeSpan::from_secs(1) => TimeSpan::from_secs(3600);
+        /// From 1s to 1h. Not set: 15 seconds, and one more for each 2,500 connections and for each
+        /// 25,000 sessions on this node, up to five minutes.
+        stop_timeout: Option<TimeSpan> = None;
     }
 }
 
@@ -409,7 +411,7 @@ section! {
 impl Node {
     /// `stop_timeout` if it is set, and otherwise that of a node with few clients.
     pub fn shortest_stop_timeout(&self) -> TimeSpan {
-        self.stop_timeout
+        self.stop_timeout.unwrap_or(TimeSpan::from_secs(15))
     }
 
     /// Name of the node in logs and the dashboard: the configured one, or the host name.
@@ -580,15 +582,19 @@ impl Config {
                 "must be a whole number of seconds".to_owned(),
             ));
         }
+        let stop_timeout = self.node.shortest_stop_timeout();
+        if !(TimeSpan::from_secs(1)..=TimeSpan::from_secs(3600)).contains(&stop_timeout) {
+            let message = format!("{stop_timeout} is out of range (1s to 1h)");
+            problems.push(Problem::new("node.stop_timeout", message));
+        }
         let wait = self.drain.load_balancer_wait.unwrap_or(TimeSpan::ZERO);
         if wait > TimeSpan::from_secs(600) {
             let message = format!("{wait} is out of range (0s to 10m)");
             problems.push(Problem::new("drain.load_balancer_wait", message));
-        } else if wait >= self.node.stop_timeout {
+        } else if wait >= stop_timeout {
             let message = format!(
-                "{wait} has to be shorter than `node.stop_timeout` ({}), which includes it: raise \
-                 `node.stop_timeout`",
-                self.node.stop_timeout
+                "{wait} has to be shorter than `node.stop_timeout` ({stop_timeout}), which includes it: raise \
+                 `node.stop_timeout`"
             );
             problems.push(Problem::new("drain.load_balancer_wait", message));
         }

@@ -150,7 +150,6 @@ async fn serve(
         certificates,
     ));
     tokio::spawn(Arc::clone(&reloader).watch(config.node.watch_files.get()));
-    let stop_timeout = config.node.stop_timeout.get();
     admin.serve(Node {
         broker: broker.clone(),
         config,
@@ -165,6 +164,7 @@ async fn serve(
     systemd.ready();
 
     let (reason, next) = run_until_stopped(&mut stop_signals, restart, reload_signal, &reloader).await;
+    let stop_timeout = broker.with(Broker::stop_timeout).unwrap_or_default();
     info!(signal = reason, limit = ?stop_timeout, "stopping");
     health.set_stopping();
     if matches!(next, AfterStop::Exit) {

@@ -185,7 +185,7 @@ pub(crate) fn stop_timeout(node: &Node) -> Duration {
 }
 
 fn stop_timeout_for(config: &config::Node, connections: u64, sessions: u64) -> Duration {
-    if let Some(configured) = Some(config.stop_timeout) {
+    if let Some(configured) = config.stop_timeout {
         return configured.get();
     }
     let drain = Duration::from_secs(connections / STOP_CONNECTIONS_PER_SECOND);
@@ -304,5 +304,15 @@ mod tests {
             });
         }
         assert_eq!(listed, [900, 1]);
+    }
+
+    #[test]
+    fn stop_timeout_grows_with_the_clients_unless_it_is_set() {
+        let mut config = config::Node::default();
+        assert_eq!(stop_timeout_for(&config, 2000, 6000), 15 * SECOND);
+        assert_eq!(stop_timeout_for(&config, 500_000, 1_000_000), 255 * SECOND);
+        assert_eq!(stop_timeout_for(&config, 5_000_000, 0), STOP_TIMEOUT_MAX);
+        config.stop_timeout = Some(config::TimeSpan::from_secs(15));
+        assert_eq!(stop_timeout_for(&config, 500_000, 1_000_000), 15 * SECOND);
     }
 }
