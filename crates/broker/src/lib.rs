@@ -209,12 +209,13 @@ impl Broker {
 
     fn serve_boxed(&self, stream: Box<dyn Stream + Sync>, origin: Origin) {
         let node = Arc::clone(&self.node);
-        tokio::spawn(async move {
+        tokio::spawn(self.node.crowd.in_turns(async move {
             let within = node.live().limits.connect_timeout.get();
             if let Some(accepted) = connection::accept(&node, stream, origin, within, None).await {
-                connection::serve(accepted).await;
+                // A new task, because this one is large.
+                tokio::spawn(connection::serve(accepted));
             }
-        });
+        }));
     }
 
     /// Reads the files of users, keys and rules again, and the listeners' certificates and lists of
@@ -336,8 +337,14 @@ impl Broker {
         let has_some = || {
             self.node.registry.len() > 0 || self.node.farewells.load(std::sync::atomic::Ordering::Relaxed) > 0
         };
+        let mut before = usize::MAX;
         while has_some() && tokio::time::Instant::now() < deadline {
-            self.node.registry.close_all(Close::ShuttingDown);
+            // Late arrivals are looked for only when no others leave: that visits all connections.
+            let left = self.node.registry.len();
+            if left >= before {
+                self.node.registry.close_all(Close::ShuttingDown);
+            }
+            before = left;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let left = self.node.registry.len();

@@ -159,7 +159,8 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             entrance.handshakes.make_room(usize::MAX);
             continue;
         }
-        tokio::spawn(admit(Arc::clone(&entrance), stream, origin));
+        let admitting = admit(Arc::clone(&entrance), stream, origin);
+        tokio::spawn(entrance.node.crowd.in_turns(admitting));
     }
 }
 

@@ -2,8 +2,7 @@
 
 use cluster_proto::shard_command::Command;
 use cluster_proto::{
-    Announce, Append, Author, Connect, Publication, Retain, RetainedCursor, RetainedPosition, ShardCommand,
-    Tick, TrackRetained, Will,
+    Announce, Author, Connect, Publication, Retain, RetainedCursor, RetainedPosition, TrackRetained, Will,
 };
 
 use crate::common::{Shard, message, persistent, subscription};
@@ -83,26 +82,12 @@ fn a_device_at_rest_takes_less_than_1800_bytes() {
 }
 
 #[test]
-fn the_fan_out_of_a_command_counts_its_subscribers() {
+fn the_fan_out_of_a_topic_counts_its_subscribers() {
     let mut shard = Shard::new();
     for number in 0..20 {
         add_device(&mut shard, &client_id(number));
     }
     shard.subscriber("observer", "fleet/#", 1);
-    let append = |topic, only_client: &str| {
-        Command::Append(Append {
-            publication: Some(message(topic, "update", 1)),
-            only_client: only_client.into(),
-            ..Append::default()
-        })
-    };
-    for (command, deliveries) in [
-        (append("fleet/all", ""), 21),
-        (append("fleet/all", "observer"), 1),
-        (append("other", ""), 0),
-        (Command::Tick(Tick::default()), 0),
-    ] {
-        let command = Some(command);
-        assert_eq!(shard.state.fan_out(&ShardCommand { command }), deliveries);
-    }
+    let fan_outs = ["fleet/all", "fleet/one", "other"].map(|topic| shard.state.fan_out(topic));
+    assert_eq!(fan_outs, [21, 1, 0]);
 }

@@ -51,7 +51,7 @@ pub use ops::{
     RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status,
     SurvivingDisk,
 };
-pub use raft::BatchDone;
+pub use raft::{BatchDone, DELIVERIES_MAX};
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{

@@ -14,7 +14,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Status, Streaming};
 
 use crate::error::failed;
-use crate::limits::{CALLS_MAX, MESSAGE_BYTES_MAX};
+use crate::limits::{ESSENTIAL_CALLS_MAX, MESSAGE_BYTES_MAX};
 use crate::server::PeerService;
 
 /// Sends the answer to one call. If it is dropped without an answer, the caller is told that the
@@ -171,7 +171,7 @@ impl Calls {
                     return Poll::Ready(Some(Ok(response)));
                 }
                 state.waker = Some(cx.waker().clone());
-                state.unanswered < CALLS_MAX
+                state.unanswered < ESSENTIAL_CALLS_MAX
             };
             if !may_read {
                 return Poll::Pending;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use cluster_proto::{CallRequest, CallResponse, call_request, call_response};
+use cluster_proto::{Barrier, CallRequest, CallResponse, call_request, call_response};
 use futures_util::Stream;
 use parking_lot::Mutex;
 use prost::Message;
@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use crate::connection::BackOff;
 use crate::error::{PeerError, text_of, unreachable};
 use crate::generated::peer_client::PeerClient;
-use crate::limits::{CALL_BYTES_MAX, CALLS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX};
+use crate::limits::{CALL_BYTES_MAX, CALLS_MAX, ESSENTIAL_CALLS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::peers::{LinkStats, Peer};
 
 type CallResult = Result<call_response::Body, PeerError>;
@@ -88,6 +88,7 @@ impl Calls {
         body: call_request::Body,
         now: Instant,
     ) -> Result<(RemoveOnDrop, oneshot::Receiver<CallResult>), PeerError> {
+        let calls_max = calls_max(&body);
         let mut request = CallRequest {
             id: 0,
             body: Some(body),
@@ -98,7 +99,7 @@ impl Calls {
         }
         let (answer, answered) = oneshot::channel();
         let mut state = self.state.lock();
-        state.check_limits(bytes, now)?;
+        state.check_limits(calls_max, bytes, now)?;
         state.last_id += 1;
         let id = state.last_id;
         request.id = id;
@@ -300,17 +301,26 @@ impl State {
         Some(waiting)
     }
 
-    fn check_limits(&mut self, bytes: usize, now: Instant) -> Result<(), PeerError> {
+    fn check_limits(&mut self, calls_max: usize, bytes: usize, now: Instant) -> Result<(), PeerError> {
         if self.gone {
             return Err(PeerError::Gone);
         }
-        if self.waiting.len() >= CALLS_MAX || self.bytes + bytes > CALL_BYTES_MAX {
+        if self.waiting.len() >= calls_max || self.bytes + bytes > CALL_BYTES_MAX {
             return Err(PeerError::Busy);
         }
         match &self.failing {
             Some((until, error)) if now < *until => Err(error.clone()),
             _ => Ok(()),
         }
+    }
+}
+
+/// The number of open calls at which a request is refused. A health probe is an empty barrier.
+fn calls_max(body: &call_request::Body) -> usize {
+    match body {
+        call_request::Body::Propose(_) => ESSENTIAL_CALLS_MAX,
+        call_request::Body::Barrier(barrier) if *barrier == Barrier::default() => ESSENTIAL_CALLS_MAX,
+        _ => CALLS_MAX,
     }
 }
 

@@ -8,9 +8,11 @@ pub const MESSAGE_BYTES_MAX: usize = 40 << 20;
 /// Size limit set in gRPC. It is higher than that of a message, because of framing and ids.
 pub(crate) const FRAME_BYTES_MAX: usize = MESSAGE_BYTES_MAX + (64 << 10);
 
-/// Unanswered calls per peer and channel. At the limit, callers get `Busy`, and the server stops
-/// reading.
+/// Unanswered calls per peer and channel. At the limit, callers get `Busy`.
 pub const CALLS_MAX: usize = 4096;
+/// The same for proposals and health probes, which the calls for clients must not crowd out. At
+/// this limit, the server stops reading.
+pub(crate) const ESSENTIAL_CALLS_MAX: usize = CALLS_MAX + 2048;
 /// Bytes of unanswered requests per peer and channel. At the limit, callers get `Busy`.
 pub const CALL_BYTES_MAX: usize = 64 << 20;
 

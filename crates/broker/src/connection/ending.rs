@@ -203,7 +203,8 @@ impl<S: Stream> Connection<S> {
     fn delays_successor(&self) -> bool {
         fault!(self.client.node.cluster.faults(), cuts_takeovers_short => return false);
         let is_awaited = self.client.handle.mailbox.taken_by().is_some();
-        let has_blocked_input = self.operation.is_running() && self.socket.buffered() > 0;
+        let is_blocked = self.operation.is_running() || self.publishing.fills_entries();
+        let has_blocked_input = is_blocked && self.socket.buffered() > 0;
         is_awaited
             && (self.publishing.has_unpublished() || self.operation.holds_message() || has_blocked_input)
     }

@@ -137,6 +137,7 @@ impl<S: Stream> Connection<S> {
     /// messages.
     pub(super) fn decode(&mut self) -> Result<(), End> {
         while !self.operation.is_running()
+            && !self.publishing.fills_entries()
             && self.socket.buffered() > 0
             && !self.socket.waits_for_memory()
             && self.client.out.len() < OUT_MAX

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::Authenticator;
+use crate::limits::crowd::Crowd;
 use crate::limits::overload::Overload;
 use crate::limits::quotas::Quotas;
 use crate::limits::refusal::Limited;
@@ -64,6 +65,7 @@ pub(crate) struct Node {
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) quotas: Quotas,
+    pub(crate) crowd: Arc<Crowd>,
     pub(crate) overload: Arc<Overload>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
@@ -128,6 +130,7 @@ impl Node {
             dispatcher: Arc::new(dispatcher),
             registry,
             quotas,
+            crowd: Crowd::new(),
             overload,
             metrics,
             certificates: Arc::new(certificates),

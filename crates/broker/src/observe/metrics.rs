@@ -567,8 +567,7 @@ fn describe_sessions() {
     );
     describe_gauge!(
         "flotilla_queues_near_limit",
-        "Persistent sessions whose queue is filled to more than four fifths of its limit; updated twice a \
-         minute"
+        "Persistent sessions whose queue is filled to more than four fifths of its limit"
     );
 }
 

@@ -134,13 +134,10 @@ fn values(node: &Node, traffic: &Sums, started: Instant) -> Vec<(&'static str, S
     values
 }
 
-/// The queues are checked at every sixth update of the gauges.
-const UPDATES_PER_QUEUE_CHECK: u64 = 6;
-
 /// Updates gauges that would be too expensive to update with every change.
 pub(crate) async fn gauges(node: Arc<Node>) {
     let mut ticks = tokio::time::interval(std::time::Duration::from_secs(5));
-    for update in 0_u64.. {
+    loop {
         tokio::select! {
             _ = ticks.tick() => {}
             () = node.stopping.cancelled() => return,
@@ -160,9 +157,7 @@ pub(crate) async fn gauges(node: Arc<Node>) {
         metrics.inflight_messages.set(node.registry.in_flight() as f64);
         metrics.queued_messages.set(totals.queued_messages as f64);
         metrics.queued_bytes.set(totals.queued_bytes as f64);
-        if update % UPDATES_PER_QUEUE_CHECK == 0 {
-            let near = node.cluster.shards().queues_near_limit();
-            metrics.queues_near_limit.set(near as f64);
-        }
+        let near = node.cluster.shards().queues_near_limit();
+        metrics.queues_near_limit.set(near as f64);
     }
 }

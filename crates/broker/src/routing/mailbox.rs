@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::auth::receive_filter::ReceiveFilter;
+use crate::limits::crowd::Urgency;
 use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
 
 pub(crate) use batch::{Arrival, BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
@@ -251,7 +252,8 @@ impl Mailbox {
                 is_stuck: false,
                 flags: Flags::default(),
                 taken_by: None,
-                waker: None,
+                // A change takes the waker, and there has been none yet.
+                waker: Some(Waker::noop().clone()),
                 ended: false,
             }),
         })
@@ -463,6 +465,19 @@ impl Mailbox {
         };
         if let Some(waker) = waker {
             waker.wake();
+        }
+    }
+
+    /// The reason why the connection is awake. `waker` is woken by the next change.
+    pub(crate) fn urgency(&self, waker: &Waker) -> Urgency {
+        let mut inner = self.inner.lock();
+        let has_changed = inner.waker.replace(waker.clone()).is_none();
+        let is_awaited =
+            inner.flags.close == Some(Close::TakenOver) || !inner.events.iter().all(Event::is_message);
+        if has_changed && !is_awaited {
+            Urgency::Unasked
+        } else {
+            Urgency::Awaited
         }
     }
 

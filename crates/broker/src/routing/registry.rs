@@ -1,8 +1,11 @@
 //! The connections of this node by client id.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::hash::BuildHasher;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 
 use access::{Cidr, Principal};
 use bytestring::ByteString;
@@ -10,8 +13,9 @@ use cluster::proto::{ClientsAt, SlowSubscriber};
 use cluster::{Ended, Epoch};
 use config::Protocol;
 use foldhash::HashMap;
+use foldhash::quality::RandomState;
 use mqtt_codec::ProtocolVersion;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::observe::activity::Activity;
 use crate::routing::mailbox::{Close, Mailbox, Successor};
@@ -55,7 +59,10 @@ pub(crate) struct ConnectionInfo {
 /// Connections of this node by client id.
 #[derive(Default, Debug)]
 pub(crate) struct Registry {
-    clients: Mutex<Clients>,
+    /// Divided by a hash, so that no scan and no growth of a table holds up all connections.
+    parts: [Mutex<Clients>; 32],
+    hasher: RandomState,
+    len: AtomicUsize,
 }
 
 #[derive(Default, Debug)]
@@ -86,7 +93,7 @@ pub(crate) struct Claim<'a> {
 impl Claim<'_> {
     /// Whether a later connection to this node has claimed the same client id.
     pub(crate) fn is_overtaken(&self) -> bool {
-        let clients = self.registry.clients.lock();
+        let clients = self.registry.part_of(&self.client);
         let claims = clients.claims.get(&self.client);
         claims.is_some_and(|claims| claims.latest > self.number)
     }
@@ -94,7 +101,7 @@ impl Claim<'_> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut clients = self.registry.clients.lock();
+        let mut clients = self.registry.part_of(&self.client);
         if let Some(claims) = clients.claims.get_mut(&self.client) {
             claims.count -= 1;
             if claims.count == 0 {
@@ -105,14 +112,25 @@ impl Drop for Claim<'_> {
 }
 
 impl Registry {
+    fn part_of(&self, client: &str) -> MutexGuard<'_, Clients> {
+        self.parts[self.hasher.hash_one(client) as usize % self.parts.len()].lock()
+    }
+
+    /// Visits all connections in no order, while one part at a time is locked.
+    fn for_each(&self, mut visit: impl FnMut(&Connected)) {
+        for part in &self.parts {
+            part.lock().connected.values().for_each(&mut visit);
+        }
+    }
+
     /// The current connection of a client id.
     pub(crate) fn get(&self, client: &str) -> Option<Connected> {
-        self.clients.lock().connected.get(client).cloned()
+        self.part_of(client).connected.get(client).cloned()
     }
 
     /// Begins a claim. Call it before the client's shard is asked, and keep it until `enter`.
     pub(crate) fn claim(&self, client: ByteString) -> Claim<'_> {
-        let mut clients = self.clients.lock();
+        let mut clients = self.part_of(&client);
         let claims = clients.claims.entry(client.clone()).or_default();
         claims.count += 1;
         claims.latest += 1;
@@ -126,7 +144,7 @@ impl Registry {
     /// Registers a connection and closes an older one. False: a newer connection exists, here or on
     /// another node.
     pub(crate) fn enter(&self, claim: Claim<'_>, connected: Connected) -> bool {
-        let mut clients = self.clients.lock();
+        let mut clients = self.part_of(&claim.client);
         let client = claim.client.clone();
         let fenced = clients.claims.get(&client).and_then(|claims| claims.fenced);
         if fenced.is_some_and(|fenced| fenced >= connected.epoch.0) {
@@ -142,14 +160,17 @@ impl Registry {
                 discards: false,
             }));
         }
-        clients.connected.insert(client, connected);
+        if clients.connected.insert(client, connected).is_none() {
+            self.len.fetch_add(1, Relaxed);
+        }
         true
     }
 
     pub(crate) fn leave(&self, client: &str, epoch: Epoch) {
-        let clients = &mut self.clients.lock().connected;
+        let clients = &mut self.part_of(client).connected;
         if clients.get(client).is_some_and(|known| known.epoch == epoch) {
             clients.remove(client);
+            self.len.fetch_sub(1, Relaxed);
         }
     }
 
@@ -164,7 +185,7 @@ impl Registry {
     }
 
     fn fence_with(&self, client: &str, epoch: Epoch, close: impl FnOnce(&Mailbox)) -> Option<Connected> {
-        let mut clients = self.clients.lock();
+        let mut clients = self.part_of(client);
         // Ending a session does not affect a connection that is opening the next one.
         if let Some(claims) = clients.claims.get_mut(client)
             && epoch != Epoch::MAX
@@ -180,49 +201,42 @@ impl Registry {
     }
 
     pub(crate) fn close_all(&self, reason: Close) {
-        let clients = self.clients.lock();
-        let mut connected: Vec<_> = clients.connected.values().collect();
-        // Sorted, because a simulation has to be reproducible.
-        connected.sort_unstable_by_key(|connected| connected.epoch);
-        for connected in connected {
-            connected.mailbox.close(reason);
+        // In order, because a simulation has to be reproducible.
+        for mailbox in self.newest_first().iter().rev() {
+            mailbox.close(reason);
         }
     }
 
     /// All connections, the newest first.
     pub(crate) fn newest_first(&self) -> Vec<Arc<Mailbox>> {
-        let clients = self.clients.lock();
-        let mut connected: Vec<_> = clients
-            .connected
-            .values()
-            .map(|connected| Arc::clone(&connected.mailbox))
-            .collect();
-        drop(clients);
-        connected.sort_unstable_by_key(|mailbox| std::cmp::Reverse(mailbox.id));
-        connected
+        let mut all = Vec::with_capacity(self.len());
+        self.for_each(|connected| all.push((connected.mailbox.id, Arc::clone(&connected.mailbox))));
+        all.sort_unstable_by_key(|(id, _)| Reverse(*id));
+        all.into_iter().map(|(_, mailbox)| mailbox).collect()
     }
 
     /// Makes every connection check itself against changed users, rules and limits.
     pub(crate) fn recheck_all(&self) {
-        for connected in self.clients.lock().connected.values() {
-            connected.mailbox.recheck();
-        }
+        self.for_each(|connected| connected.mailbox.recheck());
     }
 
     /// Number of unacknowledged deliveries of all connections.
     pub(crate) fn in_flight(&self) -> u64 {
-        let clients = self.clients.lock();
-        let each = clients.connected.values();
-        each.map(|connected| u64::from(connected.facts.in_flight.load(Relaxed)))
-            .sum()
+        let mut sum = 0;
+        self.for_each(|connected| sum += u64::from(connected.facts.in_flight.load(Relaxed)));
+        sum
     }
 
     /// The connections for which the most bytes wait, the slowest first.
     pub(crate) fn slowest(&self, limit: usize) -> Vec<SlowSubscriber> {
-        let mailboxes = self.newest_first().into_iter();
-        let waiting = mailboxes.map(|mailbox| (mailbox.waiting().0.iter().sum::<u64>(), mailbox));
-        let mut waiting: Vec<_> = waiting.filter(|(bytes, _)| *bytes > 0).collect();
-        waiting.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        let mut waiting = Vec::new();
+        self.for_each(|connected| {
+            let bytes: u64 = connected.mailbox.waiting().0.iter().sum();
+            if bytes > 0 {
+                waiting.push((bytes, Arc::clone(&connected.mailbox)));
+            }
+        });
+        waiting.sort_by_cached_key(|(bytes, mailbox)| Reverse((*bytes, mailbox.id)));
         let described = waiting.into_iter().filter_map(|(waiting_bytes, mailbox)| {
             let facts = self.get(&mailbox.client)?.facts;
             Some(SlowSubscriber {
@@ -240,22 +254,21 @@ impl Registry {
         let Ok(block) = query.block.parse::<Cidr>() else {
             return Vec::new();
         };
-        let mut found = Vec::new();
-        for (client, connected) in &self.clients.lock().connected {
+        let mut page = BTreeSet::new();
+        self.for_each(|connected| {
+            let client = &connected.mailbox.client;
             if block.contains(connected.address.ip()) && **client > *query.behind {
-                found.push(client.clone());
+                page.insert(client.clone());
+                if page.len() > query.limit as usize {
+                    page.pop_last();
+                }
             }
-        }
-        found.sort_unstable();
-        found
-            .iter()
-            .take(query.limit as usize)
-            .map(ToString::to_string)
-            .collect()
+        });
+        page.iter().map(ToString::to_string).collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.clients.lock().connected.len()
+        self.len.load(Relaxed)
     }
 }
 

@@ -34,8 +34,6 @@ use crate::routing::registry::Registry;
 
 /// Lane for all retained messages to another node, which keeps them in order.
 const LANE: &str = "retained";
-/// The bit of `RetainedMessage.source_shard` that carries `PublishedMessage::is_unordered`.
-const UNORDERED: u32 = 1 << 31;
 /// Time for connections and batches to end when the node stops.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two checks whether they have ended.
@@ -131,7 +129,8 @@ async fn publish_there(
 ) -> Vec<RoutingResult> {
     let request = messages.iter().map(|message| RetainedMessage {
         publication: Some(message.published.position.stamp(message.stored.clone())),
-        source_shard: encode_source(&message.published),
+        source_shard: message.published.source.map(|source| u32::from(source.shard)),
+        is_unordered: message.published.is_unordered,
         source_number: message.published.source.map_or(0, |source| source.number),
         follows: message.published.follows,
         may_wait: message.role != RoundRole::Skips,
@@ -151,18 +150,6 @@ async fn publish_there(
             publish_again(dispatcher, messages).await
         }
     }
-}
-
-fn encode_source(message: &PublishedMessage) -> Option<u32> {
-    let flag = if message.is_unordered { UNORDERED } else { 0 };
-    Some(u32::from(message.source?.shard) | flag)
-}
-
-fn decode_source(shard: u32, number: u64) -> Option<OutboxId> {
-    Some(OutboxId {
-        shard: ShardId::decode(shard & !UNORDERED)?,
-        number,
-    })
 }
 
 /// Publishes messages again that another node may have published. QoS 0 messages must not arrive
@@ -215,9 +202,7 @@ pub(crate) fn publish_for_peer(
 /// `place`: its index among the messages of one client, which count as one report.
 fn from_peer(message: RetainedMessage, place: usize) -> Option<RetainedPublish> {
     let stored = message.publication?;
-    let source = message
-        .source_shard
-        .and_then(|shard| decode_source(shard, message.source_number));
+    let shard = message.source_shard.and_then(ShardId::decode);
     Some(RetainedPublish {
         role: match (message.may_wait, place) {
             (false, _) => RoundRole::Skips,
@@ -227,8 +212,11 @@ fn from_peer(message: RetainedMessage, place: usize) -> Option<RetainedPublish> 
         published: PublishedMessage {
             publisher: stored.publisher.as_str().into(),
             message: from_stored(&stored)?,
-            source,
-            is_unordered: message.source_shard.is_some_and(|shard| shard & UNORDERED != 0),
+            source: shard.map(|shard| OutboxId {
+                shard,
+                number: message.source_number,
+            }),
+            is_unordered: message.is_unordered,
             share: None,
             follows: message.follows,
             follows_backlog: message.follows_backlog,

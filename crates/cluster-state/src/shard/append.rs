@@ -213,6 +213,7 @@ impl ShardState {
         if session.connected {
             effects.push(Effect::QueueGrew {
                 client: Arc::clone(client),
+                node: session.owner.node,
                 epoch: session.owner.epoch,
             });
         }

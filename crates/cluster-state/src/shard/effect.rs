@@ -78,6 +78,8 @@ pub enum Effect {
     QueueGrew {
         /// The client id.
         client: Arc<str>,
+        /// The node of its connection.
+        node: u64,
         /// The epoch of its connection.
         epoch: u64,
     },

@@ -58,6 +58,7 @@ impl ShardState {
         }
         effects.push(Effect::QueueGrew {
             client: command.client.into(),
+            node: self.sessions.get(id).map_or(0, |session| session.owner.node),
             epoch: command.epoch,
         });
         self.set_cursor(id, command.cursor.unwrap_or_default());

@@ -3,8 +3,7 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use cluster_proto::shard_command::Command;
-use cluster_proto::{LastDisconnect, Owner, ShardCommand, ShareMember, Subscription, Totals};
+use cluster_proto::{LastDisconnect, Owner, ShareMember, Subscription, Totals};
 
 use super::session::StoredSession;
 use super::{MessageId, ShardState, subscribe};
@@ -66,8 +65,6 @@ pub struct OwnedSession {
     pub epoch: u64,
     /// Shared subscriptions, as complete filters (`$share/…`).
     pub shares: Vec<Arc<str>>,
-    /// The topic of its will, if that is to be retained.
-    pub retained_will: Option<String>,
 }
 
 impl SessionView {
@@ -138,22 +135,12 @@ impl ShardState {
         self.sessions.near_limit()
     }
 
-    /// An upper bound of the deliveries that a command would add to queues now. Its cost does not
-    /// depend on the number of subscribers.
-    pub fn fan_out(&self, command: &ShardCommand) -> usize {
-        match &command.command {
-            Some(Command::Append(append)) if append.only_client.is_empty() => {
-                let mut count = 0;
-                if let Some(publication) = &append.publication {
-                    self.filters
-                        .for_each_match(&publication.topic, |subscribers| count += subscribers.len());
-                }
-                count
-            }
-            Some(Command::Append(_) | Command::RestoreMessage(_)) => 1,
-            Some(Command::QueueRetained(queue)) => queue.copies.len(),
-            _ => 0,
-        }
+    /// The plain subscriptions that match a topic. The cost does not depend on their number.
+    pub fn fan_out(&self, topic: &str) -> usize {
+        let mut count = 0;
+        self.filters
+            .for_each_match(topic, |subscribers| count += subscribers.len());
+        count
     }
 
     /// Whether a connection with this epoch owns the session.
@@ -238,9 +225,7 @@ impl ShardState {
             let session = self.sessions.get(self.sessions.find(client)?)?;
             let from_shares = session.subscriptions.iter_from("$share/");
             let shares = from_shares.map(|(filter, _)| filter);
-            let will = session.will.as_ref().and_then(|will| will.decode().publication);
             Some(OwnedSession {
-                retained_will: will.filter(|will| will.retain).map(|will| will.topic),
                 client: Arc::clone(client),
                 epoch: session.owner.epoch,
                 shares: shares

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use cluster_proto::{Incarnation, Introduction, NodeId, ShardId};
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
 use storage::{DataDir, DiskReserve, Identity, LogOptions, RaftLog, SegmentDir, SharedKv};
 use tokio::sync::mpsc;
 use transport::{Incoming, PeerService, Peers};
@@ -21,7 +22,7 @@ use crate::local::{
 };
 use crate::membership::{OtherCluster, other_cluster};
 use crate::meta::{Meta, MetaGroup};
-use crate::raft::{META_GROUP, Proposer, RaftGroup};
+use crate::raft::{LongWork, META_GROUP, Proposer, RaftGroup};
 use crate::shard::{Arrival, Bodies, RemoteOwners, ShardContext, Shards, Slot};
 use crate::time::{Clock, ClockRecord, ClusterClock, record};
 
@@ -214,6 +215,7 @@ async fn assemble(
         kv: files.kv,
         segments: files.segments,
         far: late.clone(),
+        long_work: LongWork::new(),
         runtime: tokio::runtime::Handle::current(),
         faults: config.faults,
     };
@@ -304,6 +306,20 @@ impl Node {
         });
     }
 
+    /// Starts the replicas that are placed here, one for each thread at a time.
+    async fn open_replicas(&self) -> Result<(), StartError> {
+        let mut opening = Vec::new();
+        for slot in &self.shards.slots {
+            if self.meta.is_placed_here(slot.id) && self.shards.erased_log(slot.id)?.is_none() {
+                opening.push(self.shards.start_replica(slot));
+            }
+        }
+        let threads = self.shards.context.runtime.metrics().num_workers();
+        // All of them finish, so that a shutdown after an error finds no file in use.
+        let opened: Vec<_> = stream::iter(opening).buffered(threads).collect().await;
+        opened.into_iter().try_for_each(|replica| replica.map(drop))
+    }
+
     /// Starts the groups and the background tasks.
     async fn begin(self: &Arc<Self>) -> Result<(), StartError> {
         let has_seeds = self
@@ -326,16 +342,7 @@ impl Node {
         if is_alone {
             self.start_single_node().await?;
         } else {
-            for slot in self
-                .shards
-                .slots
-                .iter()
-                .filter(|slot| self.meta.is_placed_here(slot.id))
-            {
-                if self.shards.erased_log(slot.id)?.is_none() {
-                    self.shards.start_replica(slot).await?;
-                }
-            }
+            self.open_replicas().await?;
         }
         self.spawn_tasks(has_seeds);
         Ok(())

@@ -3,10 +3,12 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::LogIndex;
 use cluster_proto::raft as proto;
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -15,15 +17,27 @@ use tokio::time::Instant;
 
 use super::convert;
 use super::log_store::LogStore;
+use super::long_work::LongTurn;
 use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
 use super::types::{LogId, Payload, Responses, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::simulation_env;
+
+/// A replica that has applied entries for this long yields to other tasks.
+const BUSY_MAX: Duration = Duration::from_millis(1);
 
 /// The replicated state of a group on this node.
 pub(crate) trait Machine: Send + Sync + 'static {
     /// Applies one entry. Blank entries and memberships have no payload; a membership is in
     /// `entry`.
     fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses>;
+    /// Like `apply`, but long work waits for a turn, which the caller has to end.
+    fn apply_in_turn(
+        &self,
+        entry: Applied,
+        payload: Option<Bytes>,
+    ) -> BoxFuture<'_, io::Result<(Responses, Option<LongTurn>)>> {
+        Box::pin(async move { Ok((self.apply(entry, payload)?, None)) })
+    }
     /// The last applied entry and the membership.
     fn applied(&self) -> proto::Applied;
     /// The index of the last entry applied.
@@ -191,7 +205,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut busy_since = Instant::now();
         while let Some(entry) = entries.next().await {
+            if busy_since.elapsed() > BUSY_MAX {
+                tokio::task::yield_now().await;
+                busy_since = Instant::now();
+            }
             let (entry, responder) = entry?;
             let log_id = convert::log_id_to_proto(&entry.log_id);
             let (membership, payload) = match entry.payload {
@@ -199,9 +218,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 EntryPayload::Normal(Payload { bytes, .. }) => (None, Some(bytes)),
                 EntryPayload::Membership(members) => (Some(convert::membership_to_proto(&members)), None),
             };
-            let responses = self.machine.apply(Applied { log_id, membership }, payload)?;
+            let applied = Applied { log_id, membership };
+            let (responses, turn) = self.machine.apply_in_turn(applied, payload).await?;
             if let Some(responder) = responder {
                 responder.send(responses);
+            }
+            if let Some(turn) = turn {
+                turn.end().await;
             }
         }
         Ok(())

@@ -3,6 +3,8 @@
 //! and not on the number of clients. If the outcome of an entry is unknown, it is proposed again
 //! with the same number, and the shard applies it once.
 
+mod batch;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +19,10 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use batch::{BYTES_MAX, Batch, COMMANDS_MAX, Proposal};
+
 use crate::base::{Config, FaultInjection, ProposeError, fault};
 
-/// Maximum number of commands in an entry, unless a single proposal has more.
-const COMMANDS_MAX: usize = 256;
-/// Maximum size of an entry, unless a single proposal is larger.
-const BYTES_MAX: usize = 256 << 10;
 /// Copies of an entry while it is written and sent. Entries above `BYTES_MAX` reserve memory for
 /// them.
 const ENTRY_COPIES: usize = 4;
@@ -78,42 +78,6 @@ pub(crate) struct EntryNumber {
     /// A connection reads the effect of this entry from the local replica right after the answer,
     /// so the replica has to apply the entry first.
     pub(crate) is_read_back: bool,
-}
-
-struct Proposal {
-    commands: Vec<ShardCommand>,
-    bytes: usize,
-    skips_round: bool,
-    done: BatchDone,
-}
-
-impl Proposal {
-    fn without_response(command: ShardCommand) -> Self {
-        Self {
-            bytes: command.encoded_len() + 64,
-            commands: vec![command],
-            skips_round: true,
-            done: Box::new(drop),
-        }
-    }
-}
-
-/// The proposals that share an entry.
-#[derive(Default)]
-struct Batch {
-    commands: Vec<ShardCommand>,
-    bytes: usize,
-    skips_round: bool,
-    /// Each proposal's number of commands, and its callback.
-    waiting: Vec<(usize, BatchDone)>,
-}
-
-impl Batch {
-    fn has_room_for(&self, proposal: &Proposal) -> bool {
-        let fits = self.commands.len() + proposal.commands.len() <= COMMANDS_MAX
-            && self.bytes + proposal.bytes <= BYTES_MAX;
-        fits || self.commands.is_empty()
-    }
 }
 
 /// An entry that is proposed, but not known to be applied yet.
@@ -178,14 +142,7 @@ impl Queue {
         while self.waiting.front().is_some_and(|next| batch.has_room_for(next))
             && let Some(proposal) = self.waiting.pop_front()
         {
-            batch.bytes += proposal.bytes;
-            batch.skips_round |= proposal.skips_round;
-            batch.waiting.push((proposal.commands.len(), proposal.done));
-            if batch.commands.is_empty() {
-                batch.commands = proposal.commands;
-            } else {
-                batch.commands.extend(proposal.commands);
-            }
+            batch.add(proposal);
         }
         if self.waiting.is_empty() {
             self.due = None;
@@ -264,15 +221,22 @@ impl Proposer {
 
     /// Queues commands. `done` is called at once if they are refused.
     pub(crate) fn propose(&self, commands: Vec<ShardCommand>, done: BatchDone) {
-        self.propose_in(None, commands, done);
+        self.propose_in(None, commands, &[], done);
     }
 
     /// Like `propose`, but the commands wait for `round`, unless an entry is made earlier.
-    pub(crate) fn propose_in(&self, round: Option<Instant>, commands: Vec<ShardCommand>, done: BatchDone) {
+    /// `deliveries` has an estimate for each command, or is empty.
+    pub(crate) fn propose_in(
+        &self,
+        round: Option<Instant>,
+        commands: Vec<ShardCommand>,
+        deliveries: &[usize],
+        done: BatchDone,
+    ) {
         if commands.is_empty() {
             return done(Ok(Vec::new()));
         }
-        let bytes = commands.iter().map(Message::encoded_len).sum::<usize>() + 64 * commands.len();
+        let bytes = batch::size_of(&commands);
         let mut queue = self.queue.lock();
         if queue.stopping {
             drop(queue);
@@ -288,10 +252,12 @@ impl Proposer {
         let proposal = Proposal {
             commands,
             bytes,
+            deliveries: deliveries.iter().sum(),
             skips_round: round.is_none(),
             done,
         };
-        self.enqueue(&mut queue, proposal, round.unwrap_or_else(Instant::now));
+        let due = round.unwrap_or_else(Instant::now);
+        proposal.split(deliveries, |part| self.enqueue(&mut queue, part, due));
     }
 
     /// Queues a command whose response is not needed. It is proposed with the next entry, after
@@ -335,6 +301,7 @@ impl Proposer {
             let marker = Proposal {
                 commands: Vec::new(),
                 bytes: 0,
+                deliveries: 0,
                 skips_round: true,
                 done,
             };
@@ -484,6 +451,7 @@ impl Proposer {
             bytes,
             skips_round,
             waiting,
+            ..
         } = queue.take_batch();
         let is_for_leader = commands.iter().all(is_for_leader);
         queue.sequence += 1;

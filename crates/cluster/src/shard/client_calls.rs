@@ -70,7 +70,7 @@ impl Shards {
                 .call(node, delivery.channel, single_request(request), delivery.within)
                 .await;
         }
-        let size = if self.meta.uses_protocol(protocol::BATCHED_FETCHES) {
+        let size = if self.meta.uses_protocol(protocol::BATCHED_CALLS) {
             size_in_batch(&request)
         } else {
             BATCH_BYTES_MAX

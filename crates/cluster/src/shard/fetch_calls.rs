@@ -97,7 +97,7 @@ pub(super) fn is_large(request: &FetchQueue) -> bool {
 
 impl Shards {
     pub(super) fn fetch_limits(&self) -> FetchLimits {
-        if self.meta.uses_protocol(protocol::BATCHED_FETCHES) {
+        if self.meta.uses_protocol(protocol::BATCHED_CALLS) {
             BATCHES
         } else {
             SINGLE_CALLS
@@ -109,7 +109,7 @@ impl Shards {
         let bodies = &self.context.bodies;
         // Held until the bodies count by themselves.
         let _reserved = bodies.reserve(bytes_to_reserve(requests)).await;
-        let body = if self.meta.uses_protocol(protocol::BATCHED_FETCHES) {
+        let body = if self.meta.uses_protocol(protocol::BATCHED_CALLS) {
             call_request::Body::FetchQueues(FetchQueues {
                 queues: requests.to_vec(),
             })

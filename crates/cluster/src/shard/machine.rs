@@ -16,7 +16,7 @@ mod spilled;
 mod tests;
 mod timers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ use cluster_proto::{
     shard_command,
 };
 use cluster_state::{ApplyContext, Effect, EntryKind, ShardState, StreamDrop};
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
+use futures_util::future::BoxFuture;
 use memory::SESSION_READ_BYTES;
 use mqtt_topic::FilterChanges;
 use parking_lot::Mutex;
@@ -43,7 +44,9 @@ use loading::Loads;
 
 use super::body_cache::Bodies;
 use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker, fault};
-use crate::raft::{Applied, Machine, OwnBodies, Responses, SnapshotBodies};
+use crate::raft::{
+    Applied, LongTurn, LongWork, Machine, OwnBodies, Responses, SHORT_DELIVERIES_MAX, SnapshotBodies,
+};
 use cluster_proto::Totals;
 
 /// The connected clients, each with its connection's epoch and waker.
@@ -65,6 +68,7 @@ pub(crate) struct ShardContext {
     pub(crate) segments: SegmentDir,
     /// Receives notices for sessions that are connected to nodes without a replica.
     pub(crate) far: Arc<dyn RemoteOwners>,
+    pub(crate) long_work: LongWork,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) faults: FaultInjection,
 }
@@ -85,6 +89,9 @@ pub(crate) struct Shard {
     id: ShardId,
     node: ShardContext,
     memory: Mutex<AppliedState>,
+    /// Copies from `memory`, for leases, health checks and publishers, which must not wait for it.
+    applied_index: AtomicU64,
+    sessions: AtomicU64,
     /// Held while a snapshot is read or written. Only threads that may block take it.
     disk: Mutex<Disk>,
     /// The log may be purged up to this index.
@@ -133,6 +140,8 @@ pub(crate) trait RemoteOwners: Send + Sync {
 
 /// Number of retained topics checked while the state is locked, which takes half a millisecond.
 const TOPICS_PER_BATCH: usize = 1_000;
+/// With so few sessions, even a full entry makes few deliveries.
+const FEW_SESSIONS: u64 = 64;
 /// Ended routes that are remembered between two comparisons.
 const ENDED_ROUTES_MAX: usize = 10_000;
 /// A refused tick is proposed again after this time.
@@ -169,6 +178,8 @@ impl Shard {
             saved_pinned_bytes: AtomicU64::new(memory.state.pinned_bytes()),
             unspilled_bytes: AtomicU64::new(memory.state.live_bytes_after(disk.spilled.up_to)),
             purgeable: AtomicU64::new(disk.spilled.purgeable()),
+            applied_index: AtomicU64::new(crate::meta::index_of(&memory.applied)),
+            sessions: AtomicU64::new(memory.state.totals().sessions),
             memory: Mutex::new(memory),
             disk: Mutex::new(disk),
             checkpointed: Mutex::new(checkpointed),
@@ -418,15 +429,13 @@ impl Shard {
     fn deliver(&self, effects: Vec<Effect>) {
         let live = self.has_effects();
         let mut released = Vec::new();
-        let mut grown: BTreeSet<Arc<str>> = BTreeSet::new();
+        let mut grown = Vec::new();
         let mut notices = Vec::new();
         let mut outbox = false;
         for effect in effects {
             match effect {
                 Effect::MessageReleased { id } => released.push(id),
-                Effect::QueueGrew { client, .. } => {
-                    grown.insert(client);
-                }
+                Effect::QueueGrew { client, node, .. } => grown.push((NodeId(node), client)),
                 Effect::OutboxReady => outbox = true,
                 Effect::RoutesChanged { filter, added } => self.route_changed(&filter, added),
                 Effect::PartitionChanged { stream } => self.signal_partition(stream),
@@ -443,14 +452,7 @@ impl Shard {
         for notice in notices {
             self.notify(notice);
         }
-        let mut far = Vec::new();
-        for client in grown {
-            match self.waker(&client) {
-                Some(waker) => waker.queue_grew(),
-                None => far.push(client),
-            }
-        }
-        self.notify_remote_owners(far);
+        self.wake_owners(grown);
         if outbox && self.leads() {
             self.node.observer.outbox_ready(self.id);
         }
@@ -477,22 +479,19 @@ impl Shard {
         std::mem::take(&mut *self.ended_routes.lock())
     }
 
-    fn notify_remote_owners(&self, clients: Vec<Arc<str>>) {
+    /// Tells the connections of these sessions that their queues have grown, each once.
+    fn wake_owners(&self, mut sessions: Vec<(NodeId, Arc<str>)>) {
+        // The deliveries of a session share its client id, so the address stands for the text.
+        let mut seen = HashSet::default();
+        sessions.retain(|(node, client)| seen.insert((*node, client.as_ptr())));
+        for (_, client) in sessions.extract_if(.., |(node, _)| *node == self.node.node_id) {
+            if let Some(waker) = self.waker(&client) {
+                waker.queue_grew();
+            }
+        }
         // Ask the group itself: `self.leads` is set slightly after the election, and no other node
         // sends these notices.
-        if clients.is_empty() || !self.node.far.leads(self.id) {
-            return;
-        }
-        let owner = |client: Arc<str>, state: &ShardState| {
-            let session = state.session(&client)?;
-            let far = session.connected && session.owner.node_id() != self.node.node_id;
-            far.then_some((session.owner.node_id(), client))
-        };
-        let sessions = self.read(|state| {
-            let owned = clients.into_iter().filter_map(|client| owner(client, state));
-            owned.collect::<Vec<_>>()
-        });
-        if !sessions.is_empty() {
+        if !sessions.is_empty() && self.node.far.leads(self.id) {
             self.node.far.queues_grew(self.id, sessions);
         }
     }
@@ -532,16 +531,28 @@ impl Shard {
             _ => {}
         }
     }
-}
 
-impl Machine for Shard {
-    fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses> {
-        let Some(payload) = payload else {
-            entry.note(&mut self.memory.lock().applied);
-            return Ok(Responses::default());
-        };
-        let bytes = payload.len();
-        let decoded = ShardEntry::decode(payload).map_err(io::Error::other)?;
+    /// The most deliveries that a message makes. 0 in a shard with too few sessions to count them.
+    pub(crate) fn fan_out(&self, topic: &str) -> usize {
+        if self.sessions.load(Ordering::Relaxed) <= FEW_SESSIONS {
+            return 0;
+        }
+        self.read(|state| state.fan_out(topic))
+    }
+
+    fn note_applied(&self, entry: Applied, memory: &mut AppliedState) {
+        entry.note(&mut memory.applied);
+        self.publish_counts(memory);
+    }
+
+    fn publish_counts(&self, memory: &AppliedState) {
+        let index = crate::meta::index_of(&memory.applied);
+        self.applied_index.store(index, Ordering::Release);
+        self.sessions
+            .store(memory.state.totals().sessions, Ordering::Relaxed);
+    }
+
+    fn apply_commands(&self, entry: Applied, decoded: ShardEntry, bytes: usize) -> Responses {
         let index = entry.log_id.index;
         let mut effects = Vec::new();
         let mut responses = Vec::with_capacity(decoded.commands.len());
@@ -553,12 +564,12 @@ impl Machine for Shard {
             origin,
         } = decoded;
         if memory.state.begin_entry(origin.as_ref()) == EntryKind::Gap {
-            entry.note(&mut memory.applied);
-            return Ok(Responses {
+            self.note_applied(entry, &mut memory);
+            return Responses {
                 index,
                 is_gap: true,
                 ..Responses::default()
-            });
+            };
         }
         let mut context = ApplyContext {
             index,
@@ -573,20 +584,66 @@ impl Machine for Shard {
         }
         memory.state.end_entry(&context, &mut effects);
         fault!(self.node.faults, corrupts_shards => memory.state.break_invariant());
-        entry.note(&mut memory.applied);
         // Store the bodies before the lock is released: readers of the queues need them.
         self.keep_bodies(&mut effects, bytes);
         self.node.note_filters(self.id, &memory.state);
+        self.note_applied(entry, &mut memory);
         let outbox_passed = memory.state.outbox_passed();
         drop(memory);
         self.note_outbox(outbox_passed);
         self.log_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.deliver(effects);
-        Ok(Responses {
+        Responses {
             index,
             shard: responses,
             ..Responses::default()
+        }
+    }
+}
+
+/// The topic of a command that goes to every session with a matching filter.
+pub(super) fn published_topic(command: &ShardCommand) -> Option<&str> {
+    match command.command.as_ref()? {
+        shard_command::Command::Append(append) if append.only_client.is_empty() => {
+            Some(&append.publication.as_ref()?.topic)
+        }
+        _ => None,
+    }
+}
+
+impl Machine for Shard {
+    fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses> {
+        let Some(payload) = payload else {
+            self.note_applied(entry, &mut self.memory.lock());
+            return Ok(Responses::default());
+        };
+        let bytes = payload.len();
+        Ok(self.apply_commands(entry, ShardEntry::decode(payload)?, bytes))
+    }
+
+    fn apply_in_turn(
+        &self,
+        entry: Applied,
+        payload: Option<Bytes>,
+    ) -> BoxFuture<'_, io::Result<(Responses, Option<LongTurn>)>> {
+        Box::pin(async move {
+            let Some(payload) = payload else {
+                return Ok((self.apply(entry, None)?, None));
+            };
+            let bytes = payload.len();
+            let decoded = ShardEntry::decode(payload)?;
+            let topics = decoded.commands.iter().filter_map(published_topic);
+            let deliveries: usize = topics.map(|topic| self.fan_out(topic)).sum();
+            let mut turn = None;
+            if deliveries > SHORT_DELIVERIES_MAX {
+                turn = Some(self.node.long_work.turn().await);
+            }
+            Ok((self.apply_commands(entry, decoded, bytes), turn))
         })
+    }
+
+    fn applied_index(&self) -> LogIndex {
+        LogIndex(self.applied_index.load(Ordering::Acquire))
     }
 
     fn applied(&self) -> proto::Applied {

@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use cluster_proto::{ShardCommand, ShardId, ShardResponse, shard_command};
 
-use super::Shards;
+use super::machine::published_topic;
+use super::{Shards, Slot};
 use crate::base::ProposeError;
-use crate::raft::BatchDone;
+use crate::raft::{BatchDone, DELIVERIES_MAX};
 use crate::time::RoundRole;
+
+/// The deliveries of a message, as a node without any replica counts them.
+const ASSUMED_DELIVERIES: usize = DELIVERIES_MAX / 32;
 
 /// Called once with the response to a command, after the command is committed and applied.
 pub type Done = Box<dyn FnOnce(Result<ShardResponse, ProposeError>) + Send>;
@@ -52,7 +56,8 @@ impl Shards {
         }
     }
 
-    /// Proposes commands in one log entry. They are applied in this order.
+    /// Proposes commands, which are applied in this order. They share a log entry, unless they make
+    /// too many deliveries.
     pub fn propose_batch(&self, shard: ShardId, commands: Vec<ShardCommand>, done: BatchDone) {
         self.propose_batch_as(shard, commands, RoundRole::Skips, done);
     }
@@ -65,12 +70,29 @@ impl Shards {
         role: RoundRole,
         done: BatchDone,
     ) {
-        match self.slot(shard) {
-            Some(slot) => slot
-                .proposer
-                .propose_in(self.rounds.round_for(role), commands, done),
-            None => done(Err(ProposeError::NoQuorum)),
+        let Some(slot) = self.slot(shard) else {
+            return done(Err(ProposeError::NoQuorum));
+        };
+        let estimate = |command| published_topic(command).map_or(0, |topic| self.fan_out(slot, topic));
+        let deliveries: Vec<usize> = commands.iter().map(estimate).collect();
+        let round = self.rounds.round_for(role);
+        slot.proposer.propose_in(round, commands, &deliveries, done);
+    }
+
+    /// The deliveries of a message in each of its shards. 0 if some shards have no subscriber: the
+    /// others have few then.
+    pub fn broadcast_deliveries(&self, topic: &str, shards: &[ShardId]) -> usize {
+        if shards.len() < self.slots.len() {
+            return 0;
         }
+        self.fan_out(&self.slots[0], topic)
+    }
+
+    /// Estimates the deliveries of a message in a shard. A hash spreads the sessions evenly, so any
+    /// replica on this node can stand in for a shard that is not here.
+    fn fan_out(&self, slot: &Slot, topic: &str) -> usize {
+        let replica = slot.replica().or_else(|| self.replicas().next());
+        replica.map_or(ASSUMED_DELIVERIES, |replica| replica.machine.fan_out(topic))
     }
 
     /// Proposes a command to a shard and waits for the response.
@@ -83,7 +105,7 @@ impl Shards {
         responses.into_iter().next().ok_or(ProposeError::NoQuorum)
     }
 
-    /// Proposes commands in one log entry and waits for their responses.
+    /// Like `propose_batch`, but waits for the responses.
     pub async fn request_batch(
         &self,
         shard: ShardId,

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, ShardId,
+    AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, ShardId, batched_request,
     call_request, call_response, failed::Reason,
 };
 use cluster_state::protocol;
 use tokio::time::timeout;
-use transport::{Channel, PeerError, Reply};
+use transport::{Channel, PeerError};
 
 use super::outbox_waiters::{OutboxProgress, ProgressSource};
 use super::reads::PAUSE;
@@ -111,11 +111,12 @@ impl Shards {
     /// Forwards retained messages to another node, which stores and routes them.
     pub async fn publish_retained(&self, node: NodeId, messages: Vec<RetainedMessage>) -> ForwardedRetained {
         let count = messages.len();
-        let body = call_request::Body::PublishRetained(PublishRetained { messages });
-        let Some(peers) = &self.local.links.peers else {
-            return ForwardedRetained::NotDone;
+        let request = batched_request::Body::PublishRetained(PublishRetained { messages });
+        let delivery = Delivery {
+            channel: Channel::Waiting,
+            within: PUBLISH_TIMEOUT,
         };
-        match peers.call(node, Channel::Waiting, body, PUBLISH_TIMEOUT).await {
+        match self.call_for_client(node, delivery, request).await {
             Ok(call_response::Body::RetainedPublished(published)) if published.answers.len() == count => {
                 ForwardedRetained::Done(published.answers)
             }
@@ -162,28 +163,5 @@ impl Shards {
         } else {
             slot.refusal(Reason::Unknown)
         }
-    }
-
-    /// Publishes retained messages for another node, if this node leads all their shards.
-    pub(crate) fn answer_retained_publish(&self, asked: PublishRetained, reply: Reply) {
-        let leads = |message: &RetainedMessage| {
-            let topic = message
-                .publication
-                .as_ref()
-                .map_or("", |publication| &publication.topic);
-            let slot = self.slot(self.shard_of_topic(topic));
-            slot.is_some_and(|slot| slot.led_here().is_some())
-        };
-        if !self.local.lease.serves() || !asked.messages.iter().all(leads) {
-            return reply.send(failed(Reason::NotLeader, None));
-        }
-        let answer = |answers| {
-            reply.send(call_response::Body::RetainedPublished(RetainedPublished {
-                answers,
-            }));
-        };
-        self.local
-            .observer
-            .publish_retained(asked.messages, Box::new(answer));
     }
 }

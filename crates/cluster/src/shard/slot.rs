@@ -227,7 +227,7 @@ impl Target for ShardTarget {
                     }
                     Ok(proposed.responses)
                 }
-                Ok(_) => Err(()),
+                Ok(_) | Err(PeerError::Busy) => Err(()),
                 Err(PeerError::Failed(failed)) => {
                     slot.learn_leader(NodeId::known(failed.leader));
                     Err(())

@@ -180,6 +180,12 @@ async fn calls_beyond_the_limit_fail_with_busy() {
     let busy = peers.call(NodeId(2), Channel::Data, question(0), AMPLE).await;
     assert_eq!(busy, Err(PeerError::Busy));
     wait_for("all other calls to arrive", || fake.held() == CALLS_MAX).await;
+    let probe = call_request::Body::Barrier(Barrier::default());
+    let probe = peers.call(NodeId(2), Channel::Data, probe, AMPLE).await;
+    assert!(
+        matches!(probe, Err(PeerError::Failed(_))),
+        "a probe arrives: {probe:?}"
+    );
     drop(calls);
     fake.hold(false);
     let other = peers.call(NodeId(2), Channel::Raft, question(7), AMPLE).await;

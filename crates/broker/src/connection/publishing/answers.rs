@@ -108,6 +108,9 @@ impl Publishing {
         began: Instant,
     ) -> Result<(), End> {
         self.work.batches_under_way -= 1;
+        if self.work.batches_under_way == 0 {
+            self.work.deliveries = 0;
+        }
         self.reports = ReportDetector::answered(client.steady);
         // The first publish of a batch stands for all of them.
         let Some(first) = packet_ids.first() else {

@@ -63,6 +63,8 @@ struct Work {
     parts: Vec<PartialAck>,
     /// Batches of publishes that shards and other nodes have not answered.
     batches_under_way: u32,
+    /// The deliveries that they make in one shard, if they go to all shards.
+    deliveries: u32,
     /// PUBRELs that are being stored.
     releases_under_way: u32,
     /// A destination of the last batches is behind.
@@ -147,6 +149,7 @@ impl Publishing {
                 caught_up: None,
                 parts: Vec::new(),
                 batches_under_way: 0,
+                deliveries: 0,
                 releases_under_way: 0,
                 congested: false,
             },
@@ -179,7 +182,15 @@ impl Publishing {
 
     /// Whether reading pauses because messages are held, or their destinations are behind.
     pub(super) fn pauses_reads(&self) -> bool {
-        !self.work.held.is_empty() || self.work.congested && self.work.batches_under_way > 0
+        !self.work.held.is_empty()
+            || self.work.congested && self.work.batches_under_way > 0
+            || self.fills_entries()
+    }
+
+    /// Whether the unanswered messages fill an entry of each shard. Further ones wait in the socket:
+    /// in the shards' queues, a burst for a fleet would hold up all other clients of this node.
+    pub(super) fn fills_entries(&self) -> bool {
+        self.work.deliveries as usize >= cluster::DELIVERIES_MAX
     }
 
     /// Whether all messages have reached their destinations.
@@ -351,6 +362,11 @@ impl Publishing {
         self.order.has_unsent_qos_0 |= message.qos == QoS::AtMostOnce;
         if !route.streams.is_empty() {
             self.note_login(client);
+        }
+        if message.qos > QoS::AtMostOnce && message.timer.is_none() {
+            let topic = message.publication.topic().as_str();
+            let more = client.handle.shards().broadcast_deliveries(topic, &route.shards);
+            self.work.deliveries = self.work.deliveries.saturating_add(more as u32);
         }
         let publisher = self.work.publisher(client);
         publisher.move_to(dispatcher, position);

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cluster_proto::raft as proto;
 use cluster_state::{Changes, MessageId};
-use storage::{SegmentKey, Segments, StorageError};
+use storage::{Layout, SegmentKey, Segments, StorageError};
 
 use super::Shard;
 use super::bodies::{message_of, segment_key};
@@ -49,7 +49,7 @@ impl Shard {
     /// The bodies that this replica need not be sent for a snapshot at this index.
     pub(super) fn bodies_before(&self, index: u64) -> Result<OwnBodies, StorageError> {
         // The bodies arrive in segments, also while the cluster waits for its upgrade.
-        self.node.segments.enable()?;
+        self.node.segments.enable(Layout::Segments)?;
         let disk = self.disk.lock();
         let Spilled {
             segments,
@@ -117,6 +117,7 @@ impl Shard {
         self.node.note_filters(self.id, &state);
         let replaced = std::mem::replace(&mut memory.state, state);
         memory.applied = applied.clone();
+        self.publish_counts(&memory);
         drop(memory);
         // Dropped without the lock, because freeing many records takes long.
         drop(replaced);

@@ -93,6 +93,7 @@ async fn a_leader_sends_notices_from_its_first_entry_on() {
     let client: Arc<str> = "far".into();
     shard.deliver(vec![Effect::QueueGrew {
         client: client.clone(),
+        node: 2,
         epoch: 1,
     }]);
 

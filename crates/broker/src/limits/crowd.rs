@@ -1,0 +1,213 @@
+//! Keeps the runtime's queue short when very many connections wake at once, as for a message to a
+//! whole fleet, a reload, or the restart of a load balancer.
+//!
+//! tokio has no priorities, so heartbeats, leases and other clients would wait for the whole crowd.
+//! A connection that finds the queue long therefore steps aside into a line, which costs far less
+//! than its turn. The lines are released as fast as the runtime works them off.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeMetrics};
+
+/// The runtime is crowded if more tasks wait in its common queue.
+const QUEUED_MAX: usize = 1024;
+/// Tasks that are released together while that queue is empty.
+const RELEASED_MAX: usize = 32;
+/// Tasks that each line releases in any case, so that none starves.
+const RELEASED_MIN: usize = 4;
+
+/// The reason for a task's turn.
+#[derive(Clone, Copy)]
+pub(crate) enum Urgency {
+    /// A client waits for an answer, or a deadline has come.
+    Awaited,
+    /// The node has something for the client, and may have the same for all others.
+    Unasked,
+}
+
+/// The tasks that have stepped aside. Each is at most once in each line.
+pub(crate) struct Crowd {
+    runtime: RuntimeMetrics,
+    lines: Mutex<Lines>,
+}
+
+#[derive(Default)]
+struct Lines {
+    awaited: Line,
+    unasked: Line,
+    is_releasing: bool,
+}
+
+#[derive(Default)]
+struct Line {
+    wakers: VecDeque<Waker>,
+    /// The number of the last task that has left the line.
+    released: u64,
+}
+
+/// A task's numbers in the lines. 0: it is not in that line.
+#[derive(Default, PartialEq)]
+pub(crate) struct Tickets {
+    awaited: u64,
+    unasked: u64,
+}
+
+impl Line {
+    fn join(&mut self, ticket: &mut u64, waker: &Waker) {
+        if *ticket == 0 {
+            self.wakers.push_back(waker.clone());
+            *ticket = self.released + self.wakers.len() as u64;
+        }
+    }
+
+    /// Takes a ticket back if its task has been released.
+    fn redeem(&self, ticket: &mut u64) -> bool {
+        let is_released = (1..=self.released).contains(ticket);
+        if is_released {
+            *ticket = 0;
+        }
+        is_released
+    }
+
+    fn release(&mut self, count: usize, released: &mut Vec<Waker>) {
+        let count = count.max(RELEASED_MIN).min(self.wakers.len());
+        released.extend(self.wakers.drain(..count));
+        self.released += count as u64;
+        if self.wakers.is_empty() {
+            self.wakers.shrink_to(QUEUED_MAX);
+        }
+    }
+}
+
+impl Crowd {
+    /// The crowd of the current runtime.
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            runtime: Handle::current().metrics(),
+            lines: Mutex::default(),
+        })
+    }
+
+    /// Ready if the task may work now. Otherwise it is woken for its turn.
+    pub(crate) fn poll_turn(
+        self: &Arc<Self>,
+        tickets: &mut Tickets,
+        cx: &Context<'_>,
+        urgency: impl FnOnce() -> Urgency,
+    ) -> Poll<()> {
+        let is_crowded = self.runtime.global_queue_depth() > QUEUED_MAX;
+        if !is_crowded && *tickets == Tickets::default() {
+            return Poll::Ready(());
+        }
+        let urgency = urgency();
+        let mut lines = self.lines.lock();
+        let mut is_released = lines.awaited.redeem(&mut tickets.awaited);
+        is_released |= lines.unasked.redeem(&mut tickets.unasked);
+        if is_released || !is_crowded {
+            return Poll::Ready(());
+        }
+        match urgency {
+            Urgency::Awaited => lines.awaited.join(&mut tickets.awaited, cx.waker()),
+            Urgency::Unasked => lines.unasked.join(&mut tickets.unasked, cx.waker()),
+        }
+        if !std::mem::replace(&mut lines.is_releasing, true) {
+            tokio::spawn(Arc::clone(self).release_all());
+        }
+        Poll::Pending
+    }
+
+    /// Runs work for which a client waits, such as the start or the end of its connection.
+    pub(crate) fn in_turns<F: Future>(self: &Arc<Self>, work: F) -> impl Future<Output = F::Output> + use<F> {
+        let crowd = Arc::clone(self);
+        let mut work = Box::pin(work);
+        let mut tickets = Tickets::default();
+        std::future::poll_fn(move |cx| {
+            ready!(crowd.poll_turn(&mut tickets, cx, || Urgency::Awaited));
+            work.as_mut().poll(cx)
+        })
+    }
+
+    async fn release_all(self: Arc<Self>) {
+        while self.release_some() {
+            // This also lets the runtime look at sockets and timers.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Wakes the first tasks of the lines. False: there were none.
+    fn release_some(&self) -> bool {
+        let room = RELEASED_MAX.saturating_sub(self.runtime.global_queue_depth());
+        let mut released = Vec::new();
+        let mut lines = self.lines.lock();
+        lines.awaited.release(room, &mut released);
+        lines
+            .unasked
+            .release(room.saturating_sub(released.len()), &mut released);
+        let any = !released.is_empty();
+        lines.is_releasing = any;
+        drop(lines);
+        released.into_iter().for_each(Waker::wake);
+        any
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use super::*;
+
+    const TASKS: usize = 50_000;
+
+    /// Queues many tasks at once. Returns how many of them have worked before each one. A task
+    /// without an urgency is not a connection, and never steps aside.
+    fn turns(urgency_of: fn(usize) -> Option<Urgency>) -> Vec<usize> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let crowd = runtime.block_on(async { Crowd::new() });
+        let worked = Arc::new(AtomicUsize::new(0));
+        let spawn = |number| {
+            let crowd = Arc::clone(&crowd);
+            let worked = Arc::clone(&worked);
+            let mut tickets = Tickets::default();
+            runtime.spawn(std::future::poll_fn(move |cx| {
+                if let Some(urgency) = urgency_of(number) {
+                    ready!(crowd.poll_turn(&mut tickets, cx, || urgency));
+                }
+                Poll::Ready(worked.fetch_add(1, Relaxed))
+            }))
+        };
+        let tasks: Vec<_> = (0..TASKS).map(spawn).collect();
+        tasks
+            .into_iter()
+            .map(|task| runtime.block_on(task).unwrap())
+            .collect()
+    }
+
+    #[test]
+    fn the_cluster_and_waiting_clients_pass_a_crowd_that_is_served_in_order() {
+        let turns = turns(|number| match number {
+            40_000 => None,
+            40_001 => Some(Urgency::Awaited),
+            _ => Some(Urgency::Unasked),
+        });
+        assert!(turns[40_000] < 4000 && turns[40_001] < 4000);
+        assert!(turns[..40_000].is_sorted());
+    }
+
+    #[test]
+    fn without_the_lines_a_task_waits_for_the_whole_crowd() {
+        assert_eq!(turns(|_| None)[40_000], 40_000);
+    }
+
+    #[test]
+    fn deliveries_do_not_starve_behind_waiting_clients() {
+        let turns = turns(|number| match number {
+            40_000 => Some(Urgency::Unasked),
+            _ => Some(Urgency::Awaited),
+        });
+        assert!(turns[40_000] < 4000);
+    }
+}
