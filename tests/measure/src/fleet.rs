@@ -235,16 +235,16 @@ impl Scene {
         std::thread::spawn(move || run(&scene));
     }
 
-    /// The address of a ready node. Successive turns get different ones.
-    fn ready_node(&self, turn: usize) -> Result<SocketAddr> {
+    /// The number of a ready node. Successive turns get different ones.
+    fn ready_node(&self, turn: usize) -> Result<usize> {
         let devices = self.devices.lock();
         let ready = Vec::from_iter((0..self.nodes.len()).filter(|node| devices.backends[*node].is_ready));
         ensure!(!ready.is_empty(), "no node is ready");
-        Ok(self.nodes[ready[turn % ready.len()]].mqtt)
+        Ok(ready[turn % ready.len()])
     }
 
     /// Waits until a count is zero, for as long as it makes progress.
-    fn wait(&self, awaited: &'static str, count: impl Fn() -> usize) -> Result<()> {
+    fn wait(&self, awaited: &'static str, mut count: impl FnMut() -> usize) -> Result<()> {
         let mut countdown = Countdown::default();
         loop {
             self.ensure_running()?;
@@ -259,6 +259,12 @@ impl Scene {
             );
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Waits three times as long, for work that shows no progress: a recovery, or a stop of five minutes.
+    fn wait_long(&self, awaited: &'static str, mut count: impl FnMut() -> usize) -> Result<()> {
+        let mut wait = || self.wait(awaited, &mut count);
+        wait().or_else(|_| wait()).or_else(|_| wait())
     }
 
     /// Records a failed check. The run goes on.

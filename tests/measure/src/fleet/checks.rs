@@ -25,6 +25,7 @@ pub(super) enum Incident {
     ClosedByStoppedNode(Option<ReasonCode>),
     ClosedByHealthyNode(u8, Option<ReasonCode>),
     BystanderClosed(usize),
+    WorkerClosed(usize),
     PingUnanswered,
     SessionLost,
     WrongPacket,
@@ -36,6 +37,7 @@ impl Incident {
             self,
             Self::ClosedByHealthyNode(..)
                 | Self::BystanderClosed(_)
+                | Self::WorkerClosed(_)
                 | Self::PingUnanswered
                 | Self::SessionLost
                 | Self::WrongPacket
@@ -55,6 +57,7 @@ impl Incident {
                 format!("{count} closed by healthy node-{} ({})", node + 1, reason(code))
             }
             Self::BystanderClosed(node) => format!("{count} bystanders closed by node-{}", node + 1),
+            Self::WorkerClosed(node) => format!("{count} workers closed by healthy node-{}", node + 1),
             Self::PingUnanswered => format!("{count} pings unanswered"),
             Self::SessionLost => format!("{count} sessions lost"),
             Self::WrongPacket => format!("{count} malformed or unexpected packets"),
@@ -114,12 +117,10 @@ pub(super) fn all_online(statuses: &[Status]) -> Result<()> {
     Ok(())
 }
 
-/// Whether a line of a node's log shows a failure. A stopping node may lose its lease.
-pub(super) fn is_alarming(line: &str, is_stopped: bool) -> bool {
-    if is_stopped {
-        return line.contains("not everything stopped within");
-    }
-    line.contains("lease lapsed") || line.contains("closing all client connections")
+/// Whether a line of a node's log shows a failure.
+pub(super) fn is_alarming(line: &str, needs_lease: bool) -> bool {
+    let has_lost_lease = line.contains("lease lapsed") || line.contains("closing all client connections");
+    (needs_lease && has_lost_lease) || line.contains("not everything stopped within")
 }
 
 /// Watches a number that has to fall to zero.
@@ -165,15 +166,16 @@ mod tests {
 
     #[test]
     fn the_alarming_lines_are_those_that_a_node_logs() {
-        let count = |file, is_stopped| {
+        let count = |file, needs_lease| {
             let source = std::fs::read_to_string(crate::programs::root().join(file)).unwrap();
             source
                 .lines()
-                .filter(|line| is_alarming(line, is_stopped))
+                .filter(|line| is_alarming(line, needs_lease))
                 .count()
         };
-        assert_eq!(count("crates/cluster/src/membership/actions.rs", false), 2);
-        assert_eq!(count("crates/server/src/start.rs", true), 1);
+        assert_eq!(count("crates/cluster/src/membership/actions.rs", true), 2);
+        assert_eq!(count("crates/cluster/src/membership/actions.rs", false), 0);
+        assert_eq!(count("crates/server/src/start.rs", false), 1);
     }
 
     #[test]

@@ -100,7 +100,7 @@ impl BlockingClient {
 
 /// Reads the retained statuses, until all are known or no more arrive.
 pub(super) fn read_statuses(scene: &Scene) -> Result<Vec<Status>> {
-    let mut client = BlockingClient::connect(scene.ready_node(0)?, "reader", false)?;
+    let mut client = BlockingClient::connect(scene.nodes[scene.ready_node(0)?].mqtt, "reader", false)?;
     client.output = packets::subscribe(1, &["status/#"]);
     let mut statuses = vec![Status::Missing; scene.size];
     let mut missing = scene.size;
@@ -131,16 +131,25 @@ pub(super) fn run_worker(scene: &Scene, number: usize) {
     let name = format!("worker-{number}");
     let mut is_subscribed = false;
     for turn in number.. {
-        let connected = scene
-            .ready_node(turn)
-            .and_then(|node| BlockingClient::connect(node, &name, true));
-        if let Ok(client) = connected
+        sleep(INTERVAL);
+        let Ok(ready) = scene.ready_node(turn) else {
+            continue;
+        };
+        let node = &scene.nodes[ready];
+        let pid = node.healthy_pid.load(SeqCst);
+        if let Ok(client) = BlockingClient::connect(node.mqtt, &name, true)
             && let Err(error) = work(scene, client, &mut is_subscribed)
             && scene.ensure_running().is_ok()
         {
             println!("{name} reconnects: {error}");
+            if pid != 0 && node.healthy_pid.load(SeqCst) == pid {
+                scene
+                    .devices
+                    .lock()
+                    .incidents
+                    .count(Incident::WorkerClosed(ready));
+            }
         }
-        sleep(INTERVAL);
     }
 }
 

@@ -12,6 +12,7 @@ use harness::{Cluster, ClusterOptions};
 use rustix::process::Signal;
 
 use super::monitor::{ProcessUsage, number_after};
+use super::steps::Step;
 use super::{Scene, checks, wire};
 
 const LEADER_CHANGES: &str = "flotilla_replication_leader_changes_total ";
@@ -74,18 +75,14 @@ impl Processes {
             let backend = &devices.backends[node];
             backend.is_ready && backend.is_linked && scene.nodes[node].has_bystander.load(SeqCst)
         };
-        let wait = || {
-            scene.wait("nodes to get ready", || {
-                nodes.iter().filter(|node| !serves(**node)).count()
-            })
-        };
-        // A recovery shows no progress, so it gets three times as long.
-        wait().or_else(|_| wait()).or_else(|_| wait())
+        scene.wait_long("nodes to get ready", || {
+            nodes.iter().filter(|node| !serves(**node)).count()
+        })
     }
 
-    /// Signals the nodes. From here on they may close connections and lose their leases.
+    /// Signals the nodes. From here on they may close connections.
     pub(super) fn signal(&mut self, scene: &Scene, nodes: &[usize], signal: Signal) {
-        self.check_logs(scene);
+        self.check_logs(scene, None);
         for &node in nodes {
             scene.nodes[node].healthy_pid.store(0, SeqCst);
             scene.devices.lock().backends[node].is_stopped = true;
@@ -96,14 +93,18 @@ impl Processes {
     }
 
     /// Waits until the signalled nodes have ended, and their clients have noticed.
-    pub(super) fn reap(&mut self, scene: &Scene, nodes: &[usize]) -> Result<()> {
+    pub(super) fn reap(&mut self, scene: &Scene, nodes: &[usize], step: Step) -> Result<()> {
         for &node in nodes {
             let wait_status = || scene.meter.lock().nodes[node].wait_status();
             let connected = || scene.devices.lock().backends[node].connected;
-            scene.wait("devices to leave", connected)?;
-            scene.wait("node to end", || usize::from(wait_status().is_none()))?;
+            scene.wait_long("devices to leave", || {
+                self.check_logs(scene, (step == Step::Drain).then_some(node));
+                connected()
+            })?;
+            scene.wait_long("node to end", || usize::from(wait_status().is_none()))?;
             let status = ExitStatus::from_raw(wait_status().unwrap_or_default());
-            if !status.success() && status.signal() != Some(Signal::KILL.as_raw()) {
+            let is_planned_kill = step == Step::Kill && status.signal() == Some(Signal::KILL.as_raw());
+            if !status.success() && !is_planned_kill {
                 scene.fail(format!("{} ended with {status}", self.cluster.name(node)));
             }
             scene.meter.lock().sample(scene);
@@ -115,16 +116,18 @@ impl Processes {
             let seconds = scene.meter.lock().step.seconds;
             println!("{} is gone after {seconds:.1} s", self.cluster.name(node));
         }
-        self.check_logs(scene);
+        self.check_logs(scene, None);
         Ok(())
     }
 
-    /// Records the failures in the new lines of the logs.
-    pub(super) fn check_logs(&mut self, scene: &Scene) {
+    /// Records the failures in the new lines of the logs. A draining node needs its lease while it has devices.
+    pub(super) fn check_logs(&mut self, scene: &Scene, draining: Option<usize>) {
         for (node, log) in self.logs.iter_mut().enumerate() {
-            let is_stopped = scene.devices.lock().backends[node].is_stopped;
-            let lines = log.lines().map_while(Result::ok);
-            let mut alarming = lines.filter(|line| checks::is_alarming(line, is_stopped));
+            // The lines are read first, so they are older than the count of devices.
+            let lines = Vec::from_iter(log.lines().map_while(Result::ok));
+            let has_devices = scene.devices.lock().backends[node].connected > 0;
+            let needs_lease = !scene.nodes[node].is_stopped() || (draining == Some(node) && has_devices);
+            let mut alarming = lines.iter().filter(|line| checks::is_alarming(line, needs_lease));
             if let Some(first) = alarming.next() {
                 let name = self.cluster.name(node);
                 scene.fail(format!(

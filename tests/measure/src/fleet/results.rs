@@ -6,6 +6,10 @@ use crate::page;
 
 const HEADING: &str = "step | seconds | CPU µs for a device | MiB written | peak MiB of memory \
                        | slowest PINGRESP, ms | leader changes";
+/// The goal for a device at rest, on three nodes together.
+const BYTES_AT_REST_MAX: u64 = 14_000;
+/// In a smaller fleet, fixed costs weigh too much for that goal.
+const LARGE_FLEET: usize = 100_000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct RunResults {
@@ -74,15 +78,17 @@ impl RunResults {
         )
     }
 
+    fn bytes_at_rest(&self) -> Option<u64> {
+        let start = self.step("start")?.final_resident_bytes;
+        let rest = self.step("rest")?.final_resident_bytes;
+        Some(rest.saturating_sub(start) / self.devices as u64)
+    }
+
     /// The sentence on the memory of a device. It is empty before the fleet has rested.
     pub(super) fn memory_at_rest(&self) -> String {
-        let (Some(start), Some(rest)) = (self.step("start"), self.step("rest")) else {
+        let Some(bytes) = self.bytes_at_rest() else {
             return String::new();
         };
-        let bytes = rest
-            .final_resident_bytes
-            .saturating_sub(start.final_resident_bytes)
-            / self.devices as u64;
         format!("A device at rest takes {bytes} bytes of memory, on all nodes together.")
     }
 
@@ -141,6 +147,39 @@ impl RunResults {
                     .map(|failure| format!("{}: {failure}", step.name)),
             );
         }
+        let bytes = self.bytes_at_rest().unwrap_or(0);
+        if self.devices >= LARGE_FLEET && self.nodes == 3 && bytes > BYTES_AT_REST_MAX {
+            failures.push(format!(
+                "rest: a device takes {bytes} bytes, more than {BYTES_AT_REST_MAX}"
+            ));
+        }
         failures
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_much_memory_fails_a_large_run_on_three_nodes() {
+        let failures = |devices: usize, nodes: usize, bytes: u64| {
+            let step = |name: &str, final_resident_bytes: u64| StepResult {
+                name: name.to_owned(),
+                final_resident_bytes,
+                ..StepResult::default()
+            };
+            let results = RunResults {
+                devices,
+                nodes,
+                steps: vec![step("start", 0), step("rest", bytes * devices as u64)],
+                ..RunResults::default()
+            };
+            results.failures().len()
+        };
+        assert_eq!(failures(100_000, 3, 14_001), 1);
+        assert_eq!(failures(100_000, 3, 14_000), 0);
+        assert_eq!(failures(99_999, 3, 20_000), 0);
+        assert_eq!(failures(100_000, 5, 20_000), 0);
     }
 }

@@ -46,7 +46,7 @@ pub(super) enum Step {
     Recover,
     /// All nodes stop and start.
     Restart,
-    /// Statuses and reports are checked again.
+    /// Statuses and reports are checked again, and a broadcast checks the subscriptions.
     Recheck,
 }
 
@@ -66,7 +66,7 @@ pub(super) fn measure(step: Step, scene: &Scene, processes: &mut Processes) -> S
         .into_iter()
         .for_each(|failure| scene.fail(failure));
     let leader_changes = processes.scrape(scene, &name);
-    processes.check_logs(scene);
+    processes.check_logs(scene, None);
     // The next step begins at once, so that no slow PINGRESP falls between two steps.
     let mut meter = scene.meter.lock();
     meter.sample(scene);
@@ -109,7 +109,7 @@ fn perform(step: Step, scene: &Scene, processes: &mut Processes) -> Result<()> {
         }
         Step::Drain => {
             processes.signal(scene, &[DRAINED], Signal::TERM);
-            processes.reap(scene, &[DRAINED])?;
+            processes.reap(scene, &[DRAINED], step)?;
         }
         Step::Rejoin => processes.start(scene, &[DRAINED])?,
         Step::Kill => {
@@ -117,19 +117,20 @@ fn perform(step: Step, scene: &Scene, processes: &mut Processes) -> Result<()> {
             let sender = retry(scene, "connecting the sender", || connect_sender(scene))?;
             processes.signal(scene, &[KILLED], Signal::KILL);
             broadcast(scene, 1, Some(sender))?;
-            processes.reap(scene, &[KILLED])?;
+            processes.reap(scene, &[KILLED], step)?;
             await_online(scene)?;
             check_broadcast(scene, 1);
         }
-        Step::Check | Step::Recheck => {
-            let statuses = retry(scene, "reading the statuses", || clients::read_statuses(scene));
-            scene.check(statuses.and_then(|statuses| checks::all_online(&statuses)));
-            check_reports(scene);
+        Step::Check => check_statuses_and_reports(scene),
+        Step::Recheck => {
+            check_statuses_and_reports(scene);
+            broadcast(scene, 2, None)?;
+            check_broadcast(scene, 2);
         }
         Step::Recover => processes.start(scene, &[KILLED])?,
         Step::Restart => {
             processes.signal(scene, &all, Signal::TERM);
-            processes.reap(scene, &all)?;
+            processes.reap(scene, &all, step)?;
             processes.start(scene, &all)?;
         }
     }
@@ -200,6 +201,12 @@ fn broadcast(scene: &Scene, number: u8, mut sender: Option<BlockingClient>) -> R
 fn check_broadcast(scene: &Scene, number: u8) {
     let missing = || scene.devices.lock().without_broadcast(number);
     scene.check(scene.wait("devices to get the broadcast", missing));
+}
+
+fn check_statuses_and_reports(scene: &Scene) {
+    let statuses = retry(scene, "reading the statuses", || clients::read_statuses(scene));
+    scene.check(statuses.and_then(|statuses| checks::all_online(&statuses)));
+    check_reports(scene);
 }
 
 /// Checks the reports that are acknowledged by now.
