@@ -16,7 +16,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   ulimits:
     # Above limits.connections_max: each connection takes a file descriptor.
-    nofile: 131072
+    nofile: 1048576
   networks: [clients, peers]
 
 x-environment: &environment
@@ -38,6 +38,8 @@ x-environment: &environment
   FLOTILLA__CLUSTER__LISTEN: 0.0.0.0:7883
   FLOTILLA__CLUSTER__SEEDS: node-1:7883,node-2:7883,node-3:7883
   FLOTILLA__CLUSTER__INSECURE: "true"
+  # A large node needs 15 s, and one more for each 2,500 connections and each 25,000 sessions on it.
+  # Raise stop_grace_period with it.
   FLOTILLA__NODE__STOP_TIMEOUT: 30s
 
 services:

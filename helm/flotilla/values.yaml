@@ -146,6 +146,7 @@ drain:
   ## @param drain.loadBalancerSeconds Time for load balancers to notice that a pod stops, before its clients are disconnected
   loadBalancerSeconds: 8
   ## @param drain.stopSeconds Time for a node to disconnect its clients, hand over its shards and write a checkpoint
+  ## A large node needs 15 seconds, and one more for each 2,500 connections and each 25,000 sessions on it.
   stopSeconds: 30
   ## @param drain.terminationGracePeriodSeconds Default: the sum of both plus 20. Lower values are refused
   terminationGracePeriodSeconds: null
