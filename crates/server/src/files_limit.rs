@@ -1,13 +1,14 @@
 //! Limit of open files. Each connection needs a file descriptor, so the soft limit is raised to the
 //! hard limit.
 
+use broker::config::Limits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
 use crate::config::Loaded;
 
-/// Raises the limit, and warns if it is still too low for a configured `limits.connections_max`.
-pub(crate) fn raise(loaded: &Loaded) {
+/// Raises the limit, and warns if it is still too low for `limits.connections_max`.
+pub(crate) fn raise(loaded: &Loaded, is_interactive: bool) {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         let raised = Rlimit {
@@ -22,9 +23,17 @@ pub(crate) fn raise(loaded: &Loaded) {
     let Some(open_files_max) = getrlimit(Resource::Nofile).current else {
         return;
     };
-    let connections_max = loaded.config.limits.connections_max;
+    let connections_max = if loaded.is_set("limits", "connections_max") {
+        loaded.config.limits.connections_max
+    } else if is_interactive {
+        // A first try in a terminal does not need room for the default number of connections.
+        0
+    } else {
+        // Much memory alone does not mean that more clients are expected.
+        Limits::default().connections_max
+    };
     let needed = u64::from(connections_max) + broker::RESERVED_DESCRIPTORS;
-    if open_files_max < needed && loaded.is_set("limits", "connections_max") {
+    if open_files_max < needed {
         warn!(
             open_files_max,
             connections_max,

@@ -262,7 +262,7 @@ impl Reloader {
             self.log.set(&new.log.level)?;
         }
         if new.limits.connections_max != state.config.limits.connections_max {
-            files_limit::raise(loaded);
+            files_limit::raise(loaded, false);
         }
         state.config.adopt(new);
         self.broker.with(|broker| broker.set_limits(new));

@@ -55,7 +55,7 @@ fn run_node(flags: &ConfigFlags, on_start: fn(SharedBroker)) -> anyhow::Result<(
     let log = log::init(&loaded.config.log)?;
     panics::exit_on_panic();
     let report = StartReport::begin(flags, &loaded);
-    files_limit::raise(&loaded);
+    files_limit::raise(&loaded, report.is_interactive);
     let runtime = runtime(loaded.config.node.worker_threads)?;
     // A reload reads the same file as this start, whichever files appear later.
     let flags = ConfigFlags {
