@@ -8,17 +8,17 @@ use foldhash::HashMap;
 use crate::limits::queue_memory::{QueueMemory, SHARE_BYTES};
 use crate::routing::mailbox::{Mailbox, Waiting};
 
-/// A shortage that lasts this many rounds is caused by what sockets hold.
-const ROUNDS_MAX: u32 = 16;
+/// A shortage that lasts this many checks is caused by what sockets hold.
+const CHECKS_MAX: u32 = 16;
 /// Connections that a check visits on average. With more of them, rounds are several checks apart.
 const VISITS_PER_CHECK: usize = 25_000;
 
 /// The state of a shortage.
 #[derive(Default)]
 pub(super) struct Shedding {
-    /// Rounds since it began. Dropping a shared message frees it only with its last holder, so each
-    /// round asks for twice as much.
-    rounds: u32,
+    /// Checks since its first round. Dropping a shared message frees it only with its last holder, so
+    /// each check doubles the bytes that a round asks for.
+    checks: Option<u32>,
     /// Visits of the last round that later checks have not made up for.
     visits: usize,
 }
@@ -35,12 +35,14 @@ impl Shedding {
     pub(super) fn check(&mut self, memory: &QueueMemory, mailboxes: impl FnOnce() -> Vec<Arc<Mailbox>>) {
         self.visits = self.visits.saturating_sub(VISITS_PER_CHECK);
         let Some(excess) = memory.excess() else {
-            self.rounds = 0;
+            self.checks = None;
             return memory.set_shortage(SHARE_BYTES, false);
         };
+        self.checks = self.checks.map(|checks| CHECKS_MAX.min(checks + 1));
         if self.visits > 0 {
             return;
         }
+        let checks = *self.checks.get_or_insert(0);
         let mailboxes = mailboxes();
         self.visits = mailboxes.len();
         let tenants = by_tenant(mailboxes);
@@ -49,11 +51,10 @@ impl Shedding {
         for tenant in tenants.iter().filter(|tenant| tenant.used > tenant_level) {
             let share = SHARE_BYTES.min(tenant_level / tenant.waiting.len().max(1) as u64);
             lowest_share = lowest_share.min(share);
-            let bytes = (tenant.used - tenant_level).saturating_mul(1 << self.rounds);
+            let bytes = (tenant.used - tenant_level).saturating_mul(1 << checks);
             tenant.shed(bytes, share);
         }
-        memory.set_shortage(lowest_share, self.rounds == ROUNDS_MAX);
-        self.rounds = ROUNDS_MAX.min(self.rounds + 1);
+        memory.set_shortage(lowest_share, checks == CHECKS_MAX);
     }
 }
 
@@ -178,7 +179,7 @@ mod tests {
         in_session.set(200_000);
         quiet.note_session(200_000, false);
         let mut shedding = Shedding::default();
-        for _ in 0..=ROUNDS_MAX {
+        for _ in 0..=CHECKS_MAX {
             shedding.check(&memory, || vec![Arc::clone(&loud), Arc::clone(&quiet)]);
         }
         assert!(!quiet.caused_shortage() && memory.is_wanted());
@@ -202,9 +203,15 @@ mod tests {
         let mut held = mailbox.memory();
         held.set(1_000_000);
         let mut shedding = Shedding::default();
-        for _ in 0..8 {
-            shedding.check(&memory, || vec![Arc::clone(&mailbox); 4 * VISITS_PER_CHECK]);
+        let mut rounds = 0;
+        for _ in 0..=CHECKS_MAX {
+            assert!(!memory.is_wanted());
+            shedding.check(&memory, || {
+                rounds += 1;
+                vec![Arc::clone(&mailbox); 4 * VISITS_PER_CHECK]
+            });
         }
-        assert_eq!(shedding.rounds, 2);
+        assert_eq!(rounds, 5);
+        assert!(memory.is_wanted(), "as early as with few connections");
     }
 }
