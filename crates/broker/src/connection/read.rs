@@ -47,7 +47,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Answers a PINGREQ that is next in line, while earlier packets wait long for the cluster.
-    /// Ok(true): there was one.
+    /// PUBACKs are handled too, because it may be behind them. Ok(true): a packet was handled.
     pub(super) fn poll_ping(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let steady = self.client.steady;
         let operation = &mut self.operation;
@@ -61,14 +61,15 @@ impl<S: Stream> Connection<S> {
             return Ok(false);
         }
         let before = self.socket.buffered();
-        let has_ping = self.contained(|this| this.socket.has_ping(cx));
+        let has_packet = self.contained(|this| this.socket.has_ping_or_puback(cx));
         self.client.tally.received.bytes += (self.socket.buffered() - before) as u64;
-        match has_ping {
+        match has_packet {
             Ok(true) => self.decode_packet(),
             Ok(false) => Ok(false),
             Err(error) => {
                 self.client.record_read_error(&error);
-                Err(End::Lost)
+                // Earlier packets keep their wait. The next ordinary read ends the connection.
+                Ok(false)
             }
         }
     }
@@ -281,7 +282,8 @@ mod tests {
         let (_files, node) = node().await;
         let (mut connection, mut client) = connect(&node, "c", ProtocolVersion::V3_1_1, true).await;
         connection.operation.start(std::future::pending());
-        client.write_all(&[0xC0, 0, 0xC0, 0]).await.unwrap();
+        let ping_puback_ping = [0xC0, 0, 0x40, 2, 0, 1, 0xC0, 0];
+        client.write_all(&ping_puback_ping).await.unwrap();
         client.write_all(&DISCONNECT).await.unwrap();
         let mut answers = [0; 8];
         let reading = tokio::time::timeout(Duration::from_secs(30), client.read_exact(&mut answers));

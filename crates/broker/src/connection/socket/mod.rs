@@ -39,6 +39,8 @@ pub(super) struct Socket<S> {
     upload: Option<Box<Upload>>,
     received_bytes: Progress,
     sent_bytes: Progress,
+    /// A look ahead has met an error, which the stream may not repeat. The input ends there.
+    has_failed_read: bool,
     has_failed_write: bool,
 }
 
@@ -51,6 +53,7 @@ impl<S: Stream> Socket<S> {
             upload: None,
             received_bytes: Progress::default(),
             sent_bytes: Progress::default(),
+            has_failed_read: false,
             has_failed_write: false,
         }
     }
@@ -110,20 +113,35 @@ impl<S: Stream> Socket<S> {
     }
 
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, room: usize) -> Poll<std::io::Result<usize>> {
+        if self.has_failed_read {
+            return Poll::Ready(Ok(0));
+        }
         poll_read(&mut self.stream, cx, &mut self.input, room)
     }
 
-    /// Whether the next packet is a PINGREQ. Reads at most two bytes to find out. The end of the
-    /// stream is left to a later read.
-    pub(super) fn has_ping(&mut self, cx: &mut Context<'_>) -> std::io::Result<bool> {
-        const PINGREQ: [u8; 2] = [0xC0, 0];
-        while self.input.len() < PINGREQ.len() {
-            let read = self.poll_read(cx, PINGREQ.len() - self.input.len())?;
-            if matches!(read, Poll::Pending | Poll::Ready(0)) {
-                break;
+    /// Whether the next packet is a whole PINGREQ or PUBACK without properties. Reads at most six
+    /// bytes to find out. A later read finds the end of the stream, also after an error.
+    pub(super) fn has_ping_or_puback(&mut self, cx: &mut Context<'_>) -> std::io::Result<bool> {
+        const PINGREQ: u8 = 0xC0;
+        const PUBACK: u8 = 0x40;
+        loop {
+            let size = match self.input[..] {
+                [] | [_] | [PINGREQ, 0, ..] => 2,
+                [PUBACK, length @ 2..=4, ..] => 2 + usize::from(length),
+                _ => return Ok(false),
+            };
+            if self.input.len() >= size {
+                return Ok(true);
+            }
+            match self.poll_read(cx, size - self.input.len()) {
+                Poll::Pending | Poll::Ready(Ok(0)) => return Ok(false),
+                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(Err(error)) => {
+                    self.has_failed_read = true;
+                    return Err(error);
+                }
             }
         }
-        Ok(self.input.starts_with(&PINGREQ))
     }
 
     /// Records that `read` bytes of a packet of `size` bytes have arrived.
