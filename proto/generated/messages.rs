@@ -3246,7 +3246,7 @@ pub mod call_request {
         #[prost(message, tag = "41")]
         FetchQueues(super::FetchQueues),
         #[prost(message, tag = "42")]
-        Batch(super::RequestBatch),
+        AskQueueEnds(super::AskQueueEnds),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3323,63 +3323,7 @@ pub mod call_response {
         #[prost(message, tag = "41")]
         FetchedQueues(super::FetchedQueues),
         #[prost(message, tag = "42")]
-        Batch(super::ResponseBatch),
-    }
-}
-/// Independent requests of many clients in one call. Since protocol 6.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RequestBatch {
-    #[prost(message, repeated, tag = "1")]
-    pub requests: ::prost::alloc::vec::Vec<BatchedRequest>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BatchedRequest {
-    #[prost(oneof = "batched_request::Body", tags = "1, 2, 3, 4, 5")]
-    pub body: ::core::option::Option<batched_request::Body>,
-}
-/// Nested message and enum types in `BatchedRequest`.
-pub mod batched_request {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Body {
-        #[prost(message, tag = "1")]
-        Kick(super::Kick),
-        #[prost(message, tag = "2")]
-        PublishRetained(super::PublishRetained),
-        #[prost(message, tag = "3")]
-        FlushProposals(super::FlushProposals),
-        #[prost(message, tag = "4")]
-        AskQueueEnd(super::AskQueueEnd),
-        #[prost(message, tag = "5")]
-        ReadRetainedPages(super::ReadRetainedPages),
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ResponseBatch {
-    /// In the order of the requests.
-    #[prost(message, repeated, tag = "1")]
-    pub responses: ::prost::alloc::vec::Vec<BatchedResponse>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BatchedResponse {
-    #[prost(oneof = "batched_response::Body", tags = "1, 2, 3, 4, 5, 6")]
-    pub body: ::core::option::Option<batched_response::Body>,
-}
-/// Nested message and enum types in `BatchedResponse`.
-pub mod batched_response {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Body {
-        #[prost(message, tag = "1")]
-        Done(super::Empty),
-        #[prost(message, tag = "2")]
-        Failed(super::Failed),
-        #[prost(message, tag = "3")]
-        Kicked(super::Kicked),
-        #[prost(message, tag = "4")]
-        RetainedPublished(super::RetainedPublished),
-        #[prost(uint64, tag = "5")]
-        QueueEnd(u64),
-        #[prost(message, tag = "6")]
-        RetainedPages(super::RetainedPages),
+        QueueEnds(super::QueueEnds),
     }
 }
 /// Publishes retained messages through the leader of their topics' shards. It stores and routes them
@@ -4343,6 +4287,18 @@ pub struct FlushProposals {
 pub struct AskQueueEnd {
     #[prost(string, tag = "1")]
     pub client: ::prost::alloc::string::String,
+}
+/// The same for many clients of one shard. Since protocol 6.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskQueueEnds {
+    #[prost(string, repeated, tag = "1")]
+    pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueEnds {
+    /// In the order of the request.
+    #[prost(uint64, repeated, tag = "1")]
+    pub ends: ::prost::alloc::vec::Vec<u64>,
 }
 /// The keys for TLS session tickets that the caller holds. They are never stored. Answered with
 /// `done`. Since protocol 4.

@@ -129,8 +129,6 @@ pub struct Run {
     pub blocks: u32,
     #[prost(uint64, tag = "2")]
     pub records: u64,
-    #[prost(uint64, tag = "3")]
-    pub bytes: u64,
 }
 /// The last log entry that a checkpoint includes, and the membership at that point.
 #[derive(Clone, PartialEq, ::prost::Message)]

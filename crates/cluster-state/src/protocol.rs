@@ -7,7 +7,7 @@ pub const SEGMENTS: u32 = 4;
 pub const PATTERN_RETIREMENT: u32 = 5;
 /// The messages of one batch of an outbox may reach shards and nodes in any order.
 pub const OUTBOX_WINDOWS: u32 = 6;
-/// One call reads the queues of many sessions, or carries the requests of many clients.
+/// One call reads the queues of many sessions, or asks for their ends.
 pub const BATCHED_CALLS: u32 = 6;
 /// Short records of checkpoints in sorted runs, which is layout 4 of the data directory.
 pub const RUNS: u32 = 6;

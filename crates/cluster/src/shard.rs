@@ -3,7 +3,6 @@
 mod backlog;
 mod body_cache;
 mod cache;
-mod client_calls;
 mod counts;
 mod fetch_answers;
 mod fetch_calls;
@@ -31,14 +30,13 @@ use cluster_proto::ShardId;
 use cluster_state::shard_of;
 use storage::{GroupId, GroupLog, RaftLog};
 
-use crate::base::{InUse, NodeQueues, RetryGate, StartError, fault, simulation_env, storage_failed};
+use crate::base::{NodeQueues, StartError, fault, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
 use crate::time::Rounds;
 
 pub(crate) use body_cache::Bodies;
-pub(crate) use client_calls::batched_response;
 pub(crate) use intake::{Arrival, propose_here};
 pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
 pub use named_bodies::NamedBody;
@@ -62,8 +60,8 @@ pub struct Shards {
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
     rounds: Rounds,
-    client_calls: client_calls::ClientCalls,
-    queue_end_retries: InUse<ShardId, RetryGate>,
+    /// One for each shard, by the node whose proposals come first.
+    end_questions: Vec<NodeQueues<queue_end::EndQuestion>>,
     /// One for each shard.
     outbox_waiters: Vec<Arc<outbox_waiters::OutboxWaiters>>,
     queue_notices: queue_notices::QueueNotices,
@@ -82,13 +80,12 @@ impl Shards {
         Self {
             local: local.clone(),
             meta: meta.clone(),
+            end_questions: slots.iter().map(|_| NodeQueues::default()).collect(),
             outbox_waiters: slots.iter().map(|_| Arc::default()).collect(),
             remote_queues: RemoteQueues::new(slots.len()),
             slots,
             log: Arc::new(log),
             context,
-            client_calls: InUse::default(),
-            queue_end_retries: InUse::default(),
             rounds: Rounds::new(local.clock.clone(), local.config.faults),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),

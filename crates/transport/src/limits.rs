@@ -13,6 +13,8 @@ pub const CALLS_MAX: usize = 4096;
 /// The same for proposals and health probes, which the calls for clients must not crowd out. At
 /// this limit, the server stops reading.
 pub(crate) const ESSENTIAL_CALLS_MAX: usize = CALLS_MAX + 2048;
+/// Unanswered calls for single clients per peer and channel. At the limit, callers wait.
+pub(crate) const CLIENT_CALLS_MAX: usize = CALLS_MAX / 2;
 /// Bytes of unanswered requests per peer and channel. At the limit, callers get `Busy`.
 pub const CALL_BYTES_MAX: usize = 64 << 20;
 

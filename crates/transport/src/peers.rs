@@ -21,7 +21,9 @@ use crate::dial::PeerLocation;
 use crate::error::{PeerError, text_of};
 use crate::heartbeats::Heartbeats;
 use crate::lane::{ForwardDone, Lane};
-use crate::limits::{BULK_RATE_MIN, BULK_TIMEOUT_MAX, LANES, OPEN_AHEAD_INTERVAL, ROUND_TRIP_MAX};
+use crate::limits::{
+    BULK_RATE_MIN, BULK_TIMEOUT_MAX, CLIENT_CALLS_MAX, LANES, OPEN_AHEAD_INTERVAL, ROUND_TRIP_MAX,
+};
 use crate::net::Net;
 use crate::window::Window;
 
@@ -103,6 +105,8 @@ struct Node {
     data: Arc<Calls>,
     waiting: Arc<Calls>,
     bulk: Arc<Calls>,
+    /// Permits for `call_in_turn`, by channel.
+    client_calls: [Semaphore; 3],
     window: Window,
     round_trip_us: AtomicU64,
     lanes: Vec<Arc<Lane>>,
@@ -266,6 +270,27 @@ impl Peers {
                 None => Err(PeerError::Gone),
             }
         }
+    }
+
+    /// Like `call`, for a request that every client may cause at once. While many are open, it
+    /// first waits for up to `within`, so that other calls find room on the stream.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn call_in_turn(
+        &self,
+        node: NodeId,
+        channel: Channel,
+        body: call_request::Body,
+        within: Duration,
+    ) -> Result<call_response::Body, PeerError> {
+        let known = self.node(node).ok_or(PeerError::Gone)?;
+        let turn = timeout(within, known.client_calls[channel as usize].acquire()).await;
+        let _turn = turn.map_err(|_| PeerError::Busy)?;
+        if known.peer.gone.is_cancelled() {
+            return Err(PeerError::Busy);
+        }
+        self.call(node, channel, body, within).await
     }
 
     /// Records the round trip of the link to a node, which extends the deadlines of calls.
@@ -436,6 +461,7 @@ impl Node {
             data: Arc::default(),
             waiting: Arc::default(),
             bulk: Arc::default(),
+            client_calls: [const { Semaphore::const_new(CLIENT_CALLS_MAX) }; 3],
             window: Window::new(),
             round_trip_us: AtomicU64::new(0),
             lanes: (0..LANES).map(Lane::new).collect(),

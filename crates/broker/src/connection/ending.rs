@@ -148,6 +148,7 @@ impl<S: Stream> Connection<S> {
             self.socket.discard_input();
             self.socket.cancel_upload();
         }
+        self.publishing.begin_ending();
         self.delivering.drop_cursors();
         let mut rest = DrainState {
             // A write may fail while received data is still waiting to be read.
@@ -203,8 +204,7 @@ impl<S: Stream> Connection<S> {
     fn delays_successor(&self) -> bool {
         fault!(self.client.node.cluster.faults(), cuts_takeovers_short => return false);
         let is_awaited = self.client.handle.mailbox.taken_by().is_some();
-        let is_blocked = self.operation.is_running() || self.publishing.fills_entries();
-        let has_blocked_input = is_blocked && self.socket.buffered() > 0;
+        let has_blocked_input = self.operation.is_running() && self.socket.buffered() > 0;
         is_awaited
             && (self.publishing.has_unpublished() || self.operation.holds_message() || has_blocked_input)
     }

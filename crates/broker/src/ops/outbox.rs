@@ -122,13 +122,11 @@ async fn send_batch(
     // Ascending numbers are cheaper for shards to remember, and a single path keeps them so.
     let is_unordered =
         shards.has_outbox_windows() && messages.iter().any(|message| path_of(message) != Path::Direct);
-    let mut messages = messages.into_iter();
+    let mut messages = messages.into_iter().peekable();
     while messages.len() > 0 {
         let mut stages = Stages::new(is_unordered);
         let mut up_to = 0;
-        while !stages.is_full()
-            && let Some(message) = messages.next()
-        {
+        while let Some(message) = messages.next_if(|next| stages.admits(path_of(next), next)) {
             up_to = message.number;
             if is_allowed(node, &message) {
                 stages.push(path_of(&message), message);

@@ -255,7 +255,7 @@ impl Distribution {
     }
 }
 
-/// Sends one batch to each destination, which takes all of it or nothing. A destination that took
+/// Sends one batch to each destination, which leaves no gap in what it takes. A destination that took
 /// only a later message of an outbox would ignore the earlier one as a repetition.
 fn send(
     dispatcher: &Arc<Dispatcher>,

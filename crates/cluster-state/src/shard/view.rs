@@ -65,6 +65,8 @@ pub struct OwnedSession {
     pub epoch: u64,
     /// Shared subscriptions, as complete filters (`$share/…`).
     pub shares: Vec<Arc<str>>,
+    /// The topic of its will, if that is to be retained.
+    pub retained_will: Option<String>,
 }
 
 impl SessionView {
@@ -225,7 +227,9 @@ impl ShardState {
             let session = self.sessions.get(self.sessions.find(client)?)?;
             let from_shares = session.subscriptions.iter_from("$share/");
             let shares = from_shares.map(|(filter, _)| filter);
+            let will = session.will.as_ref().and_then(|will| will.decode().publication);
             Some(OwnedSession {
+                retained_will: will.filter(|will| will.retain).map(|will| will.topic),
                 client: Arc::clone(client),
                 epoch: session.owner.epoch,
                 shares: shares

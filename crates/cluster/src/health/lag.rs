@@ -50,10 +50,14 @@ impl Lag {
             self.lateness.saturating_sub(WATCH_INTERVAL / LATENESS_DECAY)
         };
         self.is_lasting = self.lateness >= lateness_max;
-        self.recent_for = if self.is_late() {
-            LATE_RECENTLY
-        } else {
+        // A long delay counts towards the next one for a while. So it stays recent, too: otherwise
+        // the first node to be late again would be blamed for a delay that all have shared.
+        self.recent_for = if !self.is_late() {
             self.recent_for.saturating_sub(WATCH_INTERVAL)
+        } else if self.lateness > LATE_AFTER {
+            LATE_AFTER * LATENESS_DECAY
+        } else {
+            LATE_RECENTLY
         };
     }
 
@@ -65,10 +69,8 @@ impl Lag {
         self.is_lasting &= was_lasting;
     }
 
-    /// Whether the work is late, or was for long enough to count towards a lasting delay. Otherwise
-    /// the first node to be late again would be blamed for a delay that all have shared.
     pub(super) fn was_recently_late(&self) -> bool {
-        !self.recent_for.is_zero() || self.lateness > LATE_AFTER
+        !self.recent_for.is_zero()
     }
 
     /// The time for which the oldest work has been waiting.
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_stays_recent_for_two_seconds_and_a_long_one_until_it_has_faded() {
+    fn a_delay_stays_recent_for_two_seconds_and_a_long_one_for_eight() {
         let recent_observations = |stuck| {
             let mut lag = Lag::default();
             (0..stuck).for_each(|_| lag.observe(1, 0, Duration::from_secs(3)));

@@ -57,7 +57,7 @@ impl Links {
 ///
 /// # Errors
 /// The refusal, if the node sent one.
-pub(crate) fn leader_answer<T>(
+fn leader_answer<T>(
     group: &impl KnowsLeader,
     asked: NodeId,
     answer: Result<call_response::Body, PeerError>,

@@ -4,14 +4,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cluster_proto::{
-    AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, BatchedRequest, Empty, Epoch, Failed,
-    ForwardMessage, HeartbeatsRepeated, HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked,
-    LogIndex, Member, NodeId, Opening, Proposed, PublishRetained, RenewLease, RequestBatch, ResponseBatch,
-    RetainedMessage, RetainedPublished, Sighting, TransferLeader, TransferLeaderAnswer, batched_request,
+    AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, Empty, Epoch, Failed, ForwardMessage,
+    HeartbeatsRepeated, HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, LogIndex,
+    Member, NodeId, Opening, Proposed, RenewLease, Sighting, TransferLeader, TransferLeaderAnswer,
     call_request, call_response, failed::Reason, kick,
 };
 use cluster_state::MetaState;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use metrics::{Counter, counter, describe_counter};
 use tracing::{debug, warn};
 use transport::{PeerService, Proof, Reply};
@@ -21,7 +20,6 @@ use crate::base::times::TAKEOVER_WAIT;
 use crate::base::{KickedBy, fault};
 use crate::local::failed;
 use crate::raft::{META_GROUP, Machine, RaftGroup, ReplicaError, rpc};
-use crate::shard::batched_response;
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(900);
@@ -302,10 +300,7 @@ impl Node {
                     None => reply.send(failed(Reason::NoReplica, None)),
                 }
             }
-            Body::PublishRetained(request) => {
-                let answer = self.answer_retained_publish(request);
-                tokio::spawn(async move { reply.send(answer.await) });
-            }
+            Body::PublishRetained(request) => self.shards.answer_retained_publish(request, reply),
             Body::QueuesGrew(grew) => {
                 self.shards.queues_grew(NodeId(from.node), &grew);
                 reply.send(call_response::Body::Done(Empty {}));
@@ -316,12 +311,10 @@ impl Node {
             }
             Body::KeyedRoutes(request) => self.routes.answer(request, reply),
             Body::AskStreams(_) => reply.send(call_response::Body::Streams(self.streams.local_facts())),
-            Body::AskQueueEnd(ask) => reply.send(self.shards.answer_queue_end(&ask)),
+            Body::AskQueueEnd(ask) => reply.send(self.shards.answer_queue_end(ask)),
+            Body::AskQueueEnds(ask) => reply.send(self.shards.answer_queue_ends(&ask)),
             Body::ShareTicketKeys(keys) => reply.send(self.key_sharing().answer(keys)),
-            Body::Kick(kick) => {
-                let answer = self.answer_kick(kick);
-                tokio::spawn(async move { reply.send(answer.await) });
-            }
+            Body::Kick(kick) => self.answer_kick(kick, reply),
             Body::AskNumbers(_) => reply.send(call_response::Body::Numbers(self.local.observer.numbers())),
             Body::AskToMove(asked) => {
                 reply.send(
@@ -366,7 +359,6 @@ impl Node {
             Body::Inspect(request) => self.ops.answer_inspect(request).await,
             Body::FetchQueue(request) => self.shards.answer_fetch(request).await,
             Body::FetchQueues(request) => self.shards.answer_fetches(request).await,
-            Body::Batch(batch) => self.answer_batch(batch).await,
             Body::FlushProposals(flush) => self.shards.answer_flush(flush).await,
             Body::AwaitOutbox(request) => self.shards.answer_outbox(request).await,
             Body::AskConnection(asked) => {
@@ -378,61 +370,9 @@ impl Node {
         }
     }
 
-    async fn answer_batch(self: Arc<Self>, batch: RequestBatch) -> call_response::Body {
-        let answering = batch
-            .requests
-            .into_iter()
-            .map(|request| self.clone().answer_batched(request));
-        let answers = join_all(answering).await;
-        let responses = answers.into_iter().map(batched_response).collect();
-        call_response::Body::Batch(ResponseBatch { responses })
-    }
-
-    async fn answer_batched(self: Arc<Self>, request: BatchedRequest) -> call_response::Body {
-        use batched_request::Body;
-        match request.body {
-            Some(Body::Kick(kick)) => self.answer_kick(kick).await,
-            Some(Body::PublishRetained(publish)) => self.answer_retained_publish(publish).await,
-            Some(Body::FlushProposals(flush)) => self.shards.answer_flush(flush).await,
-            Some(Body::AskQueueEnd(ask)) => self.shards.answer_queue_end(&ask),
-            Some(Body::ReadRetainedPages(read)) => self.shards.answer_retained_pages(read).await,
-            None => refusal("this version does not support the request"),
-        }
-    }
-
-    /// Publishes retained messages for another node, if this node leads all their shards. They are
-    /// proposed before this returns.
-    fn answer_retained_publish(
-        &self,
-        asked: PublishRetained,
-    ) -> impl Future<Output = call_response::Body> + use<> {
-        let leads = |message: &RetainedMessage| {
-            let topic = message
-                .publication
-                .as_ref()
-                .map_or("", |publication| &publication.topic);
-            let slot = self.shards.slot(self.shards.shard_of_topic(topic));
-            slot.is_some_and(|slot| slot.led_here().is_some())
-        };
-        let (answer, answered) = tokio::sync::oneshot::channel();
-        if self.local.lease.serves() && asked.messages.iter().all(leads) {
-            let done = |answers| {
-                let _ = answer.send(call_response::Body::RetainedPublished(RetainedPublished {
-                    answers,
-                }));
-            };
-            self.local
-                .observer
-                .publish_retained(asked.messages, Box::new(done));
-        } else {
-            let _ = answer.send(failed(Reason::NotLeader, None));
-        }
-        async { answered.await.unwrap_or_else(|_| failed(Reason::Stopping, None)) }
-    }
-
     /// Closes a client's connection on this node. Answers once it has ended and its last commands
     /// are committed, or after `TAKEOVER_WAIT`.
-    fn answer_kick(self: Arc<Self>, kick: Kick) -> impl Future<Output = call_response::Body> {
+    fn answer_kick(self: Arc<Self>, kick: Kick, reply: Reply) {
         let discards = kick.discards;
         let connection = |address| KickedBy::Connection { address, discards };
         let by = match kick.by {
@@ -441,7 +381,7 @@ impl Node {
             None => connection(None),
         };
         let kicked = self.local.observer.kick(&kick.client, Epoch(kick.epoch), by);
-        async move {
+        tokio::spawn(async move {
             let gone = async {
                 if let Some(kicked) = &kicked {
                     kicked.ended.wait().await;
@@ -455,8 +395,8 @@ impl Node {
             // The answer is the same after a timeout: the caller does not wait longer either.
             let _ = tokio::time::timeout(TAKEOVER_WAIT, gone).await;
             let address = kicked.map(|kicked| kicked.address).unwrap_or_default();
-            call_response::Body::Kicked(Kicked { address })
-        }
+            reply.send(call_response::Body::Kicked(Kicked { address }));
+        });
     }
 
     fn answer_heartbeats(&self, from: &Introduction, heartbeats: &[AppendEntries]) -> call_response::Body {

@@ -3,6 +3,7 @@
 //! probes and connected clients need those threads, too.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -12,6 +13,8 @@ use tokio::time::{Instant, sleep};
 pub const DELIVERIES_MAX: usize = 32 << 10;
 /// An entry with more deliveries is long work.
 pub(crate) const SHORT_DELIVERIES_MAX: usize = DELIVERIES_MAX / 8;
+/// Shorter work only yields, because a timer would last much longer.
+const PAUSE_MIN: Duration = Duration::from_millis(4);
 
 /// The turns of a node's shards. Long work gets at most half of each thread's time.
 #[derive(Clone)]
@@ -44,14 +47,17 @@ impl LongWork {
 impl LongTurn {
     /// Leaves the thread and the shard's lock to others, for as long as the work has taken.
     pub(crate) async fn end(self) {
-        sleep(self.begun.elapsed()).await;
+        let worked = self.begun.elapsed();
+        if worked < PAUSE_MIN {
+            tokio::task::yield_now().await;
+        } else {
+            sleep(worked).await;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]

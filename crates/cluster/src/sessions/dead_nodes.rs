@@ -1,7 +1,8 @@
 //! Ends the connections of nodes that have restarted, failed or left, in short log entries.
 //!
 //! The wills of these connections share the outbox with QoS 2 messages of connected clients.
-//! So each entry waits for the wills of the previous one.
+//! Each entry waits for the wills of the previous one. They are sorted by shard, because before
+//! `OUTBOX_WINDOWS` only consecutive retained wills for one shard share a commit.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +20,8 @@ use crate::shard::{Shard, Shards, Slot, command};
 /// Number of sessions that expire or lose their connection in one entry. Applying it takes about
 /// two milliseconds.
 pub(crate) const SESSIONS_PER_BATCH: usize = 256;
+/// Maximum number of retained wills that a `NodeDown` publishes, in the order of their clients.
+const UNSORTED_WILLS_MAX: usize = 8;
 
 impl Sessions {
     /// Proposes to end connections to nodes that have restarted, failed or left. False: there are
@@ -73,10 +76,15 @@ impl Sessions {
         group: &RaftGroup<Shard>,
         over: NodeDown,
     ) -> Vec<ShardCommand> {
-        let connections = group
+        let mut connections = group
             .machine
             .read(|state| state.connections_of(over.node, over.incarnation, SESSIONS_PER_BATCH));
-        let is_rest = connections.len() < SESSIONS_PER_BATCH;
+        let retained = connections
+            .iter()
+            .filter(|session| session.retained_will.is_some());
+        let is_rest = connections.len() < SESSIONS_PER_BATCH && retained.count() <= UNSORTED_WILLS_MAX;
+        let shard_of = |topic: &String| self.shards.shard_of_topic(topic).0;
+        connections.sort_by_cached_key(|session| session.retained_will.as_ref().map(shard_of));
         // Looking for these shares goes through all filters on this node, so do it only if
         // necessary.
         let hand_over = if is_rest || connections.iter().any(|session| !session.shares.is_empty()) {

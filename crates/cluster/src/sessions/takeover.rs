@@ -2,21 +2,16 @@
 
 use std::time::Duration;
 
-use cluster_proto::{Empty, Kick, NodeId, Owner, batched_request, call_response, kick};
+use cluster_proto::{Empty, Kick, NodeId, Owner, call_request, call_response, kick};
 use tokio::time::{Instant, timeout};
-use transport::Channel;
+use transport::{Channel, Peers};
 
 use super::Sessions;
 use crate::base::times::{LATE_AFTER, TAKEOVER_WAIT, takeover_timeout};
 use crate::base::{InUse, KickedBy, RetryGate, fault};
-use crate::local::Delivery;
 
 /// Pause between two requests to a node that cannot be reached.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-const KICK: Delivery = Delivery {
-    channel: Channel::Data,
-    within: TAKEOVER_WAIT,
-};
 
 /// The waits that all takeovers from one node share.
 #[derive(Default)]
@@ -42,11 +37,11 @@ impl Sessions {
     /// serve the client for as long as it renews its lease, so wait for the end of that.
     pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
         fault!(self.local.config.faults, no_kicks => return PreviousConnection::Closed(String::new()));
-        if self.local.peers_for(previous.node_id()).is_none() {
+        let Some(peers) = self.local.peers_for(previous.node_id()) else {
             return PreviousConnection::Closed(String::new());
-        }
+        };
         // Boxed, so that a connection without a takeover does not carry the call's state.
-        let asked = Box::pin(self.ask_to_close(previous.node_id(), question(previous, client, &by)));
+        let asked = Box::pin(self.ask_to_close(peers, previous.node_id(), question(previous, client, &by)));
         tokio::select! {
             biased;
             ended = self.await_lease_end(previous.node_id()) => ended,
@@ -78,10 +73,13 @@ impl Sessions {
     }
 
     /// Asks a node until it answers. Returns the address of the closed connection.
-    async fn ask_to_close(&self, node: NodeId, question: Kick) -> String {
+    async fn ask_to_close(&self, peers: &Peers, node: NodeId, question: Kick) -> String {
         let attempt = || async {
-            let request = batched_request::Body::Kick(question.clone());
-            match self.shards.call_for_client(node, KICK, request).await {
+            let request = call_request::Body::Kick(question.clone());
+            match peers
+                .call_in_turn(node, Channel::Data, request, TAKEOVER_WAIT)
+                .await
+            {
                 Ok(call_response::Body::Kicked(kicked)) => Some(kicked.address),
                 Ok(_) => Some(String::new()),
                 // The process has exited, and its connections with it.

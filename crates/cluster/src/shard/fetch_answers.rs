@@ -151,7 +151,11 @@ impl AnswerWriter {
                     .insert(address, (self.bodies.len() as u32, queued.publication));
             }
         }
-        self.bytes += publication.as_ref().map_or(REFERENCE_BYTES, answer_bytes);
+        // The first body does not count, so that many queues can share one of any size.
+        self.bytes += match &publication {
+            Some(body) if self.bytes > 0 => answer_bytes(body),
+            _ => REFERENCE_BYTES,
+        };
         QueuedMessage {
             sequence: queued.sequence,
             publication,

@@ -45,6 +45,8 @@ const SINGLE_CALLS: FetchLimits = FetchLimits {
 pub(super) struct FetchLine {
     waiting: VecDeque<FetchQueue>,
     senders: usize,
+    /// The size of batches is halved this many times.
+    halvings: u32,
 }
 
 impl FetchLine {
@@ -56,10 +58,22 @@ impl FetchLine {
         is_free
     }
 
+    /// Shrinks the batches after a failure: a slow link may never carry a full answer in time.
+    pub(super) fn adapt(&mut self, is_answered: bool) {
+        self.halvings = if is_answered {
+            self.halvings.saturating_sub(1)
+        } else {
+            (self.halvings + 3).min(BATCHES.sessions_max.ilog2())
+        };
+    }
+
     /// The next batch. The `deferred` fetches of the last one go to the end of the line.
     pub(super) fn take(&mut self, deferred: Vec<FetchQueue>, limits: FetchLimits) -> Option<Vec<FetchQueue>> {
         self.waiting.extend(deferred);
-        let count = self.waiting.len().min(limits.sessions_max);
+        let count = self
+            .waiting
+            .len()
+            .min((limits.sessions_max >> self.halvings).max(1));
         if count == 0 {
             self.senders -= 1;
             self.waiting.shrink_to(limits.sessions_max);
@@ -147,7 +161,7 @@ fn bytes_to_reserve(requests: &[FetchQueue]) -> usize {
     let large = requests.iter().filter(|request| is_large(request));
     let sizes = large.map(|request| request.reserved_bytes as usize);
     let largest = sizes.clone().max().unwrap_or(0);
-    sizes.sum::<usize>().min(ANSWER_BYTES_FULL + largest)
+    sizes.sum::<usize>().min(ANSWER_BYTES_FULL + 2 * largest)
 }
 
 /// Decodes one queue of an answer. `earlier` collects the answer's bodies. `None`: one is missing.

@@ -532,12 +532,18 @@ impl Shard {
         }
     }
 
-    /// The most deliveries that a message makes. 0 in a shard with too few sessions to count them.
-    pub(crate) fn fan_out(&self, topic: &str) -> usize {
-        if self.sessions.load(Ordering::Relaxed) <= FEW_SESSIONS {
-            return 0;
+    /// The most deliveries that commands with these topics make. Empty: too few to count them.
+    pub(super) fn deliveries<'a>(&self, topics: impl Iterator<Item = Option<&'a str>> + Clone) -> Vec<usize> {
+        if self.sessions.load(Ordering::Relaxed) <= FEW_SESSIONS
+            || topics.clone().all(|topic| topic.is_none())
+        {
+            return Vec::new();
         }
-        self.read(|state| state.fan_out(topic))
+        self.read(|state| {
+            topics
+                .map(|topic| topic.map_or(0, |topic| state.fan_out(topic)))
+                .collect()
+        })
     }
 
     fn note_applied(&self, entry: Applied, memory: &mut AppliedState) {
@@ -632,8 +638,8 @@ impl Machine for Shard {
             };
             let bytes = payload.len();
             let decoded = ShardEntry::decode(payload)?;
-            let topics = decoded.commands.iter().filter_map(published_topic);
-            let deliveries: usize = topics.map(|topic| self.fan_out(topic)).sum();
+            let topics = decoded.commands.iter().map(published_topic);
+            let deliveries: usize = self.deliveries(topics).iter().sum();
             let mut turn = None;
             if deliveries > SHORT_DELIVERIES_MAX {
                 turn = Some(self.node.long_work.turn().await);

@@ -73,26 +73,31 @@ impl Shards {
         let Some(slot) = self.slot(shard) else {
             return done(Err(ProposeError::NoQuorum));
         };
-        let estimate = |command| published_topic(command).map_or(0, |topic| self.fan_out(slot, topic));
-        let deliveries: Vec<usize> = commands.iter().map(estimate).collect();
+        let deliveries = self.deliveries(slot, commands.iter().map(published_topic));
         let round = self.rounds.round_for(role);
         slot.proposer.propose_in(round, commands, &deliveries, done);
     }
 
-    /// The deliveries of a message in each of its shards. 0 if some shards have no subscriber: the
-    /// others have few then.
-    pub fn broadcast_deliveries(&self, topic: &str, shards: &[ShardId]) -> usize {
-        if shards.len() < self.slots.len() {
-            return 0;
-        }
-        self.fan_out(&self.slots[0], topic)
+    /// Estimates the deliveries of a message in each shard.
+    pub fn fan_out(&self, topic: &str) -> usize {
+        self.deliveries(&self.slots[0], [Some(topic)].into_iter())
+            .iter()
+            .sum()
     }
 
-    /// Estimates the deliveries of a message in a shard. A hash spreads the sessions evenly, so any
-    /// replica on this node can stand in for a shard that is not here.
-    fn fan_out(&self, slot: &Slot, topic: &str) -> usize {
-        let replica = slot.replica().or_else(|| self.replicas().next());
-        replica.map_or(ASSUMED_DELIVERIES, |replica| replica.machine.fan_out(topic))
+    /// Estimates the deliveries of commands. A hash spreads the sessions evenly, so any replica on
+    /// this node can stand in for a shard that is not here.
+    fn deliveries<'a>(
+        &self,
+        slot: &Slot,
+        topics: impl Iterator<Item = Option<&'a str>> + Clone,
+    ) -> Vec<usize> {
+        match slot.replica().or_else(|| self.replicas().next()) {
+            Some(replica) => replica.machine.deliveries(topics),
+            None => topics
+                .map(|topic| topic.map_or(0, |_| ASSUMED_DELIVERIES))
+                .collect(),
+        }
     }
 
     /// Proposes a command to a shard and waits for the response.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, ShardId, batched_request,
+    AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, ShardId,
     call_request, call_response, failed::Reason,
 };
 use cluster_state::protocol;
 use tokio::time::timeout;
-use transport::{Channel, PeerError};
+use transport::{Channel, PeerError, Reply};
 
 use super::outbox_waiters::{OutboxProgress, ProgressSource};
 use super::reads::PAUSE;
@@ -58,10 +58,12 @@ impl ShardOutbox {
     async fn observe(&self, passed: u64, wanted: u64) -> Option<OutboxProgress> {
         let here = self.slot.replica().map(|replica| replica.machine.watch_outbox());
         if let Some(mut outbox) = here {
-            return match timeout(OUTBOX_TIMEOUT, outbox.wait_for(|now| *now > passed)).await {
-                Ok(now) => Some(OutboxProgress::Passed(*now.ok()?)),
-                Err(_) => Some(OutboxProgress::Stalled),
-            };
+            if let Ok(now) = timeout(OUTBOX_TIMEOUT, outbox.wait_for(|now| *now > passed)).await {
+                return Some(OutboxProgress::Passed(*now.ok()?));
+            }
+            // The replica may only be behind its leader.
+            let answer = timeout(ANSWER_TIMEOUT, self.ask(wanted, OUTBOX_TIMEOUT)).await;
+            return Some(answer.ok().flatten().unwrap_or(OutboxProgress::Stalled));
         }
         // The call's own time limit is longer, because it would discard the known leader.
         let asked = self.ask(wanted, 2 * OUTBOX_TIMEOUT);
@@ -111,12 +113,14 @@ impl Shards {
     /// Forwards retained messages to another node, which stores and routes them.
     pub async fn publish_retained(&self, node: NodeId, messages: Vec<RetainedMessage>) -> ForwardedRetained {
         let count = messages.len();
-        let request = batched_request::Body::PublishRetained(PublishRetained { messages });
-        let delivery = Delivery {
-            channel: Channel::Waiting,
-            within: PUBLISH_TIMEOUT,
+        let body = call_request::Body::PublishRetained(PublishRetained { messages });
+        let Some(peers) = &self.local.links.peers else {
+            return ForwardedRetained::NotDone;
         };
-        match self.call_for_client(node, delivery, request).await {
+        match peers
+            .call_in_turn(node, Channel::Waiting, body, PUBLISH_TIMEOUT)
+            .await
+        {
             Ok(call_response::Body::RetainedPublished(published)) if published.answers.len() == count => {
                 ForwardedRetained::Done(published.answers)
             }
@@ -163,5 +167,28 @@ impl Shards {
         } else {
             slot.refusal(Reason::Unknown)
         }
+    }
+
+    /// Publishes retained messages for another node, if this node leads all their shards.
+    pub(crate) fn answer_retained_publish(&self, asked: PublishRetained, reply: Reply) {
+        let leads = |message: &RetainedMessage| {
+            let topic = message
+                .publication
+                .as_ref()
+                .map_or("", |publication| &publication.topic);
+            let slot = self.slot(self.shard_of_topic(topic));
+            slot.is_some_and(|slot| slot.led_here().is_some())
+        };
+        if !self.local.lease.serves() || !asked.messages.iter().all(leads) {
+            return reply.send(failed(Reason::NotLeader, None));
+        }
+        let answer = |answers| {
+            reply.send(call_response::Body::RetainedPublished(RetainedPublished {
+                answers,
+            }));
+        };
+        self.local
+            .observer
+            .publish_retained(asked.messages, Box::new(answer));
     }
 }

@@ -1,18 +1,22 @@
 //! The end of a session's queue. A connection sends its queue that far before a message that must
-//! not overtake it.
+//! not overtake it. After a broadcast all connections ask, so those of a shard share their calls.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AskQueueEnd, Empty, FlushProposals, NodeId, batched_request, call_response, failed::Reason,
+    AskQueueEnd, AskQueueEnds, Empty, FlushProposals, NodeId, QueueEnds, call_request, call_response,
+    failed::Reason,
 };
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use transport::Channel;
 
 use super::slot::Slot;
 use super::{PAUSE, Shards};
-use crate::base::ProposeError;
-use crate::local::{Delivery, failed, leader_answer};
+use crate::base::{ProposeError, protocol};
+use crate::local::{Delivery, failed, retry};
 
 /// Time limit for each step. Electing a new leader takes less.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,10 +24,14 @@ const ASK: Delivery = Delivery {
     channel: Channel::Data,
     within: Duration::from_secs(1),
 };
-const FLUSH: Delivery = Delivery {
-    channel: Channel::Waiting,
-    within: STEP_TIMEOUT,
-};
+/// Clients in one call, and open calls of a shard.
+const CLIENTS_MAX: usize = 256;
+const CALLS_MAX: usize = 32;
+/// Stands in for the node whose proposals come first, if there is none.
+const NO_PROPOSER: NodeId = NodeId(0);
+
+/// A client, and the receiver of its queue's end.
+pub(super) type EndQuestion = (String, oneshot::Sender<u64>);
 
 impl Shards {
     /// A sequence number that follows all committed messages of a session, and all that the node
@@ -31,30 +39,69 @@ impl Shards {
     ///
     /// # Errors
     /// The shard has no leader.
-    pub async fn queue_end(&self, client: &str, proposer: Option<NodeId>) -> Result<u64, ProposeError> {
+    pub async fn queue_end(
+        self: &Arc<Self>,
+        client: &str,
+        proposer: Option<NodeId>,
+    ) -> Result<u64, ProposeError> {
         let slot = self.slot_of_client(client).ok_or(ProposeError::NoQuorum)?;
-        if let Some(node) = proposer {
-            self.flush_on(node, slot).await;
+        let proposer = proposer.unwrap_or(NO_PROPOSER);
+        let (answer, end) = oneshot::channel();
+        if self.end_questions[usize::from(slot.id)].add(proposer, (client.to_owned(), answer)) {
+            tokio::spawn(self.clone().send_end_questions(slot.clone(), proposer));
         }
+        end.await.map_err(|_| ProposeError::NoQuorum)
+    }
+
+    /// Asks for all waiting clients at a time, until none is left.
+    async fn send_end_questions(self: Arc<Self>, slot: Arc<Slot>, proposer: NodeId) {
+        let questions = &self.end_questions[usize::from(slot.id)];
+        while let Some(mut waiting) = questions.take(proposer, usize::MAX, |_| 1) {
+            if proposer != NO_PROPOSER {
+                self.flush_on(proposer, &slot).await;
+            }
+            let is_batched = self.meta.uses_protocol(protocol::BATCHED_CALLS);
+            let clients_max = if is_batched { CLIENTS_MAX } else { 1 };
+            let mut batches = Vec::new();
+            while !waiting.is_empty() {
+                batches.push(waiting.split_off(waiting.len().saturating_sub(clients_max)));
+            }
+            let asking = stream::iter(batches)
+                .map(Ok)
+                .try_for_each_concurrent(CALLS_MAX, |batch| self.ask_ends(&slot, batch));
+            // After a failure the remaining questions are dropped, which fails them, too.
+            let _ = asking.await;
+        }
+    }
+
+    async fn ask_ends(&self, slot: &Slot, questions: Vec<EndQuestion>) -> Result<(), ProposeError> {
+        let (clients, answers): (Vec<_>, Vec<_>) = questions.into_iter().unzip();
         let accept = |answer| match answer {
-            call_response::Body::QueueEnd(end) => Some(end),
+            call_response::Body::QueueEnd(end) => Some(vec![end]),
+            call_response::Body::QueueEnds(many) => Some(many.ends),
             _ => None,
         };
         let attempt = || async {
-            let ask = AskQueueEnd {
-                client: client.to_owned(),
+            let ask = AskQueueEnds {
+                clients: clients.clone(),
             };
-            let leader = self.leader_to_ask(slot)?;
-            if leader == self.local.id {
-                return accept(self.answer_queue_end(&ask));
+            if slot.led_here().is_some() {
+                return accept(self.answer_queue_ends(&ask));
             }
-            let request = batched_request::Body::AskQueueEnd(ask);
-            let answer = self.call_for_client(leader, ASK, request).await;
-            leader_answer(slot.as_ref(), leader, answer, accept).ok()
+            let body = match &clients[..] {
+                [client] => call_request::Body::AskQueueEnd(AskQueueEnd {
+                    client: client.clone(),
+                }),
+                _ => call_request::Body::AskQueueEnds(ask),
+            };
+            self.local.links.ask_leader(slot, ASK, body, accept).await.ok()
         };
-        let retries = self.queue_end_retries.get(slot.id);
-        let end = timeout(STEP_TIMEOUT, retries.repeat(PAUSE, attempt)).await;
-        end.map_err(|_| ProposeError::NoQuorum)
+        let ends = retry(STEP_TIMEOUT, PAUSE, attempt).await?;
+        for (answer, end) in answers.into_iter().zip(ends) {
+            // The connection may have ended.
+            let _ = answer.send(end);
+        }
+        Ok(())
     }
 
     /// Waits for a node's proposals. Those of a node that does not answer were not acknowledged.
@@ -62,11 +109,14 @@ impl Shards {
         let flush = FlushProposals {
             shard: slot.id.into(),
         };
-        if self.local.peers_for(node).is_some() {
-            let request = batched_request::Body::FlushProposals(flush);
-            drop(self.call_for_client(node, FLUSH, request).await);
-        } else {
-            self.answer_flush(flush).await;
+        match self.local.peers_for(node) {
+            Some(peers) => {
+                let body = call_request::Body::FlushProposals(flush);
+                drop(peers.call(node, Channel::Waiting, body, STEP_TIMEOUT).await);
+            }
+            None => {
+                self.answer_flush(flush).await;
+            }
         }
     }
 
@@ -77,15 +127,25 @@ impl Shards {
         call_response::Body::Done(Empty {})
     }
 
-    pub(crate) fn answer_queue_end(&self, ask: &AskQueueEnd) -> call_response::Body {
-        let Some(slot) = self.slot_of_client(&ask.client) else {
+    pub(crate) fn answer_queue_end(&self, ask: AskQueueEnd) -> call_response::Body {
+        let clients = vec![ask.client];
+        match self.answer_queue_ends(&AskQueueEnds { clients }) {
+            call_response::Body::QueueEnds(one) => call_response::Body::QueueEnd(one.ends[0]),
+            refusal => refusal,
+        }
+    }
+
+    pub(crate) fn answer_queue_ends(&self, ask: &AskQueueEnds) -> call_response::Body {
+        let Some(slot) = ask.clients.first().and_then(|client| self.slot_of_client(client)) else {
             return failed(Reason::NoReplica, None);
         };
-        match slot.replica().filter(|group| group.is_established_leader()) {
-            Some(group) => {
-                call_response::Body::QueueEnd(group.machine.read(|state| state.queue_end(&ask.client)))
-            }
-            None => slot.refusal(Reason::NotLeader),
-        }
+        let Some(group) = slot.replica().filter(|group| group.is_established_leader()) else {
+            return slot.refusal(Reason::NotLeader);
+        };
+        let clients = ask.clients.iter();
+        let ends = group
+            .machine
+            .read(|state| clients.map(|client| state.queue_end(client)).collect());
+        call_response::Body::QueueEnds(QueueEnds { ends })
     }
 }

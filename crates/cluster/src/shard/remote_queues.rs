@@ -2,14 +2,12 @@
 //! are read from the shard's leader, which sends a notice when they grow (`queue_notices`).
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_proto::{Epoch, FetchQueue, NodeId, QueuesGrew, ShardId};
 use cluster_state::shard_of;
-use futures_util::future::join_all;
 use memory::SESSION_READ_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -37,10 +35,6 @@ struct ShardReaders {
     /// These wait for memory, which must not hold up the small ones.
     large_fetches: Mutex<FetchLine>,
     new_leader: Notify,
-    /// Held while all queues are checked.
-    checking: tokio::sync::Mutex<()>,
-    /// A task waits for `checking`.
-    is_check_due: AtomicBool,
 }
 
 /// A connection that reads its session's queue from the shard's leader.
@@ -61,8 +55,6 @@ enum FetchState {
     Answered(u64, QueuePart),
     /// The last answer has reached the end of the queue, which spares one request from there.
     ReachedEnd(u64),
-    /// The connection has found nothing from this sequence number on, and waits to be woken.
-    Drained(u64),
 }
 
 impl RemoteQueues {
@@ -141,37 +133,11 @@ impl ShardReaders {
         waker.into_iter().for_each(|waker| waker.queue_grew());
     }
 
-    /// Visits up to `count` sessions after `cursor`, and moves it. Returns a fetch without room for
-    /// messages for each drained session, and wakes the others. `None`: no session is left.
-    fn next_probes(
-        &self,
-        shard: ShardId,
-        cursor: &mut Bound<String>,
-        count: usize,
-    ) -> Option<Vec<FetchQueue>> {
-        let mut probes = Vec::new();
-        let mut wakers = Vec::new();
-        let mut last = None;
+    fn wake_all(&self) {
         let mut sessions = self.sessions.lock();
-        for (client, session) in sessions.range_mut((cursor.clone(), Bound::Unbounded)).take(count) {
-            last = Some(client);
-            match session.reading {
-                FetchState::Drained(from_sequence) => probes.push(FetchQueue {
-                    shard: shard.into(),
-                    client: client.clone(),
-                    epoch: session.epoch.0,
-                    from_sequence,
-                    messages_max: 1,
-                    bytes_max: 1,
-                    reserved_bytes: 1,
-                }),
-                _ => wakers.push(session.note_growth()),
-            }
-        }
-        *cursor = Bound::Excluded(last?.clone());
+        let wakers: Vec<_> = sessions.values_mut().map(RemoteReader::note_growth).collect();
         drop(sessions);
         wakers.into_iter().for_each(|waker| waker.queue_grew());
-        Some(probes)
     }
 }
 
@@ -195,11 +161,11 @@ impl RemoteReader {
                 Some(part.fetched)
             }
             FetchState::Answered(start, part) if start == from && part.is_empty() && !self.has_grown => {
-                self.reading = FetchState::Drained(from);
+                self.reading = FetchState::Idle;
                 Some(part.fetched)
             }
             FetchState::ReachedEnd(end) if end == from && !self.has_grown => {
-                self.reading = FetchState::Drained(from);
+                self.reading = FetchState::Idle;
                 self.expected_bytes = 0;
                 Some(Fetch::Ready {
                     messages: Vec::new(),
@@ -216,7 +182,7 @@ impl RemoteReader {
 
 impl Shards {
     /// Wakes sessions whose queues have grown, as reported by the leader of their shard.
-    pub(crate) fn queues_grew(self: &Arc<Self>, leader: NodeId, grew: &QueuesGrew) {
+    pub(crate) fn queues_grew(&self, leader: NodeId, grew: &QueuesGrew) {
         let Some(slot) = self.slot_of_number(grew.shard) else {
             return;
         };
@@ -225,44 +191,14 @@ impl Shards {
             slot.learn_leader(Some(leader));
             readers.new_leader.notify_waiters();
         }
-        if grew.clients.is_empty() && !readers.is_check_due.swap(true, Ordering::SeqCst) {
-            self.spawn_until_stop(self.clone().check_all_queues(slot.clone()));
+        if grew.clients.is_empty() {
+            readers.wake_all();
         }
         grew.clients.iter().for_each(|client| readers.wake(client));
     }
 
     fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
         tokio::spawn(self.local.lifecycle.stop.clone().run_until_cancelled_owned(task));
-    }
-
-    /// Checks the queues of a shard page by page. Connections with nothing to read stay asleep.
-    async fn check_all_queues(self: Arc<Self>, slot: Arc<Slot>) {
-        let readers = self.remote_queues.of_shard(slot.id);
-        let _checking = readers.checking.lock().await;
-        readers.is_check_due.store(false, Ordering::SeqCst);
-        let limits = self.fetch_limits();
-        let mut cursor = Bound::Unbounded;
-        while let Some(probes) =
-            readers.next_probes(slot.id, &mut cursor, limits.calls_max * limits.sessions_max)
-        {
-            join_all(
-                probes
-                    .chunks(limits.sessions_max)
-                    .map(|batch| self.check_queues(&slot, batch)),
-            )
-            .await;
-            tokio::task::yield_now().await;
-        }
-    }
-
-    /// Wakes these sessions, unless the leader confirms that they have nothing to read.
-    async fn check_queues(&self, slot: &Slot, probes: &[FetchQueue]) {
-        let parts = self.ask_queues(slot, probes).await.unwrap_or_default();
-        for (index, probe) in probes.iter().enumerate() {
-            if !parts.get(index).is_some_and(QueuePart::is_empty) {
-                self.remote_queues.of_shard(slot.id).wake(&probe.client);
-            }
-        }
     }
 
     /// Makes the next fetch of a session ask the leader, even if the last one reached the end of the
@@ -331,6 +267,7 @@ impl Shards {
                 parts = asking => parts,
                 () = readers.new_leader.notified() => None,
             };
+            readers.line(is_large).lock().adapt(parts.is_some());
             if let Some(parts) = parts {
                 deferred = self.hand_over(&slot, batch, parts);
                 continue;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cluster_proto::{
     NodeId, Publication, ReadRetained, ReadRetainedPages, Retained, RetainedPage, RetainedPages,
-    RetainedPosition, ShardId, batched_request, call_response,
+    RetainedPosition, ShardId, call_request, call_response,
 };
 use futures_util::future::{join_all, try_join_all};
 use memory::SESSION_READ_BYTES;
@@ -274,8 +274,11 @@ impl Shards {
 
     /// Empty: the node has not answered.
     async fn ask_node_for_pages(&self, node: NodeId, reads: Vec<ReadRetained>) -> Vec<RetainedPage> {
-        let request = batched_request::Body::ReadRetainedPages(ReadRetainedPages { reads });
-        match self.call_for_client(node, READ, request).await {
+        let Some(peers) = &self.local.links.peers else {
+            return Vec::new();
+        };
+        let body = call_request::Body::ReadRetainedPages(ReadRetainedPages { reads });
+        match peers.call_in_turn(node, READ.channel, body, READ.within).await {
             Ok(call_response::Body::RetainedPages(answer)) => answer.pages,
             _ => Vec::new(),
         }

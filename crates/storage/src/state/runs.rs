@@ -65,37 +65,44 @@ impl<'a> Runs<'a> {
     }
 
     /// Returns the changes of blocks and list that add a run with these sorted changes. It absorbs
-    /// older runs of at most `room` bytes.
+    /// older runs only as far as the result fits into `room` bytes.
     pub(super) fn add(&self, changes: &[Change], room: u64) -> Result<Vec<Change>, StorageError> {
-        let mut first = self.first_absorbed(changes.len() as u64, room);
+        let mut first = self.first_absorbed(changes.len() as u64);
         loop {
             let new = Box::new(changes.iter().cloned().map(Ok));
-            match self.replace_from(first, self.merge_from(first, new)) {
-                // The damage stays where the verification reports it, and checkpoints go on.
-                Err(error) if error.is_damage() && first < self.list.len() => first += 1,
-                result => return result,
+            match self.replace_from(first, self.merge_from(first, new), room) {
+                Ok(Some(added)) => return Ok(added),
+                Err(error) if !error.is_damage() => return Err(error),
+                // Damage stays where the verification reports it, and checkpoints go on.
+                _ => first += 1,
             }
         }
     }
 
-    fn first_absorbed(&self, mut records: u64, mut room: u64) -> usize {
+    fn first_absorbed(&self, mut newer_records: u64) -> usize {
+        let mut first = self.list.len();
         for (position, run) in self.list.iter().enumerate().rev() {
-            if run.records > GROWTH * records || run.bytes > room {
-                return position + 1;
+            if run.records <= GROWTH * newer_records {
+                first = position;
             }
-            records += run.records;
-            room -= run.bytes;
+            newer_records += run.records;
         }
-        0
+        first
     }
 
-    /// The changes that replace the runs from a position on by one run.
-    fn replace_from(&self, first: usize, records: Sorted<'_>) -> Result<Vec<Change>, StorageError> {
+    /// The changes that replace the runs from a position on by one run. `None`: it is too large.
+    fn replace_from(
+        &self,
+        first: usize,
+        records: Sorted<'_>,
+        room: u64,
+    ) -> Result<Option<Vec<Change>>, StorageError> {
         let mut changes = Vec::new();
         for (position, run) in self.list.iter().enumerate().skip(first) {
             changes.extend((0..run.blocks).map(|block| (block_key(position, block), None)));
         }
         let mut run = Run::default();
+        let mut bytes = 0;
         // The oldest run has nothing below it to remove.
         let mut records = records
             .filter(|record| first > 0 || !matches!(record, Ok((_, None))))
@@ -109,13 +116,16 @@ impl<'a> Runs<'a> {
                 run.records += 1;
             }
             block.shrink_to_fit();
-            run.bytes += block.len() as u64;
+            bytes += block.len() as u64;
+            if bytes > room && first < self.list.len() {
+                return Ok(None);
+            }
             changes.push((block_key(first, run.blocks), Some(block)));
             run.blocks += 1;
         }
         let runs = [&self.list[..first], &[run]].concat();
         changes.push((vec![PREFIX], Some(RunList { runs }.encode_to_vec())));
-        Ok(changes)
+        Ok(Some(changes))
     }
 
     /// Merges the runs from a position on with still newer changes.
@@ -213,10 +223,7 @@ mod tests {
         let mut store = Store::default();
         store.add(7..8, Some(b"v"), u64::MAX);
         let expected = [
-            (
-                b"\xfc".to_vec(),
-                Some(b"\x0a\x06\x08\x01\x10\x01\x18\x0e".to_vec()),
-            ),
+            (b"\xfc".to_vec(), Some(b"\x0a\x04\x08\x01\x10\x01".to_vec())),
             (
                 b"\xfc\0\0\0\0\0\0\0\0".to_vec(),
                 Some(b"\0\0\0\x04\0\0\0\x07\x01\0\0\0\x01v".to_vec()),
@@ -245,7 +252,9 @@ mod tests {
         store.add(0..1000, Some(&[0; 100]), u64::MAX);
         store.add(0..600, None, 0);
         assert!(store.bytes() > 100_000);
-        store.add(600..1000, None, u64::MAX);
+        store.add(600..601, None, 50_000);
+        assert!(store.bytes() < 50_000);
+        store.add(601..1000, None, 0);
         assert!(store.bytes() < 10);
     }
 

@@ -196,6 +196,25 @@ async fn calls_beyond_the_limit_fail_with_busy() {
 }
 
 #[tokio::test]
+async fn calls_of_clients_wait_for_their_turn_and_leave_room_for_others() {
+    let (fake, _server, peers) = pair(in_memory(&MemoryNet::default())).await;
+    fake.hold(true);
+    let numbers = 0..2 * CALLS_MAX as u64;
+    let call = |number| peers.call_in_turn(NodeId(2), Channel::Data, question(number), AMPLE);
+    let other = async {
+        wait_for("the first calls to arrive", || fake.held() == CALLS_MAX / 2).await;
+        fake.hold(false);
+        let other = peers.call(NodeId(2), Channel::Data, question(7), AMPLE).await;
+        assert_eq!(other, Ok(answer(7)));
+        for (number, reply) in fake.take_held() {
+            reply.send(answer(number));
+        }
+    };
+    let (answers, ()) = tokio::join!(futures_util::future::join_all(numbers.clone().map(call)), other);
+    assert!(answers.into_iter().eq(numbers.map(answer).map(Ok)));
+}
+
+#[tokio::test]
 async fn hello_and_adopt_need_only_an_address() {
     for (one, two, address) in networks() {
         let fake = Fake::new(NodeId(2));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
+use cluster::{DELIVERIES_MAX, Shards};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mqtt_codec::{PacketId, QoS, ReasonCode};
@@ -174,7 +175,7 @@ impl Publishing {
                 self.work.caught_up = None;
                 return Ok(any);
             }
-            if !self.advance_first(client) {
+            if self.fills_entries() || !self.advance_first(client) {
                 return Ok(any);
             }
             any = true;
@@ -227,7 +228,7 @@ impl Publishing {
         let released = self.released.swap(0, Ordering::AcqRel);
         self.order.follows_outbox = false;
         if is_retained {
-            let run = self.take_retained_run();
+            let run = self.take_retained_run(client.handle.shards());
             self.publish_run(client, run, released);
         } else if released > 0 {
             self.publish_run(client, Vec::new(), released);
@@ -238,13 +239,21 @@ impl Publishing {
     }
 
     /// Takes the leading retained messages. Either all or none of them have QoS 0, so they take the
-    /// same path to each subscriber.
-    fn take_retained_run(&mut self) -> Vec<HeldPublish> {
+    /// same path to each subscriber. The run ends once it fills an entry.
+    fn take_retained_run(&mut self, shards: &Shards) -> Vec<HeldPublish> {
         let is_qos_0 = |held: &HeldPublish| held.message.qos == QoS::AtMostOnce;
         let held = &mut self.work.held;
         let has_qos_0 = held.front().is_some_and(is_qos_0);
         let joins = |next: &&HeldPublish| next.message.retain && !next.is_kept && is_qos_0(next) == has_qos_0;
-        let length = held.iter().take_while(joins).count();
+        let mut length = held.iter().take_while(joins).count();
+        if length > 1 && !has_qos_0 && !self.work.is_ending {
+            let mut deliveries = 0;
+            let last = held.range(..length).position(|held| {
+                deliveries += shards.fan_out(held.message.publication.topic().as_str());
+                deliveries >= DELIVERIES_MAX
+            });
+            length = last.map_or(length, |last| last + 1);
+        }
         held.drain(..length).collect()
     }
 

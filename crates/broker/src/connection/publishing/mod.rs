@@ -69,6 +69,7 @@ struct Work {
     releases_under_way: u32,
     /// A destination of the last batches is behind.
     congested: bool,
+    is_ending: bool,
 }
 
 impl Work {
@@ -152,6 +153,7 @@ impl Publishing {
                 deliveries: 0,
                 releases_under_way: 0,
                 congested: false,
+                is_ending: false,
             },
         }
     }
@@ -190,7 +192,12 @@ impl Publishing {
     /// Whether the unanswered messages fill an entry of each shard. Further ones wait in the socket:
     /// in the shards' queues, a burst for a fleet would hold up all other clients of this node.
     pub(super) fn fills_entries(&self) -> bool {
-        self.work.deliveries as usize >= cluster::DELIVERIES_MAX
+        self.work.deliveries as usize >= cluster::DELIVERIES_MAX && !self.work.is_ending
+    }
+
+    /// Lets the rest of a burst go at once, because the connection's time is limited from now on.
+    pub(super) fn begin_ending(&mut self) {
+        self.work.is_ending = true;
     }
 
     /// Whether all messages have reached their destinations.
@@ -363,9 +370,10 @@ impl Publishing {
         if !route.streams.is_empty() {
             self.note_login(client);
         }
-        if message.qos > QoS::AtMostOnce && message.timer.is_none() {
-            let topic = message.publication.topic().as_str();
-            let more = client.handle.shards().broadcast_deliveries(topic, &route.shards);
+        let shards = client.handle.shards();
+        let is_broadcast = route.shards.len() == usize::from(shards.count()) && message.timer.is_none();
+        if is_broadcast && message.qos > QoS::AtMostOnce {
+            let more = shards.fan_out(message.publication.topic().as_str());
             self.work.deliveries = self.work.deliveries.saturating_add(more as u32);
         }
         let publisher = self.work.publisher(client);

@@ -12,7 +12,7 @@ use crate::routing::position::key_of;
 /// Maximum size of a part, which is one log entry, unless a single message is larger.
 const PART_BYTES_MAX: usize = 1 << 20;
 /// Messages are marked as done after this many stages, so that waiting clients see progress.
-const STAGES_MAX: usize = 16;
+const STAGES_MAX: usize = 4;
 
 /// The way of a message to its subscribers. The messages of one path stay in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -71,12 +71,17 @@ impl Stages {
         }
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.stages.len() >= STAGES_MAX
+    /// Whether the next message may join. Otherwise the earlier ones have to be marked as done first.
+    pub(super) fn admits(&self, path: Path, message: &OutboxMessage) -> bool {
+        let stage = self.stage_for(path, message);
+        // A client that subscribes between two stages would get the older message of a topic last,
+        // if the batch is repeated.
+        let last = self.topics.get(&key_of(&message.publication.topic));
+        let divides_topic = self.is_unordered && last.is_some_and(|last| last.stage < stage);
+        stage < STAGES_MAX && !divides_topic
     }
 
-    /// Adds the outbox's next message.
-    pub(super) fn push(&mut self, path: Path, message: OutboxMessage) {
+    fn stage_for(&self, path: Path, message: &OutboxMessage) -> usize {
         let stored = &message.publication;
         let publisher = key_of(&stored.publisher);
         let topic = key_of(&stored.topic);
@@ -91,23 +96,29 @@ impl Stages {
             let may_overtake = last.path != path || (path != Path::Direct && last.is_qos_0 != is_qos_0);
             stage = stage.max(last.stage + usize::from(may_overtake));
         }
-        let bytes = stored.topic.len() + stored.payload.len() + stored.properties.len();
-        while !self.has_room(stage, path, bytes) {
+        while !self.has_room(stage, path, size_of(message)) {
             stage += 1;
         }
+        stage
+    }
+
+    /// Adds the outbox's next message.
+    pub(super) fn push(&mut self, path: Path, message: OutboxMessage) {
+        let stage = self.stage_for(path, &message);
         if stage == self.stages.len() {
             self.stages.push(Stage::new());
         }
-        let part = self.stages[stage].entry(path).or_default();
-        part.bytes += bytes;
-        part.messages.push(message);
+        let stored = &message.publication;
         let staged = Staged {
             stage,
             path,
-            is_qos_0,
+            is_qos_0: stored.qos == 0,
         };
-        self.publishers.insert(publisher, staged);
-        self.topics.insert(topic, staged);
+        self.publishers.insert(key_of(&stored.publisher), staged);
+        self.topics.insert(key_of(&stored.topic), staged);
+        let part = self.stages[stage].entry(path).or_default();
+        part.bytes += size_of(&message);
+        part.messages.push(message);
     }
 
     /// The first stage in which a message makes no shard take a lower number for a repetition.
@@ -134,6 +145,11 @@ impl Stages {
     pub(super) fn finish(self) -> Vec<Stage> {
         self.stages
     }
+}
+
+fn size_of(message: &OutboxMessage) -> usize {
+    let stored = &message.publication;
+    stored.topic.len() + stored.payload.len() + stored.properties.len()
 }
 
 #[cfg(test)]
