@@ -207,6 +207,13 @@ impl Broker {
         self.serve_boxed(Box::new(stream), origin);
     }
 
+    /// Waits while the node is saturated. A caller of `serve_stream` does this after every few
+    /// streams, as a listener does.
+    pub fn give_way(&self) -> BoxFuture<'static, ()> {
+        let crowd = Arc::clone(&self.node.crowd);
+        Box::pin(async move { crowd.give_way().await })
+    }
+
     fn serve_boxed(&self, stream: Box<dyn Stream + Sync>, origin: Origin) {
         let node = Arc::clone(&self.node);
         tokio::spawn(self.node.crowd.in_turns(async move {

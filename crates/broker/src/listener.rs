@@ -39,10 +39,6 @@ const BACKLOG: i32 = 4096;
 
 /// Connections that a listener accepts before the node's other tasks get their turn.
 const ACCEPTS_PER_TURN: u64 = 32;
-/// A node whose tasks wait this long for their turn is saturated.
-const TURN_WAIT_MAX: Duration = Duration::from_millis(25);
-/// The longest time for which a saturated node leaves connections in the kernel after a turn.
-const GIVE_WAY_MAX: Duration = Duration::from_millis(100);
 
 /// A client's stream is boxed, so that connections are compiled once for all transports.
 type BoxedStream = Box<dyn Stream + Sync>;
@@ -129,7 +125,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
     for count in 1_u64.. {
         // With TLS, `tls_turns` lets the other tasks go first.
         if entrance.tls.is_none() && count.is_multiple_of(ACCEPTS_PER_TURN) {
-            give_way().await;
+            node.crowd.give_way().await;
         }
         tokio::select! {
             () = pace(&node) => {}
@@ -197,17 +193,6 @@ fn refuse_without_descriptor(node: &Node, origin: &Origin) {
         "raise its limit of open files (LimitNOFILE, ulimit -n), or add nodes",
     );
     node.audit.refusals.note(Refused::connect(origin, cause));
-}
-
-/// Lets the waiting tasks run, and rests if that took long. Heartbeats and leases share their queue
-/// with new connections, so a reconnect storm has to wait in the kernel instead.
-async fn give_way() {
-    let begun = Instant::now();
-    tokio::task::yield_now().await;
-    let waited = begun.elapsed();
-    if waited > TURN_WAIT_MAX {
-        tokio::time::sleep(waited.min(GIVE_WAY_MAX)).await;
-    }
 }
 
 /// Waits while connections come faster than `limits.connects_per_second_max`.

@@ -7,15 +7,13 @@ use std::time::Duration;
 use admin::SharedBroker;
 use admission::{HANDSHAKE_WAIT, Priority, Queue};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use crate::link::VirtualStream;
 use crate::wire::BUDGET_VARIABLE;
 
 const BACKLOG: usize = 4096;
 const ACCEPTS_PER_TURN: u64 = 32;
-const TURN_WAIT_MAX: Duration = Duration::from_millis(25);
-const GIVE_WAY_MAX: Duration = Duration::from_millis(100);
 const HANDSHAKES_PER_MIB: usize = 2;
 const HANDSHAKES_MIN: usize = 1000;
 const WAITING_MAX: usize = 16_384;
@@ -36,22 +34,15 @@ async fn accept(broker: SharedBroker, name: Arc<str>, mut backlog: mpsc::Receive
     let handshakes = HANDSHAKES_MIN.max(budget_mib * HANDSHAKES_PER_MIB);
     let slots = Queue::new(handshakes, WAITING_MAX, HANDSHAKE_WAIT);
     for count in 1_u64.. {
-        if count.is_multiple_of(ACCEPTS_PER_TURN) {
-            give_way().await;
+        if count.is_multiple_of(ACCEPTS_PER_TURN)
+            && let Some(giving_way) = broker.with(|broker| broker.give_way())
+        {
+            giving_way.await;
         }
         let Some(stream) = backlog.recv().await else {
             return;
         };
         tokio::spawn(admit(broker.clone(), Arc::clone(&name), slots.clone(), stream));
-    }
-}
-
-async fn give_way() {
-    let begun = Instant::now();
-    tokio::task::yield_now().await;
-    let waited = begun.elapsed();
-    if waited > TURN_WAIT_MAX {
-        sleep(waited.min(GIVE_WAY_MAX)).await;
     }
 }
 

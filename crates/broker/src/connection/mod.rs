@@ -79,7 +79,6 @@ pub(crate) struct Connection<S> {
     /// An empty buffer that is swapped with the mailbox's.
     events: Vec<Event>,
     timer: Timer,
-    tickets: Tickets,
 }
 
 /// The time at which deliveries that finish now are replicated. All connections of a node use the
@@ -97,7 +96,8 @@ pub(crate) fn serve<S: Stream>(mut connection: Box<Connection<S>>) -> impl Futur
     async move {
         // The closing future is boxed, so that the task of an idle connection stays small.
         let ending = {
-            let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
+            let mut tickets = Tickets::default();
+            let end = std::future::poll_fn(|cx| connection.poll_in_turn(&mut tickets, cx)).await;
             let crowd = Arc::clone(&connection.client.node.crowd);
             crowd.in_turns(connection.end(end))
         };
@@ -128,7 +128,6 @@ impl<S: Stream> Connection<S> {
             operation: Operation::default(),
             events: Vec::new(),
             timer: Timer::new(),
-            tickets: Tickets::default(),
         })
     }
 
@@ -156,10 +155,14 @@ impl<S: Stream> Connection<S> {
         }
     }
 
+    fn poll_in_turn(&mut self, tickets: &mut Tickets, cx: &mut Context<'_>) -> Poll<End> {
+        let urgency = || self.client.handle.mailbox.urgency(cx.waker());
+        ready!(self.client.node.crowd.poll_turn(tickets, cx, urgency));
+        self.poll(cx)
+    }
+
     /// One turn of the task.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        let urgency = || self.client.handle.mailbox.urgency(cx.waker());
-        ready!(self.client.node.crowd.poll_turn(&mut self.tickets, cx, urgency));
         let began = self.client.begin_turn();
         self.client.follow_traces(self.client.out.len());
         self.client.report_due_repeats();

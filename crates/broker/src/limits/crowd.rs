@@ -8,22 +8,30 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeMetrics};
+use tokio::time::{Instant, sleep};
 
 /// The runtime is crowded if more tasks wait in its common queue.
 const QUEUED_MAX: usize = 1024;
-/// Tasks that are released together while that queue is empty.
+/// Tasks that are released together. Only `Urgency::Asked` gets as many while that queue is in use.
 const RELEASED_MAX: usize = 32;
 /// Tasks that each line releases in any case, so that none starves.
 const RELEASED_MIN: usize = 4;
+/// A node whose tasks wait this long for their turn is saturated.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(25);
+/// The longest time for which a saturated node leaves connections in the kernel after a turn.
+const GIVE_WAY_MAX: Duration = Duration::from_millis(100);
 
-/// The reason for a task's turn.
+/// The reason for a task's turn. Each has a line, and the first goes first.
 #[derive(Clone, Copy)]
 pub(crate) enum Urgency {
-    /// A client waits for an answer, or a deadline has come.
-    Awaited,
+    /// A connected client has sent something, or its deadline has come.
+    Asked,
+    /// Longer work goes on: a connection begins or ends, or a shard has answered.
+    UnderWay,
     /// The node has something for the client, and may have the same for all others.
     Unasked,
 }
@@ -36,8 +44,7 @@ pub(crate) struct Crowd {
 
 #[derive(Default)]
 struct Lines {
-    awaited: Line,
-    unasked: Line,
+    by_urgency: [Line; 3],
     is_releasing: bool,
 }
 
@@ -50,10 +57,7 @@ struct Line {
 
 /// A task's numbers in the lines. 0: it is not in that line.
 #[derive(Default, PartialEq)]
-pub(crate) struct Tickets {
-    awaited: u64,
-    unasked: u64,
-}
+pub(crate) struct Tickets([u64; 3]);
 
 impl Line {
     fn join(&mut self, ticket: &mut u64, waker: &Waker) {
@@ -102,32 +106,52 @@ impl Crowd {
         if !is_crowded && *tickets == Tickets::default() {
             return Poll::Ready(());
         }
-        let urgency = urgency();
+        let urgency = urgency() as usize;
         let mut lines = self.lines.lock();
-        let mut is_released = lines.awaited.redeem(&mut tickets.awaited);
-        is_released |= lines.unasked.redeem(&mut tickets.unasked);
+        let mut is_released = false;
+        for (line, ticket) in lines.by_urgency.iter().zip(&mut tickets.0) {
+            is_released |= line.redeem(ticket);
+        }
         if is_released || !is_crowded {
             return Poll::Ready(());
         }
-        match urgency {
-            Urgency::Awaited => lines.awaited.join(&mut tickets.awaited, cx.waker()),
-            Urgency::Unasked => lines.unasked.join(&mut tickets.unasked, cx.waker()),
-        }
+        lines.by_urgency[urgency].join(&mut tickets.0[urgency], cx.waker());
         if !std::mem::replace(&mut lines.is_releasing, true) {
             tokio::spawn(Arc::clone(self).release_all());
         }
         Poll::Pending
     }
 
-    /// Runs work for which a client waits, such as the start or the end of its connection.
+    /// Runs the start or the end of a connection.
     pub(crate) fn in_turns<F: Future>(self: &Arc<Self>, work: F) -> impl Future<Output = F::Output> + use<F> {
         let crowd = Arc::clone(self);
         let mut work = Box::pin(work);
         let mut tickets = Tickets::default();
         std::future::poll_fn(move |cx| {
-            ready!(crowd.poll_turn(&mut tickets, cx, || Urgency::Awaited));
+            ready!(crowd.poll_turn(&mut tickets, cx, || Urgency::UnderWay));
             work.as_mut().poll(cx)
         })
+    }
+
+    /// Lets the waiting tasks and begun connections run, and rests if that took long. A listener
+    /// calls this, so that a reconnect storm waits in the kernel.
+    pub(crate) async fn give_way(&self) {
+        let begun = Instant::now();
+        tokio::task::yield_now().await;
+        let mut ticket = 0;
+        let line_has_passed = std::future::poll_fn(|cx| {
+            let line = &mut self.lines.lock().by_urgency[Urgency::UnderWay as usize];
+            if line.wakers.is_empty() || line.redeem(&mut ticket) {
+                return Poll::Ready(());
+            }
+            line.join(&mut ticket, cx.waker());
+            Poll::Pending
+        });
+        line_has_passed.await;
+        let waited = begun.elapsed();
+        if waited > TURN_WAIT_MAX {
+            sleep(waited.min(GIVE_WAY_MAX)).await;
+        }
     }
 
     async fn release_all(self: Arc<Self>) {
@@ -142,10 +166,10 @@ impl Crowd {
         let room = RELEASED_MAX.saturating_sub(self.runtime.global_queue_depth());
         let mut released = Vec::new();
         let mut lines = self.lines.lock();
-        lines.awaited.release(room, &mut released);
-        lines
-            .unasked
-            .release(room.saturating_sub(released.len()), &mut released);
+        let [asked, under_way, unasked] = &mut lines.by_urgency;
+        asked.release(RELEASED_MAX, &mut released);
+        under_way.release(room.saturating_sub(released.len()), &mut released);
+        unasked.release(room.saturating_sub(released.len()), &mut released);
         let any = !released.is_empty();
         lines.is_releasing = any;
         drop(lines);
@@ -190,7 +214,7 @@ mod tests {
     fn the_cluster_and_waiting_clients_pass_a_crowd_that_is_served_in_order() {
         let turns = turns(|number| match number {
             40_000 => None,
-            40_001 => Some(Urgency::Awaited),
+            40_001 => Some(Urgency::Asked),
             _ => Some(Urgency::Unasked),
         });
         assert!(turns[40_000] < 4000 && turns[40_001] < 4000);
@@ -206,7 +230,7 @@ mod tests {
     fn deliveries_do_not_starve_behind_waiting_clients() {
         let turns = turns(|number| match number {
             40_000 => Some(Urgency::Unasked),
-            _ => Some(Urgency::Awaited),
+            _ => Some(Urgency::Asked),
         });
         assert!(turns[40_000] < 4000);
     }

@@ -212,7 +212,7 @@ pub(crate) async fn to_stop(node: &Node) {
         .and_then(|request| request.until)
         .unwrap_or(until);
     let drained = state.wait_for(|state| state.phase == DrainPhase::Drained);
-    if timeout_at(until, drained).await.is_err() {
+    if timeout_at(until, drained).await.is_err() && node.registry.len() > 0 {
         info!(
             left = node.registry.len(),
             "clients are still connected at the end of the drain"

@@ -418,7 +418,13 @@ impl Mailbox {
     /// Adds the answer to a request of the connection. Needs no limit, because the connection
     /// limits the number of its requests.
     pub(crate) fn answer(&self, event: Event) {
-        self.change(|inner| inner.events.push(event));
+        self.change(|inner| {
+            // Most devices never have two events at a time, and keep this buffer.
+            if inner.events.capacity() == 0 {
+                inner.events.reserve_exact(1);
+            }
+            inner.events.push(event);
+        });
     }
 
     pub(crate) fn close(&self, reason: Close) {
@@ -474,10 +480,12 @@ impl Mailbox {
         let has_changed = inner.waker.replace(waker.clone()).is_none();
         let is_awaited =
             inner.flags.close == Some(Close::TakenOver) || !inner.events.iter().all(Event::is_message);
-        if has_changed && !is_awaited {
-            Urgency::Unasked
+        if !has_changed {
+            Urgency::Asked
+        } else if is_awaited {
+            Urgency::UnderWay
         } else {
-            Urgency::Awaited
+            Urgency::Unasked
         }
     }
 

@@ -173,6 +173,7 @@ impl Publishing {
             if self.work.held.is_empty() {
                 // Wakes a SUBSCRIBE that waits.
                 self.work.caught_up = None;
+                self.work.held.shrink_to_fit();
                 return Ok(any);
             }
             if self.fills_entries() || !self.advance_first(client) {

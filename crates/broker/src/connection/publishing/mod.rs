@@ -213,7 +213,6 @@ impl Publishing {
             self.work
                 .publisher
                 .take_if(|publisher| !publisher.follows_earlier());
-            self.work.held.shrink_to_fit();
             self.work.parts.shrink_to_fit();
         }
     }
