@@ -37,7 +37,8 @@ fn wholes() -> Vec<(&'static str, Recode)> {
         MetaRecord Member PlacementRecord RouteRecord ShareMemberRecord UserRecord RulesRecord AccessRecord Ban VolumeRecord
         ShardRecord AnnouncedRecord SessionRecord Subscription QueueRecord QueueChunk MessageRecord OutboxRecord Publication
         DigestRecord Stream StreamBlock PartitionRecord BlockRecord DeadLetterRecord EarlierRules TimerRecord);
-    let disk = named!("flotilla.raft.v1", cluster_proto::raft: Entry Vote LogId Applied Snapshot Spilled SegmentList);
+    let disk = named!("flotilla.raft.v1", cluster_proto::raft: Entry Vote LogId Applied Snapshot Spilled SegmentList
+        RunList);
     [peers, logs, checkpoints, disk].concat()
 }
 

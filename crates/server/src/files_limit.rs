@@ -23,7 +23,7 @@ pub(crate) fn raise(loaded: &Loaded, is_interactive: bool) {
     let Some(open_files_max) = getrlimit(Resource::Nofile).current else {
         return;
     };
-    let connections_max = if loaded.is_set("limits", "connections_max") {
+    let expected = if loaded.is_set("limits", "connections_max") {
         loaded.config.limits.connections_max
     } else if is_interactive {
         // A first try in a terminal does not need room for the default number of connections.
@@ -32,11 +32,11 @@ pub(crate) fn raise(loaded: &Loaded, is_interactive: bool) {
         // Much memory alone does not mean that more clients are expected.
         Limits::default().connections_max
     };
-    let needed = u64::from(connections_max) + broker::RESERVED_DESCRIPTORS;
+    let needed = u64::from(expected) + broker::RESERVED_DESCRIPTORS;
     if open_files_max < needed {
         warn!(
             open_files_max,
-            connections_max,
+            connections_max = loaded.config.limits.connections_max,
             "the limit of open files is too low for limits.connections_max: raise it (LimitNOFILE, ulimit -n)"
         );
     }

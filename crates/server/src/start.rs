@@ -36,6 +36,9 @@ use report::StartReport;
 
 /// Password hashing frees its memory after one to two of these periods without use.
 const HASH_MEMORY_IDLE: Duration = Duration::from_secs(5);
+/// A thread takes every third task from the runtime's common queue. Raft groups wait there after
+/// each write of their log, and tokio's default would starve it on a busy node.
+const COMMON_QUEUE_INTERVAL: u32 = 3;
 /// Time for which the start waits until new integrations collect messages.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -100,6 +103,7 @@ fn runtime(worker_threads: u16) -> anyhow::Result<Runtime> {
         builder.worker_threads(usize::from(worker_threads));
     }
     builder
+        .global_queue_interval(COMMON_QUEUE_INTERVAL)
         .thread_name("flotilla")
         .enable_all()
         .build()

@@ -157,3 +157,29 @@ fn devices_end_as_online_behind_a_slow_outbox() {
         run(&options(seed), async |world| return_behind_a_jam(&world).await)
     });
 }
+
+/// The states are sent to the leader of their topics' shard, which never answers.
+async fn come_online_with_qos_0(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let leads = |node: &usize| {
+        let cluster = world.cluster(*node).expect("all nodes run");
+        let shards = cluster.ops().status().shards;
+        *node != 1 && shards.iter().any(|shard| shard.leader == Some(cluster.node_id()))
+    };
+    let leader = world.nodes().find(leads).context("another node leads a shard")?;
+    let mut gateway = connect_at_last(1, ConnectOptions::v5("gateway")).await?;
+    gateway
+        .publish_pipelined(ids("device").map(|id| status(&id, "offline")))
+        .await?;
+    world.fault(Fault::Hold(leader));
+    for id in ids("device") {
+        gateway.send_publish(status(&id, "online").qos(0)).await?;
+    }
+    gateway.subscribe("behind/the/states", 0).await?;
+    all_are_online().await
+}
+
+#[test]
+fn a_retained_state_with_qos_0_is_stored_although_its_leader_fails() {
+    run(&options(0), async |world| come_online_with_qos_0(&world).await).unwrap();
+}

@@ -36,7 +36,7 @@ use mqtt_codec::WriteQueue;
 use mqtt_topic::TopicName;
 use tokio::time::Instant;
 
-use crate::limits::crowd::Tickets;
+use crate::limits::crowd::{Tickets, Urgency};
 use crate::net::Stream;
 use crate::routing::mailbox::{Close, Event};
 
@@ -156,7 +156,11 @@ impl<S: Stream> Connection<S> {
     }
 
     fn poll_in_turn(&mut self, tickets: &mut Tickets, cx: &mut Context<'_>) -> Poll<End> {
-        let urgency = || self.client.handle.mailbox.urgency(cx.waker());
+        let urgency = || match self.client.handle.mailbox.urgency(cx.waker()) {
+            // The output may be a CONNACK.
+            Urgency::Unasked if !self.client.out.is_empty() => Urgency::UnderWay,
+            urgency => urgency,
+        };
         ready!(self.client.node.crowd.poll_turn(tickets, cx, urgency));
         self.poll(cx)
     }

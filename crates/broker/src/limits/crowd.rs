@@ -227,10 +227,10 @@ mod tests {
     }
 
     #[test]
-    fn deliveries_do_not_starve_behind_waiting_clients() {
+    fn deliveries_do_not_starve_behind_a_storm() {
         let turns = turns(|number| match number {
             40_000 => Some(Urgency::Unasked),
-            _ => Some(Urgency::Asked),
+            _ => Some(Urgency::UnderWay),
         });
         assert!(turns[40_000] < 4000);
     }

@@ -252,8 +252,7 @@ impl Mailbox {
                 is_stuck: false,
                 flags: Flags::default(),
                 taken_by: None,
-                // A change takes the waker, and there has been none yet.
-                waker: Some(Waker::noop().clone()),
+                waker: None,
                 ended: false,
             }),
         })
@@ -477,6 +476,7 @@ impl Mailbox {
     /// The reason why the connection is awake. `waker` is woken by the next change.
     pub(crate) fn urgency(&self, waker: &Waker) -> Urgency {
         let mut inner = self.inner.lock();
+        // A change has taken the waker.
         let has_changed = inner.waker.replace(waker.clone()).is_none();
         let is_awaited =
             inner.flags.close == Some(Close::TakenOver) || !inner.events.iter().all(Event::is_message);

@@ -201,7 +201,7 @@ impl Registry {
     }
 
     pub(crate) fn close_all(&self, reason: Close) {
-        // In order, because a simulation has to be reproducible.
+        // Sorted, because a simulation has to be reproducible.
         for mailbox in self.newest_first().iter().rev() {
             mailbox.close(reason);
         }

@@ -68,6 +68,8 @@ struct Waiting {
 /// Messages of one publisher, which waits for them before it publishes more.
 struct Batch {
     messages: Vec<PublishedMessage>,
+    /// Another node may have published them.
+    is_repeated: bool,
     shards: SmallVec<[ShardId; 4]>,
     /// Number of shards that have not answered.
     unstored: usize,
@@ -108,7 +110,7 @@ pub(crate) async fn publish(
     let parts = by_node.into_iter().map(async |(node, indexes, messages)| {
         let results = match node {
             Some(node) => publish_there(dispatcher, node, messages).await,
-            None => publish_here(dispatcher, messages).await,
+            None => publish_here(dispatcher, messages, false).await,
         };
         (indexes, results)
     });
@@ -144,35 +146,12 @@ async fn publish_there(
         .await
     {
         ForwardedRetained::Done(answers) => answers.into_iter().map(RoutingResult::from).collect(),
-        ForwardedRetained::NotDone => publish_here(dispatcher, messages).await,
+        ForwardedRetained::NotDone => publish_here(dispatcher, messages, false).await,
         ForwardedRetained::Unknown => {
             dispatcher.metrics.overtaking(Overtaking::RetainedResent);
-            publish_again(dispatcher, messages).await
+            publish_here(dispatcher, messages, true).await
         }
     }
-}
-
-/// Publishes messages again that another node may have published. QoS 0 messages must not arrive
-/// twice, so they are left out unless they have a number in an outbox.
-async fn publish_again(dispatcher: &Arc<Dispatcher>, messages: Vec<RetainedPublish>) -> Vec<RoutingResult> {
-    let is_left_out = |message: &RetainedPublish| {
-        message.published.message.qos == QoS::AtMostOnce && message.published.source.is_none()
-    };
-    let lost: Vec<bool> = messages.iter().map(is_left_out).collect();
-    let again = messages
-        .into_iter()
-        .filter(|message| !is_left_out(message))
-        .collect();
-    let mut results = publish_here(dispatcher, again).await.into_iter();
-    let unknown = RoutingResult::failed(ReasonCode::UnspecifiedError);
-    let results = lost.into_iter().map(|is_lost| {
-        if is_lost {
-            unknown
-        } else {
-            results.next().unwrap_or(unknown)
-        }
-    });
-    results.collect()
 }
 
 /// Handles retained messages forwarded by another node.
@@ -192,7 +171,7 @@ pub(crate) fn publish_for_peer(
         return;
     }
     // Proposed before this returns, which fixes the order.
-    let published = publish_here(&dispatcher, messages);
+    let published = publish_here(&dispatcher, messages, false);
     tokio::spawn(async move {
         let results = published.await.into_iter();
         answer(results.map(proto::RetainedAnswer::from).collect());
@@ -231,6 +210,7 @@ fn from_peer(message: RetainedMessage, place: usize) -> Option<RetainedPublish> 
 fn publish_here(
     dispatcher: &Arc<Dispatcher>,
     messages: Vec<RetainedPublish>,
+    is_repeated: bool,
 ) -> impl Future<Output = Vec<RoutingResult>> + Send + use<> {
     let count = messages.len();
     let (routed, is_routed) = oneshot::channel();
@@ -250,6 +230,7 @@ fn publish_here(
     let shards: SmallVec<[ShardId; 4]> = commands.iter().map(|(shard, ..)| *shard).collect();
     let id = order.enter(Batch {
         messages: published,
+        is_repeated,
         unstored: shards.len(),
         shards,
         failed: SmallVec::new(),
@@ -397,21 +378,27 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, registry: Arc<Registry>, st
 }
 
 impl Batch {
-    fn route(self, dispatcher: &Arc<Dispatcher>, lane: &Arc<str>, routes: &LookedUp) {
-        let mut failed = vec![None; self.messages.len()];
-        let mut messages = self.messages;
-        if !self.failed.is_empty() {
-            for (message, failed) in messages.iter().zip(&mut failed) {
-                let shard = dispatcher
-                    .cluster
-                    .shards()
-                    .shard_of_topic(message.message.publication.topic().as_str());
-                let of_shard = self.failed.iter().find(|(failed, _)| *failed == shard);
-                *failed = of_shard.map(|(_, reason_code)| RoutingResult::failed(*reason_code));
-            }
-            let mut stored = failed.iter().map(Option::is_none);
-            messages.retain(|_| stored.next().unwrap_or(false));
+    /// The reason why a message is not routed.
+    fn failure(&self, dispatcher: &Dispatcher, published: &PublishedMessage) -> Option<ReasonCode> {
+        // It is stored, but must not arrive twice. Only a number in an outbox would prevent that.
+        if self.is_repeated && published.message.qos == QoS::AtMostOnce && published.source.is_none() {
+            return Some(ReasonCode::UnspecifiedError);
         }
+        let topic = published.message.publication.topic().as_str();
+        let shards = dispatcher.cluster.shards();
+        let failed = self
+            .failed
+            .iter()
+            .find(|(shard, _)| *shard == shards.shard_of_topic(topic));
+        failed.map(|(_, reason_code)| *reason_code)
+    }
+
+    fn route(self, dispatcher: &Arc<Dispatcher>, lane: &Arc<str>, routes: &LookedUp) {
+        let result_of = |message| self.failure(dispatcher, message).map(RoutingResult::failed);
+        let failed: Vec<_> = self.messages.iter().map(result_of).collect();
+        let mut messages = self.messages;
+        let mut is_routed = failed.iter().map(Option::is_none);
+        messages.retain(|_| is_routed.next().unwrap_or(false));
         let distribution = distribute(dispatcher, lane, messages, routes);
         // The publisher may be gone; its messages are routed anyway.
         drop(self.routed.send(Routed { failed, distribution }));
@@ -464,6 +451,7 @@ mod tests {
         order.enter(Batch {
             messages: Vec::new(),
             shards: shards.iter().copied().collect(),
+            is_repeated: false,
             unstored: shards.len(),
             failed: SmallVec::new(),
             routed: oneshot::channel().0,

@@ -263,6 +263,9 @@ type Slot = Option<Box<(Arc<str>, StoredSession)>>;
 #[derive(Default, Debug)]
 pub(crate) struct Sessions {
     names: BTreeMap<Arc<str>, SessionId>,
+    /// The same for look-ups: in a large tree, each comparison misses the processor's cache. Its
+    /// order differs between replicas, so it is never iterated.
+    index: foldhash::HashMap<Arc<str>, SessionId>,
     /// Number of sessions by the part of their client id before the first slash. Sessions without a
     /// slash are not counted.
     spaces: BTreeMap<Box<str>, u64>,
@@ -277,7 +280,7 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub(crate) fn find(&self, client: &str) -> Option<SessionId> {
-        self.names.get(client).copied()
+        self.index.get(client).copied()
     }
 
     pub(crate) fn get(&self, id: SessionId) -> Option<&StoredSession> {
@@ -359,6 +362,7 @@ impl Sessions {
             }
         };
         self.enter_space(&client);
+        self.index.insert(Arc::clone(&client), id);
         self.names.insert(client, id);
         id
     }
@@ -366,6 +370,7 @@ impl Sessions {
     pub(crate) fn remove(&mut self, id: SessionId) -> Option<(Arc<str>, StoredSession)> {
         let (client, session) = *self.slots.get_mut(id.0 as usize)?.take()?;
         self.names.remove(&client);
+        self.index.remove(&client);
         self.leave_space(&client);
         self.free.push(id);
         self.will_bytes -= session.will_bytes();

@@ -69,6 +69,11 @@ impl Lag {
         self.is_lasting &= was_lasting;
     }
 
+    /// Records that the work is not stuck, although none of it was completed.
+    pub(super) fn note_progress(&mut self) {
+        self.stood_still = Duration::ZERO;
+    }
+
     pub(super) fn was_recently_late(&self) -> bool {
         !self.recent_for.is_zero()
     }

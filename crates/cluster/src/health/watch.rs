@@ -93,7 +93,7 @@ impl Watch {
         let voters = shards.replicas().filter(|replica| {
             replica.is_voter() && replica.leader().is_none_or(|node| !late.contains(&node))
         });
-        let shards = voters.map(|replica| {
+        let indexes = voters.map(|replica| {
             (
                 replica.id,
                 replica.committed_index(),
@@ -109,10 +109,14 @@ impl Watch {
             Lag::observe
         };
         let mut before = std::mem::take(&mut self.replicas);
-        for (group, committed, applied) in shards.chain([meta]) {
+        for (group, committed, applied) in indexes.chain([meta]) {
             let mut lag = before.remove(&group).unwrap_or_default();
             observe(&mut lag, committed.0, applied.0, limit);
             self.replicas.insert(group, lag);
+        }
+        // If the turns are stuck, the replica that has one shows it.
+        for waiting in shards.replicas().filter(|replica| replica.machine.awaits_turn()) {
+            self.replicas.entry(waiting.id).and_modify(Lag::note_progress);
         }
     }
 

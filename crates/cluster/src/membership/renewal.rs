@@ -13,7 +13,7 @@ use tracing::{error, warn};
 use transport::Channel;
 
 use super::Membership;
-use crate::base::times::{DEFAULT_LEASE, RENEW_INTERVAL, RENEW_RETRY_DELAY, RENEW_TIMEOUT};
+use crate::base::times::{BEAT, DEFAULT_LEASE, RENEW_INTERVAL, RENEW_RETRY_DELAY, RENEW_TIMEOUT};
 use crate::base::{fault, simulation_env};
 use crate::local::{Delivery, KnowsLeader, LifeEvent, Renewal, RenewalStep, first_series};
 use crate::time::{Ticks, next_tick};
@@ -106,6 +106,8 @@ impl Membership {
                 .local
                 .peer_config()
                 .map_or(DEFAULT_LEASE, |peers| peers.lease);
+        let overdue = Instant::now() + RENEW_INTERVAL + BEAT;
+        self.shards.context.long_work.hold_during(overdue..until);
         let meta_index = LogIndex(lease.meta_index);
         Renewal::Granted { until, meta_index }
     }

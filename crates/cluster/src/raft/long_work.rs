@@ -2,9 +2,11 @@
 //! arrives in all shards at once, and would occupy every thread of the runtime. Heartbeats, leases,
 //! probes and connected clients need those threads, too.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
@@ -15,10 +17,15 @@ pub const DELIVERIES_MAX: usize = 32 << 10;
 pub(crate) const SHORT_DELIVERIES_MAX: usize = DELIVERIES_MAX / 8;
 /// Shorter work only yields, because a timer would last much longer.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
+/// Enough for heartbeats and their answers. The entries of all other shards may be waiting.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// The turns of a node's shards. Long work gets at most half of each thread's time.
-#[derive(Clone)]
-pub(crate) struct LongWork(Arc<Semaphore>);
+/// The turns of a node's shards.
+pub(crate) struct LongWork {
+    turns: Arc<Semaphore>,
+    /// No turn begins during this time.
+    held: Mutex<Range<Instant>>,
+}
 
 /// The permission to apply one long entry.
 pub(crate) struct LongTurn {
@@ -27,16 +34,30 @@ pub(crate) struct LongTurn {
 }
 
 impl LongWork {
-    /// One turn at a time for each thread of the current runtime.
-    pub(crate) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(
-            Handle::current().metrics().num_workers(),
-        )))
+    /// Gives turns to half of the current runtime's threads. The others may have to wait for the
+    /// same shards' locks.
+    pub(crate) fn new() -> Arc<Self> {
+        let threads = Handle::current().metrics().num_workers();
+        let now = Instant::now();
+        Arc::new(Self {
+            turns: Arc::new(Semaphore::new(threads.div_ceil(2))),
+            held: Mutex::new(now..now),
+        })
+    }
+
+    /// Sets the time from an overdue renewal to the end of the node's lease. An election has to
+    /// succeed meanwhile, and each of its steps would wait for long work on two nodes.
+    pub(crate) fn hold_during(&self, time: Range<Instant>) {
+        *self.held.lock() = time;
     }
 
     /// Waits for a turn, behind at most one entry of each other shard.
     pub(crate) async fn turn(&self) -> LongTurn {
-        let permit = self.0.clone().acquire_owned().await;
+        let permit = self.turns.clone().acquire_owned().await;
+        let held = self.held.lock().clone();
+        while held.contains(&Instant::now()) && *self.held.lock() == held {
+            sleep(PAUSE_MIN).await;
+        }
         LongTurn {
             _permit: permit.expect("the semaphore is never closed"),
             begun: Instant::now(),
@@ -45,13 +66,13 @@ impl LongWork {
 }
 
 impl LongTurn {
-    /// Leaves the thread and the shard's lock to others, for as long as the work has taken.
+    /// Leaves the thread and the shard's lock to others, for about as long as the work has taken.
     pub(crate) async fn end(self) {
         let worked = self.begun.elapsed();
         if worked < PAUSE_MIN {
             tokio::task::yield_now().await;
         } else {
-            sleep(worked).await;
+            sleep(worked.min(PAUSE_MAX)).await;
         }
     }
 }
@@ -66,11 +87,27 @@ mod tests {
         let begun = Instant::now();
         let shards = (0..4).map(async |_| {
             let turn = work.turn().await;
-            let waited = begun.elapsed().as_secs();
-            sleep(Duration::from_secs(1)).await;
+            let waited = begun.elapsed().as_millis();
+            sleep(Duration::from_millis(10)).await;
             turn.end().await;
             waited
         });
-        assert_eq!(futures_util::future::join_all(shards).await, [0, 2, 4, 6]);
+        assert_eq!(futures_util::future::join_all(shards).await, [0, 20, 40, 60]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_work_waits_for_an_overdue_renewal_but_not_beyond_the_lease() {
+        let work = LongWork::new();
+        let begun = Instant::now();
+        let at = |seconds| begun + Duration::from_secs(seconds);
+        work.hold_during(at(0)..at(2));
+        let renewal = async {
+            sleep(Duration::from_secs(1)).await;
+            work.hold_during(at(1)..at(3));
+        };
+        drop(tokio::join!(work.turn(), renewal));
+        assert_eq!(begun.elapsed().as_secs(), 1);
+        drop(work.turn().await);
+        assert_eq!(begun.elapsed().as_secs(), 3);
     }
 }

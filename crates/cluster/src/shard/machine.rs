@@ -68,7 +68,7 @@ pub(crate) struct ShardContext {
     pub(crate) segments: SegmentDir,
     /// Receives notices for sessions that are connected to nodes without a replica.
     pub(crate) far: Arc<dyn RemoteOwners>,
-    pub(crate) long_work: LongWork,
+    pub(crate) long_work: Arc<LongWork>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) faults: FaultInjection,
 }
@@ -92,6 +92,7 @@ pub(crate) struct Shard {
     /// Copies from `memory`, for leases, health checks and publishers, which must not wait for it.
     applied_index: AtomicU64,
     sessions: AtomicU64,
+    awaits_turn: AtomicBool,
     /// Held while a snapshot is read or written. Only threads that may block take it.
     disk: Mutex<Disk>,
     /// The log may be purged up to this index.
@@ -140,7 +141,7 @@ pub(crate) trait RemoteOwners: Send + Sync {
 
 /// Number of retained topics checked while the state is locked, which takes half a millisecond.
 const TOPICS_PER_BATCH: usize = 1_000;
-/// With so few sessions, even a full entry makes few deliveries.
+/// A shard of this size makes few deliveries even for a full entry.
 const FEW_SESSIONS: u64 = 64;
 /// Ended routes that are remembered between two comparisons.
 const ENDED_ROUTES_MAX: usize = 10_000;
@@ -180,6 +181,7 @@ impl Shard {
             purgeable: AtomicU64::new(disk.spilled.purgeable()),
             applied_index: AtomicU64::new(crate::meta::index_of(&memory.applied)),
             sessions: AtomicU64::new(memory.state.totals().sessions),
+            awaits_turn: AtomicBool::new(false),
             memory: Mutex::new(memory),
             disk: Mutex::new(disk),
             checkpointed: Mutex::new(checkpointed),
@@ -546,6 +548,11 @@ impl Shard {
         })
     }
 
+    /// Whether the next entry waits for the long work of other shards.
+    pub(crate) fn awaits_turn(&self) -> bool {
+        self.awaits_turn.load(Ordering::Relaxed)
+    }
+
     fn note_applied(&self, entry: Applied, memory: &mut AppliedState) {
         entry.note(&mut memory.applied);
         self.publish_counts(memory);
@@ -642,7 +649,9 @@ impl Machine for Shard {
             let deliveries: usize = self.deliveries(topics).iter().sum();
             let mut turn = None;
             if deliveries > SHORT_DELIVERIES_MAX {
+                self.awaits_turn.store(true, Ordering::Relaxed);
                 turn = Some(self.node.long_work.turn().await);
+                self.awaits_turn.store(false, Ordering::Relaxed);
             }
             Ok((self.apply_commands(entry, decoded, bytes), turn))
         })

@@ -68,6 +68,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;
+        if node.registry.get(&connect.client).is_some() {
+            self.check_still_open()?;
+        }
         self.check_user(&connect)?;
         self.check_not_overtaken(&connect)?;
         let claim = node.registry.claim(connect.client.clone());
@@ -340,6 +343,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
             if let Some(owner) = &owner {
+                self.check_still_open()?;
                 Box::pin(self.close_remote(connect, owner)).await?;
                 takes_over = true;
             }

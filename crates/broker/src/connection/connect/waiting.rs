@@ -7,6 +7,7 @@ use std::time::Duration;
 use admission::Priority;
 use bytes::BytesMut;
 use cluster::{ConnectTicket, ConnectTurn, NotAdmitted, fault};
+use futures_util::FutureExt;
 use mqtt_codec::{PacketType, ProtocolVersion, ReasonCode};
 use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, sleep_until};
@@ -72,6 +73,16 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
     }
 
+    /// Fails if the stream has ended right behind the CONNECT, however young that seems. It may
+    /// have waited in the kernel or a proxy, and must not close its client's next connection.
+    pub(super) fn check_still_open(&mut self) -> Result<(), Refusal> {
+        fault!(self.node.cluster.faults(), admits_gone_clients => return Ok(()));
+        if self.gives_up().now_or_never() == Some(true) && self.input.is_empty() {
+            return Err(GAVE_UP);
+        }
+        Ok(())
+    }
+
     /// Waits for the first thing behind the CONNECT. True: it is the end of the stream or a
     /// DISCONNECT. Other packets have to be handled, even if the client does not wait for an
     /// answer.
@@ -92,5 +103,34 @@ pub(super) fn not_admitted(why: NotAdmitted, version: ProtocolVersion) -> Refusa
     match why {
         NotAdmitted::Busy => Refusal::new(Rejected::Busy, version, ReasonCode::ServerBusy, BUSY),
         NotAdmitted::Unavailable => Refusal::unavailable(version, NO_SHARD),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use config::Protocol;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+    use crate::connection::{accept, testing};
+    use crate::net::Origin;
+
+    #[tokio::test]
+    async fn an_abandoned_connect_from_the_backlog_closes_no_connection() {
+        let (_files, node) = crate::testing::node().await;
+        let (current, _client) = testing::connect(&node, "d", ProtocolVersion::V3_1_1, true).await;
+        let (stream, mut abandoned) = tokio::io::duplex(1024);
+        abandoned
+            .write_all(b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01d")
+            .await
+            .unwrap();
+        drop(abandoned);
+        let origin = Origin::new(([127, 0, 0, 1], 2).into(), "test".into(), Protocol::Tcp, true);
+        assert!(
+            accept(&node, stream, origin, Duration::from_secs(30), None)
+                .await
+                .is_none()
+        );
+        assert_eq!(current.client.handle.mailbox.taken_by(), None);
     }
 }
