@@ -16,7 +16,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   ulimits:
     # Above limits.connections_max: each connection takes a file descriptor.
-    nofile: 1048576
+    nofile: 524288
   networks: [clients, peers]
 
 x-environment: &environment
