@@ -30,7 +30,7 @@ const GIVE_WAY_MAX: Duration = Duration::from_millis(100);
 pub(crate) enum Urgency {
     /// A connected client has sent something, or its deadline has come.
     Asked,
-    /// Longer work goes on: a connection begins or ends, or a shard has answered.
+    /// Longer work goes on: a connection begins, ends or resumes, or a shard has answered.
     UnderWay,
     /// The node has something for the client, and may have the same for all others.
     Unasked,

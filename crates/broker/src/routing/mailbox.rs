@@ -478,14 +478,13 @@ impl Mailbox {
         let mut inner = self.inner.lock();
         // A change has taken the waker.
         let has_changed = inner.waker.replace(waker.clone()).is_none();
-        let is_awaited =
-            inner.flags.close == Some(Close::TakenOver) || !inner.events.iter().all(Event::is_message);
+        let has_news = inner.flags.queue_grew || inner.flags.recheck || !inner.events.is_empty();
         if !has_changed {
             Urgency::Asked
-        } else if is_awaited {
-            Urgency::UnderWay
-        } else {
+        } else if has_news && inner.flags.close.is_none() && inner.events.iter().all(Event::is_message) {
             Urgency::Unasked
+        } else {
+            Urgency::UnderWay
         }
     }
 

@@ -56,7 +56,8 @@ impl Client {
                 Some(_) => ReasonCode::UseAnotherServer,
                 None => ReasonCode::ServerBusy,
             },
-            End::Unavailable | End::Undecided => ReasonCode::ServerUnavailable,
+            // DISCONNECT has no reason code for an unavailable server. [MQTT-3.14.2-1]
+            End::Unavailable | End::Undecided => ReasonCode::ServerBusy,
             End::Revoked | End::LoginRequired => {
                 self.audit("access revoked");
                 ReasonCode::NotAuthorized
@@ -108,5 +109,26 @@ impl Client {
         let client_id = &**self.id();
         info!(target: "audit", event, ?client_id, user = ?self.access.user().unwrap_or_default(), address = %self.origin.peer,
             next = next.map(tracing::field::display), left_out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Buf;
+    use mqtt_codec::ProtocolVersion;
+
+    use super::*;
+    use crate::connection::testing::connect;
+
+    #[tokio::test]
+    async fn an_unavailable_shard_or_login_service_gives_a_code_that_disconnect_has() {
+        let (_files, node) = crate::testing::node().await;
+        let (mut connection, _stream) = connect(&node, "c", ProtocolVersion::V5, true).await;
+        let client = &mut connection.client;
+        for end in [End::Unavailable, End::Undecided] {
+            client.out.clear();
+            client.write_disconnect(&end);
+            assert!(matches!(client.out.chunk(), [0xE0, _, 0x89, ..]));
+        }
     }
 }

@@ -370,8 +370,8 @@ impl Publishing {
             self.note_login(client);
         }
         let shards = client.handle.shards();
-        let is_broadcast = route.shards.len() == usize::from(shards.count()) && message.timer.is_none();
-        if is_broadcast && message.qos > QoS::AtMostOnce {
+        let is_stored = message.qos > QoS::AtMostOnce && message.timer.is_none() && !route.shards.is_empty();
+        if is_stored && route.shards.len() == usize::from(shards.count()) {
             let more = shards.fan_out(message.publication.topic().as_str());
             self.work.deliveries = self.work.deliveries.saturating_add(more as u32);
         }
