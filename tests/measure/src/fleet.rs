@@ -176,7 +176,7 @@ struct Scene {
     nodes: Vec<NodeWatch>,
     devices: Mutex<Devices>,
     meter: Mutex<Meter>,
-    /// For each device, a bit for each report that a worker has.
+    /// The reports that workers have received: a set of bits for each device.
     received_reports: Mutex<Vec<u64>>,
     subscribed_workers: AtomicUsize,
     /// The things that the step waits for, and their number.

@@ -299,7 +299,7 @@ impl Shards {
                 deferred.push(request);
                 continue;
             }
-            // Without notices, the end of a queue is out of date at once.
+            // A replica that catches up gets no notices, so it cannot rely on this end.
             part.is_last &= !is_catching_up;
             if is_catching_up && part.is_empty() {
                 polling.push(request.client.clone());

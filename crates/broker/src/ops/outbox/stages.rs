@@ -123,7 +123,7 @@ impl Stages {
 
     /// The first stage in which a message makes no shard take a lower number for a repetition.
     fn first_for_number(&self, path: Path, sets_timer: bool) -> usize {
-        // Without a window, all lower numbers go first. `SetTimer` has none.
+        // Lower numbers go first unless the shard keeps a window. It keeps none for `SetTimer`.
         if !self.is_unordered || sets_timer {
             let last = self.stages.last();
             let joins_last = last.is_some_and(|last| last.keys().eq([&path]));
