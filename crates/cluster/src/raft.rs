@@ -2,6 +2,7 @@
 
 mod commit_notices;
 pub(crate) mod convert;
+mod dirty_parts;
 mod error;
 mod group;
 mod heartbeat_answer;
@@ -19,6 +20,7 @@ mod snapshot_sender;
 mod types;
 mod vote_pause;
 
+pub(crate) use dirty_parts::take_in_parts;
 pub(crate) use error::ReplicaError;
 pub(crate) use group::{META_GROUP, RaftGroup, group_of};
 pub(crate) use heartbeat_answer::HeartbeatAnswers;

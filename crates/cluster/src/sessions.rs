@@ -42,7 +42,11 @@ impl Sessions {
             meta: meta.clone(),
             shards: shards.clone(),
             membership: membership.clone(),
-            admissions: admission::Admission::of_shards(shards.count(), local.config.faults),
+            admissions: admission::Admission::of_shards(
+                shards.count(),
+                &shards.context.long_work,
+                local.config.faults,
+            ),
             takeovers: takeover::Takeovers::default(),
         }
     }

@@ -35,7 +35,7 @@ use crate::routing::position::Position;
 use crate::routing::retained_order::{self, RetainedPublish};
 use stages::{Path, Stages};
 
-/// Batches with more messages take turns, and let other tasks run in between.
+/// Batches with more messages take turns, and let other tasks and an overdue renewal go first.
 const LARGE_BATCH: usize = 128;
 /// Delay before a shard is tried again if its messages could not be read or stored.
 const RETRY_AFTER: std::time::Duration = std::time::Duration::from_millis(200);
@@ -92,7 +92,8 @@ async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<
     let lane: Arc<str> = format!("outbox {shard}").into();
     loop {
         let mut messages = node.cluster.shards().outbox(shard, OUTBOX_BATCH_MAX).await?;
-        if messages.len() > LARGE_BATCH {
+        let is_large = messages.len() > LARGE_BATCH;
+        if is_large {
             let _turn = turn.lock().await;
             tokio::task::yield_now().await;
         }
@@ -106,6 +107,9 @@ async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<
         send_batch(node, shard, &lane, messages).await?;
         if node.stopping.is_cancelled() {
             return Ok(());
+        }
+        if is_large {
+            node.cluster.shards().await_renewal().await;
         }
     }
 }

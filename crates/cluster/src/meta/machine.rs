@@ -21,12 +21,12 @@ use storage::{GroupId, Segments, SharedKv, StateStore, StorageError};
 use tokio::sync::{Notify, watch};
 
 use crate::base::Observer;
-use crate::raft::{Applied, Machine, Responses, SnapshotBodies};
+use crate::raft::{Applied, Machine, Responses, SnapshotBodies, take_in_parts};
 
 /// Key of the record that says up to which log entry a checkpoint goes.
 pub(crate) const APPLIED: &[u8] = b"a";
 
-/// Number of routes encoded or removed while the state is locked, which takes about a millisecond.
+/// Number of routes removed while the state is locked, which takes about a millisecond.
 const ROUTES_PER_BATCH: usize = 1_000;
 /// Number of changed routes that makes a checkpoint due immediately.
 const UNSAVED_MAX: usize = 50_000;
@@ -163,24 +163,13 @@ impl Meta {
 
     /// Takes the changes since the last checkpoint, and the log entry up to which they go. They are
     /// taken in parts, between which entries may be applied; their changes are in a later part.
-    /// Each part may be larger than the one before, so that the last one is reached.
     fn take_dirty(&self) -> (Changes, proto::Applied) {
-        let mut changes = Changes::new();
-        let mut routes_max = 0;
-        loop {
-            if self.remove_gone() {
-                continue;
-            }
-            routes_max += ROUTES_PER_BATCH;
+        take_in_parts(|records_max| {
+            while self.remove_gone() {}
             let mut memory = self.memory.write();
-            let part = memory.state.take_dirty_part(routes_max);
-            let applied = part.is_last.then(|| memory.applied.clone());
-            drop(memory);
-            changes.extend(part.changes);
-            if let Some(applied) = applied {
-                return (changes, applied);
-            }
-        }
+            let part = memory.state.take_dirty_part(records_max);
+            (part.changes, part.is_last.then(|| memory.applied.clone()))
+        })
     }
 
     /// The log may be purged up to this index, which the last checkpoint covers.

@@ -6,10 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Most deliveries of an entry, unless a single command makes more. They take about 10 ms.
 pub const DELIVERIES_MAX: usize = 32 << 10;
@@ -24,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 pub(crate) struct LongWork {
     turns: Arc<Semaphore>,
     /// No turn begins during this time.
-    held: Mutex<Range<Instant>>,
+    held: watch::Sender<Range<Instant>>,
 }
 
 /// The permission to apply one long entry.
@@ -41,23 +40,30 @@ impl LongWork {
         let now = Instant::now();
         Arc::new(Self {
             turns: Arc::new(Semaphore::new(threads.div_ceil(2))),
-            held: Mutex::new(now..now),
+            held: watch::Sender::new(now..now),
         })
     }
 
     /// Sets the time from an overdue renewal to the end of the node's lease. An election has to
     /// succeed meanwhile, and each of its steps would wait for long work on two nodes.
     pub(crate) fn hold_during(&self, time: Range<Instant>) {
-        *self.held.lock() = time;
+        self.held.send_replace(time);
+    }
+
+    /// Waits while a renewal is overdue. Work that comes in floods does so, too.
+    pub(crate) async fn await_renewal(&self) {
+        let mut changes = self.held.subscribe();
+        let held = changes.borrow_and_update().clone();
+        if held.contains(&Instant::now()) {
+            // Boxed, because few of the callers ever get here.
+            Box::pin(timeout_at(held.end, changes.changed())).await.ok();
+        }
     }
 
     /// Waits for a turn, behind at most one entry of each other shard.
     pub(crate) async fn turn(&self) -> LongTurn {
         let permit = self.turns.clone().acquire_owned().await;
-        let held = self.held.lock().clone();
-        while held.contains(&Instant::now()) && *self.held.lock() == held {
-            sleep(PAUSE_MIN).await;
-        }
+        self.await_renewal().await;
         LongTurn {
             _permit: permit.expect("the semaphore is never closed"),
             begun: Instant::now(),

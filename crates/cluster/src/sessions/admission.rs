@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::Sessions;
 use crate::base::{FaultInjection, fault};
+use crate::raft::LongWork;
 use window::Window;
 
 /// Maximum number of unanswered CONNECTs on a node. It is divided among the shards.
@@ -45,6 +46,7 @@ pub(super) struct Admission {
     queue: Queue,
     state: Mutex<State>,
     tickets_max: usize,
+    long_work: Arc<LongWork>,
     /// Counts the waiting CONNECTs of all shards.
     waiting: Gauge,
 }
@@ -102,7 +104,11 @@ impl Sessions {
 
 impl Admission {
     /// One for each shard.
-    pub(super) fn of_shards(shards: u16, faults: FaultInjection) -> Vec<Arc<Self>> {
+    pub(super) fn of_shards(
+        shards: u16,
+        long_work: &Arc<LongWork>,
+        faults: FaultInjection,
+    ) -> Vec<Arc<Self>> {
         let shards = usize::from(shards);
         let tickets_max = SHARD_TICKETS_MIN.max(TICKETS_MAX / shards);
         let new = |_| {
@@ -117,6 +123,7 @@ impl Admission {
                 queue: Queue::new(state.slots(), tickets_max, CONNECT_WAIT),
                 state: Mutex::new(state),
                 tickets_max,
+                long_work: Arc::clone(long_work),
                 waiting: gauge!("flotilla_connects_waiting"),
             })
         };
@@ -170,10 +177,15 @@ impl ConnectTicket {
         admission.waiting.increment(1.0);
         let _counted = CountedWait(&admission.waiting);
         let turn = admission.queue.turn(priority).await;
+        let turn = turn.map_err(|_| admission.state.lock().refusal())?;
+        let is_storm = admission.queue.waiting() > 0;
+        if is_storm {
+            admission.long_work.await_renewal().await;
+        }
         Ok(ConnectTurn {
             admission,
             begun: Instant::now(),
-            _turn: turn.map_err(|_| admission.state.lock().refusal())?,
+            _turn: turn,
         })
     }
 }

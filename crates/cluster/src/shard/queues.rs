@@ -12,6 +12,11 @@ use crate::base::{Fetch, OutboxMessage, ProposeError, SessionWaker};
 pub const OUTBOX_BATCH_MAX: usize = 256;
 
 impl Shards {
+    /// Waits while the renewal of this node's lease is overdue, at most until the lease ends.
+    pub async fn await_renewal(&self) {
+        self.context.long_work.await_renewal().await;
+    }
+
     /// Registers the waker of a connection. It is called when the queue of the client's session
     /// grows.
     pub fn attach(&self, client: &str, epoch: Epoch, waker: Arc<dyn SessionWaker>) {

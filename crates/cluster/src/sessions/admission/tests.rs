@@ -10,7 +10,7 @@ use super::*;
 const WINDOW: usize = 64;
 
 fn admission() -> Arc<Admission> {
-    Admission::of_shards(16, FaultInjection::default()).swap_remove(0)
+    Admission::of_shards(16, &LongWork::new(), FaultInjection::default()).swap_remove(0)
 }
 
 fn tickets(admission: &Arc<Admission>, count: usize) -> Vec<ConnectTicket> {
@@ -95,4 +95,23 @@ async fn shard_without_commits_is_unavailable_not_busy() {
     turns.pop().unwrap().failed();
     let refusal = waiting.now_or_never().and_then(Result::err);
     assert_eq!(refusal, Some(NotAdmitted::Unavailable));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_storm_waits_for_an_overdue_renewal() {
+    let admission = admission();
+    let begun = Instant::now();
+    let overdue_for = Duration::from_secs(1);
+    admission.long_work.hold_during(begun..begun + overdue_for);
+    let slots = admission.state.lock().slots();
+    let connects = (0..3 * slots).map(async |_| {
+        let ticket = admission.ticket().unwrap();
+        let _turn = ticket.turn(Priority::New).await.unwrap();
+        let waited = begun.elapsed();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        waited
+    });
+    let waits = futures_util::future::join_all(connects).await;
+    let admitted_early = waits.iter().filter(|waited| **waited < overdue_for);
+    assert_eq!(admitted_early.count(), slots);
 }

@@ -17,9 +17,8 @@ use super::spilled::Spilled;
 use super::{Shard, ShardContext};
 use crate::local::{CHECKPOINT_MARGIN_BYTES, kept_free};
 use crate::meta::{APPLIED, index_of};
+use crate::raft::take_in_parts;
 
-/// Number of records that are encoded while the state is locked, which takes about a millisecond.
-const RECORDS_PER_BATCH: usize = 2_000;
 /// Space for a body's key and checksum.
 const RECORD_BYTES: u64 = 32;
 /// Bytes that one checkpoint moves from the state store to segments.
@@ -159,36 +158,27 @@ impl Shard {
     }
 
     /// Takes the changes in parts. Entries may be applied in between; their changes are in a later
-    /// part. Each part may be larger than the one before, so that the last one is reached even
-    /// under load.
+    /// part.
     fn take_dirty(&self, spill_to: u64) -> Prepared {
-        let mut changes = Changes::new();
-        let mut records_max = 0;
-        loop {
-            records_max += RECORDS_PER_BATCH;
+        let (changes, prepared) = take_in_parts(|records_max| {
             let mut memory = self.memory.lock();
             let part = memory.state.take_dirty_part(records_max);
             if !part.is_last {
-                drop(memory);
-                changes.extend(part.changes);
-                continue;
+                return (part.changes, None);
             }
-            let applied = memory.applied.clone();
-            let needed = memory.state.live_messages_up_to(u64::MAX).collect();
-            let pinned_bytes = memory.state.pinned_bytes();
             self.log_bytes.store(0, Ordering::Relaxed);
             let logged = self.body_bytes.swap(0, Ordering::Relaxed);
             self.unspilled_bytes.fetch_add(logged, Ordering::Relaxed);
-            drop(memory);
-            changes.extend(part.changes);
-            return Prepared {
-                changes,
-                applied,
+            let prepared = Prepared {
+                changes: Changes::new(),
+                applied: memory.applied.clone(),
                 spill_to,
-                needed,
-                pinned_bytes,
+                needed: memory.state.live_messages_up_to(u64::MAX).collect(),
+                pinned_bytes: memory.state.pinned_bytes(),
             };
-        }
+            (part.changes, Some(prepared))
+        });
+        Prepared { changes, ..prepared }
     }
 
     pub(super) fn write_checkpoint(&self) -> Result<proto::Applied, StorageError> {
