@@ -1,9 +1,9 @@
 //! Counts the allocations for one message or CONNECT. A feature that adds one has to raise a limit
-//! here. The node runs on the test's thread; only the log's thread is not counted.
+//! here. The node runs on the test's thread; only the log's thread is not counted. The median
+//! counts, because periodic tasks also allocate, and a slow disk gives them more time.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,12 +18,18 @@ use crate::node::Node;
 use crate::testing::node;
 
 const MESSAGES: u16 = 400;
-const CONNECTS: u16 = 64;
+const CONNECTS: u16 = 128;
 /// Bytes of a PUBLISH to the topic `t/NNN` with the payload `x`, without a packet id.
 const PUBLISH_BYTES: usize = 10;
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+fn median(counts: impl Iterator<Item = u64>) -> u64 {
+    let mut counts: Vec<u64> = counts.collect();
+    counts.sort_unstable();
+    counts[counts.len() / 2]
 }
 
 /// A client of MQTT 3.1.1 whose connection runs as a task.
@@ -76,7 +82,7 @@ async fn pass([publisher, subscriber]: &mut [DuplexStream; 2], topic: u16, qos: 
 }
 
 /// The allocations for each message, if they are sent one at a time.
-fn count(filter: &str, qos: u8, is_clean: bool, topic: impl Fn(u16) -> u16) -> f64 {
+fn count(filter: &str, qos: u8, is_clean: bool, topic: impl Fn(u16) -> u16) -> u64 {
     let runtime = runtime();
     let (_files, node) = runtime.block_on(node());
     let mut clients = runtime.block_on(async {
@@ -85,17 +91,15 @@ fn count(filter: &str, qos: u8, is_clean: bool, topic: impl Fn(u16) -> u16) -> f
         pass(&mut clients, 0, qos).await;
         clients
     });
-    let messages = async {
-        for number in 0..MESSAGES {
-            pass(&mut clients, topic(number), qos).await;
-        }
-    };
-    allocation_counter::measure(|| runtime.block_on(messages)).count_total as f64 / f64::from(MESSAGES)
+    median((0..MESSAGES).map(|number| {
+        let message = pass(&mut clients, topic(number), qos);
+        allocation_counter::measure(|| runtime.block_on(message)).count_total
+    }))
 }
 
-/// Connects clients one at a time, from a thread whose allocations are not counted.
-async fn connect_over_tcp(address: SocketAddr, numbers: Range<u16>) -> Vec<TcpStream> {
-    let open = move |number: u16| {
+/// Connects a client from a thread whose allocations are not counted.
+async fn connect_over_tcp(address: SocketAddr, number: u16) -> TcpStream {
+    let open = move || {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let packet = format!("\x10\x16\x00\x04MQTT\x04\x02\x00\x3c\x00\x0adevice-{number:03}");
@@ -105,14 +109,12 @@ async fn connect_over_tcp(address: SocketAddr, numbers: Range<u16>) -> Vec<TcpSt
         assert_eq!(connack, [0x20, 2, 0, 0]);
         stream
     };
-    tokio::task::spawn_blocking(move || numbers.map(open).collect::<Vec<_>>())
-        .await
-        .unwrap()
+    tokio::task::spawn_blocking(open).await.unwrap()
 }
 
 /// The allocations for each CONNECT and their bytes, from the listener to the CONNACK. Each CONNECT
 /// has a log entry of its own.
-fn count_connect() -> (f64, f64) {
+fn count_connect() -> (u64, u64) {
     let runtime = runtime();
     let (_files, node) = runtime.block_on(node());
     let settings = Listener {
@@ -124,28 +126,27 @@ fn count_connect() -> (f64, f64) {
     let bound = runtime.block_on(async { listener::bind(&settings, &[]).unwrap() });
     let address = bound.address;
     runtime.spawn(listener::run(node, bound));
-    let mut clients = runtime.block_on(connect_over_tcp(address, 0..CONNECTS));
-    let connects = connect_over_tcp(address, CONNECTS..2 * CONNECTS);
-    let counted = allocation_counter::measure(|| clients.extend(runtime.block_on(connects)));
-    let each = |total: u64| total as f64 / f64::from(CONNECTS);
-    (each(counted.count_total), each(counted.bytes_total))
+    let mut clients = Vec::new();
+    let connect = |number| {
+        allocation_counter::measure(|| clients.push(runtime.block_on(connect_over_tcp(address, number))))
+    };
+    let counted: Vec<_> = (0..CONNECTS).map(connect).collect();
+    let count = median(counted.iter().map(|each| each.count_total));
+    let bytes = median(counted.iter().map(|each| each.bytes_total));
+    (count, bytes)
 }
 
 #[test]
 fn the_main_paths_take_few_allocations() {
     let (connect_count, connect_bytes) = count_connect();
     let paths = [
-        ("QoS 0", count("t/+", 0, true, |_| 0), 1.9),
-        ("QoS 1", count("t/+", 1, true, |_| 0), 1.9),
-        ("a new topic", count("t/+", 0, true, |number| number), 4.9),
-        (
-            "a shared subscription",
-            count("$share/g/t/+", 1, true, |_| 0),
-            1.9,
-        ),
-        ("a persistent session", count("t/+", 1, false, |_| 0), 66.0),
-        ("a CONNECT", connect_count, 82.0),
-        ("bytes of a CONNECT", connect_bytes, 23_000.0),
+        ("QoS 0", count("t/+", 0, true, |_| 0), 1),
+        ("QoS 1", count("t/+", 1, true, |_| 0), 1),
+        ("a new topic", count("t/+", 0, true, |number| number), 4),
+        ("a shared subscription", count("$share/g/t/+", 1, true, |_| 0), 1),
+        ("a persistent session", count("t/+", 1, false, |_| 0), 66),
+        ("a CONNECT", connect_count, 82),
+        ("bytes of a CONNECT", connect_bytes, 23_000),
     ];
     println!("{paths:?}");
     assert!(
