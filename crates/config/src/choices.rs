@@ -325,6 +325,16 @@ choice! {
 }
 
 choice! {
+    /// The messages that an integration keeps in order.
+    pub enum OrderBy {
+        /// Those of one client.
+        Publisher = "publisher",
+        /// Those with one topic.
+        Topic = "topic",
+    }
+}
+
+choice! {
     /// The treatment of a row that conflicts with a unique key.
     pub enum OnConflict {
         /// A repetition is left out. Any other row becomes a dead letter.

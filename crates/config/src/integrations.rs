@@ -8,8 +8,8 @@ use mqtt_topic::SubscriptionFilter;
 
 use super::section::{Key, Problem, Section};
 use super::{
-    BodyFormat, BridgeVersion, ByteSize, Compression, IntegrationKind, OnConflict, SaslMechanism, TimeSpan,
-    Token,
+    BodyFormat, BridgeVersion, ByteSize, Compression, IntegrationKind, OnConflict, OrderBy, SaslMechanism,
+    TimeSpan, Token,
 };
 
 const INTEGRATIONS_MAX: usize = 100;
@@ -52,6 +52,10 @@ section! {
         /// Most messages in one request or statement. 0: 1,000, but 1 for `http` unless its
         /// `format` has lines.
         batch_max: u32 = 0, 0 => 2000;
+        /// Longest time for which a message waits until its batch is full.
+        batch_wait: TimeSpan = TimeSpan::ZERO, TimeSpan::ZERO => TimeSpan::from_secs(60);
+        /// The messages that stay in order, and so wait for each other.
+        order_by: OrderBy = OrderBy::Publisher;
         /// Messages sent to the target per second. 0: no limit.
         messages_per_second_max: u32 = 0, 0 => 10_000_000;
         /// Time limit for a connection attempt, and for an answer of the target.
@@ -110,6 +114,8 @@ section! {
         /// http: the token endpoint of OAuth 2. `username` and its password are then the client's id
         /// and secret.
         oauth_url: Option<String> = None;
+        /// http: a service account's key, as Google's JSON file or as PEM. It signs the token request.
+        oauth_key_file: Option<PathBuf> = None;
         /// http: further fields of the token request, such as `{ scope = "write" }`.
         oauth_parameters: BTreeMap<String, String> = BTreeMap::new();
         /// http: file with `whsec_` keys, one in each line. Requests are signed with all of them,
@@ -123,6 +129,8 @@ section! {
         /// postgres: a row that conflicts with a unique key becomes a dead letter unless it repeats
         /// the stored one, or is skipped, or updates the stored one.
         on_conflict: OnConflict = OnConflict::DeadLetter;
+        /// postgres: whether an update leaves the columns alone whose fields a message lacks.
+        partial_updates: bool = false;
         /// kafka: bootstrap servers, each as `HOST:PORT`.
         servers: Vec<String> = Vec::new();
         /// kafka: the key of a record, with placeholders. Records with one key keep their order.
@@ -148,6 +156,7 @@ impl Integration {
             ("tls_cert", &self.tls_cert),
             ("tls_key", &self.tls_key),
             ("token_file", &self.token_file),
+            ("oauth_key_file", &self.oauth_key_file),
             ("secret_file", &self.secret_file),
         ];
         files

@@ -32,7 +32,7 @@ pub use auth::{Access, Auth};
 pub use auth_http::AuthHttp;
 pub use choices::{
     AckLevel, AuthMethod, BodyFormat, BridgeVersion, CertificateName, ClientCertificate, ClientIds,
-    Compression, IntegrationKind, JwtAlgorithm, LogFormat, OnConflict, Protocol, ProxyProtocol,
+    Compression, IntegrationKind, JwtAlgorithm, LogFormat, OnConflict, OrderBy, Protocol, ProxyProtocol,
     SaslMechanism, ServiceMethod, ServicePreset, SharedStrategy, StreamKey, TenantSource, WhenFull,
     WideSubscriptions, WithoutTenant,
 };
