@@ -148,7 +148,7 @@ impl Postgres {
             // A failure closes the connection, whose server may no longer be the primary.
             let skipped = result?;
             *slot = idle;
-            if settings.table.on_conflict == OnConflict::Skip {
+            if settings.table.on_conflict != OnConflict::DeadLetter {
                 self.rows_skipped.increment(skipped);
             }
             Ok(())

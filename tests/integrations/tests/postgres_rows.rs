@@ -210,3 +210,100 @@ async fn rows_that_a_trigger_or_a_generated_column_refuses_take_no_transactions_
     ensure!(transactions < 10, "{transactions}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn an_update_keeps_a_newer_row_whatever_the_type_of_its_time() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    for (kind, template, future, other) in [
+        ("timestamptz(0)", "${time}", "2200-01-01", "NULL"),
+        ("date", "${time_ms}", "2200-01-01", "'2001-01-01'"),
+        ("bigint", "${time_ms}", "9000000000000", "9"),
+        ("text", "at ${time}", "at 2200-01-01T00:00:00.000Z", "'never'"),
+        ("json", "[${time_ms}]", "[9000000000000]", "NULL"),
+    ] {
+        let table = format!(
+            "(k int PRIMARY KEY, at {kind}, v int); INSERT INTO t VALUES (1, '{future}', 0), (2, {other}, 0)"
+        );
+        let columns = format!("k = '${{payload[0]}}', v = '${{payload[1]}}', at = '{template}'");
+        let node = filling(
+            &postgres,
+            &table,
+            &format!("on_conflict = 'update'\ncolumns = {{ {columns} }}"),
+        )?;
+        let answers = deliver(&node, &["[1, 1]", "[2, 3]", "[2, 0.5]", "[2, 2]"]).await?;
+        ensure!(answers.len() == 1, "{kind}: {answers:?}");
+        let found = postgres.psql("app", "SELECT v FROM t ORDER BY k")?;
+        ensure!(found == "0\n2", "{kind}: {found}");
+        ensure!(
+            node.admin_get("/metrics")?
+                .contains("rows_skipped_total{integration=\"out\"} 1\n")
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn a_requeued_row_with_an_equal_time_is_older_by_its_id() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    let table = "(k int PRIMARY KEY, id uuid, at date, v int CONSTRAINT positive CHECK (v > 0))";
+    let keys =
+        "on_conflict = 'update'\ncolumns = { k = '1', id = '${id}', at = '${time}', v = '${payload}' }";
+    let node = filling(&postgres, table, keys)?;
+    ensure!(deliver(&node, &["0", "4", "5"]).await?.len() == 1);
+    postgres.psql("app", "ALTER TABLE t DROP CONSTRAINT positive")?;
+    ctl(node.admin_addr(), "integrations dead-letters requeue out --all")?;
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    ensure!(postgres.psql("app", "SELECT v FROM t")? == "5");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn partial_updates_change_only_the_columns_of_their_fields() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    let table = "(k int PRIMARY KEY, at timestamptz, a int NOT NULL, b text DEFAULT 'new')";
+    let keys = "on_conflict = 'update'\npartial_updates = true\n\
+        columns = { k = '${payload.k}', at = '${time}', a = '${payload.a}', b = '${payload.b}' }";
+    let node = filling(&postgres, table, keys)?;
+    let payloads = [
+        r#"{"k": 1, "a": 1}"#,
+        r#"{"k": 1, "b": "\u0000"}"#,
+        r#"{"k": 1, "b": "kept"}"#,
+        r#"{"k": 1, "a": 2}"#,
+        r#"{"k": 1, "a": null}"#,
+        r#"{"k": 2, "a": 3}"#,
+        r#"{"k": 2, "b": null}"#,
+        r#"{"k": 2}"#,
+        r#"{"k": 3, "b": "lacks a"}"#,
+        r#"{"k": 4, "a": 4}"#,
+    ];
+    let answers = deliver(&node, &payloads).await?;
+    ensure!(answers.len() == 3, "{answers:?}");
+    let found = postgres.psql("app", "SELECT k, a, b FROM t ORDER BY k")?;
+    ensure!(found == "1|2|kept\n2|3|\n4|4|new", "{found}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn a_missing_partition_blocks_unless_other_rows_pass() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    let node = filling(
+        &postgres,
+        "(n int) PARTITION BY RANGE (n)",
+        "columns = { n = '${payload}' }",
+    )?;
+    publish(node.mqtt_addr(), "meter", [Message::new("data/1", "1")]).await?;
+    wait_view(node.admin_addr(), |view| view["state"] == "blocked").await?;
+    postgres.psql(
+        "app",
+        "CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10)",
+    )?;
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    let answers = deliver(&node, &["2", "10", "3"]).await?;
+    ensure!(answers.len() == 1 && answers[0].contains("23514"), "{answers:?}");
+    ensure!(postgres.psql("app", "SELECT n FROM t ORDER BY n")? == "1\n2\n3");
+    Ok(())
+}

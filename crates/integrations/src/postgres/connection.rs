@@ -132,6 +132,7 @@ impl PostgresConnection {
     async fn run_block(&self, rows: &Rows) -> Result<String, Error> {
         let mut parameters = rows.parameters();
         parameters.push((&rows.ends, Type::INT4_ARRAY));
+        parameters.push((&rows.absent, Type::BOOL_ARRAY));
         self.client.batch_execute("BEGIN").await?;
         self.client
             .query_typed(&self.statements.stage, &parameters)

@@ -18,6 +18,8 @@ pub(super) struct Rows {
     pub(super) places: Vec<usize>,
     /// The number of rows up to the end of each of these messages.
     pub(super) ends: Vec<i32>,
+    /// With partial updates, whether the message lacks a value: one flag per column, row by row.
+    pub(super) absent: Vec<bool>,
 }
 
 enum Values {
@@ -42,6 +44,7 @@ impl Rows {
             columns: types.iter().map(values_of).collect(),
             places: Vec::new(),
             ends: Vec::new(),
+            absent: Vec::new(),
         };
         let mut bytes = 0;
         for (place, message) in batch.iter().enumerate() {
@@ -73,7 +76,16 @@ impl Rows {
     fn push(&mut self, table: &Table, types: &[ColumnType], scope: &Scope<'_>) -> Result<usize, String> {
         let mut bytes = 0;
         for ((values, kind), (name, value)) in self.columns.iter_mut().zip(types).zip(&table.columns) {
-            let pushed = values.push(value, kind, scope);
+            let is_absent = table.partial_updates && value.is_absent(scope);
+            if table.partial_updates {
+                self.absent.push(is_absent);
+            }
+            let pushed = if is_absent {
+                values.push_null();
+                Ok(0)
+            } else {
+                values.push(value, kind, scope)
+            };
             bytes +=
                 size_of::<String>() + pushed.map_err(|reason| format!("the value for {name:?}: {reason}"))?;
         }
@@ -81,6 +93,7 @@ impl Rows {
     }
 
     fn truncate(&mut self, len: usize) {
+        self.absent.truncate(len * self.columns.len());
         for column in &mut self.columns {
             match column {
                 Values::Binary(values) => values.truncate(len),
@@ -101,6 +114,13 @@ impl Rows {
 }
 
 impl Values {
+    fn push_null(&mut self) {
+        match self {
+            Self::Binary(values) => values.push(None),
+            Self::Text(values) => values.push(None),
+        }
+    }
+
     /// Adds a value, and returns its size.
     fn push(&mut self, value: &ColumnValue, kind: &ColumnType, scope: &Scope<'_>) -> Result<usize, String> {
         let size;

@@ -5,15 +5,17 @@ use tokio_postgres::{Client, Error};
 
 /// A domain is replaced by its base type. Before version 12, `attgenerated` does not exist.
 const COLUMNS: &str = "\
-    WITH RECURSIVE c(name, type, exact, readable, generated) AS ( \
+    WITH RECURSIVE c(name, type, exact, readable, expression, generated) AS ( \
         SELECT attname, atttypid, format_type(atttypid, atttypmod), \
             has_column_privilege(attrelid, attnum, 'SELECT'), \
-            (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef \
-                WHERE adrelid = attrelid AND adnum = attnum AND to_json(a) ->> 'attgenerated' <> '') \
+            (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum), \
+            to_json(a) ->> 'attgenerated' <> '' \
         FROM pg_attribute a WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped \
-        UNION ALL SELECT name, typbasetype, exact, readable, generated \
+        UNION ALL SELECT name, typbasetype, exact, readable, \
+            coalesce(expression, pg_get_expr(typdefaultbin, 0)), generated \
         FROM c JOIN pg_type t ON t.oid = type AND typtype = 'd') \
-    SELECT name::text, format_type(type, -1), exact, readable, generated \
+    SELECT name::text, format_type(type, -1), exact, readable, \
+        CASE WHEN generated THEN expression END, coalesce(expression, 'NULL') \
     FROM c JOIN pg_type t ON t.oid = type AND typtype <> 'd'";
 const KEYS: &str = "\
     SELECT relname::text, \
@@ -42,6 +44,8 @@ pub(super) struct StoredColumn {
     pub(super) is_readable: bool,
     /// The expression of a generated column.
     pub(super) generated: Option<String>,
+    /// The expression for a new row that has no value.
+    pub(super) default: String,
 }
 
 /// A unique index or an exclusion constraint.
@@ -65,6 +69,7 @@ impl Schema {
                 exact_type: row.try_get(2)?,
                 is_readable: row.try_get(3)?,
                 generated: row.try_get(4)?,
+                default: row.try_get(5)?,
             });
         }
         let mut keys = Vec::new();

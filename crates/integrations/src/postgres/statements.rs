@@ -1,6 +1,8 @@
 //! The SQL for a table: one statement for a whole batch, and a block that inserts each message on
 //! its own. The block finds all bad messages of a batch in one transaction.
 
+mod update;
+
 use config::OnConflict;
 
 use super::errors::PASSING_CLASSES;
@@ -13,8 +15,8 @@ pub(super) struct Statements {
     pub(super) types: Vec<ColumnType>,
     /// Takes an array for each column.
     pub(super) whole: String,
-    /// Keeps these arrays and the ends of the messages in the transaction's settings, since a block
-    /// has no parameters.
+    /// Keeps these arrays, the ends of the messages and the flags of absent values in the
+    /// transaction's settings, since a block has no parameters.
     pub(super) stage: String,
     /// Runs the block, selects its report, and commits.
     pub(super) one_by_one: String,
@@ -44,7 +46,7 @@ impl Statements {
     pub(super) fn of(table: &Table, schema: &Schema) -> Result<Self, String> {
         let writer = Writer::new(table, schema)?;
         let head = format!(
-            "INSERT INTO {} ({})",
+            "INSERT INTO {} AS flotilla_stored ({})",
             table.name,
             writer.list(|column| column.name.clone())
         );
@@ -58,8 +60,13 @@ impl Statements {
                 column.number
             )
         });
-        let values = writer.list(|column| column.value_as(&column.stored.base_type));
-        let block = literal(&writer.block(&format!("{head} VALUES ({values}) {on_conflict}")));
+        let row = if table.partial_updates {
+            writer.partial_update()?
+        } else {
+            let values = writer.list(|column| column.value_as(&column.stored.base_type));
+            format!("VALUES ({values}) {on_conflict}")
+        };
+        let block = literal(&writer.block(&format!("{head} {row}")));
         Ok(Self {
             types: writer
                 .columns
@@ -71,8 +78,10 @@ impl Statements {
                  ORDER BY n {on_conflict}"
             ),
             stage: format!(
-                "SELECT {settings}, set_config('flotilla.ends', ${}::text, true) IS NULL",
-                writer.columns.len() + 1
+                "SELECT {settings}, set_config('flotilla.ends', ${}::text, true) IS NULL, \
+                 set_config('flotilla.absent', ${}::text, true) IS NULL",
+                writer.columns.len() + 1,
+                writer.columns.len() + 2
             ),
             one_by_one: format!(
                 "SET CONSTRAINTS ALL IMMEDIATE; DO {block}; SELECT current_setting('flotilla.report'); COMMIT"
@@ -167,26 +176,7 @@ impl<'a> Writer<'a> {
         match self.table.on_conflict {
             OnConflict::DeadLetter if !only_repeats => Ok(String::new()),
             OnConflict::DeadLetter | OnConflict::Skip => Ok("ON CONFLICT DO NOTHING".to_owned()),
-            OnConflict::Update => {
-                let usable = self
-                    .keys
-                    .iter()
-                    .filter(|key| key.is_arbiter && self.is_from_message(key));
-                let key = usable.min_by_key(|key| self.has_id(key));
-                let key = key.ok_or("`on_conflict = \"update\"` needs a unique key on `columns`: add one")?;
-                let parts: Vec<_> = key
-                    .columns
-                    .iter()
-                    .map(|name| quoted(name))
-                    .chain(key.expressions.clone())
-                    .collect();
-                let changes = self.list(|column| format!("{0} = EXCLUDED.{0}", column.name));
-                Ok(format!(
-                    "ON CONFLICT ({}) WHERE {} DO UPDATE SET {changes}",
-                    parts.join(", "),
-                    key.predicate
-                ))
-            }
+            OnConflict::Update => self.update(|column| format!("EXCLUDED.{}", column.name)),
         }
     }
 
@@ -273,8 +263,10 @@ impl<'a> Writer<'a> {
         let is_repetition = self.is_repetition();
         let passing = PASSING_CLASSES.map(literal).join(", ");
         format!(
-            "DECLARE {arrays}
+            "#variable_conflict use_column
+            DECLARE {arrays}
                 flotilla_ends int[] := current_setting('flotilla.ends');
+                flotilla_absent boolean[] := current_setting('flotilla.absent');
                 flotilla_failures json[] := '{{}}';
                 flotilla_skipped int := 0;
                 flotilla_column text;

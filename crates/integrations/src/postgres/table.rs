@@ -32,6 +32,7 @@ pub(super) struct Table {
     pub(super) columns: Vec<(String, ColumnValue)>,
     pub(super) each: Each,
     pub(super) on_conflict: OnConflict,
+    pub(super) partial_updates: bool,
     may_create: bool,
 }
 
@@ -46,6 +47,12 @@ impl Table {
             return Err((
                 "table",
                 "write `TABLE` or `SCHEMA.TABLE`, without placeholders".to_owned(),
+            ));
+        }
+        if entry.partial_updates && entry.on_conflict != OnConflict::Update {
+            return Err((
+                "partial_updates",
+                "needs `on_conflict = \"update\"`: add that, or remove this key".to_owned(),
             ));
         }
         let may_create = entry.columns.is_empty();
@@ -71,6 +78,7 @@ impl Table {
             columns: columns.collect::<Result<_, _>>()?,
             each: Each::of(entry)?,
             on_conflict: entry.on_conflict,
+            partial_updates: entry.partial_updates,
             may_create,
         })
     }
@@ -85,6 +93,9 @@ impl Table {
         self.each.rows(message, |scope| {
             let mut cells = Vec::new();
             for (name, value) in &self.columns {
+                if self.partial_updates && value.is_absent(scope) {
+                    continue;
+                }
                 cells.push(match value.template.value(scope, unescaped)? {
                     Some(bytes) => format!("{name} = '{}'", String::from_utf8_lossy(&bytes)),
                     None => format!("{name} = NULL"),
@@ -133,5 +144,21 @@ impl Table {
             _ => Kind::Retry,
         };
         Failure { kind, ..failure }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::entry;
+
+    #[test]
+    fn partial_updates_need_update_and_leave_out_only_absent_fields() {
+        let keys =
+            "partial_updates = true\ncolumns = { a = '${payload.a}', b = '${payload.b}', c = '${user}' }";
+        assert!(matches!(Table::of(&entry(keys)), Err(("partial_updates", _))));
+        let table = Table::of(&entry(&format!("{keys}\non_conflict = 'update'"))).unwrap();
+        let preview = table.preview(&Message::example(0, "c", "t", br#"{"a": null}"#));
+        assert_eq!(preview.unwrap().lines().last(), Some("a = NULL"));
     }
 }

@@ -113,6 +113,11 @@ impl ColumnValue {
         })
     }
 
+    /// Whether the message lacks a field that this value needs.
+    pub(super) fn is_absent(&self, scope: &Scope<'_>) -> bool {
+        self.template.fields().any(|field| field.is_absent(scope))
+    }
+
     /// The text for a column that is not `bytea`. `None` is NULL.
     pub(super) fn text(&self, kind: &ColumnType, scope: &Scope<'_>) -> Result<Option<String>, String> {
         if let (ColumnType::Json, Some(field @ (Field::Json(_) | Field::Item(_)))) =

@@ -109,6 +109,16 @@ impl Field {
         matches!(self, Self::Item(_) | Self::Index)
     }
 
+    /// Whether the message lacks this field. An explicit `null` is present, and a payload that is
+    /// not JSON is left for `of` to report.
+    pub(crate) fn is_absent(&self, scope: &Scope<'_>) -> bool {
+        match self {
+            Self::Json(path) => matches!(scope.part(path), Ok(None)),
+            Self::Item(path) => scope.item.and_then(|item| path.find(item)).is_none(),
+            _ => matches!(self.of(scope), Ok(Value::Missing)),
+        }
+    }
+
     /// The error says why the message does not fit.
     pub(crate) fn of<'a>(&self, scope: &Scope<'a>) -> Result<Value<'a>, String> {
         let message = scope.message;
