@@ -2,6 +2,7 @@
 
 mod body;
 mod field;
+mod flatten;
 mod influx;
 pub(crate) mod number;
 mod path;

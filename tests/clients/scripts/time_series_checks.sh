@@ -20,3 +20,12 @@ done
 for name in clickhouse influx victoria; do
     until flotilla ctl integrations dead-letters list "$name" | grep meters/bad; do sleep 0.5; done
 done
+
+# InfluxDB gets all fields of a payload.
+flotilla pub -t meters/plug -q 1 -m '{"kw": 1, "relay": "ON", "energy": {"today": 2.5}, "meter": 3, "time": 4}'
+awaits influx 'SELECT meter, relay, energy_today FROM power' '"plug",true,2.5]'
+
+# ClickHouse refuses a field that has no column.
+awaits clickhouse 'SELECT meter FROM power' plug
+clickhouse 'ALTER TABLE power DROP COLUMN kw'
+{ flotilla ctl integrations try clickhouse -t meters/7 -m '{"kw": 1}' 2>&1 || true; } | grep 'Unknown field'

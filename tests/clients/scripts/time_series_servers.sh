@@ -5,7 +5,9 @@ cat > clickhouse.xml <<END
   <listen_host>127.0.0.1</listen_host><http_port>8123</http_port><path>$PWD/clickhouse/</path>
   <mark_cache_size>10000000</mark_cache_size><timezone>UTC</timezone>
   <logger><console>1</console><level>warning</level></logger>
-  <profiles><default/></profiles><quotas><default/></quotas>
+  <!-- Recent versions skip unknown fields by default. -->
+  <profiles><default><input_format_skip_unknown_fields>1</input_format_skip_unknown_fields></default></profiles>
+  <quotas><default/></quotas>
   <users><default>
     <password/><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota>
   </default></users>

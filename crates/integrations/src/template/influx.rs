@@ -1,14 +1,20 @@
 //! A template for InfluxDB's line protocol: `NAME,TAG=VALUE FIELD=VALUE,FIELD="TEXT" TIME`. Each
 //! part of a line has its own escaping.
 
-use super::{Field, Part, Scope, Template, number, unescaped};
+use std::collections::BTreeSet;
 
-const FORM: &str = "write `NAME,TAG=VALUE FIELD=VALUE`, with an optional time behind a further space";
+use super::flatten::flatten;
+use super::{Field, Part, Scope, Template, Value, number, unescaped};
+
+const FORM: &str = "write `NAME,TAG=VALUE FIELD=VALUE` or `NAME,TAG=VALUE ${payload}`, \
+    with an optional time behind a further space";
 
 pub(crate) struct InfluxLine {
     measurement: Template,
     tags: Vec<(Template, Template)>,
     fields: Vec<(Template, FieldType, Template)>,
+    /// A JSON object whose values all become fields.
+    object: Option<Template>,
     time: Option<Template>,
 }
 
@@ -32,28 +38,33 @@ struct Word {
 
 impl InfluxLine {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let mut words = words_of(Template::parse(text.trim())?).ok_or(FORM)?.into_iter();
+        let mut words = words_of(Template::parse(text.trim())?)
+            .ok_or(FORM)?
+            .into_iter()
+            .peekable();
         let mut line = Self {
             measurement: words.next().ok_or(FORM)?.text,
             tags: Vec::new(),
             fields: Vec::new(),
+            object: None,
             time: None,
         };
         let mut spaces = 0;
         while let Some(key) = words.next() {
             spaces += usize::from(key.separator == ' ');
-            let value = words.next();
-            if key.separator == '=' || value.as_ref().is_some_and(|value| value.separator != '=') {
+            let value = words.next_if(|word| word.separator == '=');
+            if key.separator == '=' {
                 return Err(FORM.to_owned());
             }
             match (spaces, value) {
                 (0, Some(value)) => line.tags.push((key.text, value.text)),
                 (1, Some(mut value)) => line.fields.push((key.text, value.take_type(), value.text)),
-                (2, None) => line.time = Some(key.text),
+                (1, None) if line.object.is_none() && key.may_be_object() => line.object = Some(key.text),
+                (2, None) if line.time.is_none() => line.time = Some(key.text),
                 _ => return Err(FORM.to_owned()),
             }
         }
-        if line.fields.is_empty() {
+        if line.fields.is_empty() && line.object.is_none() {
             return Err(FORM.to_owned());
         }
         line.time
@@ -76,16 +87,10 @@ impl InfluxLine {
         let mut fields = Vec::new();
         for (key, kind, value) in &self.fields {
             if let Some(value) = text_of(value, scope)? {
-                let key = name_of(key)?;
-                if key.contains('"') {
-                    return Err(format!("the name of the field {key:?} has a quote"));
-                }
-                let value = kind
-                    .format(&value)
-                    .ok_or_else(|| format!("{value:?} does not fit the type of the field {key:?}"))?;
-                fields.push(format!("{key}={value}"));
+                fields.push(kind.field(&name_of(key)?, &value)?);
             }
         }
+        self.add_object(scope, &mut fields)?;
         if fields.is_empty() {
             return Err("the message has no value for any field".to_owned());
         }
@@ -94,6 +99,37 @@ impl InfluxLine {
             fields.join(","),
             self.nanoseconds(scope)?
         ))
+    }
+
+    /// Adds the object's values, except under names that the line already uses. InfluxDB refuses a
+    /// field that is called `time`, and version 3 also one with the name of a tag.
+    fn add_object(&self, scope: &Scope<'_>, fields: &mut Vec<String>) -> Result<(), String> {
+        let Some(template) = &self.object else {
+            return Ok(());
+        };
+        let Some(object) = text_of(template, scope)? else {
+            return Ok(());
+        };
+        let mut used = BTreeSet::from(["time".to_owned()]);
+        let tags = self.tags.iter().map(|(key, _)| key);
+        for key in tags.chain(self.fields.iter().map(|(key, ..)| key)) {
+            used.extend(text_of(key, scope)?);
+        }
+        for (key, json) in flatten(&object)? {
+            if !used.contains(&key)
+                && let Some(value) = Value::of_json(Some(json))?.bytes()
+            {
+                let value = String::from_utf8_lossy(value);
+                let is_text = json.get().starts_with('"') && !matches!(&*value, "ON" | "OFF");
+                let kind = if is_text {
+                    FieldType::Text
+                } else {
+                    FieldType::Plain
+                };
+                fields.push(kind.field(&name(&key, ", =")?, &value)?);
+            }
+        }
+        Ok(())
     }
 
     fn nanoseconds(&self, scope: &Scope<'_>) -> Result<i128, String> {
@@ -110,9 +146,21 @@ impl InfluxLine {
 }
 
 impl FieldType {
+    /// Writes `KEY=VALUE`. The key is already escaped.
+    fn field(self, key: &str, value: &str) -> Result<String, String> {
+        if key.contains('"') {
+            return Err(format!("the name of the field {key:?} has a quote"));
+        }
+        let value = self
+            .format(value)
+            .ok_or_else(|| format!("{value:?} does not fit the type of the field {key:?}"))?;
+        Ok(format!("{key}={value}"))
+    }
+
     fn format(self, value: &str) -> Option<String> {
         match self {
-            Self::Plain if matches!(value, "true" | "false") => Some(value.to_owned()),
+            Self::Plain if matches!(value, "true" | "ON") => Some("true".to_owned()),
+            Self::Plain if matches!(value, "false" | "OFF") => Some("false".to_owned()),
             Self::Plain => Some(format!("{:?}", number::finite(value)?)),
             Self::Whole(suffix) => Some(format!("{}{suffix}", number::whole(value)?)),
             // Some servers end the line at a line feed, also within quotes.
@@ -122,6 +170,11 @@ impl FieldType {
 }
 
 impl Word {
+    fn may_be_object(&self) -> bool {
+        let field = self.text.only_field();
+        !self.is_quoted && matches!(field, Some(Field::Payload | Field::Json(_) | Field::Item(_)))
+    }
+
     /// The type of a field's value. Removes the suffix of an integer.
     fn take_type(&mut self) -> FieldType {
         if self.is_quoted {
@@ -236,6 +289,51 @@ mod tests {
         );
     }
 
+    fn fields(template: &str, payload: &str) -> Result<String, String> {
+        let message = Message::example(0, "c", "t", payload.as_bytes());
+        let line = InfluxLine::parse(&format!("{template} 1767220101")).unwrap();
+        Ok(line
+            .render(&Scope::of(&message))?
+            .replace(" 1767220101000000000", ""))
+    }
+
+    #[test]
+    fn an_object_gives_all_fields_whose_names_are_free() {
+        let payload = r#"{"a b": {"c": [1, true]}, "n": 2, "no": null, "on": "ON", "s": "7", "time": 5}"#;
+        for (template, expected) in [
+            (
+                "m ${payload}",
+                r#"m a\ b_c_0=1.0,a\ b_c_1=true,n=2.0,on=true,s="7""#,
+            ),
+            (
+                r#"m,s=x n=${payload.n}i,${payload},on="${payload.on}""#,
+                r#"m,s=x n=2i,on="ON",a\ b_c_0=1.0,a\ b_c_1=true"#,
+            ),
+            ("m ${payload.a b}", "m c_0=1.0,c_1=true"),
+            ("m ${payload.x},on=${payload.on},off=OFF", "m on=true,off=false"),
+        ] {
+            assert_eq!(fields(template, payload).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn an_object_that_does_not_fit_a_line_is_an_error() {
+        let wide = format!(r#"{{"a": {:?}}}"#, [0; 1001]);
+        let long = format!(r#"{{"{}": 1}}"#, "a".repeat(257));
+        for (payload, reason) in [
+            ("20.5", "needs a JSON object"),
+            ("{}", "no value for any field"),
+            (r#"{"a\nb": 1}"#, "cannot hold"),
+            (r#"{"a": {"b": 1}, "a_b": 2}"#, "two fields"),
+            (r#"{"a": [[[[[[[[1]]]]]]]]}"#, "exceeds"),
+            (wide.as_str(), "exceeds"),
+            (long.as_str(), "exceeds"),
+        ] {
+            let error = fields("m ${payload}", payload).unwrap_err();
+            assert!(error.contains(reason), "{payload}: {error}");
+        }
+    }
+
     #[test]
     fn values_that_would_change_the_line_are_errors() {
         for (template, client) in [
@@ -259,6 +357,10 @@ mod tests {
             "m  n=1",
             "m n=\"",
             "m n=1 2 3",
+            "m n=1 2,3",
+            "m n=1=2",
+            "m ${client}",
+            "m ${payload.a},${payload.b}",
             "m n=1\nm n=2",
         ] {
             assert!(InfluxLine::parse(template).is_err(), "{template}");
