@@ -381,12 +381,29 @@ pub struct StreamRecord {
     /// The publisher's user name. Only integrations store it.
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
+    /// Set if the message was requeued or restored. Since protocol 6.
+    #[prost(message, optional, tag = "7")]
+    pub arrival: ::core::option::Option<Arrival>,
+}
+/// The place and time at which a message was first stored. Its id is made of them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Arrival {
+    /// Identifies the partition among those of all clusters. 0: the partition that has the message.
+    #[prost(uint64, tag = "1")]
+    pub origin: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
 }
 /// The payload of a stream's message bodies. Encoded blocks are joined by concatenation.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamBlock {
     #[prost(message, repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<StreamRecord>,
+    /// In a block of dead letters, the failure of each record. Since protocol 6.
+    #[prost(message, repeated, tag = "2")]
+    pub failures: ::prost::alloc::vec::Vec<DeadLetter>,
 }
 /// Replaces the list of a shard's partitions, unless the shard has a later one.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -416,14 +433,13 @@ pub struct PartitionPlan {
 pub struct PartitionCommand {
     #[prost(uint64, tag = "1")]
     pub stream: u64,
-    /// The body has a `StreamBlock` as its payload for `append`, `bury` and `restore`. It is the
-    /// message itself for `transfer`.
+    /// The message itself for `transfer`. Other bodies have a `StreamBlock` as their payload.
     #[prost(message, optional, tag = "2")]
     pub body: ::core::option::Option<Publication>,
-    /// `settle`, `bury` and `transfer` are rejected as STALE_EPOCH after a further rewind.
+    /// `settle`, `bury`, `bury_block` and `transfer` are rejected as STALE_EPOCH after a further rewind.
     #[prost(uint64, tag = "3")]
     pub rewinds: u64,
-    #[prost(oneof = "partition_command::Action", tags = "4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "partition_command::Action", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub action: ::core::option::Option<partition_command::Action>,
 }
 /// Nested message and enum types in `PartitionCommand`.
@@ -444,6 +460,11 @@ pub mod partition_command {
         Trim(super::Trim),
         #[prost(message, tag = "10")]
         Restore(super::RestoreRecord),
+        /// Since protocol 6, these replace `bury` and `requeue`.
+        #[prost(message, tag = "11")]
+        BuryBlock(super::BuryBlock),
+        #[prost(message, tag = "12")]
+        TakeDeadLetters(super::TakeDeadLetters),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -510,6 +531,20 @@ pub struct DeadLetter {
     #[prost(string, tag = "5")]
     pub answer: ::prost::alloc::string::String,
 }
+/// Makes dead letters of the body's records, except those that are finished already.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuryBlock {
+    /// The offset of each record.
+    #[prost(uint64, repeated, tag = "1")]
+    pub offsets: ::prost::alloc::vec::Vec<u64>,
+}
+/// Deletes dead letters. A body has their records, and is appended to the backlog. With a body,
+/// nothing changes if one of them is missing. The answer is `Appended`, with their count.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeDeadLetters {
+    #[prost(message, repeated, tag = "1")]
+    pub numbers: ::prost::alloc::vec::Vec<SequenceRange>,
+}
 /// Gives a QoS 2 message to a member for good. Rejected as NO_BODY if it is finished already.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Transfer {
@@ -567,6 +602,9 @@ pub struct RestoreRecord {
     /// Present if the message is a dead letter. `DeadLetter.offset` is ignored.
     #[prost(message, optional, tag = "6")]
     pub dead_letter: ::core::option::Option<DeadLetter>,
+    /// The body is a block with one dead letter. Since protocol 6, this replaces `dead_letter`.
+    #[prost(bool, tag = "7")]
+    pub has_failure: bool,
 }
 /// Records how far a subscription of a persistent session has read a stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2893,6 +2931,8 @@ pub struct ReadRecords {
     #[prost(bool, tag = "4")]
     pub waits: bool,
 }
+/// Reads dead letters. The offsets of the request and the answer are their numbers. The answer's
+/// `end` is behind the last one, but nodes of protocol 5 leave it at 0.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadDeadLetters {
     #[prost(uint64, tag = "1")]
@@ -4696,6 +4736,21 @@ pub struct PartitionRecord {
     /// The reason for `refuses_until_ms`. Since protocol 5.
     #[prost(enumeration = "SizeLimit", tag = "12")]
     pub refusing_limit: i32,
+    /// Present from the first block of dead letters on. Since protocol 6.
+    #[prost(message, optional, tag = "13")]
+    pub dead_letters: ::core::option::Option<DeadLetterNumbers>,
+}
+/// The numbering of a partition's dead letters.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeadLetterNumbers {
+    #[prost(uint64, tag = "1")]
+    pub next: u64,
+    /// The first number whose block may still be joined with others.
+    #[prost(uint64, tag = "2")]
+    pub open_from: u64,
+    /// Dead letters that were requeued or discarded, and whose block is still stored.
+    #[prost(message, repeated, tag = "3")]
+    pub taken: ::prost::alloc::vec::Vec<SequenceRange>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredSeries {
@@ -4716,11 +4771,15 @@ pub struct BlockRecord {
     #[prost(uint64, tag = "4")]
     pub last_ms: u64,
 }
-/// Key `x`, stream, offset: a dead letter.
+/// Key `x`, stream, first number: a block of dead letters.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLetterRecord {
     #[prost(message, optional, tag = "1")]
     pub message: ::core::option::Option<MessageReference>,
+    /// The failure of a single dead letter from before protocol 6, whose body lacks it.
     #[prost(message, optional, tag = "2")]
     pub letter: ::core::option::Option<DeadLetter>,
+    /// The dead letters behind the first.
+    #[prost(uint32, tag = "3")]
+    pub more: u32,
 }

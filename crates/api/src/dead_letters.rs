@@ -39,7 +39,7 @@ pub struct DeadLetterView {
     pub id: String,
     /// Partition, counted from 0.
     pub partition: u32,
-    /// Position in the partition.
+    /// Position among the partition's dead letters.
     pub offset: u64,
     /// Topic.
     pub topic: String,
@@ -95,9 +95,25 @@ pub struct DeadLetterSelection {
     pub all: bool,
 }
 
+/// Divides a requeue or discard into requests of about two seconds.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct DeadLetterPartQuery {
+    /// Allows an answer with `next`. Otherwise the request lasts until all is done.
+    #[serde(default)]
+    pub in_parts: bool,
+    /// `next` of the previous part.
+    #[serde(default)]
+    pub after: String,
+}
+
 /// Result of requeuing or discarding dead letters.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct DeadLetterCount {
     /// Number of dead letters. Ids that the group does not have are not counted.
     pub count: u64,
+    /// Value of `after` with which to repeat the request. Absent when all is done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub next: Option<String>,
 }

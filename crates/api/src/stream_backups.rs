@@ -56,6 +56,9 @@ pub struct StreamMessagesQuery {
     /// `next` of the previous part.
     #[serde(default)]
     pub after: String,
+    /// Includes `arrival`. It is left out by default, because `flotilla ctl` 0.3.0 refuses it.
+    #[serde(default)]
+    pub with_arrival: bool,
 }
 
 /// A message or dead letter of a stream or group in a backup.
@@ -98,6 +101,21 @@ pub struct SavedStreamMessage {
     /// Present if the message is a dead letter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<SavedFailure>,
+    /// The source of the id of an integration's message. Absent if that is its present place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrival: Option<SavedArrival>,
+}
+
+/// The place and time at which a message was first stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SavedArrival {
+    /// Identifies the partition among those of all clusters. 0: the partition in this backup.
+    pub origin: u64,
+    /// Position in that partition.
+    pub offset: u64,
+    /// Time, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
 }
 
 /// The failed deliveries of a dead letter in a backup.

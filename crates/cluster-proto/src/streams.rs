@@ -54,8 +54,13 @@ impl Stream {
 impl PartitionFacts {
     /// The size of a group's unfinished messages, estimated from the average.
     pub fn backlog_bytes(&self) -> u64 {
+        self.bytes_of(self.backlog)
+    }
+
+    /// The size of so many messages or dead letters, estimated from the average.
+    pub fn bytes_of(&self, count: u64) -> u64 {
         let stored = (self.messages + self.dead_letters).max(self.backlog).max(1);
-        (u128::from(self.bytes) * u128::from(self.backlog) / u128::from(stored)) as u64
+        (u128::from(self.bytes) * u128::from(count) / u128::from(stored)) as u64
     }
 }
 

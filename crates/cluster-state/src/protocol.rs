@@ -11,6 +11,8 @@ pub const OUTBOX_WINDOWS: u32 = 6;
 pub const BATCHED_CALLS: u32 = 6;
 /// Short records of checkpoints in sorted runs, which is layout 4 of the data directory.
 pub const RUNS: u32 = 6;
+/// Dead letters in blocks, and messages that keep their ids through a requeue or a restore.
+pub const DEAD_LETTER_BLOCKS: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -1,14 +1,15 @@
 //! Partitions of streams: blocks, the progress of a group, limits, dead letters and rewinds.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use cluster_proto::partition_command::Action;
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    AppendRecord, DeadLetter, PartitionFacts, PartitionPlan, Publication, Requeue, RestoreRecord,
-    SequenceRange, Settle, SizeLimit, StreamBlock, StreamRecord, SyncPartitions, Transfer, Trim,
-    rejected::Reason,
+    AppendRecord, BuryBlock, DeadLetter, PartitionFacts, PartitionPlan, Publication, Requeue, RestoreRecord,
+    SequenceRange, Settle, SizeLimit, StreamBlock, StreamRecord, SyncPartitions, TakeDeadLetters, Transfer,
+    Trim, rejected::Reason,
 };
 use cluster_state::{Effect, OutboxBody, ShardState, StreamDrop};
 use prost::Message;
@@ -38,6 +39,7 @@ fn body(number: u64, bytes: usize) -> Option<Publication> {
     Some(Publication {
         payload: StreamBlock {
             records: vec![record],
+            failures: Vec::new(),
         }
         .encode_to_vec()
         .into(),
@@ -387,6 +389,106 @@ fn restoring_a_backup_twice_stores_nothing_twice() {
         shard.apply(command(Action::Restore(restore), body(number, 10)));
     }
     assert_eq!((numbers(&shard), facts(&shard).dead_letters), (vec![0, 2], 1));
+}
+
+fn block(numbers: Range<u64>) -> Option<Publication> {
+    Some(Publication {
+        payload: numbers
+            .flat_map(|number| body(number, 10).unwrap().payload)
+            .collect(),
+        ..Publication::default()
+    })
+}
+
+fn bury(offsets: Range<u64>) -> Command {
+    let body = block(offsets.clone());
+    let offsets = offsets.collect();
+    command(Action::BuryBlock(BuryBlock { offsets }), body)
+}
+
+fn bury_single(offset: u64) -> Command {
+    command(
+        Action::Bury(DeadLetter {
+            offset,
+            ..DeadLetter::default()
+        }),
+        body(offset, 10),
+    )
+}
+
+fn take(first: u64, last: u64, body: Option<Publication>) -> Command {
+    let numbers = vec![SequenceRange { first, last }];
+    command(Action::TakeDeadLetters(TakeDeadLetters { numbers }), body)
+}
+
+fn dead_numbers(shard: &Shard) -> Vec<u64> {
+    let mut all = Vec::new();
+    for (_, numbers) in shard
+        .state
+        .partition(STREAM)
+        .unwrap()
+        .dead_letters()
+        .blocks_from(0)
+    {
+        all.extend(numbers.ranges().flatten());
+    }
+    all
+}
+
+#[test]
+fn dead_letters_are_kept_in_blocks_until_a_limit_of_size_drops_them() {
+    let mut shard = filled(GROUP, 1);
+    for first in (1..=24 * 512).step_by(128) {
+        let append = AppendRecord {
+            more: 127,
+            ..AppendRecord::default()
+        };
+        shard.apply(command(Action::Append(append), block(first..first + 128)));
+        shard.apply(bury(first..first + 128));
+    }
+    restart(&mut shard);
+    assert_eq!(shard.bodies.len(), 1 + 24);
+    assert!(shard.records.len() < 60);
+    shard.apply(enforce(SizeLimit::Disk, Some(0), shard.now_ms + 10));
+    assert_eq!(facts(&shard).dead_letters, 24 * 512);
+
+    shard.apply(enforce(SizeLimit::Disk, Some(facts(&shard).bytes - 1), 0));
+    assert!(has_dropped(&shard, StreamDrop::Backlog(SizeLimit::Disk), 512));
+    assert_eq!((facts(&shard).dead_letters, numbers(&shard)), (23 * 512, vec![0]));
+}
+
+#[test]
+fn repeated_commands_bury_and_requeue_nothing_twice() {
+    let mut shard = filled(GROUP, 5);
+    for offsets in [0..3, 0..3, 2..5] {
+        shard.apply(bury(offsets));
+    }
+    assert_eq!(dead_numbers(&shard), [5, 6, 7, 9, 10]);
+    for _ in 0..2 {
+        shard.apply(take(6, 7, block(1..3)));
+        restart(&mut shard);
+    }
+    shard.apply(take(5, 6, block(0..2)));
+    assert_eq!(numbers(&shard), [1, 2]);
+    assert_eq!(dead_numbers(&shard), [5, 9, 10]);
+    shard.apply(take(0, u64::MAX, None));
+    restart(&mut shard);
+    assert_eq!((facts(&shard).dead_letters, shard.bodies.len()), (0, 1));
+}
+
+#[test]
+fn single_dead_letters_keep_their_numbers_beside_blocks() {
+    let mut shard = filled(GROUP, 5);
+    for command in [bury_single(4), bury_single(0), bury(1..3), bury_single(3)] {
+        shard.apply(command);
+        restart(&mut shard);
+    }
+    assert_eq!(dead_numbers(&shard), [0, 4, 5, 6, 7]);
+    shard.apply(take(4, 4, block(4..5)));
+    shard.apply(command(Action::Requeue(Requeue::default()), None));
+    restart(&mut shard);
+    assert_eq!(numbers(&shard), [4, 0, 3]);
+    assert_eq!(dead_numbers(&shard), [5, 6]);
 }
 
 /// Appends, acknowledgements, dead letters and restarts from checkpoints, in random order.

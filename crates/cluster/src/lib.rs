@@ -60,8 +60,8 @@ pub use shard::{
 };
 pub use storage::LAYOUT;
 pub use streams::{
-    BorrowedPartition, CANDIDATE_TIMEOUT, Lent, StreamError, StreamStatus, Streams, add_record,
-    publication_of, record_body, record_of,
+    BorrowedPartition, CANDIDATE_TIMEOUT, Lent, Removal, StreamError, StreamStatus, Streams, add_record,
+    partition_origin, publication_of, record_body, record_of,
 };
 pub use ticket_keys::TicketKeys;
 pub use time::{Clock, ClusterClock, ROUND, RoundRole, SinceBoot, SystemClock, next_tick};

@@ -4,6 +4,7 @@
 mod borrower;
 mod budget;
 mod changes;
+mod dead_letters;
 mod drops;
 mod election;
 mod facts;
@@ -24,9 +25,10 @@ use cluster_state::MetaState;
 use cluster_state::meta::GroupRoom;
 
 pub use borrower::{BorrowedPartition, Lent};
+pub use dead_letters::Removal;
 pub use election::CANDIDATE_TIMEOUT;
 pub use facts::StreamStatus;
-pub use records::{add_record, publication_of, record_body, record_of};
+pub use records::{add_record, partition_origin, publication_of, record_body, record_of};
 
 use crate::base::{FaultInjection, ProposeError};
 use crate::local::LocalNode;

@@ -68,7 +68,7 @@ pub(super) fn back_up(
     count.streams += 1;
     while let Some(position) = after {
         let query = format!("name={}&after={}", escaped(&name), escaped(&position));
-        let part = match ctl.get::<StreamMessages>(&format!("/api/v1/streams/backup/messages?{query}")) {
+        let part = match read_part(ctl, &query) {
             Err(error) if status_of(&error) == Some(404) => {
                 eprintln!(
                     "flotilla: {}: deleted during the backup, which has only a part of it",
@@ -86,6 +86,15 @@ pub(super) fn back_up(
         after = part.next;
     }
     Ok(())
+}
+
+fn read_part(ctl: &Ctl<'_>, query: &str) -> anyhow::Result<StreamMessages> {
+    let path = format!("/api/v1/streams/backup/messages?{query}");
+    match ctl.get(&format!("{path}&with_arrival=true")) {
+        // A node of version 0.3.0 refuses the parameter.
+        Err(error) if status_of(&error) == Some(400) => ctl.get(&path),
+        part => part,
+    }
 }
 
 /// The results of the lines so far.

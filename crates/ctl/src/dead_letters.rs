@@ -7,7 +7,7 @@ use api::{
     DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView, DeadLettersQuery, Encoding,
 };
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use serde_json::json;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain, span};
 
 use super::arguments::Paging;
@@ -165,13 +165,19 @@ fn take_out(
         ids: selection.ids.clone(),
         all: selection.all,
     };
-    let body = ctl.send(
-        "POST",
-        &format!("/api/v1/streams/dead-letters/{action}"),
-        &request,
+    let mut count = 0;
+    let mut next = Some(String::new());
+    while let Some(after) = next {
+        let query = format!("in_parts=true&after={}", escaped(&after));
+        let path = format!("/api/v1/streams/dead-letters/{action}?{query}");
+        let part: DeadLetterCount = parse(&ctl.send("POST", &path, &request)?)?;
+        count += part.count;
+        next = part.next;
+    }
+    ctl.print(
+        &json!({"count": count}),
+        &format!("{count} dead letters {done}\n"),
     )?;
-    let DeadLetterCount { count } = parse(&body)?;
-    ctl.print(&parse::<Value>(&body)?, &format!("{count} dead letters {done}\n"))?;
     let named = BTreeSet::from_iter(&selection.ids).len() as u64;
     if count < named {
         eprintln!(

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use cluster::proto::{Publication, StreamRecord};
+use cluster::proto::{Arrival, Publication, StreamRecord};
 use mqtt_codec::MessageProperties;
 use mqtt_topic::TopicName;
 use time::OffsetDateTime;
@@ -28,8 +28,10 @@ pub(crate) struct Origin(u64);
 
 impl Origin {
     pub(crate) fn new(cluster: &str, stream: u64, partition: usize) -> Self {
-        let hash = u64::from(short_hash(format!("{cluster}/{stream}").as_bytes()) as u32);
-        Self(hash << PARTITION_BITS | partition as u64)
+        Self(cluster::partition_origin(
+            &format!("{cluster}/{stream}"),
+            partition,
+        ))
     }
 }
 
@@ -65,11 +67,24 @@ impl Message {
         }
     }
 
-    /// A UUID of version 7: the time of arrival, the origin, and the offset. It stays the same on
-    /// every retry and on every node.
+    /// The place and time at which the message was first stored, before any requeue or restore.
+    fn arrival(&self) -> Arrival {
+        let mut arrival = self.record.arrival.unwrap_or(Arrival {
+            origin: 0,
+            offset: self.offset,
+            at_ms: self.record.stored_at_ms,
+        });
+        if arrival.origin == 0 {
+            arrival.origin = self.origin.0;
+        }
+        arrival
+    }
+
+    /// A UUID of version 7: the time, origin and offset of the arrival. It never changes.
     pub fn id(&self) -> String {
-        let offset = u128::from(self.offset) & ((1 << OFFSET_BITS) - 1);
-        let rest = u128::from(self.origin.0) << OFFSET_BITS | offset;
+        let arrival = self.arrival();
+        let offset = u128::from(arrival.offset) & ((1 << OFFSET_BITS) - 1);
+        let rest = u128::from(arrival.origin) << OFFSET_BITS | offset;
         let time = self.time_ms();
         // The version and the variant split the other 74 bits into 12 and 62.
         let version = 0x7000 | (rest >> 62) as u16;
@@ -89,16 +104,16 @@ impl Message {
 
     /// The time of arrival, in milliseconds since the Unix epoch.
     pub(crate) fn time_ms(&self) -> u64 {
-        self.record.stored_at_ms
+        self.arrival().at_ms
     }
 
     /// A number below a million that tells apart the rows which arrive in one millisecond, if a
-    /// message
-    /// has up to `rows` of them.
+    /// message has up to `rows` of them.
     pub(crate) fn serial(&self, row: u64, rows: u64) -> u64 {
         let partitions = 1 << PARTITION_BITS;
-        let message = self.offset % (1_000_000 / partitions / rows);
-        (message * rows + row % rows) * partitions + self.origin.0 % partitions
+        let arrival = self.arrival();
+        let message = arrival.offset % (1_000_000 / partitions / rows);
+        (message * rows + row % rows) * partitions + arrival.origin % partitions
     }
 
     /// The time of arrival in RFC 3339.
@@ -148,6 +163,28 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn id_time_and_serial_number_follow_the_arrival() {
+        let record = Message::example(0, "c", "t", b"").record;
+        let home = Origin::new("a", 1, 2);
+        let first = Message::new(home, 5, record.clone()).unwrap();
+        assert_eq!(first.id(), "019ca869-5007-7e93-90fc-388000000005");
+        for (place, origin) in [(home, 0), (Origin::new("b", 3, 0), home.0)] {
+            let moved = StreamRecord {
+                arrival: Some(Arrival {
+                    origin,
+                    ..first.arrival()
+                }),
+                stored_at_ms: 1,
+                ..record.clone()
+            };
+            let moved = Message::new(place, 99, moved).unwrap();
+            assert_eq!(moved.id(), first.id());
+            assert_eq!(moved.time(), first.time());
+            assert_eq!(moved.serial(0, 1), first.serial(0, 1));
+        }
+    }
 
     #[test]
     fn serial_numbers_differ_by_partition_offset_and_row() {

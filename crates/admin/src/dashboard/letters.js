@@ -70,8 +70,20 @@ async function showLetter(name, id, [causeTitle, causeOf]) {
   return dialog({ title: `Dead letter ${id}`, content, wide: true });
 }
 
+/// Requeues or discards dead letters, in as many requests as it takes. Returns their count.
+async function takeOut(action, body) {
+  let count = 0;
+  let after = '';
+  do {
+    const part = await ask(`${PATH}/${action}`, { method: 'POST', query: { in_parts: true, after }, body });
+    count += part.count;
+    after = part.next;
+  } while (after);
+  return count;
+}
+
 async function requeue(selection) {
-  const { count } = await ask(`${PATH}/requeue`, { method: 'POST', body: selection });
+  const count = await takeOut('requeue', selection);
   return `Requeued ${counted(count, 'message')}`;
 }
 
@@ -95,7 +107,7 @@ function discard(selection) {
     verb: 'Discard',
     danger: true,
     async submit() {
-      const { count } = await ask(`${PATH}/discard`, { method: 'POST', body: selection });
+      const count = await takeOut('discard', selection);
       return `Discarded ${counted(count, 'message')}`;
     },
   });

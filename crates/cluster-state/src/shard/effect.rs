@@ -112,7 +112,7 @@ pub enum StreamDrop {
     Backlog(SizeLimit),
     /// A group has refused new messages at a limit of size.
     Refused(SizeLimit),
-    /// The partition has too many dead letters.
+    /// The partition has too many dead letters. Only before protocol 6.
     DeadLetters,
     /// The messages have expired.
     Expired,

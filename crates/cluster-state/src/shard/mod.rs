@@ -54,7 +54,7 @@ pub use effect::{DropReason, Effect, EndReason, StreamDrop};
 pub use messages::MessageId;
 pub use origins::EntryKind;
 pub use outbox::{OutboxBody, OutboxItem};
-pub use partition::{Block, Partition};
+pub use partition::{Block, DeadLetters, Partition};
 pub use receipts::Receipt;
 pub use surplus::{REFERENCE_BYTES, Slice, Surplus};
 pub use timers::PendingTimer;

@@ -12,11 +12,12 @@ mod trim;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use cluster_proto::{Attempt, DeadLetter, PartitionFacts, PartitionPlan, SizeLimit};
+use cluster_proto::{Attempt, PartitionFacts, PartitionPlan, Publication, SizeLimit};
 
 pub use blocks::Block;
+pub use dead_letters::DeadLetters;
 
-use super::messages::{MessageId, Messages};
+use super::messages::{MessageId, Messages, size_of};
 use super::{Effect, ShardState, StreamDrop};
 use crate::Offsets;
 use crate::encoding::Changes;
@@ -42,7 +43,7 @@ pub struct Partition {
     finished: Offsets,
     /// Unfinished messages that a member has left without an acknowledgement.
     attempts: BTreeMap<u64, Attempt>,
-    dead_letters: dead_letters::DeadLetters,
+    dead_letters: DeadLetters,
     skips_before: u64,
     refuses_until_ms: u64,
     refusing_limit: SizeLimit,
@@ -60,6 +61,13 @@ struct Store<'a> {
 }
 
 impl Store<'_> {
+    /// Stores a body with one reference. Returns its size.
+    fn insert(&mut self, id: MessageId, body: Publication) -> u64 {
+        let bytes = size_of(&body);
+        self.messages.insert(id, body, 1, self.effects);
+        bytes
+    }
+
     fn release(&mut self, message: MessageId) {
         self.messages.release(message, self.effects);
     }
@@ -97,9 +105,15 @@ impl Partition {
         self.blocks.from(offset)
     }
 
-    /// The dead letters from this offset on, with their bodies.
-    pub fn dead_letters_from(&self, offset: u64) -> impl Iterator<Item = (&DeadLetter, MessageId)> {
-        self.dead_letters.from(offset)
+    /// The messages that have failed.
+    pub fn dead_letters(&self) -> &DeadLetters {
+        &self.dead_letters
+    }
+
+    /// The bodies of the messages and dead letters.
+    fn bodies(&self) -> impl Iterator<Item = MessageId> {
+        let blocks = self.blocks.from(0).chain(self.dead_letters.blocks.from(0));
+        blocks.map(|block| block.message)
     }
 
     /// The figures that every replica knows.
@@ -116,7 +130,7 @@ impl Partition {
             bytes: self.bytes(),
             backlog: self.backlog(),
             oldest_ms: oldest.map_or(0, |block| block.time_of(first)),
-            dead_letters: self.dead_letters.len() as u64,
+            dead_letters: self.dead_letters.count(),
             appended_total: self.end(),
             finished_total: self.finished_total,
             dropped_total: self.dropped_total,
@@ -125,7 +139,7 @@ impl Partition {
     }
 
     fn bytes(&self) -> u64 {
-        self.blocks.bytes + self.dead_letters.bytes
+        self.blocks.bytes + self.dead_letters.blocks.bytes
     }
 
     fn backlog(&self) -> u64 {
@@ -195,10 +209,7 @@ impl Partition {
 impl Partitions {
     /// The references of all partitions to messages.
     pub(super) fn messages(&self) -> impl Iterator<Item = MessageId> {
-        self.by_stream.values().flat_map(|partition| {
-            let letters = partition.dead_letters.from(0).map(|(_, message)| message);
-            partition.blocks.from(0).map(|block| block.message).chain(letters)
-        })
+        self.by_stream.values().flat_map(Partition::bodies)
     }
 
     /// Checks that every unfinished message is stored, and that the totals are right.

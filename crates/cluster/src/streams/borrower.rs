@@ -8,21 +8,21 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use cluster_proto::{
-    Attempt, Borrow, DeadLetter, ReadRecords, Records, Settle, ShardCommand, ShardId, Stream, StreamRecord,
+    Attempt, Borrow, DeadLetter, ReadRecords, Records, Settle, ShardId, Stream, StreamRecord,
     partition_command::Action, partition_request::Request,
 };
 use cluster_state::Offsets;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use prost::Message;
 use tokio::sync::oneshot;
 
-use super::{Streams, record_body};
+use super::Streams;
 use crate::time::RoundRole;
 
 /// Pause after a request without an answer.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Most dead letters in one commit, and most bytes before its last one.
-const LETTERS_MAX: usize = 256;
+/// Most bytes of dead letters in one commit, before its last one.
 const LETTERS_BYTES_MAX: usize = 512 << 10;
 /// Most messages that are read at once to find those of dead letters.
 const READ_MAX: u64 = 1024;
@@ -194,10 +194,10 @@ impl BorrowedPartition {
         self.failed.len() + self.ended.letters.len()
     }
 
-    /// Reads the messages of dead letters, one page for each commit. Ready when a read has ended,
+    /// Reads the messages of dead letters, up to a full commit. Ready when a read has ended,
     /// with its success. Pending if there is nothing to read.
     pub fn poll_failed(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        if self.read.is_none() && !self.has_dead_letters() {
+        if self.read.is_none() && !self.failed.is_empty() && self.ended.full_entry().is_none() {
             self.read = self.read_failed();
         }
         let Some(open) = &mut self.read else {
@@ -284,7 +284,16 @@ impl BorrowedPartition {
 
     fn propose(&mut self, attempts: Vec<Attempt>, role: RoundRole) {
         let ended = self.ended.take_entry();
-        let commands = ended.commands(self.stream, self.rewinds, attempts);
+        let mut commands = self
+            .streams
+            .bury_commands(self.stream, self.rewinds, &ended.letters);
+        let settle = Settle {
+            finished: ended.finished.encode(),
+            expired: ended.expired.encode(),
+            attempts,
+            ..Settle::default()
+        };
+        commands.push(Action::Settle(settle).command(self.stream, self.rewinds, None));
         let (done, has_succeeded) = oneshot::channel();
         self.streams.shards.propose_batch_as(
             self.shard,
@@ -376,32 +385,24 @@ impl Ended {
         self.letters.extend(other.letters);
     }
 
-    /// Takes as much as one log entry holds.
-    fn take_entry(&mut self) -> Self {
-        let mut count = 0;
+    /// The number of dead letters that fill a log entry. `None`: it has room for more.
+    fn full_entry(&self) -> Option<usize> {
         let mut bytes = 0;
-        while count < self.letters.len().min(LETTERS_MAX) && bytes < LETTERS_BYTES_MAX {
-            let (_, record) = &self.letters[count];
-            bytes += record.publication.len();
-            count += 1;
-        }
-        let mut entry = std::mem::take(self);
-        self.letters = entry.letters.split_off(count);
-        entry
+        let last = self.letters.iter().position(|(letter, record)| {
+            bytes += letter.encoded_len() + record.encoded_len();
+            bytes >= LETTERS_BYTES_MAX
+        })?;
+        Some(last + 1)
     }
 
-    fn commands(&self, stream: u64, rewinds: u64, attempts: Vec<Attempt>) -> Vec<ShardCommand> {
-        let mut commands = Vec::with_capacity(self.letters.len() + 1);
-        for (letter, record) in self.letters.iter().cloned() {
-            commands.push(Action::Bury(letter).command(stream, rewinds, Some(record_body(record))));
+    /// Takes as much as one log entry holds.
+    fn take_entry(&mut self) -> Self {
+        // A requeue keeps this order.
+        self.letters.sort_by_key(|(letter, _)| letter.offset);
+        let mut entry = std::mem::take(self);
+        if let Some(count) = entry.full_entry() {
+            self.letters = entry.letters.split_off(count);
         }
-        let settle = Settle {
-            finished: self.finished.encode(),
-            expired: self.expired.encode(),
-            attempts,
-            ..Settle::default()
-        };
-        commands.push(Action::Settle(settle).command(stream, rewinds, None));
-        commands
+        entry
     }
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use cluster_proto::{
     AppendRecord, ChangeIntegration, ChangeStream, DeadLetter, DeclareStream, DeleteStream, OpenGroup,
-    Requeue, RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
+    RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
 
+use super::dead_letters::block_body;
 use super::requests::shard_of;
 use super::{StreamError, Streams, record_body};
 use crate::base::ShareStrategy;
@@ -150,28 +151,14 @@ impl Streams {
         let Some(record) = self.unfinished(stream, partition, letter.offset).await? else {
             return Ok(false);
         };
-        let command = Action::Bury(letter).command(stream.id, stream.rewinds, Some(record_body(record)));
+        let commands = self.bury_commands(stream.id, stream.rewinds, &[(letter, record)]);
         let responses = self
             .shards
-            .request_batch(shard_of(stream, partition)?, vec![command])
+            .request_batch(shard_of(stream, partition)?, commands)
             .await?;
         Ok(!responses
             .iter()
             .any(|one| matches!(one.response, Some(Response::Rejected(_)))))
-    }
-
-    /// Appends dead letters to the backlog again, or discards them. Returns their number.
-    ///
-    /// # Errors
-    /// The partition is unknown, or its shard is not available.
-    pub async fn requeue(
-        &self,
-        stream: &Stream,
-        partition: usize,
-        requeue: Requeue,
-    ) -> Result<u64, StreamError> {
-        let command = Action::Requeue(requeue).command(stream.id, 0, None);
-        self.append(stream, partition, vec![command]).await
     }
 
     /// Stores messages from a backup in one log entry. Returns how many of them are new.
@@ -189,19 +176,32 @@ impl Streams {
                 "the disk is nearly full: free some space".to_owned(),
             ));
         }
-        let command =
-            |(restore, record)| Action::Restore(restore).command(stream.id, 0, Some(record_body(record)));
+        let has_blocks = self.has_dead_letter_blocks();
+        let command = |(mut restore, mut record): (RestoreRecord, StreamRecord)| {
+            let mut failures = Vec::new();
+            if has_blocks {
+                restore.has_failure = restore.dead_letter.is_some();
+                failures.extend(restore.dead_letter.take());
+            } else {
+                // Older nodes ignore it, so the id would depend on the node.
+                record.arrival = None;
+            }
+            Action::Restore(restore).command(stream.id, 0, Some(block_body(vec![record], failures)))
+        };
         self.append(stream, partition, records.into_iter().map(command).collect())
             .await
     }
 
-    async fn append(
+    pub(super) async fn append(
         &self,
         stream: &Stream,
         partition: usize,
         commands: Vec<ShardCommand>,
     ) -> Result<u64, StreamError> {
         let shard = shard_of(stream, partition)?;
+        if commands.is_empty() {
+            return Ok(0);
+        }
         let mut count = 0;
         for response in self.shards.request_batch(shard, commands).await? {
             match response.response {

@@ -23,10 +23,10 @@ const SMALL_BACKLOGS_PART: u64 = 16;
 /// A partition's stream and shard.
 type PartitionId = (u64, u32);
 
-/// The backlogs that partitions had when one of their nodes reached its ceiling.
+/// The backlogs and dead letters that partitions had when one of their nodes reached its ceiling.
 #[derive(Default)]
 pub(super) struct Ceiling {
-    backlogs: BTreeMap<PartitionId, u64>,
+    backlogs: BTreeMap<PartitionId, (u64, u64)>,
 }
 
 /// The sizes of all partitions at one moment, and the settings that limit them.
@@ -68,10 +68,15 @@ impl Sizes<'_> {
         ceiling.backlogs.retain(|id, _| at_ceiling.contains_key(id));
         for (id, small_bytes) in at_ceiling {
             let Some(facts) = led.get(&id) else { continue };
-            let backlog_max = *ceiling.backlogs.entry(id).or_insert(facts.backlog);
+            let (backlog_max, letters_max) = *ceiling
+                .backlogs
+                .entry(id)
+                .or_insert((facts.backlog, facts.dead_letters));
             let keeps_up =
                 facts.oldest_ms + KEEPING_UP_MS > self.now_ms || facts.backlog_bytes() <= small_bytes;
-            if !keeps_up && facts.backlog >= backlog_max {
+            let letters_grow =
+                facts.dead_letters > letters_max && facts.bytes_of(facts.dead_letters) > small_bytes;
+            if letters_grow || !keeps_up && facts.backlog >= backlog_max {
                 // A trim without a size makes the group refuse messages, and deletes nothing.
                 trims.push((id, self.trim(None, SizeLimit::Ceiling)));
             }
@@ -121,12 +126,14 @@ impl Sizes<'_> {
         shares
     }
 
-    /// The size of a node's partitions after the limits, if groups keep their unfinished messages.
+    /// The size of a node's partitions after the limits, if groups keep backlogs and dead letters.
     fn kept_bytes(&self, node: &NodeStreams, shares: &Limits) -> u64 {
         let kept = |facts: &PartitionFacts| {
             let keeps_finished = self.streams.get(&facts.stream)?.plan().keeps_finished;
             Some(match shares.get(&id_of(facts)) {
-                Some(share) if keeps_finished => facts.backlog_bytes().max(*share),
+                Some(share) if keeps_finished => {
+                    facts.bytes_of(facts.backlog + facts.dead_letters).max(*share)
+                }
                 _ => facts.bytes,
             })
         };

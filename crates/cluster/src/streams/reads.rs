@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use cluster_proto::{OffsetRecord, ReadDeadLetters, ReadRecords, Records, StreamRecord};
+use cluster_proto::{
+    Arrival, OffsetRecord, ReadDeadLetters, ReadRecords, Records, StreamBlock, StreamRecord,
+};
 use cluster_state::{Block, Partition};
 use storage::StorageError;
 use tokio::time::timeout;
@@ -56,7 +58,7 @@ pub(super) async fn page(
         end,
     };
     let bodies = shard.read_blocks(blocks.iter().map(|block| (block.message, block.bytes)).collect());
-    for (block, records) in blocks.iter().zip(bodies.await?) {
+    for (block, StreamBlock { records, .. }) in blocks.iter().zip(bodies.await?) {
         if records.len() != block.count as usize {
             return Err(StorageError::Damaged {
                 what: "a block of a stream",
@@ -117,6 +119,7 @@ pub(super) async fn records(
     Some(answer)
 }
 
+/// Reads dead letters, each with its arrival. Without a count, it only finds the first number.
 pub(super) async fn dead_letters(
     group: Arc<RaftGroup<Shard>>,
     stream: u64,
@@ -128,25 +131,48 @@ pub(super) async fn dead_letters(
         ..Records::default()
     };
     let mut bytes = 0;
-    while answer.records.len() < read.count_max as usize && bytes < ANSWER_BYTES {
+    loop {
         let next = shard.read(|state| {
-            let (letter, message) = state.partition(stream)?.dead_letters_from(answer.next).next()?;
-            Some((letter.clone(), message))
+            let letters = state.partition(stream)?.dead_letters();
+            answer.end = letters.end();
+            let (block, numbers) = letters.blocks_from(answer.next).next()?;
+            answer.next = numbers.first()?;
+            Some((block, numbers, letters.single(block.first).cloned()))
         });
-        let Some((letter, message)) = next else { break };
-        let blocks = shard.read_blocks(vec![(message, 0)]).await;
-        let blocks = blocks.inspect_err(|error| report(error, stream)).ok()?;
-        answer.next = letter.offset + 1;
-        // It has no body if it was requeued meanwhile.
-        if let Some(record) = blocks.into_iter().flatten().next() {
-            bytes += record.publication.len();
-            answer.records.push(OffsetRecord {
+        let Some((block, numbers, single)) = next else {
+            answer.next = answer.next.max(answer.end);
+            return Some(answer);
+        };
+        let room = read.count_max as usize - answer.records.len();
+        if room == 0 || bytes >= ANSWER_BYTES {
+            return Some(answer);
+        }
+        // Only the first read may wait for memory, because the answer holds some afterwards.
+        let reserved = if bytes == 0 { block.bytes } else { 0 };
+        let bodies = shard.read_blocks(vec![(block.message, reserved)]).await;
+        // The request is repeated if the block was replaced during the read.
+        let body = bodies.inspect_err(|error| report(error, stream)).ok()?.pop()?;
+        bytes += block.bytes as usize;
+        let letters = body
+            .records
+            .into_iter()
+            .zip(body.failures.into_iter().chain(single));
+        let mut wanted = (block.first..)
+            .zip(letters)
+            .filter(|(number, _)| numbers.contains(*number));
+        for (number, (mut record, letter)) in wanted.by_ref().take(room) {
+            record.arrival.get_or_insert(Arrival {
+                origin: 0,
                 offset: letter.offset,
+                at_ms: record.stored_at_ms,
+            });
+            answer.records.push(OffsetRecord {
+                offset: number,
                 record: Some(record),
                 dead_letter: Some(letter),
                 ..OffsetRecord::default()
             });
         }
+        answer.next = wanted.next().map_or(block.end(), |(number, _)| number);
     }
-    Some(answer)
 }

@@ -1,5 +1,6 @@
 //! The form in which streams store messages.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use cluster_proto::{Publication, StreamRecord};
 use cluster_state::placement::key_of;
 use prost::Message;
@@ -13,7 +14,16 @@ pub fn record_of(publication: &Publication, stored_at_ms: u64) -> StreamRecord {
         topic_key: key_of(&publication.topic),
         publication: publication.encode_to_vec().into(),
         user: String::new(),
+        arrival: None,
     }
+}
+
+/// The `Arrival::origin` of a partition: 32 bits of a hash, and four for its number. `stream` is
+/// the cluster's id and the stream's id, joined by a slash.
+pub fn partition_origin(stream: &str, partition: usize) -> u64 {
+    let hash = digest(&SHA256, stream.as_bytes());
+    let bytes = hash.as_ref()[4..8].iter();
+    bytes.fold(0_u64, |number, byte| number << 8 | u64::from(*byte)) << 4 | partition as u64
 }
 
 /// The body of a command that stores a record.

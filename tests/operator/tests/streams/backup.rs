@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use harness::{Broker, Cluster, ClusterOptions, Message};
+use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
 use operator::Api;
 use serde_json::{Value, json};
 
@@ -42,6 +43,35 @@ fn publish_numbers(broker: &Broker, count: usize) {
             .post("/api/v1/publish", &body)
             .unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_dead_letters_are_restored_and_requeued_in_order() {
+    const COUNT: usize = 11_000;
+    let old = start();
+    ctl(&old, "shares declare GROUP --partitions 1");
+    publish_numbers(&old, COUNT);
+    let mut worker = subscriber(old.mqtt_addr(), "worker", GROUP).await;
+    for _ in 0..COUNT {
+        let packet_id = worker.expect_publish().await.unwrap().packet_id.unwrap();
+        let refusal = Acknowledgement::new(packet_id, ReasonCode::PayloadFormatInvalid);
+        worker.send(&Packet::PubAck(refusal)).await.unwrap();
+    }
+    wait_until(old.admin_addr(), GROUP, json!({"dead_letters": COUNT})).await;
+
+    let new = start();
+    restore(new.admin_addr(), &ctl(&old, "sessions backup")).unwrap();
+    assert_eq!(
+        ctl_json(&old, "shares dead-letters discard GROUP --all")["count"],
+        COUNT
+    );
+    assert_eq!(
+        ctl_json(&new, "shares dead-letters requeue GROUP --all")["count"],
+        COUNT
+    );
+    let mut worker = connect(new.mqtt_addr(), "worker").await;
+    let expected: Vec<_> = (0..COUNT).map(|number| number.to_string()).collect();
+    assert_eq!(receive(&mut worker, COUNT).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]

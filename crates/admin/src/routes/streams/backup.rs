@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use api::encoding::encode;
 use api::{Items, PartitionKey, RestoreStream, StreamMessages, StreamMessagesQuery, StreamRestored};
-use api::{SavedFailure, SavedStream, SavedStreamMessage, SavedStreamsQuery};
+use api::{SavedArrival, SavedFailure, SavedStream, SavedStreamMessage, SavedStreamsQuery};
 use broker::operator::Operator;
+use cluster::proto::{Arrival, ReadDeadLetters, ReadRecords, RestoreRecord, Stream};
 use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication, StreamRecord};
-use cluster::proto::{ReadDeadLetters, ReadRecords, RestoreRecord, Stream};
 use utoipa_axum::routes;
 
 use super::{Routes, failure, find, key_of, message_of, not_found, settings_of_kind};
@@ -22,6 +22,9 @@ use crate::routes::with_restore_limit;
 const PART_MESSAGES_MAX: u32 = 1000;
 /// Added to a partition's number for the series of its dead letters, which have their own order.
 const DEAD_LETTER_SERIES: u32 = 1000;
+/// Added to the number of a dead letter that is saved without its arrival. Otherwise a restore could
+/// give it the id of the message with that offset.
+const UNUSED_OFFSETS: u64 = 1 << 37;
 
 pub(super) fn routes() -> Routes {
     with_restore_limit(Routes::new().routes(routes!(save_streams, restore_stream)))
@@ -88,9 +91,21 @@ async fn save_stream_messages(
     };
     let now_ms = operator.now_ms();
     let kept = records.iter().filter(is_kept);
-    let items = kept.map(|record| saved_message(&stream, position.partition, record, now_ms));
+    let mut items = Vec::new();
+    for record in kept {
+        let mut saved = saved_message(&stream, position.partition, record, now_ms)?;
+        // Only integrations show ids.
+        if stream.integration().is_some() {
+            if query.with_arrival {
+                saved.arrival = saved_arrival(record);
+            } else if saved.dead_letter.is_some() {
+                saved.offset += UNUSED_OFFSETS;
+            }
+        }
+        items.push(saved);
+    }
     Ok(Json(StreamMessages {
-        items: items.collect::<Result<_, _>>()?,
+        items,
         next: (next.partition < stream.shards.len()).then(|| next.format(&stream)),
     }))
 }
@@ -198,11 +213,18 @@ async fn read_part(
     if at.is_in_dead_letters {
         let read = streams.dead_letters(stream, at.partition, ReadDeadLetters { from, count_max });
         let found = read.await.map_err(failed)?;
-        let next = if found.records.is_empty() {
+        // A leader of version 0.3.0 reports no end.
+        let end = if found.end == 0 {
+            at.end
+        } else {
+            at.end.min(found.end)
+        };
+        let next = if found.records.is_empty() || found.next >= end {
             Position::start_of(at.partition + 1)
         } else {
             Position {
                 from: found.next,
+                end,
                 ..at
             }
         };
@@ -258,6 +280,40 @@ fn saved_message(
             answer: letter.answer,
             failed_at_ms: letter.failed_at_ms,
         }),
+        arrival: None,
+    })
+}
+
+/// The arrival of a message, unless it follows from its place.
+fn saved_arrival(stored: &OffsetRecord) -> Option<SavedArrival> {
+    let Arrival {
+        origin,
+        offset,
+        at_ms,
+    } = stored.record.as_ref()?.arrival?;
+    (origin != 0 || offset != stored.offset).then_some(SavedArrival {
+        origin,
+        offset,
+        at_ms,
+    })
+}
+
+/// The arrival with which an integration's message keeps its id in any cluster.
+fn restored_arrival(stream: &SavedStream, saved: &SavedStreamMessage) -> Option<Arrival> {
+    if !stream.name.starts_with(Stream::INTEGRATION_PREFIX) {
+        return None;
+    }
+    let (mut origin, offset, at_ms) = match &saved.arrival {
+        Some(arrival) => (arrival.origin, arrival.offset, arrival.at_ms),
+        None => (0, saved.offset, saved.stored_at_ms),
+    };
+    if origin == 0 {
+        origin = cluster::partition_origin(&stream.origin, saved.partition as usize);
+    }
+    Some(Arrival {
+        origin,
+        offset,
+        at_ms,
     })
 }
 
@@ -274,6 +330,7 @@ fn record_of(
     if saved.qos > 2 {
         return Err("`qos` must be 0, 1 or 2".to_owned());
     }
+    let arrival = restored_arrival(stream, &saved);
     let (payload, properties) = decode_content(&saved.payload, saved.encoding, saved.properties.as_deref())?;
     let now_ms = operator.now_ms();
     let message = operator.checked_message(Publication {
@@ -293,6 +350,7 @@ fn record_of(
         // Times within a partition never go back, so a future one would affect all later messages.
         stored_at_ms: saved.stored_at_ms.min(now_ms),
         is_finished: saved.is_finished,
+        has_failure: false,
         dead_letter: saved.dead_letter.map(|letter| DeadLetter {
             offset: 0,
             deliveries: letter.deliveries,
@@ -303,6 +361,7 @@ fn record_of(
     };
     let message = StreamRecord {
         user: saved.user,
+        arrival,
         ..cluster::record_of(&message, record.stored_at_ms)
     };
     Ok((record, message))

@@ -1,12 +1,16 @@
 //! Dead letters of a group: list, read, requeue and discard.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
 
 use api::encoding::encode;
 use api::{DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView};
-use api::{DeadLettersQuery, OneDeadLetter, Page, limit_of};
+use api::{DeadLetterPartQuery, DeadLettersQuery, OneDeadLetter, Page, limit_of};
 use broker::operator::Operator;
-use cluster::proto::{OffsetRecord, Publication, ReadDeadLetters, Requeue, Stream};
+use cluster::Removal;
+use cluster::proto::{OffsetRecord, Publication, ReadDeadLetters, Stream};
+use tokio::time::Instant;
 use tracing::info;
 use utoipa_axum::routes;
 
@@ -15,6 +19,9 @@ use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
 use crate::node::{Node, ThisNode};
 use crate::routes::saved::{lifetime_s, properties_text};
+
+/// A part of a requeue or discard ends after this time.
+const PART_DURATION: Duration = Duration::from_secs(2);
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -83,60 +90,95 @@ async fn dead_letter(this: ThisNode, Query(query): Query<OneDeadLetter>) -> Repl
 /// Appends dead letters to the group's backlog again, each with a new count of deliveries.
 #[utoipa::path(
     post, path = "/api/v1/streams/dead-letters/requeue",
+    params(DeadLetterPartQuery),
     request_body = DeadLetterSelection,
     responses((status = 200, body = DeadLetterCount), (status = 404), (status = 409)),
 )]
 async fn requeue_dead_letters(
     this: ThisNode,
+    Query(part): Query<DeadLetterPartQuery>,
     Json(selection): Json<DeadLetterSelection>,
 ) -> Reply<DeadLetterCount> {
-    take_out(&this, &selection, false).await
+    take_out(&this, &selection, &part, false).await
 }
 
 /// Deletes dead letters.
 #[utoipa::path(
     post, path = "/api/v1/streams/dead-letters/discard",
+    params(DeadLetterPartQuery),
     request_body = DeadLetterSelection,
     responses((status = 200, body = DeadLetterCount), (status = 404), (status = 409)),
 )]
 async fn discard_dead_letters(
     this: ThisNode,
+    Query(part): Query<DeadLetterPartQuery>,
     Json(selection): Json<DeadLetterSelection>,
 ) -> Reply<DeadLetterCount> {
-    take_out(&this, &selection, true).await
+    take_out(&this, &selection, &part, true).await
 }
 
 /// Requeues or discards dead letters, one partition after the other.
-async fn take_out(this: &Node, selection: &DeadLetterSelection, discards: bool) -> Reply<DeadLetterCount> {
+async fn take_out(
+    this: &Node,
+    selection: &DeadLetterSelection,
+    part: &DeadLetterPartQuery,
+    discards: bool,
+) -> Reply<DeadLetterCount> {
     let operator = this.ready()?;
     let group = find_group(&operator, &selection.name)?;
+    let streams = operator.cluster().streams();
+    let (first, rest) = parse_part(&group, &part.after)?;
+    let started = Instant::now();
     let mut count = 0;
-    let mut result = Ok(());
-    for (partition, offsets) in offsets_by_partition(&group, selection)? {
-        let requeue = Requeue { offsets, discards };
-        match operator
-            .cluster()
-            .streams()
-            .requeue(&group, partition, requeue)
-            .await
-        {
-            Ok(taken) => count += taken,
-            Err(error) => {
-                result = Err(failure(&group.name, &error));
-                break;
+    let mut next = Ok(None);
+    let mut selected = offsets_by_partition(&group, selection)?;
+    selected.retain(|(partition, _)| *partition >= first);
+    'partitions: for (partition, numbers) in selected {
+        let left = if partition == first {
+            rest.clone()
+        } else {
+            0..u64::MAX
+        };
+        let mut removal = Removal {
+            numbers,
+            discards,
+            left,
+        };
+        while !removal.left.is_empty() {
+            if part.in_parts && started.elapsed() >= PART_DURATION {
+                let Range { start, end } = removal.left;
+                next = Ok(Some(format!("{}.{partition}.{start}.{end}", group.id)));
+                break 'partitions;
+            }
+            match streams.remove_dead_letters(&group, partition, &mut removal).await {
+                Ok(removed) => count += removed,
+                Err(error) => {
+                    next = Err(failure(&group.name, &error));
+                    break 'partitions;
+                }
             }
         }
     }
-    // The partitions before a failed one have changed, too.
+    // The steps before a failed one have taken effect.
     match (count, discards) {
         (0, _) => {}
         (_, true) => info!(target: "audit", event = "dead letters discarded", name = ?group.name, count),
         (_, false) => info!(target: "audit", event = "dead letters requeued", name = ?group.name, count),
     }
-    result?;
+    let next = next?;
     match selection.ids.first() {
-        Some(id) if count == 0 => Err(no_dead_letter(&group, id)),
-        _ => Ok(Json(DeadLetterCount { count })),
+        Some(id) if count == 0 && next.is_none() && part.after.is_empty() => Err(no_dead_letter(&group, id)),
+        _ => Ok(Json(DeadLetterCount { count, next })),
+    }
+}
+
+/// The partition in which a part begins, and the numbers that are left there.
+fn parse_part(group: &Stream, after: &str) -> Result<(usize, Range<u64>), AdminError> {
+    let numbers: Option<Vec<u64>> = after.split('.').map(|number| number.parse().ok()).collect();
+    match numbers.as_deref() {
+        Some(&[id, partition, start, end]) if id == group.id => Ok((partition as usize, start..end)),
+        None if after.is_empty() => Ok((0, 0..u64::MAX)),
+        _ => Err(AdminError::wrong_cursor("part")),
     }
 }
 

@@ -400,7 +400,7 @@ impl Membership {
             self.commit_at = None;
             return;
         }
-        // An entry holds few dead letters, so they do not wait for the next period.
+        // Dead letters hold memory, so they do not wait for the next period.
         let has_letters = self.partitions.iter().any(|one| one.loans.has_dead_letters());
         if steady < *self.commit_at.get_or_insert(next_commit_ms(steady)) && !has_letters {
             return;

@@ -6,10 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Store;
 use crate::shard::{Effect, MessageId};
 
-/// Messages are joined when they reach this size or number. A block is read as a whole.
-const BLOCK_BYTES: u64 = 128 << 10;
-const BLOCK_MESSAGES: u64 = 512;
-
 /// Consecutive messages of a partition. The payload of their body is a `StreamBlock`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Block {
@@ -28,6 +24,22 @@ pub struct Block {
 }
 
 impl Block {
+    /// The size at which messages are joined. A block is read as a whole.
+    pub const BYTES: u64 = 128 << 10;
+    /// The number at which messages are joined.
+    pub const MESSAGES: u64 = 512;
+
+    pub(super) fn new(message: MessageId, first: u64, count: u32, bytes: u64, at_ms: u64) -> Self {
+        Self {
+            message,
+            first,
+            count,
+            bytes,
+            first_ms: at_ms,
+            last_ms: at_ms,
+        }
+    }
+
     /// The offset after the last message.
     pub fn end(&self) -> u64 {
         self.first + u64::from(self.count)
@@ -79,16 +91,26 @@ impl Blocks {
         self.from(offset).next().copied()
     }
 
+    pub(super) fn last(&self) -> Option<&Block> {
+        self.by_first.values().next_back()
+    }
+
+    /// Sets the next offset, which is behind all blocks. None of them may be open.
+    pub(super) fn start_at(&mut self, offset: u64) {
+        self.end = offset;
+        self.open_from = offset;
+        self.checkpointed = offset;
+    }
+
+    /// Adds a block before the open ones, and takes over a reference to its body.
+    pub(super) fn fill_gap(&mut self, block: Block) {
+        self.changed.insert(block.first);
+        self.insert(block);
+    }
+
     /// Appends a body with so many messages, and takes over a reference to it.
     pub(super) fn push(&mut self, message: MessageId, count: u32, bytes: u64, at_ms: u64) {
-        self.insert(Block {
-            message,
-            first: self.end,
-            count,
-            bytes,
-            first_ms: at_ms,
-            last_ms: at_ms,
-        });
+        self.insert(Block::new(message, self.end, count, bytes, at_ms));
         self.end += u64::from(count);
     }
 
@@ -132,14 +154,14 @@ impl Blocks {
 
     /// Joins messages while there are enough for a block. The blocks get the ids from `id` on.
     pub(super) fn join(&mut self, id: &mut MessageId, wanted_by: Option<u64>, store: &mut Store<'_>) {
-        while self.open_bytes >= BLOCK_BYTES || self.end - self.open_from >= BLOCK_MESSAGES {
+        while self.open_bytes >= Block::BYTES || self.end - self.open_from >= Block::MESSAGES {
             let mut parts = Vec::new();
             let mut bytes = 0;
             for part in self.from(self.open_from) {
                 // A large message stays alone, so that it is not copied.
-                if bytes >= BLOCK_BYTES
-                    || part.first >= self.open_from + BLOCK_MESSAGES
-                    || bytes > 0 && part.bytes >= BLOCK_BYTES
+                if bytes >= Block::BYTES
+                    || part.first >= self.open_from + Block::MESSAGES
+                    || bytes > 0 && part.bytes >= Block::BYTES
                 {
                     break;
                 }

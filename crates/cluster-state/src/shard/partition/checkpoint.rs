@@ -6,8 +6,7 @@ use cluster_proto::{
 use prost::Message;
 
 use super::blocks::{Block, Blocks};
-use super::dead_letters::Stored;
-use super::{Partition, Partitions, Store};
+use super::{DeadLetters, Partition, Partitions, Store};
 use crate::Offsets;
 use crate::encoding::{Changes, RestoreError, decode, fault};
 use crate::shard::messages::{MessageId, Messages};
@@ -69,21 +68,21 @@ impl Partition {
         for (first, block) in self.blocks.take_dirty() {
             changes.insert(key(BLOCK, &[stream, first]), block.map(encode_block));
         }
-        for (offset, letter) in self.dead_letters.take_dirty() {
-            changes.insert(key(DEAD_LETTER, &[stream, offset]), letter.map(encode_letter));
+        for (first, block) in self.dead_letters.blocks.take_dirty() {
+            let single = self.dead_letters.singles.get(&first);
+            let value = block.map(|block| encode_letters(block, single));
+            changes.insert(key(DEAD_LETTER, &[stream, first]), value);
         }
     }
 
     fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         let stream = self.plan.stream;
         let block = move |block: &Block| (key(BLOCK, &[stream, block.first]), encode_block(block));
-        let letter =
-            move |dead: (&DeadLetter, _)| (key(DEAD_LETTER, &[stream, dead.0.offset]), encode_letter(dead));
-        let parts = self
-            .blocks
-            .from(0)
-            .map(block)
-            .chain(self.dead_letters.from(0).map(letter));
+        let letters = self.dead_letters.blocks.from(0).map(move |block| {
+            let value = encode_letters(block, self.dead_letters.single(block.first));
+            (key(DEAD_LETTER, &[stream, block.first]), value)
+        });
+        let parts = self.blocks.from(0).map(block).chain(letters);
         parts.chain([(key(PARTITION, &[stream]), self.encode())])
     }
 
@@ -93,10 +92,7 @@ impl Partition {
         self.take_dirty(&mut changed);
         let keys = changed.into_keys().chain(self.records().map(|(key, _)| key));
         gone.extend(keys.map(|key| (key, None)));
-        self.blocks.from(0).for_each(|block| store.release(block.message));
-        self.dead_letters
-            .from(0)
-            .for_each(|(_, message)| store.release(message));
+        self.bodies().for_each(|body| store.release(body));
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -117,6 +113,7 @@ impl Partition {
             dropped_total: self.dropped_total,
             backup: self.restored.0,
             restored: self.restored.1.iter().map(series).collect(),
+            dead_letters: self.dead_letters.encode(),
         };
         record.encode_to_vec()
     }
@@ -138,11 +135,16 @@ impl Partition {
             finished_total: record.finished_total,
             dropped_total: record.dropped_total,
             restored: (record.backup, series.collect()),
+            dead_letters: record
+                .dead_letters
+                .as_ref()
+                .map(DeadLetters::restore)
+                .unwrap_or_default(),
             ..Self::default()
         }
     }
 
-    /// Restores a block or a dead letter.
+    /// Restores a block of messages or of dead letters.
     fn restore_part(
         &mut self,
         key: &[u8],
@@ -160,12 +162,11 @@ impl Partition {
         if key[0] == DEAD_LETTER {
             let record: DeadLetterRecord = decode(key, value)?;
             let (message, bytes) = refer(record.message)?;
-            let letter = record.letter.unwrap_or_default();
-            self.dead_letters.restore(Stored {
-                letter,
-                message,
-                bytes,
-            });
+            let block = Block::new(message, offset, record.more.saturating_add(1), bytes, 0);
+            self.dead_letters.blocks.insert(block);
+            if let Some(letter) = record.letter {
+                self.dead_letters.singles.insert(offset, letter);
+            }
             return Ok(());
         }
         let record: BlockRecord = decode(key, value)?;
@@ -192,10 +193,11 @@ fn encode_block(block: &Block) -> Vec<u8> {
     record.encode_to_vec()
 }
 
-fn encode_letter((letter, message): (&DeadLetter, MessageId)) -> Vec<u8> {
+fn encode_letters(block: &Block, single: Option<&DeadLetter>) -> Vec<u8> {
     let record = DeadLetterRecord {
-        message: Some(message.encode()),
-        letter: Some(letter.clone()),
+        message: Some(block.message.encode()),
+        letter: single.cloned(),
+        more: block.count - 1,
     };
     record.encode_to_vec()
 }

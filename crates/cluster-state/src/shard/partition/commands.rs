@@ -6,7 +6,6 @@ use cluster_proto::{
     rejected::Reason, shard_response::Response,
 };
 
-use super::dead_letters::Stored;
 use super::{Partition, Partitions, Store};
 use crate::Offsets;
 use crate::shard::messages::size_of;
@@ -96,10 +95,14 @@ impl ShardState {
         };
         let is_stale = command.rewinds != partition.plan.rewinds;
         match command.action {
-            Some(Action::Append(_) | Action::Bury(_) | Action::Restore(_)) if body.payload.is_empty() => {
+            Some(Action::Append(_) | Action::Bury(_) | Action::BuryBlock(_) | Action::Restore(_))
+                if body.payload.is_empty() =>
+            {
                 answer::malformed()
             }
-            Some(Action::Settle(_) | Action::Bury(_) | Action::Transfer(_)) if is_stale => {
+            Some(Action::Settle(_) | Action::Bury(_) | Action::BuryBlock(_) | Action::Transfer(_))
+                if is_stale =>
+            {
                 answer::rejected(Reason::StaleEpoch)
             }
             Some(Action::Append(append)) => {
@@ -121,15 +124,25 @@ impl ShardState {
             Some(Action::Settle(settle)) => partition.settle(settle, store),
             Some(Action::Bury(letter)) => {
                 if partition.finish(letter.offset..letter.offset.saturating_add(1), store) > 0 {
-                    partition.bury(dead_letter(context, letter, body, store), store);
+                    partition.bury_single(letter, context.message(), body, store);
                 }
                 answer::done()
+            }
+            Some(Action::BuryBlock(block)) => {
+                partition.bury(&block.offsets, context.message(), body, store);
+                answer::done()
+            }
+            Some(Action::TakeDeadLetters(take)) => {
+                let numbers = Offsets::decode(&take.numbers);
+                appended(partition.take_dead_letters(context, &numbers, body, store), 0)
             }
             Some(Action::Transfer(transfer)) => match partition.transfer(&transfer, &body, store) {
                 Ok(()) => self.send_to_member(context, transfer, body, effects),
                 Err(reason) => answer::rejected(reason),
             },
-            Some(Action::Requeue(requeue)) => appended(partition.requeue(requeue, context.now_ms, store), 0),
+            Some(Action::Requeue(requeue)) => {
+                appended(partition.requeue_singles(requeue, context.now_ms, store), 0)
+            }
             Some(Action::Trim(trim)) => {
                 partition.trim(&trim, store);
                 answer::done()
@@ -177,6 +190,7 @@ impl ShardState {
                     effects,
                 };
                 partition.blocks.join(&mut id, is_wanted.then_some(stream), store);
+                partition.dead_letters.blocks.join(&mut id, None, store);
             }
             effects.push(Effect::PartitionChanged { stream });
         }
@@ -253,41 +267,25 @@ impl Partition {
             return appended(0, 0);
         }
         *next = restore.number.saturating_add(1);
+        let id = context.message();
+        if restore.has_failure {
+            self.push_dead_letters(id, 1, store.insert(id, body));
+            return appended(1, 0);
+        }
         let offset = self.end();
         if let Some(letter) = restore.dead_letter {
             // It needs an offset as its name, but no place in the stream.
             self.blocks.skip();
             self.finished.add(offset);
-            self.bury(
-                dead_letter(context, DeadLetter { offset, ..letter }, body, store),
-                store,
-            );
+            self.bury_single(DeadLetter { offset, ..letter }, id, body, store);
             return appended(1, 0);
         }
         self.blocks
-            .push(context.message(), 1, size_of(&body), restore.stored_at_ms);
-        store.messages.insert(context.message(), body, 1, store.effects);
+            .push(id, 1, store.insert(id, body), restore.stored_at_ms);
         if restore.is_finished && self.plan.is_group {
             self.finish(offset..offset + 1, store);
         }
         appended(1, 0)
-    }
-}
-
-/// Stores the body of a dead letter.
-fn dead_letter(
-    context: &ApplyContext,
-    letter: DeadLetter,
-    body: Publication,
-    store: &mut Store<'_>,
-) -> Stored {
-    let message = context.message();
-    let bytes = size_of(&body);
-    store.messages.insert(message, body, 1, store.effects);
-    Stored {
-        letter,
-        message,
-        bytes,
     }
 }
 

@@ -1,104 +1,221 @@
-//! The messages of a partition that have failed too often.
+//! The messages of a partition that have failed. They are numbered in the order of their failures,
+//! and stored in blocks like the backlog.
+//!
+//! Commands from before protocol 6 store single dead letters. Each is a block that is never joined,
+//! with the message's offset as its number.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
-use cluster_proto::{DeadLetter, Requeue};
+use cluster_proto::{DeadLetter, DeadLetterNumbers, Publication, Requeue};
 
+use super::blocks::{Block, Blocks};
 use super::{Partition, Store};
-use crate::shard::{MessageId, StreamDrop};
+use crate::Offsets;
+use crate::shard::{ApplyContext, MessageId, StreamDrop};
 
-/// Most dead letters of a partition. Beyond that, the oldest is dropped.
-const DEAD_LETTERS_MAX: usize = 10_000;
+/// Most dead letters of a partition before protocol 6. Beyond that, the oldest is dropped.
+const SINGLES_MAX: u64 = 10_000;
+/// The end of the blocks while there are only single dead letters, which may have any number.
+const UNNUMBERED: u64 = u64::MAX;
 
+/// The dead letters of a partition.
 #[derive(Debug)]
-pub(super) struct Stored {
-    pub(super) letter: DeadLetter,
-    pub(super) message: MessageId,
-    pub(super) bytes: u64,
+pub struct DeadLetters {
+    pub(super) blocks: Blocks,
+    /// Numbers in the stored blocks that are no dead letters any more.
+    taken: Offsets,
+    /// The failures of single dead letters. All others are in the bodies.
+    pub(super) singles: BTreeMap<u64, DeadLetter>,
 }
 
-#[derive(Default, Debug)]
-pub(super) struct DeadLetters {
-    by_offset: BTreeMap<u64, Stored>,
-    pub(super) bytes: u64,
-    /// Offsets that have changed since the last checkpoint.
-    changed: BTreeSet<u64>,
+impl Default for DeadLetters {
+    fn default() -> Self {
+        Self::restore(&DeadLetterNumbers {
+            next: UNNUMBERED,
+            open_from: UNNUMBERED,
+            taken: Vec::new(),
+        })
+    }
 }
 
 impl DeadLetters {
-    pub(super) fn len(&self) -> usize {
-        self.by_offset.len()
+    /// The blocks from a number on, each with its dead letters from there.
+    pub fn blocks_from(&self, from: u64) -> impl Iterator<Item = (Block, Offsets)> {
+        let blocks = self.blocks.from(from).map(move |block| {
+            let mut numbers = Offsets::default();
+            numbers.insert(block.first.max(from)..block.end());
+            (*block, numbers.without(&self.taken))
+        });
+        blocks.filter(|(_, numbers)| !numbers.is_empty())
     }
 
-    pub(super) fn from(&self, offset: u64) -> impl Iterator<Item = (&DeadLetter, MessageId)> {
-        self.by_offset
-            .range(offset..)
-            .map(|(_, stored)| (&stored.letter, stored.message))
+    /// The failure of a dead letter whose body lacks it.
+    pub fn single(&self, number: u64) -> Option<&DeadLetter> {
+        self.singles.get(&number)
     }
 
-    pub(super) fn restore(&mut self, stored: Stored) {
-        self.bytes += stored.bytes;
-        self.by_offset.insert(stored.letter.offset, stored);
+    /// The number behind the last block.
+    pub fn end(&self) -> u64 {
+        self.blocks.last().map_or(0, Block::end)
     }
 
-    fn take(&mut self, offset: u64) -> Option<Stored> {
-        let stored = self.by_offset.remove(&offset)?;
-        self.bytes -= stored.bytes;
-        self.changed.insert(offset);
-        Some(stored)
+    pub(super) fn count(&self) -> u64 {
+        self.blocks.messages - self.taken.len()
     }
 
-    /// The offsets that have changed since the last call, and their dead letters.
-    pub(super) fn take_dirty(&mut self) -> impl Iterator<Item = (u64, Option<(&DeadLetter, MessageId)>)> {
-        let changed = std::mem::take(&mut self.changed);
-        let all = &self.by_offset;
-        let get = |offset| all.get(&offset).map(|stored| (&stored.letter, stored.message));
-        changed.into_iter().map(move |offset| (offset, get(offset)))
+    pub(super) fn restore(numbers: &DeadLetterNumbers) -> Self {
+        Self {
+            blocks: Blocks::restore(numbers.next, numbers.open_from),
+            taken: Offsets::decode(&numbers.taken),
+            singles: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn encode(&self) -> Option<DeadLetterNumbers> {
+        self.is_numbered().then(|| DeadLetterNumbers {
+            next: self.blocks.end,
+            open_from: self.blocks.open_from,
+            taken: self.taken.encode(),
+        })
+    }
+
+    fn is_numbered(&self) -> bool {
+        self.blocks.end != UNNUMBERED
+    }
+
+    fn contains(&self, number: u64) -> bool {
+        !self.taken.contains(number) && self.blocks.at(number).is_some_and(|block| block.first <= number)
+    }
+
+    /// Deletes dead letters, and the blocks that have no others. Returns their count.
+    fn delete(&mut self, mut range: Range<u64>, store: &mut Store<'_>) -> u64 {
+        let mut count = 0;
+        while let Some(block) = self.blocks.at(range.start)
+            && block.first < range.end
+        {
+            count += self
+                .taken
+                .insert(range.start.max(block.first)..range.end.min(block.end()));
+            if self.taken.next_missing(block.first) >= block.end() {
+                self.taken.remove(block.first..block.end());
+                self.singles.remove(&block.first);
+                self.blocks.remove(block.first, store);
+            }
+            range.start = block.end();
+        }
+        count
     }
 }
 
 impl Partition {
-    /// Adds a dead letter, and takes over a reference to its message.
-    pub(super) fn bury(&mut self, stored: Stored, store: &mut Store<'_>) {
-        // A message may fail again after a rewind.
-        if let Some(earlier) = self.dead_letters.take(stored.letter.offset) {
-            store.release(earlier.message);
+    /// Makes dead letters of a body's records, which have these offsets, unless they are finished.
+    pub(super) fn bury(&mut self, offsets: &[u64], id: MessageId, body: Publication, store: &mut Store<'_>) {
+        let mut finished = Vec::new();
+        for (place, offset) in offsets.iter().enumerate() {
+            if self.finish(*offset..offset.saturating_add(1), store) == 0 {
+                finished.push(place as u64);
+            }
         }
-        self.dead_letters.changed.insert(stored.letter.offset);
-        self.dead_letters.restore(stored);
-        if self.dead_letters.len() > DEAD_LETTERS_MAX {
-            self.drop_dead_letter(StreamDrop::DeadLetters, store);
+        if finished.len() < offsets.len() {
+            let first = self.push_dead_letters(id, offsets.len() as u32, store.insert(id, body));
+            for place in finished {
+                self.dead_letters.taken.add(first + place);
+            }
         }
     }
 
-    /// Drops the oldest dead letter. False: there is none.
-    pub(super) fn drop_dead_letter(&mut self, reason: StreamDrop, store: &mut Store<'_>) -> bool {
-        let oldest = self.dead_letters.by_offset.keys().next().copied();
-        let Some(stored) = oldest.and_then(|offset| self.dead_letters.take(offset)) else {
+    /// Appends a block of dead letters. Returns its first number.
+    pub(super) fn push_dead_letters(&mut self, id: MessageId, count: u32, bytes: u64) -> u64 {
+        if !self.dead_letters.is_numbered() {
+            // No single dead letter has had a number from here on.
+            self.dead_letters.blocks.start_at(self.blocks.end);
+        }
+        let first = self.dead_letters.blocks.end;
+        self.dead_letters.blocks.push(id, count, bytes, 0);
+        first
+    }
+
+    /// Deletes dead letters, and appends the body with their records, if any. Returns their count.
+    pub(super) fn take_dead_letters(
+        &mut self,
+        context: &ApplyContext,
+        numbers: &Offsets,
+        body: Publication,
+        store: &mut Store<'_>,
+    ) -> u32 {
+        let letters = &mut self.dead_letters;
+        if !body.payload.is_empty() {
+            if numbers.is_empty() || !numbers.ranges().flatten().all(|number| letters.contains(number)) {
+                return 0;
+            }
+            let bytes = store.insert(context.message(), body);
+            self.blocks
+                .push(context.message(), numbers.len() as u32, bytes, context.now_ms);
+        }
+        numbers
+            .ranges()
+            .map(|range| letters.delete(range, store) as u32)
+            .sum()
+    }
+
+    /// Drops the oldest block of dead letters. False: there is none.
+    pub(super) fn drop_dead_letters(&mut self, reason: StreamDrop, store: &mut Store<'_>) -> bool {
+        let Some(oldest) = self.dead_letters.blocks.at(0) else {
             return false;
         };
-        store.release(stored.message);
-        self.count_dropped(reason, 1, store);
+        let count = self.dead_letters.delete(oldest.first..oldest.end(), store);
+        self.count_dropped(reason, count, store);
         true
     }
 
-    /// Appends dead letters to the backlog, or deletes them. Returns their number.
-    pub(super) fn requeue(&mut self, mut command: Requeue, now_ms: u64, store: &mut Store<'_>) -> u32 {
+    /// Adds a single dead letter.
+    pub(super) fn bury_single(
+        &mut self,
+        letter: DeadLetter,
+        id: MessageId,
+        body: Publication,
+        store: &mut Store<'_>,
+    ) {
+        let bytes = store.insert(id, body);
+        let letters = &mut self.dead_letters;
+        let mut number = letter.offset;
+        if letters.is_numbered() {
+            // The proposer has not heard of protocol 6 yet.
+            number = letters.blocks.end;
+            letters.blocks.skip();
+        }
+        // A message may fail again after a rewind.
+        letters.delete(number..number + 1, store);
+        letters.blocks.fill_gap(Block::new(id, number, 1, bytes, 0));
+        letters.singles.insert(number, letter);
+        if !letters.is_numbered() && letters.count() > SINGLES_MAX {
+            self.drop_dead_letters(StreamDrop::DeadLetters, store);
+        }
+    }
+
+    /// Appends single dead letters to the backlog, or deletes them. Returns their count.
+    pub(super) fn requeue_singles(
+        &mut self,
+        mut command: Requeue,
+        now_ms: u64,
+        store: &mut Store<'_>,
+    ) -> u32 {
+        let letters = &mut self.dead_letters;
         if command.offsets.is_empty() {
-            command.offsets.extend(self.dead_letters.by_offset.keys());
+            command.offsets.extend(letters.singles.keys());
         }
         let mut count = 0;
-        for stored in command
-            .offsets
-            .iter()
-            .filter_map(|offset| self.dead_letters.take(*offset))
-        {
-            if command.discards {
-                store.release(stored.message);
-            } else {
-                self.blocks.push(stored.message, 1, stored.bytes, now_ms);
+        for number in command.offsets {
+            if letters.singles.contains_key(&number)
+                && let Some(block) = letters.blocks.at(number)
+            {
+                if !command.discards {
+                    store.messages.add_reference(block.message);
+                    self.blocks.push(block.message, 1, block.bytes, now_ms);
+                }
+                count += letters.delete(number..number + 1, store) as u32;
             }
-            count += 1;
         }
         count
     }

@@ -74,7 +74,14 @@ impl Partition {
         if trim.refuses_until_ms > 0 {
             return self.refuse(trim);
         }
-        while self.bytes() > bytes_max && self.drop_dead_letter(StreamDrop::Backlog(limit), store) {}
+        for _ in 0..TRIMMED_MAX {
+            if self.bytes() <= bytes_max || !self.drop_dead_letters(StreamDrop::Backlog(limit), store) {
+                break;
+            }
+        }
+        if self.dead_letters.count() > 0 {
+            return;
+        }
         for _ in 0..TRIMMED_MAX {
             match self.blocks.at(0) {
                 Some(block) if self.bytes() > bytes_max => self.drop_block(block, limit, store),

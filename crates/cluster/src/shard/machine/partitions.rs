@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster_proto::{StreamBlock, StreamRecord};
+use cluster_proto::StreamBlock;
 use cluster_state::{Effect, MessageId, StreamDrop};
 use prost::Message;
 use storage::StorageError;
@@ -66,7 +66,7 @@ impl Shard {
     pub(crate) async fn read_blocks(
         self: &Arc<Self>,
         blocks: Vec<(MessageId, u64)>,
-    ) -> Result<Vec<Vec<StreamRecord>>, StorageError> {
+    ) -> Result<Vec<StreamBlock>, StorageError> {
         let mut bodies = self.node.bodies.get(self.id, blocks.iter().map(|(id, _)| *id));
         if bodies.iter().any(Option::is_none) {
             let bytes = blocks.iter().map(|(_, bytes)| *bytes as usize).sum();
@@ -92,7 +92,6 @@ impl Shard {
         let blocks = bodies
             .into_iter()
             .map_while(|body| Some(StreamBlock::decode(body?.payload.clone())));
-        let records = blocks.map(|block| block.map(|block| block.records));
-        records.collect::<Result<_, _>>().map_err(super::bodies::damaged)
+        blocks.collect::<Result<_, _>>().map_err(super::bodies::damaged)
     }
 }

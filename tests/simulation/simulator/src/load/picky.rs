@@ -1,6 +1,6 @@
 //! A declared group whose member draws a new window and Maximum Packet Size for each connection,
 //! and refuses some jobs. No job is dropped, only one that is too large for the member is
-//! overtaken, and exactly the refused ones become dead letters.
+//! overtaken, and exactly the refused ones become dead letters, also after requeues.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster::proto::DeclareStream;
+use cluster::{Cluster, Removal};
 use crash::{number_of, payload_of};
 use harness::{ConnectOptions, Message, subscription_options};
 use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
@@ -24,6 +25,7 @@ use crate::{World, connect};
 
 const SETTLED_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+const REQUEUE_INTERVAL: Duration = Duration::from_secs(3);
 const WINDOWS: [u16; 3] = [1, 2, 30];
 const PACKET_SIZES: [u32; 3] = [250, 1000, u32::MAX];
 /// The remainders of job numbers. They give payloads of about 10, 10, 280 and 5000 bytes.
@@ -57,6 +59,20 @@ fn is_refused(number: u64) -> bool {
     (number / 50).is_multiple_of(REFUSED_EVERY)
 }
 
+async fn requeue_all(cluster: Cluster, group: String) -> Result<()> {
+    let streams = cluster.streams();
+    let stream = streams.find(&group).context("the group has no backlog")?;
+    let mut removal = Removal {
+        numbers: Vec::new(),
+        discards: false,
+        left: 0..u64::MAX,
+    };
+    while !removal.left.is_empty() {
+        streams.remove_dead_letters(&stream, 0, &mut removal).await?;
+    }
+    Ok(())
+}
+
 impl Picky {
     pub(super) async fn start(world: &Arc<World>, name: u64) -> Result<Self> {
         let jobs = Jobs {
@@ -74,6 +90,7 @@ impl Picky {
         let mut clients = JoinSet::new();
         clients.spawn(jobs.clone().publish_all(random(1)));
         clients.spawn(jobs.clone().work_in_shifts(random(2)));
+        clients.spawn(jobs.clone().requeue_regularly());
         Ok(Self {
             jobs,
             _clients: clients,
@@ -152,6 +169,18 @@ impl Jobs {
         let reason = client.publish(message).await?;
         ensure!(!reason.is_error(), "{reason:?}");
         Ok(())
+    }
+
+    async fn requeue_regularly(self) {
+        while !self.record.lock().is_ending {
+            let group = self.group();
+            // A requeue that fails must lose nothing either.
+            let _ = self
+                .world
+                .command(self.world.any_node(), |cluster| requeue_all(cluster, group))
+                .await;
+            sleep(REQUEUE_INTERVAL).await;
+        }
     }
 
     async fn work_in_shifts(self, mut random: SmallRng) {

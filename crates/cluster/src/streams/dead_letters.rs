@@ -1,0 +1,162 @@
+//! The commands that make dead letters, and that requeue or discard them one log entry at a time.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use cluster_proto::{
+    BuryBlock, DeadLetter, Publication, ReadDeadLetters, Requeue, ShardCommand, Stream, StreamBlock,
+    StreamRecord, TakeDeadLetters, partition_command::Action,
+};
+use cluster_state::{Block, Offsets, protocol};
+use prost::Message;
+
+use super::{StreamError, Streams, record_body};
+
+/// Most dead letters that one log entry requeues or discards.
+const REMOVED_MAX: u32 = 8192;
+
+/// A requeue or discard in one partition, and its progress.
+#[derive(Debug)]
+pub struct Removal {
+    /// The selected numbers, in ascending order. Empty: all.
+    pub numbers: Vec<u64>,
+    /// Whether the dead letters are deleted. Otherwise they are appended to the backlog.
+    pub discards: bool,
+    /// The numbers that are not handled yet. The first step ends them at the last dead letter, so
+    /// a message that fails again stays one.
+    pub left: Range<u64>,
+}
+
+impl Removal {
+    fn selects(&self, number: u64) -> bool {
+        self.left.contains(&number)
+            && (self.numbers.is_empty() || self.numbers.binary_search(&number).is_ok())
+    }
+
+    /// Continues at the first selected number from this one on.
+    fn advance(&mut self, from: u64) {
+        self.left.start = from;
+        if !self.numbers.is_empty() {
+            let next = self.numbers.iter().find(|number| **number >= from);
+            self.left.start = next.copied().unwrap_or(u64::MAX);
+        }
+    }
+}
+
+impl Streams {
+    /// Requeues or discards the next dead letters, and returns their count. Repeat it until
+    /// `removal.left` is empty.
+    ///
+    /// # Errors
+    /// The partition is unknown, or its shard is not available.
+    pub async fn remove_dead_letters(
+        self: &Arc<Self>,
+        stream: &Stream,
+        partition: usize,
+        removal: &mut Removal,
+    ) -> Result<u64, StreamError> {
+        if !self.has_dead_letter_blocks() {
+            let requeue = Action::Requeue(Requeue {
+                offsets: removal.numbers.clone(),
+                discards: removal.discards,
+            });
+            let count = self
+                .append(stream, partition, vec![requeue.command(stream.id, 0, None)])
+                .await?;
+            removal.advance(u64::MAX);
+            return Ok(count);
+        }
+        removal.advance(removal.left.start);
+        let read = ReadDeadLetters {
+            from: removal.left.start,
+            count_max: if removal.discards { 0 } else { REMOVED_MAX },
+        };
+        let page = self.dead_letters(stream, partition, read).await?;
+        removal.left.end = removal.left.end.min(page.end);
+        if removal.discards {
+            let end = page.next.saturating_add(REMOVED_MAX.into());
+            let numbers: Offsets = (page.next..end)
+                .filter(|number| removal.selects(*number))
+                .collect();
+            let count = self
+                .append(stream, partition, vec![take(stream.id, &numbers, None)])
+                .await?;
+            removal.advance(end);
+            return Ok(count);
+        }
+        let mut letters = Vec::new();
+        for letter in page.records {
+            if removal.selects(letter.offset) {
+                letters.push((letter.offset, letter.record.unwrap_or_default()));
+            }
+        }
+        let mut commands = Vec::new();
+        for (numbers, records) in in_blocks(&letters, |_| 0) {
+            let body = block_body(records, Vec::new());
+            commands.push(take(stream.id, &Offsets::from_iter(numbers), Some(body)));
+        }
+        let count = self.append(stream, partition, commands).await?;
+        // Otherwise some have gone since the read, and the next step reads the others again.
+        if count == letters.len() as u64 {
+            removal.advance(page.next);
+        }
+        Ok(count)
+    }
+
+    pub(super) fn has_dead_letter_blocks(&self) -> bool {
+        self.meta.uses_protocol(protocol::DEAD_LETTER_BLOCKS)
+    }
+
+    /// The commands that make dead letters of these messages.
+    pub(super) fn bury_commands(
+        &self,
+        stream: u64,
+        rewinds: u64,
+        letters: &[(DeadLetter, StreamRecord)],
+    ) -> Vec<ShardCommand> {
+        if letters.is_empty() || !self.has_dead_letter_blocks() {
+            let single =
+                |(letter, record)| Action::Bury(letter).command(stream, rewinds, Some(record_body(record)));
+            return letters.iter().cloned().map(single).collect();
+        }
+        let mut commands = Vec::new();
+        for (failures, records) in in_blocks(letters, DeadLetter::encoded_len) {
+            let offsets = failures.iter().map(|failure| failure.offset).collect();
+            let body = block_body(records, failures);
+            commands.push(Action::BuryBlock(BuryBlock { offsets }).command(stream, rewinds, Some(body)));
+        }
+        commands
+    }
+}
+
+fn take(stream: u64, numbers: &Offsets, body: Option<Publication>) -> ShardCommand {
+    let numbers = numbers.encode();
+    Action::TakeDeadLetters(TakeDeadLetters { numbers }).command(stream, 0, body)
+}
+
+/// Divides records, each with a detail of this size, into blocks.
+fn in_blocks<T: Clone>(
+    letters: &[(T, StreamRecord)],
+    size: impl Fn(&T) -> usize,
+) -> Vec<(Vec<T>, Vec<StreamRecord>)> {
+    let mut blocks = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
+    for (place, (detail, record)) in letters.iter().enumerate() {
+        let end = place + 1;
+        bytes += (size(detail) + record.encoded_len()) as u64;
+        if bytes >= Block::BYTES || (end - start) as u64 == Block::MESSAGES || end == letters.len() {
+            blocks.push(letters[start..end].iter().cloned().unzip());
+            start = end;
+            bytes = 0;
+        }
+    }
+    blocks
+}
+
+pub(super) fn block_body(records: Vec<StreamRecord>, failures: Vec<DeadLetter>) -> Publication {
+    Publication {
+        payload: StreamBlock { records, failures }.encode_to_vec().into(),
+        ..Publication::default()
+    }
+}
