@@ -354,6 +354,12 @@ fn write_files(folder: &Path) -> Result<()> {
     std::fs::write(folder.join("publishers"), "fedcba9876543210".repeat(4) + " #")?;
     std::fs::write(folder.join("webhook-keys"), format!("whsec_{}", "abcd".repeat(8)))?;
     std::fs::write(folder.join("secret"), "0123456789abcdef".repeat(4))?;
+    let account = serde_json::json!({
+        "private_key": std::fs::read_to_string(folder.join("node.key"))?,
+        "client_email": "push@example.com",
+        "token_uri": "https://login.example/token",
+    });
+    std::fs::write(folder.join("account.json"), account.to_string())?;
     Ok(())
 }
 
@@ -368,6 +374,7 @@ fn own_file(key: &str) -> Option<&'static str> {
         "rules" => "rules",
         "mosquitto_acl" => "acl",
         "jwt_keys" | "read_token_file" | "write_token_file" | "token_file" => "secret",
+        "oauth_key_file" => "account.json",
         "secret_file" => "webhook-keys",
         "publish_token_file" => "publishers",
         _ => return None,

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::common::*;
+use crate::oauth::AccountKey;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/commands.md");
 const ORIGIN: &str = "https://fcm.googleapis.com";
@@ -90,8 +91,43 @@ fn valid_message(body: &str) -> Result<Value> {
     Ok(message.clone())
 }
 
+/// Serves Google's token endpoint, and returns the key file for it. Its first token is revoked.
+async fn service_account() -> Result<Value> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let key = Arc::new(AccountKey::rsa());
+    let account = json!({
+        "type": "service_account",
+        "project_id": "my-project",
+        "private_key_id": "first",
+        "private_key": key.pem,
+        "client_email": "push@my-project.example",
+        "token_uri": format!("http://{}/token", listener.local_addr()?),
+    });
+    let claims = json!({
+        "iss": account["client_email"],
+        "aud": account["token_uri"],
+        "scope": "https://www.googleapis.com/auth/firebase.messaging",
+    });
+    let next = Arc::new(Mutex::new("revoked"));
+    let handler = async move |form: String| {
+        if let Err(error) = key.verify(&form, "", &claims) {
+            return (
+                StatusCode::BAD_REQUEST,
+                json!({"error": error.to_string()}).to_string(),
+            );
+        }
+        let token = std::mem::replace(&mut *next.lock().unwrap(), "fresh");
+        (
+            StatusCode::OK,
+            json!({"access_token": token, "expires_in": 3599}).to_string(),
+        )
+    };
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
+    Ok(account)
+}
+
 /// Serves the mock, and returns the page's configuration for it.
-async fn recipe(fcm: Arc<Mutex<Fcm>>, token_file: &Path) -> Result<String> {
+async fn recipe(fcm: Arc<Mutex<Fcm>>, key_file: &Path) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let origin = format!("http://{}", listener.local_addr()?);
     let handler = async move |headers: HeaderMap, body: String| fcm.lock().unwrap().answer(&headers, &body);
@@ -108,27 +144,23 @@ async fn recipe(fcm: Arc<Mutex<Fcm>>, token_file: &Path) -> Result<String> {
     Ok(block
         .text
         .replace(ORIGIN, &origin)
-        .replace("/var/lib/flotilla-push/token", &token_file.to_string_lossy())
+        .replace("/etc/flotilla/service-account.json", &key_file.to_string_lossy())
         .replace("integrations.push", "integrations.out"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipe_wakes_a_phone_despite_an_old_token_a_removed_app_and_throttling() -> Result<()> {
     let files = tempfile::tempdir()?;
-    let token_file = files.path().join("token");
-    std::fs::write(&token_file, "expired")?;
+    let key_file = files.path().join("service-account.json");
+    std::fs::write(&key_file, format!("{:#}", service_account().await?))?;
     let fcm = Arc::new(Mutex::new(Fcm::default()));
-    let node = node(&recipe(Arc::clone(&fcm), &token_file).await?)?;
+    let node = node(&recipe(Arc::clone(&fcm), &key_file).await?)?;
     for name in ["door", "removed", "phone"] {
         commanded_device(&node, name).await?.disconnect().await?;
     }
     let command = |name: &str| Message::new(&format!("commands/{name}"), "ring");
     let removed = command("removed").user_property("push-token", "unregistered:phone");
     publish(node.mqtt_addr(), "app", [command("door"), removed]).await?;
-    wait_error(node.admin_addr(), "UNAUTHENTICATED").await?;
-    let renewed = files.path().join("token.new");
-    std::fs::write(&renewed, "fresh")?;
-    std::fs::rename(renewed, token_file)?;
     wait_error(node.admin_addr(), "UNREGISTERED").await?;
 
     let ring = command("phone").user_property("push-token", "registered:phone");

@@ -74,9 +74,10 @@ impl Endpoint {
     pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
         let url = parse_url(&entry.url).map_err(|message| ("url", message))?;
         let mut tls = secrets::tls_options(entry);
-        if !entry
-            .oauth_url
+        let oauth = Provider::of(entry)?;
+        if !oauth
             .iter()
+            .map(|provider| &provider.url)
             .chain([&entry.url])
             .any(|url| url.starts_with("https://"))
         {
@@ -100,7 +101,7 @@ impl Endpoint {
             constant: credentials(entry)?,
             varying: Vec::new(),
             content: Content::of(entry)?,
-            oauth: Provider::of(entry)?,
+            oauth,
             keys: entry
                 .secret_file
                 .as_deref()
@@ -298,7 +299,9 @@ fn credentials(entry: &Integration) -> Result<HeaderMap, Mistake> {
     };
     // OAuth sends the login only to the token endpoint.
     let login = match login {
-        Some(login) if entry.oauth_url.is_none() => Some((AUTHORIZATION, format!("Basic {login}"))),
+        Some(login) if entry.oauth_url.is_none() && entry.oauth_key_file.is_none() => {
+            Some((AUTHORIZATION, format!("Basic {login}")))
+        }
         _ => None,
     };
     let mut headers = HeaderMap::new();
@@ -358,6 +361,10 @@ mod tests {
             ),
             ("url = 'http://h'\neach = '${payload}'", "each"),
             ("url = 'http://h'\noauth_url = 'http://h/token'", "oauth_url"),
+            (
+                "url = 'http://h'\noauth_key_file = 'Cargo.toml'",
+                "oauth_key_file",
+            ),
         ] {
             assert_eq!(
                 Endpoint::of(&entry(text)).err().map(|(key, _)| key),

@@ -1,9 +1,12 @@
-//! Access tokens from the client credentials grant of OAuth 2 (RFC 6749, section 4.4).
+//! Access tokens of OAuth 2, for a client's secret (RFC 6749, section 4.4) or a service account.
+
+mod account;
 
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use cluster::{Clock, SystemClock};
 use config::Integration;
 use http_body_util::Full;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
@@ -19,26 +22,39 @@ use crate::definition::Mistake;
 use crate::failure::{Failure, Kind};
 use crate::pace::Backoff;
 use crate::secrets;
+use account::Account;
 
+const JWT_GRANT: &str = "urn%3Aietf%3Aparams%3Aoauth%3Agrant-type%3Ajwt-bearer";
 /// The lifetime of a token that states none, and the longest one that counts.
 const LIFETIME: Duration = Duration::from_secs(3600);
 const LIFETIME_MAX: Duration = Duration::from_secs(30 * 86_400);
-/// Shortest time between two renewals because of a refusal. Providers limit the tokens of a client.
-const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two renewals because of a refusal. It doubles while refusals go on: they may
+/// concern single messages, and providers limit the tokens of a client.
+const REFUSAL_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const REFUSAL_INTERVAL_MAX: Duration = Duration::from_secs(300);
 const EARLY_RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The token endpoint and the client's login. All values are encoded for a form.
+/// The token endpoint and the client's login.
 pub(super) struct Provider {
-    url: String,
+    pub(super) url: String,
     form: String,
-    id: String,
-    secret: String,
+    login: Login,
+}
+
+enum Login {
+    /// Both values are encoded for a form.
+    Secret {
+        id: String,
+        secret: String,
+    },
+    Key(Box<Account>),
 }
 
 struct Token {
     header: HeaderValue,
     renew_at: Instant,
     ends_at: Instant,
+    is_refused: bool,
 }
 
 /// The token of a running target.
@@ -56,6 +72,24 @@ struct Renewal {
     /// The last failure, and the time of the next attempt.
     failure: Option<(Failure, Instant)>,
     refused_at: Option<Instant>,
+    refusal_interval: Duration,
+}
+
+impl Renewal {
+    /// Whether a refusal at this time may cause a renewal. If so, it counts.
+    fn admit_refusal(&mut self, now: Instant) -> bool {
+        let since = self.refused_at.map_or(Duration::MAX, |at| now - at);
+        if since < self.refusal_interval {
+            return false;
+        }
+        self.refusal_interval = if since > REFUSAL_INTERVAL_MAX * 2 {
+            REFUSAL_INTERVAL_MIN
+        } else {
+            REFUSAL_INTERVAL_MAX.min(self.refusal_interval * 2)
+        };
+        self.refused_at = Some(now);
+        true
+    }
 }
 
 fn encoded(text: &str) -> String {
@@ -65,45 +99,55 @@ fn encoded(text: &str) -> String {
 impl Provider {
     pub(super) fn of(entry: &Integration) -> Result<Option<Self>, Mistake> {
         let mistake = |key, text: &str| Err((key, text.to_owned()));
-        let Some(url) = &entry.oauth_url else {
-            if entry.oauth_parameters.is_empty() {
-                return Ok(None);
+        let (url, grant, login) = if let Some(file) = &entry.oauth_key_file {
+            let has_bearer = entry.token_file.is_some() && entry.token_header.is_none();
+            if has_bearer || secrets::password(entry)?.is_some() {
+                return mistake(
+                    "oauth_key_file",
+                    "replaces a password and `token_file`: remove them",
+                );
             }
+            let account = Box::new(Account::read(file, entry)?);
+            (account.token_url.clone(), JWT_GRANT, Login::Key(account))
+        } else if let Some(url) = &entry.oauth_url {
+            let (Some(id), Some(secret)) = (&entry.username, secrets::password(entry)?) else {
+                return mistake(
+                    "oauth_url",
+                    "needs `oauth_key_file`, or the client's id in `username` and its secret in `password_file`",
+                );
+            };
+            let login = Login::Secret {
+                id: encoded(id),
+                secret: encoded(&secret),
+            };
+            (url.clone(), "client_credentials", login)
+        } else if entry.oauth_parameters.is_empty() {
+            return Ok(None);
+        } else {
             return mistake("oauth_url", "is missing: `oauth_parameters` needs it");
         };
-        if parse_url(url)
+        if parse_url(&url)
             .map_err(|message| ("oauth_url", message))?
             .has_placeholders()
         {
             return mistake("oauth_url", "cannot have placeholders");
         }
-        let (Some(id), Some(secret)) = (&entry.username, secrets::password(entry)?) else {
-            return mistake(
-                "oauth_url",
-                "needs the client's id in `username`, and its secret in `password_file`",
-            );
-        };
-        let mut form = "grant_type=client_credentials".to_owned();
-        for (name, value) in entry
-            .oauth_parameters
-            .iter()
-            .filter(|(name, _)| *name != "grant_type")
-        {
-            form += &format!("&{}={}", encoded(name), encoded(value));
+        let mut form = format!("grant_type={grant}");
+        for (name, value) in &entry.oauth_parameters {
+            let is_signed = matches!(&login, Login::Key(account) if account.signs(name));
+            if name != "grant_type" && !is_signed {
+                form += &format!("&{}={}", encoded(name), encoded(value));
+            }
         }
-        Ok(Some(Self {
-            url: url.clone(),
-            form,
-            id: encoded(id),
-            secret: encoded(&secret),
-        }))
+        Ok(Some(Self { url, form, login }))
     }
 
-    /// Providers take the login either in the header or in the body, so both are tried.
+    /// Providers take a secret either in the header or in the body, so both are tried.
     async fn issue(&self, client: &HttpClient, by_form: &mut bool) -> Result<Token, Failure> {
         let asked_at = Instant::now();
         let mut response = self.ask(client, *by_form).await?;
-        if matches!(response.status().as_u16(), 400 | 401 | 403) {
+        if matches!(self.login, Login::Secret { .. }) && matches!(response.status().as_u16(), 400 | 401 | 403)
+        {
             let second = self.ask(client, !*by_form).await?;
             if second.status().is_success() {
                 *by_form = !*by_form;
@@ -114,24 +158,26 @@ impl Provider {
     }
 
     async fn ask(&self, client: &HttpClient, by_form: bool) -> Result<Response<Vec<u8>>, Failure> {
-        let Self {
-            url,
-            form,
-            id,
-            secret,
-        } = self;
+        let Self { url, form, login } = self;
         let request = Request::post(url)
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
             .header(ACCEPT, "application/json");
-        let request = if by_form {
-            request.body(Full::from(format!(
+        let request = match login {
+            Login::Key(account) => {
+                let assertion = account
+                    .assertion(SystemClock::default().wall_ms() / 1000)
+                    .map_err(|_| Failure::new(Kind::Blocked, "cannot sign: replace `oauth_key_file`"))?;
+                request.body(Full::from(format!("{form}&assertion={assertion}")))
+            }
+            Login::Secret { id, secret } if by_form => request.body(Full::from(format!(
                 "{form}&client_id={id}&client_secret={secret}"
-            )))
-        } else {
-            let login = STANDARD.encode(format!("{id}:{secret}"));
-            request
-                .header(AUTHORIZATION, format!("Basic {login}"))
-                .body(Full::from(form.clone()))
+            ))),
+            Login::Secret { id, secret } => {
+                let login = STANDARD.encode(format!("{id}:{secret}"));
+                request
+                    .header(AUTHORIZATION, format!("Basic {login}"))
+                    .body(Full::from(form.clone()))
+            }
         };
         client
             .fetch(request.map_err(|error| Failure::new(Kind::Blocked, error))?)
@@ -167,6 +213,7 @@ fn token_of(response: &Response<Vec<u8>>, asked_at: Instant) -> Result<Token, Fa
         header: header.ok_or_else(|| Failure::new(Kind::Blocked, "the answer has no `access_token`"))?,
         renew_at: asked_at + lifetime * 3 / 4,
         ends_at: asked_at + lifetime,
+        is_refused: false,
     })
 }
 
@@ -216,7 +263,8 @@ impl TokenCache {
 
     /// A message waits for the renewal, so an early one gets little time.
     async fn in_time(&self, issuing: impl Future<Output = Result<Token, Failure>>) -> Result<Token, Failure> {
-        if self.valid_until(|token| token.ends_at).is_none() {
+        let is_refused = self.token.lock().as_ref().is_some_and(|token| token.is_refused);
+        if is_refused || self.valid_until(|token| token.ends_at).is_none() {
             return issuing.await;
         }
         timeout(EARLY_RENEWAL_TIMEOUT, issuing)
@@ -232,19 +280,34 @@ impl TokenCache {
             .map(|token| token.header.clone())
     }
 
-    /// Drops a token that the endpoint has refused. It may have been revoked.
+    /// Has a refused token replaced, since it may have been revoked. It serves until then, since the
+    /// refusal may concern only one message.
     pub(super) async fn discard(&self, header: &HeaderValue) {
         let mut renewal = self.renewal.lock().await;
-        if renewal
-            .refused_at
-            .is_none_or(|at| at.elapsed() >= REFUSAL_INTERVAL)
-            && self
-                .token
-                .lock()
-                .take_if(|token| token.header == header)
-                .is_some()
+        let mut current = self.token.lock();
+        if let Some(token) = current.as_mut()
+            && token.header == header
+            && !token.is_refused
+            && renewal.admit_refusal(Instant::now())
         {
-            renewal.refused_at = Some(Instant::now());
+            token.is_refused = true;
+            token.renew_at = Instant::now();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lasting_refusals_renew_rarely_and_a_quiet_time_resets_that() {
+        let start = Instant::now();
+        let mut renewal = Renewal::default();
+        let renewed: Vec<u64> = (0..1000)
+            .chain(2000..2020)
+            .filter(|second| renewal.admit_refusal(start + Duration::from_secs(*second)))
+            .collect();
+        assert_eq!(renewed, [0, 10, 30, 70, 150, 310, 610, 910, 2000, 2010]);
     }
 }
