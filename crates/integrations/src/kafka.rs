@@ -82,7 +82,8 @@ impl Target for Kafka {
             let topic = (!template.has_placeholders()).then(|| template.with_sample(""));
             let producer = self.producer()?;
             let asking = Arc::clone(&producer);
-            let answer = tokio::task::spawn_blocking(move || asking.look_up(topic.as_deref())).await;
+            let timeout = self.settings.timeout;
+            let answer = tokio::task::spawn_blocking(move || asking.look_up(topic.as_deref(), timeout)).await;
             let answer = answer.map_err(|error| Failure::new(Kind::Retry, error))?;
             answer.map_err(|error| self.failure_of(&producer, &error, Kind::Retry))
         })

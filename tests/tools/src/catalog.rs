@@ -91,6 +91,7 @@ pub const TOOLS: &[Tool] = &[
     tool("kubernetes", "bin/kubelet", Source::Conda("kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns")),
     tool("llvm-profdata", "bin/llvm-profdata", Source::Conda("llvm-tools=22")),
     tool("mosquitto-recent", "bin/mosquitto_sub", Source::Conda("mosquitto>=2.0.20")),
+    tool("apache-kafka", "jars", Source::Maven("org.apache.kafka:kafka_2.13:4.4.0 org.slf4j:slf4j-simple:1.7.36")),
     tool("java-clients", "jars", Source::Maven(
         "com.hivemq:hivemq-mqtt-client:1.4.2 org.eclipse.paho:org.eclipse.paho.client.mqttv3:1.2.5 \
          org.eclipse.paho:org.eclipse.paho.mqttv5.client:1.2.5")),

@@ -147,7 +147,7 @@ pub(crate) static FULL: [Part; 12] = [
     },
     Part {
         name: "kafka",
-        tools: "c++ pkg-config libssl kcat ip",
+        tools: "c++ pkg-config libssl kcat ip openssl javac apache-kafka",
         features: &[KAFKA],
         tests: &[
             "tests/integrations::kafka::",

@@ -13,7 +13,9 @@ use tracing::debug;
 
 use crate::failure::{Failure, Kind};
 
-const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which a look-up reports a failed connection.
+const FIRST_LOOK_UP_TIMEOUT: Duration = Duration::from_secs(3);
+const LOOK_UP_PAUSE: Duration = Duration::from_secs(1);
 /// Failures of unknown topics after which the producer is replaced. It never forgets a topic, and
 /// devices may choose the names.
 const UNKNOWN_TOPICS_MAX: usize = 10_000;
@@ -75,8 +77,22 @@ impl Producer {
     }
 
     /// Asks a server about a topic, or about all. Blocks.
-    pub(super) fn look_up(&self, topic: Option<&str>) -> KafkaResult<()> {
-        let metadata = self.inner().client().fetch_metadata(topic, LOOK_UP_TIMEOUT)?;
+    ///
+    /// Unless a connection has failed, a second attempt gets the whole `timeout`. The server may be
+    /// slow, and it calls a topic unknown while it creates it.
+    pub(super) fn look_up(&self, topic: Option<&str>, timeout: Duration) -> KafkaResult<()> {
+        let first = self.ask(topic, timeout.min(FIRST_LOOK_UP_TIMEOUT));
+        let code = first.as_ref().err().and_then(KafkaError::rdkafka_error_code);
+        let is_unreachable = code == Some(Code::BrokerTransportFailure) && self.last_error().is_some();
+        if first.is_ok() || is_unreachable {
+            return first;
+        }
+        std::thread::sleep(LOOK_UP_PAUSE);
+        self.ask(topic, timeout)
+    }
+
+    fn ask(&self, topic: Option<&str>, timeout: Duration) -> KafkaResult<()> {
+        let metadata = self.inner().client().fetch_metadata(topic, timeout)?;
         let error = topic
             .and(metadata.topics().first())
             .and_then(|topic| topic.error());
@@ -108,7 +124,20 @@ impl Drop for Producer {
 
 #[cfg(test)]
 mod tests {
+    use rdkafka::mocking::MockCluster;
+
     use super::*;
+
+    #[test]
+    fn a_slow_server_gets_the_whole_timeout_for_a_look_up() {
+        let cluster = MockCluster::new(1).unwrap();
+        cluster.create_topic("t", 1, 1).unwrap();
+        cluster.broker_round_trip_time(1, FIRST_LOOK_UP_TIMEOUT).unwrap();
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", cluster.bootstrap_servers());
+        let producer = Producer::new(&config).unwrap();
+        producer.look_up(Some("t"), Duration::from_secs(60)).unwrap();
+    }
 
     #[test]
     fn a_failed_login_or_handshake_blocks_and_stays_the_cause() {

@@ -1,5 +1,7 @@
 //! The settings of a Kafka target.
 
+use std::time::Duration;
+
 use config::Integration;
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
@@ -11,6 +13,8 @@ use crate::target::BATCH_MESSAGES;
 use crate::template::{Body, Template, body_of};
 
 const TOPIC_BYTES_MAX: usize = 249;
+/// Longest wait for a new topic to reach all servers. It is the default of librdkafka.
+const PROPAGATION_MS_MAX: u128 = 30_000;
 const CREATES_TOPICS: &str = "allow.auto.create.topics";
 /// Settings that the guarantees depend on, with their aliases, and those that run other code.
 const FIXED: [&str; 8] = [
@@ -49,6 +53,7 @@ pub(super) struct Settings {
     pub(super) key: Template,
     pub(super) body: Option<Body>,
     pub(super) batch_max: usize,
+    pub(super) timeout: Duration,
 }
 
 impl Settings {
@@ -95,6 +100,7 @@ impl Settings {
             key: Template::parse(&entry.key).map_err(|message| ("key", message))?,
             body: body_of(entry)?,
             batch_max: or_default(entry.batch_max, BATCH_MESSAGES),
+            timeout: entry.timeout.get(),
         })
     }
 }
@@ -121,7 +127,7 @@ fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
         // An unknown topic has to be reported before its messages time out.
         .set(
             "topic.metadata.propagation.max.ms",
-            (timeout_ms / 3).min(3000).to_string(),
+            (timeout_ms / 3).min(PROPAGATION_MS_MAX).to_string(),
         )
         .set("linger.ms", "2")
         .set("queue.buffering.max.kbytes", "65536")

@@ -1,0 +1,186 @@
+//! Servers of Apache Kafka in KRaft mode. The first one is also the controller.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use clients::Daemon;
+use harness::{Message, free_address, wait_for};
+use rdkafka::ClientConfig;
+use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication};
+use rdkafka::client::DefaultClientContext;
+use tempfile::TempDir;
+use test_tools::tool;
+
+use super::{PARTITIONS, read, run};
+use crate::common::LIMIT;
+use crate::story::{PASSWORD, Target};
+
+const JAVA_OPTIONS: [&str; 3] = ["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
+const CLUSTER_ID: &str = "ZmxvdGlsbGEta2Fma2EtMQ";
+
+pub(super) struct ApacheKafka {
+    servers: Vec<Server>,
+    files: TempDir,
+}
+
+struct Server {
+    plain: SocketAddr,
+    /// The listener with SASL and TLS.
+    secure: SocketAddr,
+    daemon: Option<Daemon>,
+}
+
+impl ApacheKafka {
+    /// Starts this many servers, with the topic `t`.
+    pub(super) async fn new(count: usize) -> Result<Self> {
+        let files = tempfile::tempdir()?;
+        write_certificate(files.path())?;
+        let controller = free_address()?;
+        let mut servers = Vec::new();
+        for id in 0..count {
+            servers.push(Server::format(files.path(), id, controller)?);
+        }
+        let mut kafka = Self { servers, files };
+        kafka.start().await?;
+        kafka.create_topic("t").await?;
+        Ok(kafka)
+    }
+
+    pub(super) fn keys_with(&self, more: &str) -> String {
+        let address = self.servers[0].plain;
+        format!("kind = 'kafka'\nfrom = ['data/#']\nservers = ['{address}']\n{more}\n")
+    }
+
+    pub(super) fn kill(&mut self, id: usize) {
+        self.servers[id].daemon = None;
+    }
+
+    pub(super) fn read(&self, topic: &str, format: &str) -> Result<Vec<u8>> {
+        read(&self.servers[0].plain.to_string(), topic, format)
+    }
+
+    /// The topic takes 20,000 bytes at once. All servers have a replica, and the last one leads.
+    pub(super) async fn create_topic(&self, name: &str) -> Result<()> {
+        let replicas: Vec<i32> = (0..self.servers.len() as i32).rev().collect();
+        let assignment = [replicas.as_slice(); PARTITIONS as usize];
+        let topic = NewTopic::new(name, PARTITIONS, TopicReplication::Variable(&assignment))
+            .set("max.message.bytes", "20000");
+        let admin = self.admin()?;
+        let results = admin.create_topics([&topic], &AdminOptions::new()).await?;
+        ensure!(results.iter().all(Result::is_ok), "{results:?}");
+        Ok(())
+    }
+
+    /// Replaces the settings of the topic `t` with this one.
+    pub(super) async fn configure(&self, key: &str, value: &str) -> Result<()> {
+        let change = AlterConfig::new(ResourceSpecifier::Topic("t")).set(key, value);
+        let admin = self.admin()?;
+        let results = admin.alter_configs([&change], &AdminOptions::new()).await?;
+        ensure!(results.iter().all(Result::is_ok), "{results:?}");
+        let daemon = self.servers[0].daemon.as_ref().context("not running")?;
+        daemon.logged(&format!("{key} -> {value}"), 1).await
+    }
+
+    fn admin(&self) -> Result<AdminClient<DefaultClientContext>> {
+        let address = self.servers[0].plain.to_string();
+        Ok(ClientConfig::new().set("bootstrap.servers", address).create()?)
+    }
+}
+
+impl Target for ApacheKafka {
+    /// The producer refuses the poison itself. A refusal by the server may change the order.
+    fn keys(&self, password_file: &Path) -> String {
+        let address = self.servers[0].secure;
+        let authority = self.files.path().join("cert.pem");
+        format!(
+            "kind = 'kafka'\nservers = ['{address}']\ntopic = 't'\nkey = '${{topic}}'\ntimeout = '6s'\n\
+             tls_ca = {authority:?}\nsasl = 'scram-sha-512'\nusername = 'flotilla'\n\
+             password_file = {password_file:?}\noptions = {{ 'message.max.bytes' = '15000' }}"
+        )
+    }
+
+    async fn stop(&mut self) -> Result<()> {
+        for server in &mut self.servers {
+            server.daemon = None;
+        }
+        Ok(())
+    }
+
+    async fn start(&mut self) -> Result<()> {
+        let folder = self.files.path();
+        for (id, server) in self.servers.iter_mut().enumerate() {
+            let mut command = java(folder, "kafka.Kafka");
+            command.arg(format!("{id}.properties"));
+            server.daemon = Some(Daemon::start(&mut command, &folder.join(format!("{id}.log")))?);
+        }
+        for daemon in self.servers.iter().filter_map(|server| server.daemon.as_ref()) {
+            let has_started = async || daemon.log().contains("Kafka Server started");
+            wait_for(has_started, 3 * LIMIT)
+                .await
+                .with_context(|| daemon.log())?;
+        }
+        Ok(())
+    }
+
+    fn poison(&self) -> (Message, &'static str) {
+        (Message::new("data/poison", [0; 30_000]), "too large")
+    }
+
+    async fn arrived(&mut self) -> Result<Vec<(String, String)>> {
+        let records = String::from_utf8(self.read("t", "%k %s\n")?)?;
+        let records = records.lines().filter_map(|line| line.split_once(' '));
+        Ok(records
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect())
+    }
+}
+
+impl Server {
+    /// Writes its settings and its empty storage.
+    fn format(folder: &Path, id: usize, controller: SocketAddr) -> Result<Self> {
+        let plain = free_address()?;
+        let secure = free_address()?;
+        let mut roles = "broker";
+        let mut listeners = format!("PLAINTEXT://{plain},SASL_SSL://{secure}");
+        if id == 0 {
+            roles = "broker,controller";
+            listeners += &format!(",CONTROLLER://{controller}");
+        }
+        let shared = include_str!("server.properties");
+        let settings = format!(
+            "{shared}node.id={id}\nprocess.roles={roles}\nlisteners={listeners}\n\
+             controller.quorum.voters=0@{controller}\nlog.dirs=data-{id}\nssl.keystore.location=store.pem\n"
+        );
+        let file = format!("{id}.properties");
+        std::fs::write(folder.join(&file), settings)?;
+        let user = format!("SCRAM-SHA-512=[name=flotilla,password={PASSWORD}]");
+        let mut storage = java(folder, "kafka.tools.StorageTool");
+        run(storage.args(["format", "-t", CLUSTER_ID, "-c", &file, "--add-scram", &user]))?;
+        Ok(Self {
+            plain,
+            secure,
+            daemon: None,
+        })
+    }
+}
+
+fn java(folder: &Path, class: &str) -> Command {
+    let mut java = Command::new(tool("javac").with_file_name("java"));
+    java.current_dir(folder).args(JAVA_OPTIONS);
+    java.arg("-cp").arg(tool("apache-kafka").join("*")).arg(class);
+    java
+}
+
+/// Writes `cert.pem` for clients, and `store.pem` for servers.
+fn write_certificate(folder: &Path) -> Result<()> {
+    let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=kafka -addext subjectAltName=IP:127.0.0.1 \
+                   -keyout key.pem -out cert.pem";
+    run(Command::new(tool("openssl"))
+        .args(request.split(' '))
+        .current_dir(folder))?;
+    let key = std::fs::read_to_string(folder.join("key.pem"))?;
+    let certificate = std::fs::read_to_string(folder.join("cert.pem"))?;
+    Ok(std::fs::write(folder.join("store.pem"), key + &certificate)?)
+}
