@@ -2,27 +2,43 @@
 
 use std::sync::Arc;
 
+use config::OrderBy;
 use tokio::time::Instant;
 
-use crate::failure::{Kind, Outcome};
+use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
-use crate::window::LAST_ATTEMPTS;
+
+/// Messages with the same order key reach the target in order.
+pub(crate) fn order_key(message: &Message, order_by: OrderBy) -> u32 {
+    match order_by {
+        OrderBy::Publisher => message.record.publisher_key,
+        OrderBy::Topic => message.record.topic_key,
+    }
+}
 
 /// Messages in the order of their offsets.
 pub(crate) struct Batch {
     pub(crate) messages: Vec<Arc<Message>>,
-    pub(crate) purpose: Purpose,
+    pub(crate) track: Track,
+    /// It has a failing message and the next ones of its key. They are sent one by one until one
+    /// passes. Those before it then become dead letters, which keeps the order.
+    pub(crate) overtakes: bool,
+    /// The target's last success before this batch, if the breaker was closed.
+    pub(crate) worked_at: Option<Instant>,
 }
 
+/// The messages that may share a batch.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Purpose {
-    /// None of the messages has failed on its own.
-    First,
-    /// One failed message.
+pub(crate) enum Track {
+    /// Messages that have failed.
     Retry,
-    /// A message that has failed long enough, and the next ones of its publisher. They are sent one
-    /// by one until one passes. Those before it then become dead letters, which keeps the order.
-    LastChance,
+    /// Messages whose order key has just had a dead letter.
+    Apart,
+    Main,
+}
+
+impl Track {
+    pub(crate) const ALL: [Self; 3] = [Self::Retry, Self::Apart, Self::Main];
 }
 
 /// A batch that was sent.
@@ -34,7 +50,7 @@ pub(crate) struct Attempt {
 }
 
 impl Batch {
-    /// Passes the messages to `send`, as their purpose requires.
+    /// Passes the messages to `send`, together or one by one.
     pub(crate) async fn send_with<'a, F>(
         &'a self,
         mut send: impl FnMut(&'a [Arc<Message>]) -> F,
@@ -42,22 +58,14 @@ impl Batch {
     where
         F: Future<Output = Vec<Outcome>>,
     {
-        if self.purpose != Purpose::LastChance {
+        if !self.overtakes {
             return send(&self.messages).await;
         }
-        let kind_of = |outcome: &Outcome| outcome.failure().map(|failure| failure.kind);
         let mut outcomes = vec![Outcome::Untried; self.messages.len()];
         for (message, outcome) in self.messages.chunks(1).zip(&mut outcomes) {
-            for _ in 0..LAST_ATTEMPTS {
-                *outcome = send(message).await.pop().unwrap_or(Outcome::Untried);
-                if !matches!(kind_of(outcome), Some(Kind::Doubtful | Kind::Unclear)) {
-                    break;
-                }
-            }
-            if !matches!(
-                kind_of(outcome),
-                Some(Kind::Doubtful | Kind::Unclear | Kind::Refused | Kind::Rejected)
-            ) {
+            *outcome = send(message).await.pop().unwrap_or(Outcome::Untried);
+            let kind = outcome.failure().map(|failure| failure.kind);
+            if !kind.is_some_and(|kind| kind.is_ambiguous() || kind == Kind::Rejected) {
                 break;
             }
         }
@@ -66,6 +74,14 @@ impl Batch {
 }
 
 impl Attempt {
+    pub(crate) fn results(&self) -> impl Iterator<Item = (&Arc<Message>, &Outcome)> {
+        self.batch.messages.iter().zip(&self.outcomes)
+    }
+
+    pub(crate) fn failures(&self) -> impl Iterator<Item = &Arc<Failure>> {
+        self.outcomes.iter().filter_map(Outcome::failure)
+    }
+
     /// Whether the target has taken any of its messages.
     pub(crate) fn has_passed(&self) -> bool {
         self.outcomes.iter().any(Outcome::is_done)

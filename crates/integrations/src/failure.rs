@@ -19,30 +19,37 @@ pub enum Outcome {
     Failed(Arc<Failure>),
 }
 
-/// The cause of a failure, as far as the target's answer tells it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The cause of a failure, as far as the target's answer tells it. Later ones are graver.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
-    /// The target is away.
-    Retry,
-    /// The target throttles, or has not answered in time. That never makes a dead letter.
-    Busy,
-    /// Credentials, address, table or topic are wrong.
-    Blocked,
-    /// The target wants no further messages. The integration pauses.
-    Gone,
-    /// This message is at fault.
-    Rejected,
     /// One of the messages with this failure is at fault, or their size together.
     Split,
+    /// The target has failed, or the connection has ended. The message may be the cause.
+    Unclear,
+    /// This message is at fault.
+    Rejected,
     /// The target has checked this message and refused it, but may refuse all.
     Refused,
     /// Either this message or the configuration is at fault.
     Doubtful,
-    /// The target has failed, or the connection has ended. The message may be the cause.
-    Unclear,
+    /// The target wants fewer requests, so batches keep their size.
+    Throttled,
+    /// The target has not answered in time, or has no room. A smaller batch may pass.
+    Busy,
+    /// The target is away.
+    Retry,
+    /// Credentials, address, table or topic are wrong.
+    Blocked,
+    /// The target wants no further messages. The integration pauses.
+    Gone,
 }
 
 impl Kind {
+    /// Whether only the results of other messages can tell if this one is at fault.
+    pub(crate) fn is_ambiguous(self) -> bool {
+        matches!(self, Self::Unclear | Self::Refused | Self::Doubtful)
+    }
+
     /// Whether it holds for all messages.
     pub(crate) fn is_of_target(self) -> bool {
         matches!(self, Self::Retry | Self::Blocked | Self::Gone)

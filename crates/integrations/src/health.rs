@@ -63,7 +63,7 @@ impl Health {
         self.counters.failures.increment(1);
         let mut inner = self.inner.lock();
         inner.unwell.insert(source, Some(Arc::clone(failure)));
-        // Another node would get the same answer, and would begin with further dead letters.
+        // Another node would get the same answer.
         match (source, failure.kind) {
             (_, Kind::Rejected | Kind::Refused) => inner.failing_since = None,
             (Source::Subscriptions, _) => {}
@@ -125,7 +125,9 @@ impl Health {
     pub(crate) fn state(&self) -> IntegrationState {
         let state = |failure: &Option<Arc<Failure>>| match failure.as_ref().map(|failure| failure.kind) {
             None => (0, IntegrationState::Starting),
-            Some(Kind::Retry | Kind::Busy | Kind::Unclear | Kind::Split) => (1, IntegrationState::Retrying),
+            Some(Kind::Retry | Kind::Busy | Kind::Throttled | Kind::Unclear | Kind::Split) => {
+                (1, IntegrationState::Retrying)
+            }
             Some(_) => (2, IntegrationState::Blocked),
         };
         let worst = self.inner.lock().unwell.values().map(state).max();

@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use cluster::{Clock, SystemClock};
-use config::Integration;
+use config::{Integration, OrderBy};
+use foldhash::HashMap;
 use futures_util::future::{BoxFuture, join_all};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, RETRY_AFTER};
@@ -21,6 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::attempt::order_key;
 use crate::definition::{Mistake, Open};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
@@ -41,12 +43,14 @@ const CHAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) fn prepare(entry: &Integration) -> Result<(String, Open), Mistake> {
     let endpoint = Arc::new(Endpoint::of(entry)?);
-    let open = move || Box::new(Http::new(Arc::clone(&endpoint))) as Box<dyn Target>;
+    let order_by = entry.order_by;
+    let open = move || Box::new(Http::new(Arc::clone(&endpoint), order_by)) as Box<dyn Target>;
     Ok((without_secrets(&entry.url), Box::new(open)))
 }
 
 struct Http {
     endpoint: Arc<Endpoint>,
+    order_by: OrderBy,
     client: HttpClient,
     token: TokenCache,
     abandoned: CancellationToken,
@@ -61,6 +65,14 @@ struct Request {
     body: Vec<u8>,
 }
 
+/// Requests that are sent one after the other.
+#[derive(Default)]
+struct Chain {
+    requests: Vec<Request>,
+    /// The last request of each order key, unless that is the first of the chain.
+    last_of: HashMap<u32, usize>,
+}
+
 impl Target for Http {
     fn batch_max(&self) -> usize {
         match self.endpoint.content.batch_max {
@@ -69,17 +81,17 @@ impl Target for Http {
         }
     }
 
-    /// The requests of one publisher follow each other. Batches mix publishers, so all of them do.
+    /// The requests of one order key follow each other. Batches mix keys, so all of them do.
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>> {
         Box::pin(async move {
             let mut outcomes = vec![Outcome::Untried; batch.len()];
-            let mut chains: BTreeMap<&str, Vec<Request>> = BTreeMap::new();
+            let mut chains: BTreeMap<u32, Chain> = BTreeMap::new();
             let mut bytes = 0;
             for (place, message) in batch.iter().enumerate() {
                 let key = if self.endpoint.content.batch_max == 1 {
-                    &message.publication.publisher
+                    order_key(message, self.order_by)
                 } else {
-                    ""
+                    0
                 };
                 match self.add(chains.entry(key).or_default(), place, message) {
                     Ok(size) => bytes += size,
@@ -92,7 +104,7 @@ impl Target for Http {
             let is_failing = AtomicBool::new(false);
             let sent = chains
                 .into_values()
-                .map(|chain| self.send_chain(chain, batch, &is_failing));
+                .map(|chain| self.send_chain(chain.requests, batch, &is_failing));
             for (places, outcome) in join_all(sent).await.into_iter().flatten() {
                 for place in places {
                     outcomes[place] = outcome.clone();
@@ -116,38 +128,46 @@ impl Target for Http {
 }
 
 impl Http {
-    fn new(endpoint: Arc<Endpoint>) -> Self {
+    fn new(endpoint: Arc<Endpoint>, order_by: OrderBy) -> Self {
         Self {
             requests: Semaphore::new(endpoint.requests_max),
             client: HttpClient::new(&endpoint.tls, endpoint.timeout),
             token: TokenCache::default(),
             abandoned: CancellationToken::new(),
             endpoint,
+            order_by,
             clock: SystemClock::default(),
         }
     }
 
-    /// Adds a message to the last request of a chain if it fits there, or else as a new one.
-    /// Returns its size.
-    fn add(&self, chain: &mut Vec<Request>, place: usize, message: &Message) -> Result<usize, String> {
+    /// Adds a message to the first request that has its URL and headers, has room, and keeps its
+    /// order. Returns its size.
+    fn add(&self, chain: &mut Chain, place: usize, message: &Message) -> Result<usize, String> {
         let head = self.endpoint.head(message)?;
         let body = self.endpoint.content.part(message)?;
         let size = body.len();
         let batch_max = self.endpoint.content.batch_max;
-        let fits = |last: &&mut Request| {
-            last.places.len() < batch_max && last.body.len() < BATCH_BYTES && last.head == head
+        let key = order_key(message, self.order_by);
+        let earliest = chain.last_of.get(&key).copied().unwrap_or(0);
+        let end = chain.requests.len();
+        let fits = |index: &usize| {
+            let request = &chain.requests[*index];
+            request.places.len() < batch_max && request.body.len() < BATCH_BYTES && request.head == head
         };
-        match chain.last_mut().filter(fits) {
-            Some(last) => {
-                last.places.push(place);
-
-                last.body.extend(body);
+        let index = (earliest..end).find(fits).unwrap_or(end);
+        match chain.requests.get_mut(index) {
+            Some(request) => {
+                request.places.push(place);
+                request.body.extend(body);
             }
-            None => chain.push(Request {
+            None => chain.requests.push(Request {
                 head,
                 places: vec![place],
                 body,
             }),
+        }
+        if index > earliest {
+            chain.last_of.insert(key, index);
         }
         Ok(size)
     }
@@ -181,7 +201,7 @@ impl Http {
             let result = result.map_err(|failure| failure.shared_by(places.len()));
             let kind = result.as_ref().err().map(|failure| failure.kind);
             results.push((places, result.into()));
-            if kind.is_some_and(|kind| kind.is_of_target() || kind == Kind::Busy) {
+            if kind.is_some_and(|kind| kind.is_of_target() || matches!(kind, Kind::Busy | Kind::Throttled)) {
                 is_failing.store(true, Relaxed);
             }
             if kind.is_some_and(|kind| kind != Kind::Rejected) || began.elapsed() >= CHAIN_TIME_MAX {
@@ -220,10 +240,35 @@ impl Http {
         let retry_after = retry_after.and_then(|text| status::retry_after(text, self.clock.wall_ms()));
         // Some services throttle with 403 or 500.
         let is_throttled = retry_after.is_some() && matches!(kind, Kind::Doubtful | Kind::Unclear);
-        let kind = if is_throttled { Kind::Busy } else { kind };
+        let kind = if is_throttled { Kind::Throttled } else { kind };
         Err(Failure {
             retry_after,
             ..Failure::new(kind, status::describe(parts.status, &answer))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::entry;
+
+    #[tokio::test]
+    async fn a_batch_is_gathered_by_url_within_the_order() {
+        let entry = entry("kind = 'http'\nurl = 'http://127.0.0.1:1/${topic}'\nbatch_max = 10");
+        let messages = [("a", "x"), ("b", "y"), ("c", "x"), ("b", "x"), ("a", "y")];
+        for (order_by, expected) in [
+            (OrderBy::Publisher, vec![vec![0, 2], vec![1, 4], vec![3]]),
+            (OrderBy::Topic, vec![vec![0, 2, 3], vec![1, 4]]),
+        ] {
+            let http = Http::new(Arc::new(Endpoint::of(&entry).unwrap()), order_by);
+            let mut chain = Chain::default();
+            for (place, (client, topic)) in messages.into_iter().enumerate() {
+                let message = Message::example(place as u64, client, topic, b"1");
+                http.add(&mut chain, place, &message).unwrap();
+            }
+            let places = chain.requests.into_iter().map(|request| request.places);
+            assert_eq!(Vec::from_iter(places), expected);
+        }
     }
 }

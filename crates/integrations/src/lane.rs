@@ -11,13 +11,13 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::attempt::{Attempt, Purpose};
+use crate::attempt::{Attempt, Track};
 use crate::failure::Kind;
 use crate::health::Source;
 use crate::message::{Message, Origin};
-use crate::pace::{Backoff, UNTRIED_DELAY};
+use crate::pace::UNTRIED_DELAY;
 use crate::run::Run;
-use crate::window::{Settled, Window};
+use crate::window::{Failures, Retry, Window};
 
 /// Time that a stopping lane gives its last commit.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,13 +49,13 @@ struct Lane<'a> {
     letter_bytes: usize,
     window: Window,
     attempts: FuturesUnordered<BoxFuture<'a, Attempt>>,
-    /// One of the attempts is not a retry.
-    has_open_batch: bool,
     /// Ends with the offset of the first failing message, if that has left the backlog.
     skip_check: Option<BoxFuture<'a, Option<u64>>>,
-    backoff: Backoff,
+    /// Attempts since the last one that finished a message.
+    fruitless_attempts: u32,
+    makes_room_at: Instant,
     next_batch_at: Instant,
-    /// The target is away. Further messages would only take memory.
+    /// The target is not connected. Further messages would only take memory.
     is_stalled: bool,
 }
 
@@ -72,7 +72,7 @@ enum Event {
 pub(crate) async fn run(run: &Run, place: usize) {
     let cluster = run.context.operator.cluster();
     let origin = Origin::new(&cluster.cluster_id(), run.stream.id, place);
-
+    let failures = run.history.failures.lock().remove(&place).unwrap_or_default();
     let mut lane = Lane {
         run,
         place,
@@ -88,21 +88,19 @@ pub(crate) async fn run(run: &Run, place: usize) {
         },
         commit_at: Instant::now(),
         letter_bytes: 0,
-        window: Window::new(run.definition.has_one_order),
+        window: Window::new(run.definition.order_by, run.definition.has_one_order, failures),
         attempts: FuturesUnordered::new(),
-        has_open_batch: false,
         skip_check: None,
-        backoff: Backoff::default(),
+        fruitless_attempts: 0,
+        makes_room_at: Instant::now(),
         next_batch_at: Instant::now(),
         is_stalled: false,
     };
-    lane.window
-        .inherit(run.history.failures.lock().remove(&place).unwrap_or_default());
     while lane.step().await {}
     run.history
         .failures
         .lock()
-        .insert(place, lane.window.take_failures(Instant::now()));
+        .insert(place, std::mem::take(&mut lane.window.failures));
     lane.attempts.clear();
     let last = lane.next_request(0);
     // Otherwise the partition notices the silence.
@@ -124,7 +122,7 @@ impl Lane<'_> {
             return false;
         }
         let now = Instant::now();
-        if !is_stopping && self.run.pace.resumes_at() <= now {
+        if !is_stopping && self.resumes_at() <= now {
             self.send(now);
         }
         self.return_parked(now);
@@ -157,15 +155,31 @@ impl Lane<'_> {
 
     /// The time at which it may have something to send without an event.
     fn next_due(&self, now: Instant) -> Option<Instant> {
-        if self.window.has_failures() {
-            return Some(now + RETRY_INTERVAL);
-        }
-        let due = self.next_batch_at.max(self.run.pace.resumes_at());
-        (due > now && !self.window.is_empty()).then_some(due)
+        let tick = self.window.is_troubled().then_some(now + RETRY_INTERVAL);
+        let ready_at = self.window.ready_at();
+        [tick, ready_at, Some(self.resumes_at())]
+            .into_iter()
+            .flatten()
+            .filter(|due| *due > now)
+            .min()
+    }
+
+    /// The time from which it may send. After a pause for all, the lane that has failed most often
+    /// goes first. Otherwise the same lanes would always use up the target's quota.
+    fn resumes_at(&self) -> Instant {
+        let Some(pause_end) = self.run.history.breaker.lock().resumes_at else {
+            return self.next_batch_at;
+        };
+        self.next_batch_at
+            .max(pause_end + RETRY_INTERVAL / self.fruitless_attempts.saturating_add(1))
     }
 
     /// Ends the loans of parked messages whose turn has come. The partition lends them again first.
     fn return_parked(&mut self, now: Instant) {
+        if !self.window.is_troubled() || now < self.makes_room_at {
+            return;
+        }
+        self.makes_room_at = now + RETRY_INTERVAL;
         let returned = self.window.make_room(now);
         if !returned.is_empty() {
             for offset in returned.ranges().flatten() {
@@ -178,7 +192,7 @@ impl Lane<'_> {
 
     /// The number of messages to ask the partition for.
     fn credit(&self) -> u32 {
-        let is_held_up = self.is_stalled && !self.window.is_empty();
+        let is_held_up = self.is_stalled && self.window.ready_at().is_some();
         if is_held_up || self.letter_bytes >= LETTER_BYTES_MAX {
             return 0;
         }
@@ -200,16 +214,22 @@ impl Lane<'_> {
     }
 
     fn take(&mut self, answer: Lent) {
+        let definition = &self.run.definition;
         if answer.is_rewound {
-            self.window = Window::new(self.run.definition.has_one_order);
+            self.window = Window::new(definition.order_by, definition.has_one_order, Failures::new());
             self.attempts.clear();
-            self.has_open_batch = false;
             self.skip_check = None;
             self.report_retried();
         }
+        let now = Instant::now();
+        let now_ms = self.run.context.operator.now_ms();
         for lent in answer.page.records {
             match Message::new(self.origin, lent.offset, lent.record.unwrap_or_default()) {
-                Ok(message) if self.run.definition.selects(&message) => self.window.add(message),
+                Ok(message) if definition.selects(&message) => {
+                    let age = Duration::from_millis(now_ms.saturating_sub(message.record.stored_at_ms));
+                    self.window
+                        .add(message, now + definition.batch_wait.saturating_sub(age));
+                }
                 Ok(_) => {
                     self.run.context.health.counters.filtered.increment(1);
                     self.partition.finish(lent.offset);
@@ -217,71 +237,77 @@ impl Lane<'_> {
                 Err(record) => self.dead_letter(lent.offset, record, 1, "the stored message is damaged"),
             }
         }
-        if self.window.is_empty() {
+        if self.window.ready_at().is_none() {
             self.run.context.health.pass(Source::Lane(self.place));
         }
     }
 
-    /// Begins the retries and the batch that are due.
+    /// Begins the batches that are due.
     fn send(&mut self, now: Instant) {
         let run = self.run;
-        let is_batch_due = !self.has_open_batch && self.next_batch_at <= now;
-        if !is_batch_due && !self.window.has_failures() {
-            return;
-        }
-        let expired = self.window.expire(run.context.operator.now_ms());
-        if !expired.expired.is_empty() {
-            self.finish(&expired);
-        }
-        loop {
-            let open = self.attempts.len() - usize::from(self.has_open_batch);
-            let Some(retry) = self.window.next_retry(open, now, &run.history.evidence.lock()) else {
-                break;
-            };
-            self.attempts.push(Box::pin(run.attempt(retry)));
-        }
-        if is_batch_due {
-            let batch = self.window.next_batch(run.batch_max(), now);
-            self.has_open_batch = batch.is_some();
-            self.is_stalled &= batch.is_some();
-            if let Some(batch) = batch {
+        let count_max = run.batch_max();
+        for track in Track::ALL {
+            if !self
+                .window
+                .may_send(track, count_max, now, &run.history.breaker.lock())
+            {
+                continue;
+            }
+            self.expire();
+            let breaker = run.history.breaker.lock();
+            if let Some(batch) = self.window.next_batch(track, count_max, now, &breaker) {
                 self.attempts.push(Box::pin(run.attempt(batch)));
             }
         }
     }
 
+    fn expire(&mut self) {
+        let now_ms = self.run.context.operator.now_ms();
+        for offset in self.window.remove(|message| message.has_expired(now_ms)) {
+            self.partition.expire(offset);
+        }
+    }
+
     fn settle(&mut self, attempt: &Attempt) {
-        let settled = self.window.settle(attempt, &mut self.run.history.evidence.lock());
-        self.finish(&settled);
+        let settled = self.window.settle(attempt, &mut self.run.history.breaker.lock());
         let health = &self.run.context.health;
-        let source = Source::Lane(self.place);
-        let has_advanced = attempt.has_passed() || !settled.rejected.is_empty();
+        for offset in &settled.delivered {
+            self.partition.finish(*offset);
+        }
+        health
+            .counters
+            .delivered
+            .increment(settled.delivered.len() as u64);
+        for letter in &settled.dead_letters {
+            let record = letter.message.record.clone();
+            self.dead_letter(
+                letter.message.offset,
+                record,
+                letter.attempts,
+                &letter.failure.text,
+            );
+        }
+        self.report_retried();
+
+        let has_advanced = attempt.has_passed() || !settled.dead_letters.is_empty();
+        self.fruitless_attempts = self.fruitless_attempts.saturating_add(1);
         if has_advanced {
-            self.backoff = Backoff::default();
-            self.next_batch_at = attempt.ended;
+            self.fruitless_attempts = 0;
             health.progress();
         }
+        let source = Source::Lane(self.place);
         match &settled.failure {
-            Some(failure) if failure.kind != Kind::Split => health.fail(source, failure),
-            None if has_advanced && !self.window.has_failures() => health.pass(source),
-            _ => {}
-        }
-        if let Some(time) = settled.pause {
-            self.run.pace.pause(time, attempt.ended);
+            Some(failure) => health.fail(source, failure),
+            None if has_advanced && self.window.failures.is_empty() => health.pass(source),
+            None => {}
         }
         let kind = settled.failure.map(|failure| failure.kind);
         if kind == Some(Kind::Gone) {
             self.run.gone.notify_one();
         }
-        if attempt.batch.purpose == Purpose::First {
-            let delay = match kind {
-                Some(kind) if kind.is_of_target() || kind == Kind::Busy => self.backoff.next_delay(),
-                None if !has_advanced => UNTRIED_DELAY,
-                _ => Duration::ZERO,
-            };
-            self.has_open_batch = false;
-            self.is_stalled = !delay.is_zero();
-            self.next_batch_at = attempt.ended + delay;
+        self.is_stalled = !has_advanced && attempt.failures().next().is_none();
+        if self.is_stalled {
+            self.next_batch_at = attempt.ended + UNTRIED_DELAY;
         }
     }
 
@@ -289,9 +315,11 @@ impl Lane<'_> {
     fn report_retried(&mut self) {
         let run = self.run;
         let place = self.place;
-        let Some((message, retry)) = self.window.first_failure() else {
+        let may_be_at_fault = |retry: &&Retry| !retry.failure.kind.is_of_target();
+        let Some(retry) = self.window.failures.values().find(may_be_at_fault) else {
             return run.context.health.set_retried(place, None);
         };
+        let message = &retry.message;
         let offset = message.offset;
         let report = RetriedMessage {
             partition: place as u32,
@@ -315,31 +343,9 @@ impl Lane<'_> {
 
     fn end_skip_check(&mut self, skipped: Option<u64>) {
         self.skip_check = None;
-        let Some(offset) = skipped else {
-            return self.report_retried();
-        };
-        self.partition.release(offset);
-        let settled = self.window.forget(offset);
-        self.finish(&settled);
-    }
-
-    fn finish(&mut self, settled: &Settled) {
-        for offset in &settled.delivered {
-            self.partition.finish(*offset);
-        }
-        for offset in &settled.expired {
-            self.partition.expire(*offset);
-        }
-        let counters = &self.run.context.health.counters;
-        counters.delivered.increment(settled.delivered.len() as u64);
-        for rejection in &settled.rejected {
-            let message = &rejection.message;
-            self.dead_letter(
-                message.offset,
-                message.record.clone(),
-                rejection.attempts,
-                &rejection.failure.text,
-            );
+        // A message that is being sent stays until the next check.
+        for offset in self.window.remove(|message| Some(message.offset) == skipped) {
+            self.partition.release(offset);
         }
         self.report_retried();
     }

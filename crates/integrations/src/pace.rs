@@ -5,8 +5,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-const DELAY_MIN: Duration = Duration::from_millis(100);
-const DELAY_MAX: Duration = Duration::from_secs(10);
+pub(crate) const DELAY_MIN: Duration = Duration::from_millis(100);
+pub(crate) const DELAY_MAX: Duration = Duration::from_secs(10);
 /// Pause after a batch of which nothing was sent.
 pub(crate) const UNTRIED_DELAY: Duration = Duration::from_millis(10);
 /// The longest pause that a target can ask for.
@@ -25,14 +25,12 @@ impl Backoff {
     }
 }
 
-/// The limits that all lanes of an integration share.
+/// The rate limit that all lanes of an integration share.
 pub(crate) struct Pace {
     /// 0: no limit.
     per_second: u32,
     /// The time from which the next batch is within the rate.
     free_at: Mutex<Instant>,
-    /// The end of the pause that the target has asked for.
-    resumes_at: Mutex<Instant>,
 }
 
 impl Pace {
@@ -40,7 +38,6 @@ impl Pace {
         Self {
             per_second,
             free_at: Mutex::new(now),
-            resumes_at: Mutex::new(now),
         }
     }
 
@@ -62,15 +59,6 @@ impl Pace {
         let at = now.max(*free_at);
         *free_at = at + Duration::from_nanos((count as u64 * 1_000_000_000).div_ceil(steady.into()));
         at
-    }
-
-    pub(crate) fn pause(&self, time: Duration, now: Instant) {
-        let mut resumes_at = self.resumes_at.lock();
-        *resumes_at = (now + time.min(RETRY_AFTER_MAX)).max(*resumes_at);
-    }
-
-    pub(crate) fn resumes_at(&self) -> Instant {
-        *self.resumes_at.lock()
     }
 }
 

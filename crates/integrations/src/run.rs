@@ -22,7 +22,7 @@ use crate::message::Message;
 use crate::metrics::Counters;
 use crate::pace::Pace;
 use crate::target::{Context, Target};
-use crate::window::{Evidence, Failures};
+use crate::window::{Breaker, Failures};
 
 /// Time that a stopping run gives its open batches in any case.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The results that outlast a reload.
 #[derive(Default)]
 pub(crate) struct History {
-    pub(crate) evidence: Mutex<Evidence>,
+    pub(crate) breaker: Mutex<Breaker>,
     /// The failed messages of each lane that has ended.
     pub(crate) failures: Mutex<BTreeMap<usize, Failures>>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Run {
     pub(crate) definition: Arc<Definition>,
     pub(crate) stream: Arc<Stream>,
     pub(crate) context: Context,
-    pub(crate) pace: Pace,
+    pace: Pace,
     pub(crate) history: Arc<History>,
     /// No further batch begins. The open ones get the target's time limit.
     pub(crate) stop: CancellationToken,
@@ -65,6 +65,8 @@ impl Run {
             Counters::new(&definition.name),
             stream.shards.len(),
         );
+        // A reload may have changed the target that has asked for a pause.
+        history.breaker.lock().resumes_at = None;
         let hurry = CancellationToken::new();
         Self {
             definition: Arc::clone(definition),
@@ -100,7 +102,7 @@ impl Run {
     async fn follow_stop(&self) {
         self.stop.run_until_cancelled(self.pause_when_gone()).await;
         self.target.stop_sending();
-        let passed_at = self.history.evidence.lock().passed_at;
+        let passed_at = self.history.breaker.lock().passed_at;
         // A reload that mends a failing integration should not wait for its time limit.
         if passed_at.is_some_and(|at| at.elapsed() < self.definition.timeout)
             || matches!(

@@ -1,352 +1,239 @@
 //! The unfinished messages of one partition, and which of them are sent next.
 //!
-//! A failing message holds up the later ones of its publisher, and is retried beside the batches of
-//! the others.
+//! A message waits for the earlier ones with its order key. Each [`Track`] has one open batch at
+//! most, so failing messages are sent beside the others.
 
+mod breaker;
 mod parking;
-mod retry;
 mod settling;
 #[cfg(test)]
 mod tests;
-mod verdict;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::Offsets;
-use foldhash::HashSet;
+use config::OrderBy;
+use foldhash::{HashMap, HashSet};
 use tokio::time::Instant;
 
-use crate::attempt::{Attempt, Batch, Purpose};
+use crate::attempt::{Batch, Track, order_key};
 use crate::failure::Kind;
 use crate::message::Message;
+pub(crate) use breaker::Breaker;
 use parking::Parking;
-use retry::{Brake, Retry};
-pub(crate) use retry::{Evidence, LAST_ATTEMPTS};
-pub(crate) use settling::Settled;
-use verdict::Verdicts;
+pub(crate) use settling::Retry;
+use settling::Suspect;
 
-/// Messages and bytes from which a window takes no further ones. Stuck messages are not counted.
-const MESSAGES_MAX: usize = 4096;
-const BYTES_MAX: usize = 1 << 20;
-/// The same limits for stuck messages: lasting failures, and the messages that wait behind them.
-const STUCK_MESSAGES_MAX: usize = 4 * MESSAGES_MAX;
-const STUCK_BYTES_MAX: usize = 16 << 20;
-/// A last chance includes so many untried messages for each failed one. So a run of bad messages
-/// takes few rounds.
-const SUCCESSORS_PER_FAILURE: usize = 4;
-/// Most successors in a last chance, and most of them if the failure may well be an outage. They
-/// all become dead letters if the target recovers just then.
-const SUCCESSORS_MAX: usize = 1000;
-const SUCCESSORS_IN_DOUBT_MAX: usize = 128;
-/// Longest time for which a failure holds up all messages of a window with one order.
-const SHORT_FAILURE: Duration = Duration::from_secs(3);
+/// Time for which a success speaks for the target, and a failure against an order key.
+const MEMORY: Duration = Duration::from_secs(60);
+/// Later messages may overtake one with an ambiguous failure after so many attempts, if nothing has
+/// passed for so long.
+const OVERTAKEN_AFTER: u32 = 6;
+const STANDSTILL: Duration = Duration::from_secs(5);
+/// Most failed messages in a probe.
+const PROBES_MAX: usize = 8;
 
-/// The failed messages of a window by their offsets, for the window that follows it after a reload.
-pub(crate) type Failures = BTreeMap<u64, Box<Retry>>;
-
-enum State {
-    Waiting,
-    Failed(Box<Retry>),
-    /// The target has confirmed it. It stays if it was already on the wire when an earlier message
-    /// in its order failed. Should that one pass, this one is sent again.
-    Passed,
-    /// The target has confirmed it in a retry.
-    Recovered,
-    /// It leaves without a delivery.
-    Ended,
-}
+/// Failed messages by offset. They outlast a reload, which would otherwise restart their counts.
+pub(crate) type Failures = BTreeMap<u64, Retry>;
 
 struct Entry {
     message: Arc<Message>,
-    state: State,
+    key: u32,
+    /// The topic of a bridge's retained message, whose order it keeps too.
+    second_key: Option<u32>,
+    /// The end of its wait for a full batch.
+    ready_at: Instant,
     /// It is part of an attempt that has not ended.
     is_open: bool,
-    /// It also keeps the order of its topic.
-    follows_topic: bool,
 }
 
-/// The publishers and topics of some messages.
+/// The order keys of messages that later ones have to wait for.
 #[derive(Default)]
-struct OrderKeys(HashSet<u32>);
+struct Held(HashSet<u32>);
 
-#[derive(Clone, Copy, Default)]
-struct Size {
-    messages: usize,
-    bytes: usize,
+/// The state of a track.
+#[derive(Default)]
+struct Sender {
+    is_open: bool,
+    /// Most messages in a batch, after a failure that their number may have caused.
+    limit: Option<usize>,
+    /// The end of its last attempt, if that has failed.
+    failed_at: Option<Instant>,
 }
 
-#[derive(Default)]
 pub(crate) struct Window {
+    order_by: OrderBy,
+    /// All messages keep their order through a reconnect.
+    has_one_order: bool,
     /// Sorted by offset.
     entries: VecDeque<Entry>,
     bytes: usize,
-    stuck: Size,
-    /// Most messages in the next batch. Failures lower it, and successes raise it.
-    limit: usize,
-    /// All messages keep their order through short failures, and retained ones always keep that of
-    /// their topic.
-    has_one_order: bool,
-    has_failures: bool,
-    brake: Brake,
-    parking: Parking,
-    verdicts: Verdicts,
+    pub(crate) failures: Failures,
     inherited: Failures,
+    suspects: HashMap<u32, Suspect>,
+    senders: [Sender; Track::ALL.len()],
+    parking: Parking,
 }
 
 impl Window {
-    pub(crate) fn new(has_one_order: bool) -> Self {
+    pub(crate) fn new(order_by: OrderBy, has_one_order: bool, inherited: Failures) -> Self {
         Self {
-            limit: MESSAGES_MAX,
+            order_by,
             has_one_order,
-            ..Self::default()
+            entries: VecDeque::new(),
+            bytes: 0,
+            failures: Failures::new(),
+            inherited,
+            suspects: HashMap::default(),
+            senders: Default::default(),
+            parking: Parking::default(),
         }
     }
 
-    /// Continues the retries of these messages when they are added, so that frequent reloads do not
-    /// keep one from being given up.
-    pub(crate) fn inherit(&mut self, failures: Failures) {
-        self.inherited = failures;
+    /// The time at which the first message stops waiting for a full batch. `None`: there is none.
+    pub(crate) fn ready_at(&self) -> Option<Instant> {
+        self.entries.front().map(|entry| entry.ready_at)
     }
 
-    pub(crate) fn take_failures(&mut self, now: Instant) -> Failures {
-        let mut failures = Failures::new();
-        for entry in self.entries.drain(..) {
-            if let State::Failed(mut retry) = entry.state {
-                // The reload may be the repair.
-                retry.due = now;
-                failures.insert(entry.message.offset, retry);
-            }
-        }
-        failures
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
-    /// Whether a message is being retried.
-    pub(crate) fn has_failures(&self) -> bool {
-        self.has_failures
-    }
-
-    /// The number of further messages that it takes.
-    pub(crate) fn room(&self) -> usize {
-        // Even the largest failing message and its successor leave room for others.
-        let is_jammed = self.stuck.messages >= STUCK_MESSAGES_MAX
-            || self.stuck.bytes >= STUCK_BYTES_MAX && self.stuck.messages > 2;
-        let moving = Size {
-            messages: self.entries.len().saturating_sub(self.stuck.messages),
-            bytes: self.bytes.saturating_sub(self.stuck.bytes),
-        };
-        if is_jammed || moving.fills_window() || self.parking.is_full() {
-            return 0;
-        }
-        MESSAGES_MAX - moving.messages
-    }
-
-    pub(crate) fn add(&mut self, message: Message) {
+    pub(crate) fn add(&mut self, message: Message, ready_at: Instant) {
+        let offset = message.offset;
+        let follows_topic = self.has_one_order && message.publication.retain;
         let entry = Entry {
-            follows_topic: self.has_one_order && message.publication.retain,
-            state: self
-                .inherited
-                .remove(&message.offset)
-                .map_or(State::Waiting, State::Failed),
+            key: order_key(&message, self.order_by),
+            second_key: follows_topic.then_some(message.record.topic_key),
             message: Arc::new(message),
+            ready_at,
             is_open: false,
         };
-        if let Err(place) = self.place_of(entry.message.offset)
+        if let Err(place) = self
+            .entries
+            .binary_search_by_key(&offset, |entry| entry.message.offset)
             && !self.parking.takes(&entry)
         {
+            if let Some(mut retry) = self.inherited.remove(&offset) {
+                // The reload may be the repair.
+                retry.due = ready_at;
+                self.failures.insert(offset, retry);
+            }
             self.bytes += entry.message.size();
-            self.has_failures |= entry.retry().is_some();
             self.entries.insert(place, entry);
         }
     }
 
-    fn place_of(&self, offset: u64) -> Result<usize, usize> {
-        self.entries
-            .binary_search_by_key(&offset, |entry| entry.message.offset)
-    }
-
-    /// Parks stuck messages. Returns the parked ones that have to be added again, before any other.
-    pub(crate) fn make_room(&mut self, now: Instant) -> Offsets {
-        self.stuck = Size::default();
-        if self.has_failures {
-            self.stuck = self.parking.relieve(&mut self.entries, now);
-            self.bytes = self.entries.iter().map(|entry| entry.message.size()).sum();
-        }
-        self.parking.take_if_due(&self.entries)
-    }
-
-    /// The failing message with the lowest offset.
-    pub(crate) fn first_failure(&self) -> Option<(&Message, &Retry)> {
-        if !self.has_failures {
-            return None;
-        }
-        self.entries
-            .iter()
-            .find_map(|entry| Some((&*entry.message, entry.retry()?)))
-    }
-
-    /// Opens a batch of the messages that wait for no other.
-    pub(crate) fn next_batch(&mut self, count_max: usize, now: Instant) -> Option<Batch> {
-        let mut messages = Vec::new();
-        let mut held = OrderKeys::default();
-        let is_short = |retry: &Retry| {
-            retry.failure.kind == Kind::Unclear
-                && retry.attempts < LAST_ATTEMPTS
-                && now < retry.since + SHORT_FAILURE
+    /// Whether a track may have a batch. It takes no pass over the messages.
+    pub(crate) fn may_send(&self, track: Track, count_max: usize, now: Instant, breaker: &Breaker) -> bool {
+        let sender = &self.senders[track as usize];
+        let is_ready = self.entries.len() >= count_max || self.room() == 0 || self.ready_at() <= Some(now);
+        let has_work = match track {
+            Track::Main => is_ready,
+            Track::Apart => is_ready && !self.suspects.is_empty(),
+            Track::Retry => self.failures.values().any(|retry| retry.due <= now),
         };
-        for entry in &mut self.entries {
-            let is_next = !held.precede(entry);
-            let holds_all = self.has_one_order && is_next && entry.retry().is_some_and(is_short);
-            if holds_all || messages.len() == count_max.min(self.limit) {
-                break;
-            }
-            if is_next && !entry.is_open && matches!(entry.state, State::Waiting) {
-                messages.push(entry.open());
-            } else {
-                held.add(entry);
-            }
-        }
-        let purpose = Purpose::First;
-        (!messages.is_empty()).then_some(Batch { messages, purpose })
+        has_work && !sender.is_open && breaker.admits(sender.failed_at, now)
     }
 
-    /// Opens a retry that is due, beside so many open ones.
-    pub(crate) fn next_retry(&mut self, open: usize, now: Instant, evidence: &Evidence) -> Option<Batch> {
-        if !self.has_failures || open >= self.brake.retries_max(now, evidence) {
-            return None;
-        }
-        let place = self.longest_due(now)?;
-        let entry = &mut self.entries[place];
-        let mut messages = vec![entry.open_again(now, evidence)];
-        let retry = entry.retry()?;
-        let is_in_doubt =
-            retry.others_pass_since.is_none() && matches!(retry.failure.kind, Kind::Doubtful | Kind::Unclear);
-        let successors_max = if is_in_doubt {
-            SUCCESSORS_IN_DOUBT_MAX
-        } else {
-            SUCCESSORS_MAX
+    /// Opens the next batch of a track that may send.
+    pub(crate) fn next_batch(
+        &mut self,
+        track: Track,
+        count_max: usize,
+        now: Instant,
+        breaker: &Breaker,
+    ) -> Option<Batch> {
+        let count_max = count_max.min(self.senders[track as usize].limit.unwrap_or(count_max));
+        let (places, overtakes) = match track {
+            Track::Retry => self.next_retries(count_max, now, breaker)?,
+            _ => (self.next_untried(track, count_max, now)?, false),
         };
-        if !retry.is_exhausted(now, evidence) {
-            return Some(Batch {
-                messages,
-                purpose: Purpose::Retry,
-            });
-        }
-        if self.brake.permits_overtaking(now) {
-            for successor in self.successors(place).into_iter().take(successors_max) {
-                messages.push(self.entries[successor].open_again(now, evidence));
-            }
+        self.senders[track as usize].is_open = true;
+        let mut messages = Vec::with_capacity(places.len());
+        for place in places {
+            self.entries[place].is_open = true;
+            messages.push(Arc::clone(&self.entries[place].message));
         }
         Some(Batch {
             messages,
-            purpose: Purpose::LastChance,
+            track,
+            overtakes,
+            worked_at: breaker.worked_at(now),
         })
     }
 
-    /// The place of the failed message that waits for no other, and has been due longest.
-    fn longest_due(&self, now: Instant) -> Option<usize> {
-        let last = self
-            .entries
-            .iter()
-            .rposition(|entry| entry.retry().is_some_and(|retry| retry.due <= now) && !entry.is_open)?;
-        let mut earlier = OrderKeys::default();
-        let mut due = Vec::new();
-        for (place, entry) in self.entries.range(..=last).enumerate() {
-            if let Some(retry) = entry.retry()
-                && retry.due <= now
-                && !entry.is_open
-                && !earlier.precede(entry)
-            {
-                due.push((retry.due, place));
-            }
+    fn next_untried(&self, track: Track, count_max: usize, now: Instant) -> Option<Vec<usize>> {
+        // The failure may be that of a lost connection, whose messages have to go first.
+        let is_recent = |retry: &Retry| retry.failure.kind == Kind::Unclear && retry.attempts < 3;
+        if self.has_one_order && self.failures.values().next().is_some_and(is_recent) {
+            return None;
+        }
+        let places = self.select(count_max, |_, entry| {
+            let is_apart = self
+                .suspects
+                .get(&entry.key)
+                .is_some_and(|suspect| suspect.is_apart);
+            is_apart == (track == Track::Apart) && self.retry_of(entry).is_none()
+        });
+        let has_waited = self.entries[*places.first()?].ready_at <= now;
+        (has_waited || places.len() == count_max || self.room() == 0).then_some(places)
+    }
+
+    /// Begins with the retry that has been due longest, so that the probes take turns. True: the
+    /// other places are later messages of its order key.
+    fn next_retries(&self, count_max: usize, now: Instant, breaker: &Breaker) -> Option<(Vec<usize>, bool)> {
+        let is_due = |entry: &Entry| self.retry_of(entry).is_some_and(|retry| retry.due <= now);
+        let mut earlier = Held::default();
+        let heads = self.entries.iter().enumerate().filter_map(|(place, entry)| {
+            let is_head = !earlier.holds(entry);
             earlier.add(entry);
+            let retry = self.retry_of(entry)?;
+            (is_head && retry.due <= now).then_some((place, entry.key, retry))
+        });
+        let (first, key, retry) = heads.min_by_key(|(_, _, retry)| retry.due)?;
+        let kind = retry.failure.kind;
+        let is_probe = kind != Kind::Throttled && !self.fails_alone(key, kind, breaker.worked_at(now));
+        let stands_still = breaker.passed_at.is_none_or(|at| now >= at + STANDSTILL);
+        let is_lasting = kind.is_ambiguous() && retry.attempts >= OVERTAKEN_AFTER && stands_still;
+        if is_probe && (is_lasting || kind == Kind::Refused) && breaker.permits_overtaking(now) {
+            // Each attempt reaches further, to get past a run of bad messages.
+            let places = self.select(1 + retry.attempts as usize, |_, entry| entry.key == key);
+            if places.len() > 1 {
+                return Some((places, true));
+            }
         }
-        due.into_iter().min().map(|(_, place)| place)
+        let count_max = if is_probe {
+            count_max.min(PROBES_MAX)
+        } else {
+            count_max
+        };
+        let places = self.select(count_max, |place, entry| place >= first && is_due(entry));
+        Some((places, false))
     }
 
-    /// The places of the next messages of a failed one's publisher.
-    fn successors(&self, first: usize) -> Vec<usize> {
-        let publisher = self.entries[first].publisher();
-        let mut untried_max = SUCCESSORS_PER_FAILURE;
-        let mut others = OrderKeys::default();
-        let mut places = Vec::new();
-        for (place, entry) in self
-            .entries
-            .iter()
-            .enumerate()
-            .filter(|(place, _)| *place != first)
-        {
-            if entry.publisher() != publisher {
-                others.add(entry);
-                continue;
+    /// The places of the first wanted messages that wait for no message outside the selection.
+    fn select(&self, count_max: usize, is_wanted: impl Fn(usize, &Entry) -> bool) -> Vec<usize> {
+        let mut held = Held::default();
+        let free = self.entries.iter().enumerate().filter(|(place, entry)| {
+            let is_free = !entry.is_open && !held.holds(entry) && is_wanted(*place, entry);
+            if !is_free {
+                held.add(entry);
             }
-            if untried_max == 0 || entry.is_open || others.precede(entry) {
-                break;
-            }
-            match entry.state {
-                State::Failed(_) => untried_max += SUCCESSORS_PER_FAILURE,
-                State::Waiting => untried_max -= 1,
-                _ => continue,
-            }
-            places.push(place);
-        }
-        places
+            is_free
+        });
+        free.map(|(place, _)| place).take(count_max).collect()
+    }
+
+    fn retry_of(&self, entry: &Entry) -> Option<&Retry> {
+        self.failures.get(&entry.message.offset)
     }
 }
 
-impl Entry {
-    fn retry(&self) -> Option<&Retry> {
-        match &self.state {
-            State::Failed(retry) => Some(retry),
-            _ => None,
-        }
-    }
-
-    fn publisher(&self) -> u32 {
-        self.message.record.publisher_key
-    }
-
-    fn open(&mut self) -> Arc<Message> {
-        self.is_open = true;
-        Arc::clone(&self.message)
-    }
-
-    fn open_again(&mut self, now: Instant, evidence: &Evidence) -> Arc<Message> {
-        if let State::Failed(retry) = &mut self.state {
-            retry.begin(now, evidence);
-        }
-        self.open()
-    }
-}
-
-impl OrderKeys {
+impl Held {
     fn add(&mut self, entry: &Entry) {
-        self.0.insert(entry.publisher());
-        if entry.follows_topic {
-            self.0.insert(entry.message.record.topic_key);
-        }
+        self.0.insert(entry.key);
+        self.0.extend(entry.second_key);
     }
 
-    /// Whether a later message has to stay behind one of these.
-    fn precede(&self, entry: &Entry) -> bool {
-        !self.0.is_empty()
-            && (self.0.contains(&entry.publisher())
-                || entry.follows_topic && self.0.contains(&entry.message.record.topic_key))
-    }
-}
-
-impl Size {
-    fn add(&mut self, entry: &Entry) {
-        self.messages += 1;
-        self.bytes += entry.message.size();
-    }
-
-    fn fills_window(self) -> bool {
-        self.messages >= MESSAGES_MAX || self.bytes >= BYTES_MAX && self.messages >= 2
+    fn holds(&self, entry: &Entry) -> bool {
+        self.0.contains(&entry.key) || entry.second_key.is_some_and(|key| self.0.contains(&key))
     }
 }

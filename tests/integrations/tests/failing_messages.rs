@@ -1,5 +1,6 @@
-//! Single messages that fail for ever, and a reload beside a slow target.
+//! Single messages that fail for ever, throttling, batches that wait, and a reload beside a slow target.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -66,7 +67,7 @@ async fn a_throttled_message_holds_up_only_its_device_until_an_operator_skips_it
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_gets_past_payloads_that_crash_a_webhook_or_exceed_a_remote_quota() -> Result<()> {
-    let is_bad = |payload: &str| payload.ends_with('7');
+    let is_bad = |payload: &str| matches!(payload, "7" | "8");
     let server = Server::start(move |request, _| {
         if request.messages()[0]["payload"].as_str().is_some_and(is_bad) {
             500
@@ -103,7 +104,7 @@ async fn a_gateway_gets_past_payloads_that_crash_a_webhook_or_exceed_a_remote_qu
     )
     .await?;
 
-    ensure!(wait_drained(hook.admin_addr()).await?.len() == 20);
+    ensure!(wait_drained(hook.admin_addr()).await?.len() == 2);
     ensure!(server.payloads() == Vec::from_iter(numbers(200).into_iter().filter(|payload| !is_bad(payload))));
     let answers = wait_drained(bridge.admin_addr()).await?;
     ensure!(answers.len() == 1 && answers[0].contains("0x97"), "{answers:?}");
@@ -140,4 +141,88 @@ async fn a_new_token_during_a_slow_request_repeats_nothing() -> Result<()> {
     wait_drained(node.admin_addr()).await?;
     ensure!(*seen.lock().unwrap() == numbers(3), "{seen:?}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn phones_that_get_401_stop_no_other_and_become_dead_letters_only_when_one_passes() -> Result<()> {
+    let server = Server::start(|request, _| {
+        if request.messages()[0]["client"] == "android" {
+            200
+        } else {
+            401
+        }
+    })
+    .await?;
+    let node = node_with(&server.keys("/"))?;
+    for phone in numbers(10) {
+        publish(node.mqtt_addr(), &phone, numbered("data/1", 1)).await?;
+    }
+    let tried = || {
+        BTreeSet::from_iter(
+            server
+                .requests()
+                .iter()
+                .map(|request| request.header("webhook-id").to_owned()),
+        )
+    };
+    wait_for(async || tried().len() == 10, LIMIT).await?;
+    let blocked = wait_view(node.admin_addr(), |view| view["state"] == "blocked").await?;
+    ensure!(blocked["stream"]["dead_letters"] == 0);
+    publish(node.mqtt_addr(), "android", numbered("data/1", 20)).await?;
+    ensure!(wait_drained(node.admin_addr()).await?.len() == 10);
+    ensure!(server.payloads() == numbers(20));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_throttled_batch_keeps_its_size() -> Result<()> {
+    let server = Server::start(|_, earlier| [429, 503].get(earlier).copied().unwrap_or(200)).await?;
+    let node = node_with(&(server.keys("/") + "batch_max = 50\nbatch_wait = '60s'"))?;
+    publish(node.mqtt_addr(), "meter", numbered("data/1", 100)).await?;
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    ensure!(server.payloads() == numbers(100) && server.requests().len() == 4);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_meter_with_a_dead_letter_spoils_no_further_batch() -> Result<()> {
+    let is_bad = |message: &serde_json::Value| message["client"] == "0";
+    let server = Server::start(move |request, _| {
+        if request.messages().iter().any(is_bad) {
+            400
+        } else {
+            200
+        }
+    })
+    .await?;
+    let node = node_with(&(server.keys("/") + "batch_max = 100\nbatch_wait = '1s'"))?;
+    publish(node.mqtt_addr(), "0", numbered("data/1", 1)).await?;
+    wait_drained(node.admin_addr()).await?;
+    for meter in numbers(20) {
+        publish(node.mqtt_addr(), &meter, numbered("data/1", 2)).await?;
+    }
+    ensure!(wait_drained(node.admin_addr()).await?.len() == 3);
+    let sent = server
+        .requests()
+        .into_iter()
+        .flat_map(|request| request.messages());
+    ensure!(sent.filter(|message| !is_bad(message)).count() == 38);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_throttled_topic_of_a_gateway_holds_up_no_other_if_the_order_is_by_topic() -> Result<()> {
+    let server = Server::start(|request, _| {
+        if request.messages()[0]["topic"] == "data/0" {
+            503
+        } else {
+            200
+        }
+    })
+    .await?;
+    let node = node_with(&(server.keys("/") + "order_by = 'topic'"))?;
+    for meter in 0..10 {
+        publish(node.mqtt_addr(), "gateway", numbered(&format!("data/{meter}"), 3)).await?;
+    }
+    wait_for(async || server.taken().len() == 27, LIMIT).await
 }

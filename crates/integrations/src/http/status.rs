@@ -11,12 +11,14 @@ use crate::failure::Kind;
 pub(super) fn kind_of(status: StatusCode, has_varying_head: bool) -> Option<Kind> {
     Some(match status.as_u16() {
         200..=299 => return None,
-        300..=399 | 401 | 402 | 410 if has_varying_head => Kind::Doubtful,
+        300..=399 | 402 | 410 if has_varying_head => Kind::Doubtful,
         410 => Kind::Gone,
         // A firewall may dislike one payload, and the content type may come from the message.
-        403 | 404 | 406 | 415 | 451 => Kind::Doubtful,
-        300..=399 | 401 | 402 | 405 | 407 | 411 | 417 | 421 | 426 | 428 => Kind::Blocked,
-        408 | 423..=425 | 429 | 503 | 504 | 507 | 509 | 522 | 524 | 529 => Kind::Busy,
+        // A push service answers 401 for single phones.
+        401 | 403 | 404 | 406 | 415 | 451 => Kind::Doubtful,
+        300..=399 | 402 | 405 | 407 | 411 | 417 | 421 | 426 | 428 => Kind::Blocked,
+        408 | 504 | 522 | 524 => Kind::Busy,
+        423..=425 | 429 | 503 | 507 | 509 | 529 => Kind::Throttled,
         400..=499 => Kind::Rejected,
         _ => Kind::Unclear,
     })
@@ -52,9 +54,10 @@ mod tests {
         let kind = |status| kind_of(StatusCode::from_u16(status).unwrap(), false);
         for (statuses, expected) in [
             (&[200, 202, 204][..], None),
-            (&[301, 302, 307, 401, 405], Some(Kind::Blocked)),
-            (&[403, 404], Some(Kind::Doubtful)),
-            (&[408, 429, 503, 504], Some(Kind::Busy)),
+            (&[301, 302, 307, 405], Some(Kind::Blocked)),
+            (&[401, 403, 404], Some(Kind::Doubtful)),
+            (&[408, 504], Some(Kind::Busy)),
+            (&[429, 503], Some(Kind::Throttled)),
             (&[500, 502], Some(Kind::Unclear)),
             (&[400, 409, 413, 422], Some(Kind::Rejected)),
             (&[410], Some(Kind::Gone)),

@@ -1,42 +1,41 @@
-//! Keeps a publisher that waits for a failing message from filling the window. Its further messages
-//! stay borrowed, but only their offsets are kept. They are borrowed again when their turn comes.
+//! Bounds the memory of a window, and keeps a failing order key from filling it. That key's further
+//! messages stay borrowed, but only their offsets are kept until their turn comes.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use cluster::Offsets;
 use foldhash::HashSet;
 use tokio::time::Instant;
 
-use super::{Entry, OrderKeys, Size, State};
+use super::{Entry, Held, Window};
+use crate::failure::Kind;
 
-/// Time for which a message fails before its successors are parked. Reading them twice is not worth
-/// it for a shorter failure.
-const PARKS_AFTER: Duration = Duration::from_secs(1);
-/// Most runs of parked messages. Each request to the partition lists them.
-const RUNS_MAX: usize = 20_000;
-const KEYS_MAX: usize = 100_000;
+/// Messages and bytes that fill a window. Stuck messages are counted apart from the others.
+pub(super) const MESSAGES_MAX: usize = 4096;
+const BYTES_MAX: usize = 1 << 20;
+/// Time for which a key fails before its messages are stuck. Parked ones have to be read twice.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
+/// Most stuck messages, runs of parked offsets, parked keys, and suspects without a retry.
+const TRACKED_MAX: usize = 20_000;
 
 #[derive(Default)]
 pub(super) struct Parking {
     offsets: Offsets,
-    keys: OrderKeys,
-    /// The publishers whose messages in the window the parked ones wait for.
+    keys: Held,
+    /// The keys whose messages in the window the parked ones wait for.
     awaited: HashSet<u32>,
+    stuck_messages: usize,
+    stuck_bytes: usize,
+}
+
+fn fills_window(messages: usize, bytes: usize) -> bool {
+    messages >= MESSAGES_MAX || bytes >= BYTES_MAX && messages >= 2
 }
 
 impl Parking {
-    pub(super) fn is_empty(&self) -> bool {
-        self.offsets.is_empty()
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.offsets.range_count() >= RUNS_MAX || self.keys.0.len() >= KEYS_MAX
-    }
-
     /// Parks a new message if it has to follow a parked one.
     pub(super) fn takes(&mut self, entry: &Entry) -> bool {
-        let follows = self.keys.precede(entry);
+        let follows = self.keys.holds(entry);
         if follows {
             self.park(entry);
         }
@@ -48,46 +47,76 @@ impl Parking {
         self.offsets.add(entry.message.offset);
     }
 
-    /// Parks the messages behind lasting failures, as far as they exceed a window. Returns the size
-    /// of those that stay.
-    pub(super) fn relieve(&mut self, entries: &mut VecDeque<Entry>, now: Instant) -> Size {
-        let mut staying = Size::default();
-        let mut stuck = OrderKeys::default();
-        let mut parked = OrderKeys::default();
+    fn is_full(&self) -> bool {
+        let tracked = self.offsets.range_count().max(self.keys.0.len());
+        // Even the largest failing message and its successor leave room for others.
+        tracked.max(self.stuck_messages) >= TRACKED_MAX
+            || self.stuck_bytes >= 16 * BYTES_MAX && self.stuck_messages > 2
+    }
+}
+
+impl Window {
+    /// The number of further messages that it takes.
+    pub(crate) fn room(&self) -> usize {
+        let messages = self.entries.len().saturating_sub(self.parking.stuck_messages);
+        let bytes = self.bytes.saturating_sub(self.parking.stuck_bytes);
+        if fills_window(messages, bytes) || self.parking.is_full() {
+            return 0;
+        }
+        MESSAGES_MAX - messages
+    }
+
+    /// Whether recent failures make it necessary to call `make_room` from time to time.
+    pub(crate) fn is_troubled(&self) -> bool {
+        !(self.suspects.is_empty() && self.failures.is_empty() && self.parking.offsets.is_empty())
+    }
+
+    /// Parks stuck messages. Once it is the turn of a parked one, returns all of them. They have to
+    /// be added again before any other.
+    pub(crate) fn make_room(&mut self, now: Instant) -> Offsets {
+        self.suspects.retain(|_, suspect| suspect.expires_at > Some(now));
+        if self.suspects.len() > TRACKED_MAX + self.failures.len() {
+            self.suspects.clear();
+        }
+        self.park_stuck(now);
+        let present = self.entries.iter().map(|entry| entry.key).collect();
+        if self.parking.awaited.is_subset(&present) {
+            return Offsets::default();
+        }
+        std::mem::take(&mut self.parking).offsets
+    }
+
+    fn park_stuck(&mut self, now: Instant) {
+        self.parking.stuck_messages = 0;
+        self.parking.stuck_bytes = 0;
+        let mut stuck = Held::default();
+        let mut parked = Held::default();
         let mut with_successor = HashSet::default();
-        entries.retain(|entry| {
-            let is_lasting = entry
-                .retry()
-                .is_some_and(|retry| now >= retry.since + PARKS_AFTER);
-            if !is_lasting && !stuck.precede(entry) {
+        // While the target is away, further messages would only take memory.
+        let is_lasting = |(kind, since): (Kind, Instant)| !kind.is_of_target() && now >= since + STUCK_AFTER;
+        self.retain(|window, entry| {
+            let retry = window
+                .retry_of(entry)
+                .map(|retry| (retry.failure.kind, retry.since));
+            let streak = window.suspects.get(&entry.key).and_then(|suspect| suspect.streak);
+            if !stuck.holds(entry) && !retry.or(streak).is_some_and(is_lasting) {
                 return true;
             }
             stuck.add(entry);
-            if !parked.precede(entry) {
-                let is_untried = matches!(entry.state, State::Waiting) && !entry.is_open;
-                // One successor stays, since it may show that the target takes other messages.
-                if !is_untried || with_successor.insert(entry.publisher()) || !staying.fills_window() {
-                    staying.add(entry);
+            let parking = &mut window.parking;
+            if entry.is_open || !parked.holds(entry) {
+                // One successor stays, since it may serve as a probe.
+                let is_needed = entry.is_open || retry.is_some() || with_successor.insert(entry.key);
+                if is_needed || !fills_window(parking.stuck_messages, parking.stuck_bytes) {
+                    parking.stuck_messages += 1;
+                    parking.stuck_bytes += entry.message.size();
                     return true;
                 }
-                self.awaited.insert(entry.publisher());
+                parking.awaited.insert(entry.key);
             }
             parked.add(entry);
-            self.park(entry);
+            parking.park(entry);
             false
         });
-        staying
-    }
-
-    /// Returns all parked offsets once it is the turn of any.
-    pub(super) fn take_if_due(&mut self, entries: &VecDeque<Entry>) -> Offsets {
-        if self.is_empty()
-            || self
-                .awaited
-                .is_subset(&entries.iter().map(Entry::publisher).collect())
-        {
-            return Offsets::default();
-        }
-        std::mem::take(self).offsets
     }
 }

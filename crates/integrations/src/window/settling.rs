@@ -1,275 +1,205 @@
-//! Takes in the outcomes of an attempt, and removes the finished messages from the window.
+//! Decides from the outcomes of an attempt which messages are delivered, retried or dead letters.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use foldhash::HashMap;
 use tokio::time::Instant;
 
-use super::retry::{Brake, Evidence, Retry};
-use super::{Attempt, Entry, MESSAGES_MAX, OrderKeys, Purpose, State, Window};
+use super::{Breaker, Entry, Held, MEMORY, Sender, Window};
+use crate::attempt::{Attempt, order_key};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
-use crate::pace::UNTRIED_DELAY;
+use crate::pace::{DELAY_MAX, DELAY_MIN, RETRY_AFTER_MAX};
 
-/// A first retry is this late only if nothing has passed, or if very many messages have failed.
-const OVERDUE: Duration = Duration::from_secs(1);
+/// The count at which a message becomes a dead letter.
+const COUNT_MAX: u32 = 10;
 
-/// The messages that have left the window, and the failure that keeps others in it.
-#[derive(Default)]
-pub(crate) struct Settled {
-    pub(crate) delivered: Vec<u64>,
-    pub(crate) expired: Vec<u64>,
-    pub(crate) rejected: Vec<Rejection>,
-    pub(crate) failure: Option<Arc<Failure>>,
-    /// The pause that the target has asked of all messages.
-    pub(crate) pause: Option<Duration>,
-}
-
-/// A message that becomes a dead letter.
-pub(crate) struct Rejection {
+/// The failures of one message.
+pub(crate) struct Retry {
     pub(crate) message: Arc<Message>,
     pub(crate) failure: Arc<Failure>,
     pub(crate) attempts: u32,
+    pub(crate) since: Instant,
+    pub(super) due: Instant,
+    /// Its ambiguous failures while other messages passed.
+    count: u32,
+}
+
+/// An order key with a recent failure.
+#[derive(Default)]
+pub(super) struct Suspect {
+    /// The kind and the start of its failures in a row.
+    pub(super) streak: Option<(Kind, Instant)>,
+    /// It has had a dead letter, so its next message might spoil a batch.
+    pub(super) is_apart: bool,
+    pub(super) expires_at: Option<Instant>,
+}
+
+/// The messages that have left the window, and the gravest failure that keeps one in it.
+#[derive(Default)]
+pub(crate) struct Settled {
+    pub(crate) delivered: Vec<u64>,
+    pub(crate) dead_letters: Vec<Retry>,
+    pub(crate) failure: Option<Arc<Failure>>,
 }
 
 impl Window {
-    /// Removes the messages that have expired.
-    pub(crate) fn expire(&mut self, now_ms: u64) -> Settled {
-        let mut settled = Settled::default();
-        for entry in &mut self.entries {
-            if entry.message.has_expired(now_ms) && !entry.is_open && !matches!(entry.state, State::Passed) {
-                entry.state = State::Ended;
-                settled.expired.push(entry.message.offset);
+    /// Removes messages that are not being sent, and returns their offsets.
+    pub(crate) fn remove(&mut self, is_gone: impl Fn(&Message) -> bool) -> Vec<u64> {
+        let mut offsets = Vec::new();
+        self.retain(|_, entry| {
+            let stays = entry.is_open || !is_gone(&entry.message);
+            if !stays {
+                offsets.push(entry.message.offset);
             }
-        }
-        if !settled.expired.is_empty() {
-            self.remove_finished(&mut settled);
-        }
-        settled
+            stays
+        });
+        offsets
     }
 
-    /// Removes a message that is no longer in the backlog.
-    pub(crate) fn forget(&mut self, offset: u64) -> Settled {
-        let mut settled = Settled::default();
-        if let Ok(place) = self.place_of(offset) {
-            self.entries[place].state = State::Ended;
-            self.remove_finished(&mut settled);
-            self.brake = Brake::default();
-        }
-        settled
+    pub(super) fn retain(&mut self, mut stays: impl FnMut(&mut Self, &mut Entry) -> bool) {
+        let mut entries = std::mem::take(&mut self.entries);
+        entries.retain_mut(|entry| {
+            let stays = stays(self, entry);
+            if !stays {
+                self.bytes -= entry.message.size();
+                self.failures.remove(&entry.message.offset);
+            }
+            stays
+        });
+        self.entries = entries;
     }
 
-    pub(crate) fn settle(&mut self, attempt: &Attempt, evidence: &mut Evidence) -> Settled {
-        let mut settled = Settled::default();
+    pub(crate) fn settle(&mut self, attempt: &Attempt, breaker: &mut Breaker) -> Settled {
         if attempt.has_passed() {
-            evidence.passed_at = evidence.passed_at.max(Some(attempt.began));
+            breaker.close(attempt.began);
+        } else if attempt.batch.overtakes && attempt.failures().count() > 1 {
+            breaker.delay_overtaking(attempt.began, attempt.ended);
         }
-        self.apply(attempt, evidence, &mut settled);
-        if attempt.batch.purpose != Purpose::First && attempt.outcomes.first().is_some_and(Outcome::is_done) {
-            self.forget_outage(attempt.began);
+        let mut last_passed = HashMap::default();
+        let after_failure = attempt.results().skip_while(|(_, outcome)| outcome.is_done());
+        for (message, _) in after_failure.filter(|(_, outcome)| outcome.is_done()) {
+            last_passed.insert(order_key(message, self.order_by), message.offset);
         }
-        self.remove_finished(&mut settled);
-        if attempt.batch.purpose == Purpose::First {
-            self.limit = next_limit(self.limit, attempt, settled.failure.as_deref());
-            if settled.failure.is_some() {
-                evidence.newly_failed_at = evidence.newly_failed_at.max(Some(attempt.began));
-            }
-        } else if attempt.has_passed() || !settled.rejected.is_empty() {
-            self.brake = Brake::default();
-        } else if settled.failure.is_some() {
-            let overtaking = attempt
-                .outcomes
-                .get(1)
-                .and_then(Outcome::failure)
-                .map(|failure| failure.kind);
-            self.brake.fail(attempt.began, attempt.ended, overtaking);
-        }
-        settled
-    }
-
-    /// Lets the messages that failed once during an outage go in batches again, and not one by one.
-    fn forget_outage(&mut self, now: Instant) {
-        for entry in self.entries.iter_mut().filter(|entry| !entry.is_open) {
-            if entry
-                .retry()
-                .is_some_and(|retry| retry.attempts == 1 && now >= retry.due + OVERDUE)
-            {
-                entry.state = State::Waiting;
-            }
-        }
-    }
-
-    /// Sets the state of each message of an attempt.
-    fn apply(&mut self, attempt: &Attempt, evidence: &mut Evidence, settled: &mut Settled) {
-        let results = || attempt.batch.messages.iter().zip(&attempt.outcomes);
-        let mut last_passed: HashMap<u32, u64> = HashMap::default();
-        if attempt.outcomes.iter().any(|outcome| outcome.failure().is_some()) {
-            let passed = results().filter(|(_, outcome)| outcome.is_done());
-            last_passed.extend(passed.map(|(message, _)| (message.record.publisher_key, message.offset)));
-        }
-        let last_of_all = last_passed.values().max();
-        let mut entries = self.entries.iter_mut().peekable();
-        for (message, outcome) in results() {
-            while entries
-                .next_if(|entry| entry.message.offset < message.offset)
-                .is_some()
-            {}
-            let Some(entry) = entries.next_if(|entry| entry.message.offset == message.offset) else {
-                continue;
+        let mut settled = Settled::default();
+        let mut held = Held::default();
+        let mut results = attempt.results().peekable();
+        self.retain(|window, entry| {
+            let offset = entry.message.offset;
+            let Some((_, outcome)) = results.next_if(|(message, _)| message.offset == offset) else {
+                return true;
             };
             entry.is_open = false;
-            if outcome.is_done() {
-                if entry.retry().is_some() {
-                    evidence.recover(entry.publisher());
+            match outcome {
+                // Behind a message that stays, it is sent again. Its last copy is then in order.
+                Outcome::Done if !held.holds(entry) => {
+                    if let Some(suspect) = window.suspects.get_mut(&entry.key) {
+                        suspect.streak = None;
+                    }
+                    settled.delivered.push(offset);
+                    return false;
                 }
-                self.verdicts.pass(entry);
-                entry.state = if attempt.batch.purpose == Purpose::First {
-                    State::Passed
-                } else {
-                    State::Recovered
-                };
-            }
-            if let State::Failed(retry) = &mut entry.state {
-                retry.due = attempt.ended + UNTRIED_DELAY;
-            }
-            let Some(failure) = outcome.failure() else {
-                continue;
-            };
-            let offset = Some(&message.offset);
-            if self
-                .verdicts
-                .gives_up(entry, failure, attempt, last_of_all > offset, evidence)
-            {
-                settled.reject(entry, failure);
-                continue;
-            }
-            // Only a publisher's own messages are known to reach the target one after the other.
-            let is_overtaken = last_passed.get(&entry.publisher()) > offset;
-            let failed_at = if is_overtaken {
-                attempt.began
-            } else {
-                attempt.ended
-            };
-            if !failure.kind.is_of_target() && failure.kind != Kind::Split {
-                match &mut entry.state {
-                    State::Failed(retry) => retry.fail(failure, failed_at),
-                    state => {
-                        *state = State::Failed(Box::new(Retry::new(
-                            message.record.publisher_key,
-                            failure,
-                            failed_at,
-                            evidence,
-                        )))
+                Outcome::Failed(failure) if failure.kind != Kind::Split => {
+                    let kind = failure.kind;
+                    let retry = window.count_failure(entry, failure, attempt, breaker);
+                    let is_overtaken = kind.is_ambiguous() && last_passed.get(&entry.key) > Some(&offset);
+                    if retry.count >= COUNT_MAX || is_overtaken {
+                        window.suspects.entry(entry.key).or_default().is_apart = true;
+                        settled.dead_letters.push(retry);
+                        return false;
+                    }
+                    // A throttled batch is retried whole. Otherwise a key's first message goes alone.
+                    let keeps_its_turn = window.has_one_order && kind.is_of_target();
+                    if kind == Kind::Throttled || !held.holds(entry) && !keeps_its_turn {
+                        window.failures.insert(offset, retry);
+                    }
+                    if settled.failure.as_ref().is_none_or(|gravest| kind > gravest.kind) {
+                        settled.failure = Some(Arc::clone(failure));
                     }
                 }
+                _ => {}
             }
-            settled.note(failure);
-            settled.pause = settled
-                .pause
-                .max(pause_for_all(entry, failure, evidence, attempt.ended));
-        }
-    }
-
-    /// A message that has passed is finished, unless an earlier one in its order may still arrive.
-    fn remove_finished(&mut self, settled: &mut Settled) {
-        let is_confirmed = |entry: &Entry| matches!(entry.state, State::Passed | State::Recovered);
-        let is_in_order = !self.has_failures
-            && !self
-                .entries
-                .iter()
-                .skip_while(|entry| is_confirmed(entry))
-                .any(is_confirmed);
-        let mut unsent = OrderKeys::default();
-        let mut failing = OrderKeys::default();
-        let mut recovered = OrderKeys::default();
-        self.has_failures = false;
-        self.entries.retain_mut(|entry| {
-            // After a successful retry, the later messages of its order start anew.
-            let is_outdated = recovered.precede(entry) && !matches!(entry.state, State::Ended);
-            if is_outdated || is_confirmed(entry) && unsent.precede(entry) {
-                entry.state = State::Waiting;
-            }
-            if !is_in_order {
-                match entry.state {
-                    State::Waiting => unsent.add(entry),
-                    State::Failed(_) => failing.add(entry),
-                    State::Recovered => recovered.add(entry),
-                    State::Passed | State::Ended => {}
-                }
-            }
-            self.has_failures |= entry.retry().is_some();
-            if is_confirmed(entry) && failing.precede(entry) {
-                entry.state = State::Passed;
-                failing.add(entry);
-                return true;
-            }
-            if is_confirmed(entry) {
-                settled.delivered.push(entry.message.offset);
-            } else if !matches!(entry.state, State::Ended) {
-                return true;
-            }
-            self.bytes -= entry.message.size();
-            false
+            held.add(entry);
+            true
         });
+        self.senders[attempt.batch.track as usize].end(attempt, &settled);
+        settled
     }
-}
 
-/// The size of the next batch: one after a failure of the target, half after a failure that several
-/// messages share, and half as much again after a success.
-fn next_limit(limit: usize, attempt: &Attempt, failure: Option<&Failure>) -> usize {
-    let failures = attempt.outcomes.iter().filter_map(Outcome::failure);
-    let shared = failures.filter(|failure| failure.kind == Kind::Split).count();
-    if failure.is_some_and(|failure| failure.kind.is_of_target() || failure.kind == Kind::Busy) {
-        1
-    } else if shared > 0 {
-        (shared / 2).max(1)
-    } else if attempt.has_passed() {
-        (limit + limit / 2 + 1).min(MESSAGES_MAX)
-    } else {
-        limit
+    /// Whether the target has worked since a key began to fail in this way.
+    pub(super) fn fails_alone(&self, key: u32, kind: Kind, worked_at: Option<Instant>) -> bool {
+        let streak = self.suspects.get(&key).and_then(|suspect| suspect.streak);
+        streak.is_some_and(|(known, since)| known == kind && worked_at >= Some(since))
     }
-}
 
-/// The `Retry-After` of a failure, unless it may concern only this message.
-fn pause_for_all(
-    entry: &Entry,
-    failure: &Failure,
-    evidence: &mut Evidence,
-    now: Instant,
-) -> Option<Duration> {
-    let pause = failure.retry_after?;
-    let fails_alone = entry
-        .retry()
-        .is_some_and(|retry| retry.others_pass_since.is_some());
-    let is_for_all =
-        failure.kind.is_of_target() || !fails_alone && evidence.throttle(entry.publisher(), pause, now);
-    is_for_all.then_some(pause)
-}
-
-impl Settled {
-    fn reject(&mut self, entry: &mut Entry, failure: &Arc<Failure>) {
-        self.rejected.push(Rejection {
+    /// Records a failure for the message, its order key and the target.
+    fn count_failure(
+        &mut self,
+        entry: &Entry,
+        failure: &Arc<Failure>,
+        attempt: &Attempt,
+        breaker: &mut Breaker,
+    ) -> Retry {
+        let kind = failure.kind;
+        let now = attempt.ended;
+        let fails_alone = !kind.is_of_target() && self.fails_alone(entry.key, kind, attempt.batch.worked_at);
+        let earlier = self.failures.remove(&entry.message.offset);
+        let attempts = earlier.as_ref().map_or(1, |retry| retry.attempts + 1);
+        let mut count = earlier.as_ref().map_or(0, |retry| retry.count);
+        let mut pause = (DELAY_MIN * 2_u32.saturating_pow(attempts - 1)).min(DELAY_MAX);
+        let suspect = self.suspects.entry(entry.key).or_default();
+        match kind {
+            Kind::Rejected => count = COUNT_MAX,
+            Kind::Refused if fails_alone || attempt.has_passed() => count = COUNT_MAX,
+            Kind::Doubtful | Kind::Unclear if fails_alone => {
+                count += 1;
+                // With pauses, a key whose messages all fail would never catch up.
+                pause = DELAY_MIN * if suspect.is_apart { 0 } else { count };
+            }
+            // A message that times out must leave most of the target's time to the others.
+            Kind::Busy if fails_alone => pause = pause.max((now - attempt.began) * 4),
+            _ => {}
+        }
+        if let Some(asked) = failure.retry_after.filter(|asked| !asked.is_zero()) {
+            pause = asked.min(RETRY_AFTER_MAX);
+        }
+        if !fails_alone && count < COUNT_MAX {
+            breaker.trip(attempt.began, now);
+            if failure.retry_after.is_some() {
+                breaker.throttle(entry.key, pause, now);
+            }
+        }
+        suspect.expires_at = Some(now + pause + MEMORY);
+        if suspect.streak.is_none_or(|(known, _)| known != kind) {
+            suspect.streak = Some((kind, now));
+        }
+        Retry {
             message: Arc::clone(&entry.message),
             failure: Arc::clone(failure),
-            attempts: entry.retry().map_or(1, |retry| retry.attempts + 1),
-        });
-        entry.state = State::Ended;
+            attempts,
+            since: earlier.map_or(now, |retry| retry.since),
+            due: now + pause,
+            count,
+        }
     }
+}
 
-    /// Keeps the gravest failure.
-    fn note(&mut self, failure: &Arc<Failure>) {
-        let weight = |failure: &Arc<Failure>| match failure.kind {
-            Kind::Split => 0,
-            Kind::Unclear => 1,
-            Kind::Rejected | Kind::Refused | Kind::Doubtful => 2,
-            Kind::Busy => 3,
-            Kind::Retry => 4,
-            Kind::Blocked => 5,
-            Kind::Gone => 6,
-        };
-        if self.failure.as_ref().map(weight) < Some(weight(failure)) {
-            self.failure = Some(Arc::clone(failure));
+impl Sender {
+    /// Sets the size of the next batch: one after a failure of the target, half after a failure
+    /// that several messages share, and half as much again after a success.
+    fn end(&mut self, attempt: &Attempt, settled: &Settled) {
+        self.is_open = false;
+        self.failed_at = settled.failure.is_some().then_some(attempt.ended);
+        let shared = attempt
+            .failures()
+            .filter(|failure| failure.kind == Kind::Split)
+            .count();
+        if attempt.failures().any(|failure| failure.kind.is_of_target()) {
+            self.limit = Some(1);
+        } else if shared > 0 {
+            self.limit = Some((shared / 2).max(1));
+        } else if attempt.has_passed() {
+            self.limit = self.limit.and_then(|limit| limit.checked_add(limit / 2 + 1));
         }
     }
 }

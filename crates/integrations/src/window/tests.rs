@@ -6,18 +6,18 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use proptest::prelude::*;
 
-use super::retry::PATIENCE;
-use super::verdict::REJECTIONS_MAX;
+use super::parking::MESSAGES_MAX;
 use super::*;
+use crate::attempt::Attempt;
 use crate::failure::{Failure, Outcome};
 
 const LATENCY: Duration = Duration::from_millis(1);
-const TICK: Duration = Duration::from_millis(250);
+const TICK: Duration = Duration::from_millis(100);
 
 /// A lane with its own clock, and a target that answers as a test says.
 struct Rig {
     window: Window,
-    evidence: Evidence,
+    breaker: Breaker,
     now: Instant,
     /// The publisher and the topic of each message. All are retained.
     backlog: Vec<(&'static str, &'static str)>,
@@ -27,6 +27,7 @@ struct Rig {
     finished: Vec<u64>,
     rejected: Vec<u64>,
     requests: usize,
+    batch_wait: Duration,
 }
 
 fn failed(kind: Kind) -> Outcome {
@@ -37,8 +38,8 @@ impl Rig {
     fn new(messages: impl IntoIterator<Item = (&'static str, &'static str)>) -> Self {
         let backlog = Vec::from_iter(messages);
         Self {
-            window: Window::new(false),
-            evidence: Evidence::default(),
+            window: Window::new(OrderBy::Publisher, false, Failures::new()),
+            breaker: Breaker::default(),
             now: Instant::now(),
             unlent: (0..backlog.len() as u64).collect(),
             backlog,
@@ -46,6 +47,7 @@ impl Rig {
             finished: Vec::new(),
             rejected: Vec::new(),
             requests: 0,
+            batch_wait: Duration::ZERO,
         }
     }
 
@@ -55,31 +57,41 @@ impl Rig {
     }
 
     fn borrow(&mut self) {
-        self.unlent
-            .extend(self.window.make_room(self.now).ranges().flatten());
+        // A smaller backlog is never parked.
+        if self.backlog.len() > MESSAGES_MAX {
+            self.unlent
+                .extend(self.window.make_room(self.now).ranges().flatten());
+        }
         while self.window.room() > 0
             && let Some(offset) = self.unlent.pop_first()
         {
             let (client, topic) = self.backlog[offset as usize];
             let mut message = Message::example(offset, client, topic, b"");
             message.publication.retain = true;
-            self.window.add(message);
+            self.window.add(message, self.now + self.batch_wait);
         }
     }
 
-    /// Sends until the backlog is empty, or for so many seconds.
+    /// Sends for so many seconds.
     fn run(&mut self, seconds: u64, mut target: impl FnMut(&[Arc<Message>]) -> Vec<Outcome>) {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
             self.borrow();
-            if self.window.is_empty() {
+            if self.window.entries.is_empty() {
+                self.now = end;
                 return assert_eq!(self.window.bytes, 0);
             }
-            let retry = self.window.next_retry(0, self.now, &self.evidence);
-            let mut is_idle = true;
-            for batch in retry.into_iter().chain(self.window.next_batch(1000, self.now)) {
-                let failure = self.send(batch, &mut target);
-                is_idle &= failure.is_some_and(|failure| failure.kind.is_of_target());
+            let mut batches = Vec::new();
+            for track in Track::ALL {
+                if self.breaker.resumes_at <= Some(self.now)
+                    && self.window.may_send(track, 1000, self.now, &self.breaker)
+                {
+                    batches.extend(self.window.next_batch(track, 1000, self.now, &self.breaker));
+                }
+            }
+            let is_idle = batches.is_empty();
+            for batch in batches {
+                self.send(batch, &mut target);
             }
             if is_idle {
                 self.now += TICK;
@@ -87,11 +99,7 @@ impl Rig {
         }
     }
 
-    fn send(
-        &mut self,
-        batch: Batch,
-        mut target: impl FnMut(&[Arc<Message>]) -> Vec<Outcome>,
-    ) -> Option<Arc<Failure>> {
+    fn send(&mut self, batch: Batch, mut target: impl FnMut(&[Arc<Message>]) -> Vec<Outcome>) {
         let began = self.now;
         let sending = batch.send_with(|messages| {
             self.now += LATENCY;
@@ -111,11 +119,10 @@ impl Rig {
             began,
             ended: self.now,
         };
-        let settled = self.window.settle(&attempt, &mut self.evidence);
+        let settled = self.window.settle(&attempt, &mut self.breaker);
         self.finished.extend(settled.delivered);
         self.rejected
-            .extend(settled.rejected.iter().map(|rejection| rejection.message.offset));
-        settled.failure
+            .extend(settled.dead_letters.iter().map(|letter| letter.message.offset));
     }
 }
 
@@ -186,6 +193,7 @@ fn failures_of_all_messages_reject_none_and_keep_the_order() {
     for kind in [
         Kind::Retry,
         Kind::Busy,
+        Kind::Throttled,
         Kind::Blocked,
         Kind::Gone,
         Kind::Refused,
@@ -206,7 +214,7 @@ fn failures_of_all_messages_reject_none_and_keep_the_order() {
 }
 
 #[test]
-fn a_failing_message_holds_up_only_its_publisher_and_only_for_its_patience() {
+fn a_failing_message_holds_up_only_its_publisher_and_only_until_its_count_ends() {
     // The other message lies beyond all that a window holds.
     let count = 3 * MESSAGES_MAX as u64;
     let mut rig = one_publisher(count, |offset| offset == 0);
@@ -214,7 +222,7 @@ fn a_failing_message_holds_up_only_its_publisher_and_only_for_its_patience() {
     rig.run(3, chain(Kind::Unclear));
     assert_eq!(rig.taken, [count]);
     assert_eq!(rig.window.entries.len(), MESSAGES_MAX);
-    rig.run(PATIENCE.as_secs() - 3, chain(Kind::Unclear));
+    rig.run(2, chain(Kind::Unclear));
     assert!(rig.rejected.is_empty());
     rig.run(15, chain(Kind::Unclear));
     assert_eq!(rig.rejected, [0]);
@@ -229,19 +237,19 @@ fn a_throttled_message_is_never_rejected_and_can_be_skipped() {
         rig.run(5, chain(Kind::Busy));
     }
     assert_eq!((&rig.rejected[..], &rig.taken), (&[][..], &Vec::from_iter(2..22)));
-    rig.window.forget(0);
+    rig.window.remove(|message| message.offset == 0);
     rig.run(1, chain(Kind::Busy));
     assert_eq!(rig.taken.last(), Some(&1));
 }
 
 #[test]
-fn a_lone_publisher_with_many_bad_messages_waits_only_once() {
-    let is_bad = |offset| offset % 100 == 7 || (500..530).contains(&offset);
-    let mut rig = one_publisher(3000, is_bad);
-    rig.run(PATIENCE.as_secs() + 30, chain(Kind::Unclear));
-    let (bad, good): (Vec<u64>, Vec<u64>) = (0..3000).partition(|offset| is_bad(*offset));
+fn a_lone_publisher_gets_past_single_bad_messages_and_a_run_of_them() {
+    let is_bad = |offset| offset % 100 == 7 || (50..80).contains(&offset);
+    let mut rig = one_publisher(300, is_bad);
+    rig.run(600, chain(Kind::Unclear));
+    let (bad, good): (Vec<u64>, Vec<u64>) = (0..300).partition(|offset| is_bad(*offset));
     assert_eq!((rig.rejected, rig.taken), (bad, good));
-    assert!(rig.requests < 500, "{}", rig.requests);
+    assert!(rig.requests < 600, "{}", rig.requests);
 }
 
 #[test]
@@ -262,7 +270,7 @@ fn a_target_that_fails_at_random_after_an_outage_gets_all_messages() {
 }
 
 #[test]
-fn a_bad_message_takes_no_patience_from_another_publisher() {
+fn a_bad_message_does_not_count_against_another_publisher() {
     let mut rig = one_publisher(2, |offset| offset == 0);
     rig.run(30, chain(Kind::Unclear));
     rig.publish("other", "bad");
@@ -274,44 +282,32 @@ fn a_bad_message_takes_no_patience_from_another_publisher() {
 
 #[test]
 fn retry_after_pauses_all_only_when_a_second_publisher_gets_it() {
-    let mut rig = Rig::new([("a", "bad"), ("b", "bad")]);
-    rig.borrow();
-    for expected in [None, Some(PATIENCE)] {
-        let failure = Failure {
-            retry_after: Some(PATIENCE),
-            ..Failure::new(Kind::Busy, "429")
-        };
-        let batch = rig.window.next_batch(1, rig.now).unwrap();
-        let attempt = Attempt {
-            batch,
-            outcomes: vec![failure.into()],
-            began: rig.now,
-            ended: rig.now,
-        };
-        assert_eq!(rig.window.settle(&attempt, &mut rig.evidence).pause, expected);
+    let mut rig = Rig::new([]);
+    for (client, pauses_all) in [("a", false), ("b", true)] {
+        rig.publish(client, "good");
+        rig.run(1, |batch| throttled(batch, 20));
+        assert_eq!(rig.breaker.resumes_at.is_some(), pauses_all);
     }
-    rig.run(PATIENCE.as_secs() - 1, healthy);
+    rig.run(18, healthy);
     assert!(rig.taken.is_empty());
 }
 
 #[test]
-fn frequent_reloads_do_not_extend_the_patience() {
+fn frequent_reloads_do_not_keep_a_bad_message() {
     let mut rig = one_publisher(2, |offset| offset == 0);
-    for _ in 0..3 {
-        let failures = rig.window.take_failures(rig.now);
-        rig.window = Window::new(false);
-        rig.window.inherit(failures);
-        rig.unlent.extend(0..2);
-        rig.run(9, chain(Kind::Unclear));
+    for _ in 0..4 {
+        rig.unlent
+            .extend(rig.window.entries.iter().map(|entry| entry.message.offset));
+        rig.window = Window::new(OrderBy::Publisher, false, rig.window.failures);
+        rig.run(1, chain(Kind::Unclear));
     }
-    rig.run(9, chain(Kind::Unclear));
     assert_eq!((rig.rejected, rig.taken), (vec![0], vec![1]));
 }
 
 #[test]
 fn many_failing_publishers_hold_up_no_other_and_recover_in_batches() {
     let mut rig = Rig::new((0..200).map(|number| (&*number.to_string().leak(), "bad")));
-    rig.window = Window::new(true);
+    rig.window = Window::new(OrderBy::Publisher, true, Failures::new());
     rig.run(1, each(Kind::Unclear));
     rig.publish("other", "good");
     rig.run(3, each(Kind::Unclear));
@@ -335,53 +331,139 @@ fn a_success_just_before_an_outage_rejects_nothing() {
 #[test]
 fn a_bridge_keeps_the_order_of_a_retained_topic_across_publishers() {
     let mut rig = Rig::new([("a", "bad"), ("a", "lamp"), ("b", "lamp"), ("c", "door")]);
-    rig.window = Window::new(true);
-    rig.run(5, chain(Kind::Unclear));
+    rig.window = Window::new(OrderBy::Publisher, true, Failures::new());
+    rig.run(3, chain(Kind::Unclear));
     rig.run(15, healthy);
     assert_eq!(rig.taken, [3, 0, 1, 2]);
 }
 
 #[test]
-fn a_denied_topic_is_rejected_at_once_after_its_first_message() {
-    let mut rig = one_publisher(3, |offset| offset == 1);
+fn a_refusal_is_definite_if_others_of_its_batch_pass() {
+    let mut rig = one_publisher(3000, |offset| offset % 100 == 99);
     rig.run(1, each(Kind::Refused));
-    rig.publish("device", "bad");
-    rig.run(1, each(Kind::Refused));
-    assert_eq!((rig.rejected, rig.requests), (vec![1, 3], 2));
+    assert_eq!((rig.rejected.len(), rig.taken.len(), rig.requests), (30, 2970, 3));
 }
 
 #[test]
-fn a_target_that_rejects_everything_stops_making_dead_letters() {
+fn a_target_that_rejects_everything_makes_dead_letters_of_everything() {
     let mut rig = one_publisher(3000, |_| true);
-    rig.run(60, each(Kind::Rejected));
-    assert_eq!(rig.rejected.len(), REJECTIONS_MAX);
+    rig.run(1, each(Kind::Rejected));
+    assert_eq!(rig.rejected.len(), 3000);
 }
 
 #[test]
-fn expired_messages_leave_and_free_those_that_overtook_them() {
+fn a_batch_waits_until_it_is_full_or_its_time_is_over() {
+    let mut rig = one_publisher(1010, |_| false);
+    rig.batch_wait = Duration::from_secs(5);
+    rig.run(4, healthy);
+    assert_eq!((rig.taken.len(), rig.requests), (1000, 1));
+    rig.publish("other", "good");
+    rig.run(2, healthy);
+    assert_eq!((rig.taken.len(), rig.requests), (1011, 2));
+}
+
+#[test]
+fn an_order_by_topic_holds_up_only_the_failing_topic() {
+    let mut rig = Rig::new([("a", "bad"), ("b", "bad"), ("a", "good")]);
+    rig.window = Window::new(OrderBy::Topic, false, Failures::new());
+    rig.run(5, chain(Kind::Throttled));
+    rig.run(15, healthy);
+    assert_eq!(rig.taken, [2, 0, 1]);
+}
+
+fn throttled(batch: &[Arc<Message>], seconds: u64) -> Vec<Outcome> {
+    let mut failure = Failure::new(Kind::Throttled, "429");
+    failure.retry_after = Some(Duration::from_secs(seconds));
+    vec![failure.into(); batch.len()]
+}
+
+/// The behaviour of a target that takes all messages of a request or none.
+#[derive(Clone, Copy, Debug)]
+enum Model {
+    /// Every request fails for half a minute.
+    Outage(Kind),
+    /// It takes one request in two seconds.
+    Throttle,
+    /// All messages of the first publisher fail.
+    BadPublisher(Kind),
+    /// One request in ten fails.
+    Flaky,
+}
+
+/// Publishes 20 messages a second for a minute, and lets the backlog drain.
+fn simulate(model: Model, publishers: usize, mut seed: u64) -> Rig {
+    let mut random = |end: usize| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (seed >> 33) as usize % end
+    };
     let mut rig = Rig::new([]);
-    let mut expiring = Message::example(0, "device", "bad", b"");
-    expiring.record.expires_at_ms = 5;
-    rig.window.add(expiring);
-    rig.window.add(Message::example(1, "device", "good", b""));
-    rig.run(1, each(Kind::Unclear));
-    assert_eq!(rig.window.expire(4).expired, [0; 0]);
-    let settled = rig.window.expire(5);
-    assert_eq!((settled.expired, settled.delivered), (vec![0], vec![1]));
+    let start = random(20);
+    for second in 0..120 {
+        for _ in 0..if second < 60 { 20 } else { 0 } {
+            let client = ["a", "b", "c", "d", "e", "f", "g", "h"][random(publishers)];
+            let is_bad = client == "a" && matches!(model, Model::BadPublisher(_));
+            rig.publish(client, if is_bad { "bad" } else { "good" });
+        }
+        let mut requests = 0;
+        rig.run(1, |batch| {
+            requests += 1;
+            let fail = |kind| vec![Failure::new(kind, "no").shared_by(batch.len()).into(); batch.len()];
+            match model {
+                Model::Outage(kind) if (start..start + 30).contains(&second) => fail(kind),
+                Model::Throttle if requests > 1 || second % 2 == 0 => throttled(batch, 1),
+                Model::BadPublisher(kind) => whole(kind)(batch),
+                Model::Flaky if random(10) == 0 => fail(Kind::Unclear),
+                _ => healthy(batch),
+            }
+        });
+    }
+    rig
+}
+
+#[test]
+fn modelled_targets_get_each_good_message_once_in_order_with_few_requests() {
+    for (model, publishers, requests_max) in [
+        (Model::Outage(Kind::Retry), 8, 90),
+        (Model::Outage(Kind::Busy), 8, 90),
+        (Model::Outage(Kind::Throttled), 8, 60),
+        (Model::Outage(Kind::Unclear), 8, 90),
+        (Model::Outage(Kind::Unclear), 1, 90),
+        (Model::Outage(Kind::Doubtful), 8, 90),
+        (Model::Outage(Kind::Doubtful), 1, 90),
+        (Model::Throttle, 8, 120),
+        (Model::BadPublisher(Kind::Rejected), 8, 260),
+        (Model::BadPublisher(Kind::Doubtful), 8, 2000),
+        (Model::Flaky, 8, 120),
+        (Model::Flaky, 1, 120),
+    ] {
+        for seed in 0..3 {
+            let case = format!("{model:?}, {publishers} publishers, seed {seed}");
+            let mut rig = simulate(model, publishers, seed);
+            let of = |offset: &u64| rig.backlog[*offset as usize];
+            let mut good = Vec::from_iter((0..1200).filter(|offset| of(offset).1 == "good"));
+            // A stable sort keeps each publisher's order.
+            good.sort_by_key(of);
+            rig.taken.sort_by_key(of);
+            assert!(rig.taken == good, "{case}");
+            assert!(rig.rejected.iter().all(|offset| of(offset).1 == "bad"), "{case}");
+            assert_eq!(rig.finished.len() + rig.rejected.len(), 1200, "{case}");
+            assert!(rig.requests <= requests_max, "{case}: {}", rig.requests);
+        }
+    }
 }
 
 proptest! {
     #[test]
     fn every_good_message_arrives_and_last_deliveries_are_in_order(
         messages in prop::collection::vec((0..3usize, prop::bool::weighted(0.1)), 1..60),
-        outages in prop::collection::vec(prop::option::of((0..5usize, any::<u64>())), 0..12),
+        outages in prop::collection::vec(prop::option::of((0..6usize, any::<u64>())), 0..12),
         kind in prop::sample::select(&[Kind::Rejected, Kind::Refused, Kind::Doubtful, Kind::Unclear]),
         style in 0..3,
         has_one_order: bool,
     ) {
         let topic = |is_bad| if is_bad { "bad" } else { "good" };
         let mut rig = Rig::new(messages.iter().map(|(client, is_bad)| (["a", "b", "c"][*client], topic(*is_bad))));
-        rig.window = Window::new(has_one_order);
+        rig.window = Window::new(OrderBy::Publisher, has_one_order, Failures::new());
         let may_repeat = style == 0 || outages.iter().any(Option::is_some);
         let mut outages = outages.into_iter();
         let mut target = |batch: &[Arc<Message>]| {
@@ -392,18 +474,18 @@ proptest! {
             };
             if let Some((kind, hits)) = outages.next().flatten() {
                 let hit = outcomes.iter_mut().enumerate().filter(|(index, _)| hits >> (index % 64) & 1 == 1);
-                let kinds = [Kind::Retry, Kind::Busy, Kind::Blocked, Kind::Split];
+                let kinds = [Kind::Retry, Kind::Busy, Kind::Throttled, Kind::Blocked, Kind::Split];
                 hit.for_each(|(_, outcome)| *outcome = kinds.get(kind).map_or(Outcome::Untried, |kind| failed(*kind)));
             }
             outcomes
         };
         for _ in 0..100 {
             rig.run(5, &mut target);
-            if !rig.window.is_empty() {
+            if !rig.window.entries.is_empty() {
                 rig.publish("late", "news");
             }
         }
-        prop_assert!(rig.window.is_empty());
+        prop_assert!(rig.window.entries.is_empty());
         let is_bad = |offset: &u64| rig.backlog[*offset as usize].1 == "bad";
         let (bad, good): (Vec<u64>, Vec<u64>) = (0..rig.backlog.len() as u64).partition(is_bad);
         rig.rejected.sort_unstable();
