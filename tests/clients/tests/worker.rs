@@ -44,3 +44,28 @@ async fn the_worker_of_the_manual_disconnects_at_sigterm() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+#[cfg_attr(missing = "paho", ignore = "needs paho")]
+async fn the_worker_of_the_manual_continues_after_a_restart_of_its_node() -> Result<()> {
+    let mut broker = Broker::start(BrokerOptions::alone())?;
+    harness::ctl(broker.admin_addr(), "shares declare $share/ingest/meters/#", "")?;
+    let address = format!("\"{}\", {}", broker.mqtt_addr().ip(), broker.mqtt_addr().port());
+    let source = example("guides/streams.md", "python")?.replace("\"127.0.0.1\"", &address);
+    let files = TempDir::with_prefix("worker-")?;
+    let mut python = Command::new(test_tools::tool("paho"));
+    python.args(["-u", "-c", &source, "worker", "1000000"]);
+    let worker = Daemon::start(&mut python, &files.path().join("log"))?;
+    for (reading, is_graceful) in [("20.5", true), ("21.5", false), ("22.5", false)] {
+        let mut meter = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("meter")).await?;
+        meter.publish(Message::new("meters/1", reading).qos(1)).await?;
+        meter.disconnect().await?;
+        worker.logged(reading, 1).await?;
+        if is_graceful {
+            broker.stop()?;
+        }
+        broker.restart()?;
+    }
+    broker.kill9();
+    worker.stop().await
+}
