@@ -165,6 +165,8 @@ impl Kafka {
         let code = code.unwrap_or(Code::Unknown);
         let kind = match code {
             Code::InvalidDifferentRecord => Kind::Split,
+            // Event Hubs throttles with a policy violation.
+            Code::ThrottlingQuotaExceeded | Code::PolicyViolation => Kind::Throttled,
             Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidRecord => of_content,
             // The timestamp is the broker's. After an outage, a whole backlog may be too old.
             Code::InvalidTimestamp => Kind::Blocked,

@@ -1,5 +1,8 @@
 //! The meaning of the server's errors.
 
+use std::error::Error as _;
+use std::io::{self, ErrorKind};
+
 use tokio_postgres::Error;
 
 use super::table::Table;
@@ -10,20 +13,24 @@ use crate::failure::{Failure, Kind, kind_of_connect, with_causes};
 pub(super) const PASSING_CLASSES: [&str; 7] = ["08", "25", "40", "53", "55", "57", "58"];
 
 pub(super) fn failure_of_connect(error: &Error) -> Failure {
-    // The library has no kinds of errors, and only these texts.
-    const LASTING: [&str; 3] = [
-        "invalid configuration",
-        "authentication error",
-        "server does not support TLS",
-    ];
-    let text = describe(error);
     let kind = match error.code().map(|code| &code.code()[..2]) {
         Some("53" | "57") => Kind::Retry,
         Some(_) => Kind::Blocked,
-        None if LASTING.iter().any(|known| text.contains(known)) => Kind::Blocked,
+        None if is_failed_negotiation(error) => Kind::Blocked,
         None => kind_of_connect(error),
     };
-    Failure::new(kind, text)
+    Failure::new(kind, describe(error))
+}
+
+/// Whether the client has given up on TLS or the login. The library hides its kinds of errors, but
+/// only the network and SCRAM have I/O errors as their cause.
+fn is_failed_negotiation(error: &Error) -> bool {
+    let is_of_scram = |cause: &io::Error| {
+        cause.raw_os_error().is_none() && matches!(cause.kind(), ErrorKind::InvalidInput | ErrorKind::Other)
+    };
+    error
+        .source()
+        .is_some_and(|cause| cause.downcast_ref::<io::Error>().is_none_or(is_of_scram))
 }
 
 fn describe(error: &Error) -> String {
