@@ -291,7 +291,7 @@ pub mod change_stream {
 /// Sets one field of an integration's `Stream`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeIntegration {
-    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3")]
+    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3, 4")]
     pub field: ::core::option::Option<change_integration::Field>,
 }
 /// Nested message and enum types in `ChangeIntegration`.
@@ -304,6 +304,9 @@ pub mod change_integration {
         CopiedFilters(super::FilterList),
         #[prost(message, tag = "3")]
         RemoteFilters(super::FilterList),
+        /// Stored messages stay in their partitions. Since protocol 6.
+        #[prost(bool, tag = "4")]
+        IsKeyedByTopic(bool),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2836,6 +2839,9 @@ pub struct Candidate {
     /// The failing message that has waited longest. Since protocol 5.
     #[prost(message, optional, tag = "11")]
     pub retried: ::core::option::Option<RetriedMessage>,
+    /// Advice on the entry, for operators. Since protocol 6.
+    #[prost(string, repeated, tag = "12")]
+    pub hints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A message that an integration repeats while the later ones of its publisher wait.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

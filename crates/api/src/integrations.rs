@@ -63,6 +63,9 @@ pub struct IntegrationView {
     #[serde(default)]
     #[schema(required)]
     pub retried: Option<RetriedMessage>,
+    /// Advice on its section, such as a field that no message has had.
+    #[serde(default)]
+    pub hints: Vec<String>,
     /// The group `$integration/NAME`, which has its backlog. The routes of streams rewind and
     /// delete it, and have its dead letters.
     pub stream: StreamView,
@@ -133,4 +136,7 @@ pub struct TrialResult {
     /// The request, rows or packet for the message, without secrets. Empty if it does not fit.
     #[serde(default)]
     pub sent: String,
+    /// Advice, such as the fields that the message lacks.
+    #[serde(default)]
+    pub hints: Vec<String>,
 }

@@ -13,6 +13,8 @@ pub const BATCHED_CALLS: u32 = 6;
 pub const RUNS: u32 = 6;
 /// Dead letters in blocks, and messages that keep their ids through a requeue or a restore.
 pub const DEAD_LETTER_BLOCKS: u32 = 6;
+/// The key that selects an integration's partitions can change.
+pub const INTEGRATION_REKEYING: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -198,6 +198,7 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
         ),
     ]);
     known.extend(storage_facts(stream));
+    known.extend(one.hints.iter().map(|hint| ("hint", cell(hint))));
     ctl.write(&facts(&known))
 }
 
@@ -234,10 +235,15 @@ fn switch(ctl: &Ctl<'_>, action: &str, name: &str) -> anyhow::Result<ExitCode> {
 fn try_message(ctl: &Ctl<'_>, message: &TrialMessage) -> anyhow::Result<ExitCode> {
     let body = ctl.send("POST", "/api/v1/integrations/try", message)?;
     let result: TrialResult = parse(&body)?;
+    let hints = result
+        .hints
+        .iter()
+        .map(|hint| format!("hint: {}\n", terminal::plain(hint)));
     let sent: String = result
         .sent
         .lines()
         .map(|line| format!("> {}\n", terminal::plain(line)))
+        .chain(hints)
         .collect();
     match &result.error {
         _ if ctl.is_json() => ctl.write_json(&parse::<Value>(&body)?)?,

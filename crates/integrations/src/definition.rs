@@ -1,13 +1,14 @@
 //! An entry of the configuration after its checks, with the contents of its files.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use cluster::proto::{DeclareStream, Stream};
-use config::{Integration, IntegrationKind, Problem};
+use config::{Integration, IntegrationKind, OrderBy, Problem};
+use parking_lot::Mutex;
 
 use crate::condition::Condition;
+use crate::hints::Hints;
 use crate::message::{Message, short_hash};
 use crate::target::Target;
 use crate::template::{Each, Template};
@@ -28,10 +29,13 @@ pub struct Definition {
     pub(crate) declaration: DeclareStream,
     /// All publishers share one order, so that both brokers end with equal retained messages.
     pub(crate) has_one_order: bool,
+    pub(crate) order_by: OrderBy,
+    pub(crate) batch_wait: Duration,
     pub(crate) messages_per_second_max: u32,
     pub(crate) timeout: Duration,
     conditions: Vec<Condition>,
-    each: Each,
+    pub(crate) each: Each,
+    pub(crate) hints: Mutex<Hints>,
     /// A hash of `address` and the entry without its password, for comparisons between nodes.
     pub(crate) digest: u64,
     /// A hash of the entry and its files. A change restarts the integration.
@@ -68,16 +72,21 @@ impl Definition {
         for (key, file) in entry.files() {
             contents.extend(text_file::read_bytes(file).map_err(|error| (key, error.to_string()))?);
         }
-        let (address, open) = match &entry.url_file {
-            Some(file) => prepare_with_url_from(file, name, entry)?,
-            None => prepare(name, entry)?,
-        };
+        let mut resolved = entry.clone();
+        if let Some(file) = &entry.url_file {
+            resolved.url = secrets::line("url_file", file)?;
+        }
+        let (address, open) = prepare(name, &resolved).map_err(|(key, message)| match &entry.url_file {
+            Some(file) if key == "url" => ("url_file", format!("{}: {message}", file.display())),
+            _ => (key, message),
+        })?;
         let conditions = entry
             .when
             .iter()
             .map(|text| Condition::parse(text).map_err(|message| ("when", format!("{text:?}: {message}"))));
         Ok(Self {
             each: Each::of(entry)?,
+            hints: Mutex::new(Hints::new(name, &resolved)),
             conditions: conditions.collect::<Result<_, _>>()?,
             ..Self::new(name, entry, address, short_hash(&contents), open)
         })
@@ -96,7 +105,7 @@ impl Definition {
     fn new(name: &str, entry: &Integration, address: String, fingerprint: u64, open: Open) -> Self {
         let kind = entry.kind.unwrap_or(IntegrationKind::Http);
         let has_one_order = kind == IntegrationKind::Mqtt;
-        let digest = short_hash(format!("{entry:?}{address}").as_bytes());
+        let digest = short_hash(format!("{}{address}", comparable(entry)).as_bytes());
         Self {
             name: name.to_owned(),
             kind,
@@ -104,15 +113,19 @@ impl Definition {
             declaration: DeclareStream {
                 filters: entry.from.clone(),
                 partitions: has_one_order.then_some(1),
+                is_keyed_by_topic: (entry.order_by == OrderBy::Topic).then_some(true),
                 keep_for_ms: entry.keep_for.get().as_millis() as u64,
                 bytes_max: entry.bytes_max.get(),
                 ..DeclareStream::default()
             },
             has_one_order,
+            order_by: entry.order_by,
+            batch_wait: entry.batch_wait.get(),
             messages_per_second_max: entry.messages_per_second_max,
             timeout: entry.timeout.get(),
             conditions: Vec::new(),
             each: Each::default(),
+            hints: Mutex::default(),
             digest,
             fingerprint,
             open,
@@ -154,17 +167,33 @@ fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
     }
 }
 
-/// Refuses `${item}` and `${index}` where they would never have a value.
-fn refuse_stray_items(entry: &Integration) -> Result<(), Mistake> {
+/// An entry as text. Keys that older nodes lack are left out while they have their defaults.
+fn comparable(entry: &Integration) -> String {
+    let default = Integration::default();
+    format!("{entry:?}")
+        .replace(&format!(" batch_wait: {:?},", default.batch_wait), "")
+        .replace(" order_by: Publisher,", "")
+        .replace(" oauth_key_file: None,", "")
+        .replace(" partial_updates: false,", "")
+}
+
+/// The texts of an entry that may have placeholders, with their keys.
+pub(crate) fn templates(entry: &Integration) -> Vec<(&'static str, &String)> {
     let mut texts = vec![("url", &entry.url), ("key", &entry.key)];
     texts.extend(entry.topic.iter().map(|text| ("topic", text)));
     texts.extend(entry.when.iter().map(|text| ("when", text)));
     texts.extend(entry.headers.values().map(|text| ("headers", text)));
-    if entry.each.is_none() {
-        texts.extend(entry.body.iter().map(|text| ("body", text)));
-        texts.extend(entry.columns.values().map(|text| ("columns", text)));
-    }
-    for (key, text) in texts {
+    texts.extend(entry.body.iter().map(|text| ("body", text)));
+    texts.extend(entry.columns.values().map(|text| ("columns", text)));
+    texts
+}
+
+/// Refuses `${item}` and `${index}` where they would never have a value.
+fn refuse_stray_items(entry: &Integration) -> Result<(), Mistake> {
+    for (key, text) in templates(entry) {
+        if entry.each.is_some() && matches!(key, "body" | "columns") {
+            continue;
+        }
         if Template::parse(text).is_ok_and(|template| template.fields().any(|field| field.needs_item())) {
             return Err((
                 key,
@@ -173,17 +202,6 @@ fn refuse_stray_items(entry: &Integration) -> Result<(), Mistake> {
         }
     }
     Ok(())
-}
-
-fn prepare_with_url_from(file: &Path, name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
-    let entry = Integration {
-        url: secrets::line("url_file", file)?,
-        ..entry.clone()
-    };
-    prepare(name, &entry).map_err(|(key, message)| match key {
-        "url" => ("url_file", format!("{}: {message}", file.display())),
-        _ => (key, message),
-    })
 }
 
 #[cfg(feature = "kafka")]
@@ -221,6 +239,19 @@ mod tests {
             "out",
             &entry(&format!("kind = '{kind}'\nurl_file = {:?}", file.path())),
         )
+    }
+
+    #[test]
+    fn keys_that_older_nodes_lack_are_compared_only_if_they_are_set() {
+        for (key, value) in [
+            ("batch_wait", "'1s'"),
+            ("order_by", "'topic'"),
+            ("oauth_key_file", "'key'"),
+            ("partial_updates", "true"),
+        ] {
+            assert!(!comparable(&entry("")).contains(key));
+            assert!(comparable(&entry(&format!("{key} = {value}"))).contains(key));
+        }
     }
 
     #[test]

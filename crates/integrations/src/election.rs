@@ -79,6 +79,8 @@ async fn declare(
             let mut declaration = definition.declaration.clone();
             if known.is_some() {
                 declaration.partitions = None;
+                // The node that runs the integration changes the key.
+                declaration.is_keyed_by_topic = None;
             }
             if let Err(error) = streams.declare(&definition.stream_name(), declaration).await {
                 if !is_reported {
@@ -157,10 +159,8 @@ impl LocalCandidate {
     /// A pause that the target has asked for holds for all nodes, and only this one knows it.
     fn is_failing(&self) -> bool {
         self.running.as_ref().is_some_and(|(run, _)| {
-            let throttled = run.history.evidence.lock().throttled;
-            throttled.is_none_or(|(_, until)| until <= Instant::now())
+            !run.history.breaker.lock().is_throttled(Instant::now())
                 && run.context.health.failing_for() >= FAILING_MAX
-                && run.pace.resumes_at() <= Instant::now()
         })
     }
 
@@ -180,6 +180,7 @@ impl LocalCandidate {
         if let Some((run, _)) = &self.running {
             candidate.set_state(run.context.health.state());
             candidate.retried = run.context.health.longest_retried();
+            candidate.hints = definition.hints.lock().current(candidate.retried.as_ref());
             if let Some((error, at)) = run.context.health.last_error() {
                 let age_ms = at.elapsed().as_millis() as u64;
                 candidate.error = error;

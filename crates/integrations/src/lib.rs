@@ -12,6 +12,7 @@ mod definition;
 mod election;
 mod failure;
 mod health;
+mod hints;
 mod http;
 #[cfg(feature = "kafka")]
 mod kafka;

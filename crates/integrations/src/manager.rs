@@ -49,6 +49,8 @@ pub struct TryResult {
     pub failure: Option<Arc<Failure>>,
     /// A description of what was sent, without secrets.
     pub sent: String,
+    /// Advice, such as the fields that the message lacks.
+    pub hints: Vec<String>,
 }
 
 impl Integrations {
@@ -135,10 +137,12 @@ impl Integrations {
         let offset = u64::MAX - u64::from(self.operator.cluster().node_id().0 as u16);
         let mut id = String::new();
         let mut sent = String::new();
+        let mut hints = Vec::new();
         let sending = async {
             let _turn = self.try_turns.acquire().await;
             let message = Arc::new(Message::unstored(publication, offset, self.operator.now_ms()));
             id = message.id();
+            hints = definition.hints.lock().for_message(&message, &definition.each);
             if !definition.selects(&message) {
                 return Some(Arc::new(Failure::new(
                     Kind::Rejected,
@@ -155,7 +159,12 @@ impl Integrations {
             let text = format!("no answer within {TRY_TIMEOUT:?}");
             Some(Arc::new(Failure::new(Kind::Retry, text)))
         });
-        Some(TryResult { id, failure, sent })
+        Some(TryResult {
+            id,
+            failure,
+            sent,
+            hints,
+        })
     }
 
     /// Commits the positions, and hands the integrations over to other nodes.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use broker::operator::Operator;
 use cluster::proto::{IntegrationState, Stream, change_integration::Field};
-use futures_util::future::{join_all, join3};
+use config::OrderBy;
+use futures_util::future::{join_all, join4};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -26,6 +27,9 @@ use crate::window::{Breaker, Failures};
 
 /// Time that a stopping run gives its open batches in any case.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+const REKEY_INTERVAL: Duration = Duration::from_secs(2);
+/// A busy backlog is never empty. So each attempt to change the key accepts this much more lag.
+const REKEY_LAG_STEP: Duration = Duration::from_millis(10);
 
 /// The results that outlast a reload.
 #[derive(Default)]
@@ -95,7 +99,30 @@ impl Run {
             self.context.closing.cancel();
         };
         let stopping = self.context.closing.run_until_cancelled(self.follow_stop());
-        join3(closing, stopping, self.target.serve(&self.context)).await;
+        let rekeying = self.stop.run_until_cancelled(self.rekey());
+        join4(closing, stopping, rekeying, self.target.serve(&self.context)).await;
+    }
+
+    /// Makes `order_by` the key that selects partitions. It waits until the backlog is delivered,
+    /// since new messages would overtake it in other partitions.
+    async fn rekey(&self) {
+        let operator = &self.context.operator;
+        let streams = operator.cluster().streams();
+        let name = &self.stream.name;
+        let by_topic = self.definition.order_by == OrderBy::Topic;
+        let mut lag = Duration::ZERO;
+        loop {
+            if streams
+                .find(name)
+                .is_some_and(|stream| stream.is_keyed_by_topic != by_topic)
+            {
+                let finished_until_ms = operator.now_ms().saturating_sub(lag.as_millis() as u64);
+                // After a failure, the next round tries again.
+                let _ = streams.rekey(name, by_topic, finished_until_ms).await;
+                lag = (lag + REKEY_LAG_STEP).min(self.definition.batch_wait + self.definition.timeout);
+            }
+            sleep(REKEY_INTERVAL).await;
+        }
     }
 
     /// Waits for `stop`, and limits the time for the open batches.

@@ -222,6 +222,7 @@ fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<I
                 Some(api::TrialResult {
                     id: trial.id,
                     sent: trial.sent,
+                    hints: trial.hints,
                     is_delivered: trial.failure.is_none(),
                     error: trial.failure.map(|failure| failure.text.clone()),
                 })

@@ -5,7 +5,9 @@ mod bridge_limits;
 mod bridge_retained;
 mod common;
 mod failing_messages;
+mod hints;
 mod http;
+mod ids;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "kafka")]

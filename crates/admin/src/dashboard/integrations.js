@@ -121,6 +121,10 @@ function differenceBanner({ name, differing_nodes: others, node }) {
   );
 }
 
+function hintBanners(hints = []) {
+  return hints.map((text) => banner('warn', 'Hint: ', prose(text)));
+}
+
 function integrationPage(page, name) {
   const group = INTEGRATION_PREFIX + name;
   const [state, actions] = [h('span'), h('div', { class: 'row' })];
@@ -148,7 +152,9 @@ function integrationPage(page, name) {
   return watch('integrations', { name }, chart, ({ integrations: [one] = [], error }) => {
     update(
       notice,
-      error ? banner('bad', error.message) : [differenceBanner(one), incompleteBanner(one.stream)],
+      error
+        ? banner('bad', error.message)
+        : [differenceBanner(one), incompleteBanner(one.stream), ...hintBanners(one.hints)],
     );
     // After another failure, the last numbers stay.
     if (!one && error.status !== 404) return;
@@ -262,9 +268,9 @@ function trialCard(name) {
   return card('Try one message', hint("with this node's configuration"), body(form));
 }
 
-function trialResult({ id, is_delivered, error, sent }) {
+function trialResult({ id, is_delivered, error, sent, hints }) {
   const answer = is_delivered
     ? h('p', {}, pill('good', 'Delivered'), ' with the id ', mono(id))
     : banner('bad', 'Not delivered: ', error);
-  return [answer, sent && h('pre', {}, sent)];
+  return [answer, ...hintBanners(hints), sent && h('pre', {}, sent)];
 }

@@ -249,6 +249,7 @@ fn changed(mut stream: Stream, change: ChangeIntegration) -> Result<Stream, &'st
     stream.integration().ok_or("it is not an integration")?;
     match change.field.ok_or("the command is empty")? {
         Field::IsPaused(is_paused) => stream.is_paused = is_paused,
+        Field::IsKeyedByTopic(by_topic) => stream.is_keyed_by_topic = by_topic,
         Field::CopiedFilters(list) => stream.copied_filters = list.filters,
         Field::RemoteFilters(list) => stream.remote_filters = list.filters,
     }

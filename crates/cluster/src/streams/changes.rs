@@ -9,6 +9,7 @@ use cluster_proto::{
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
+use cluster_state::protocol;
 
 use super::dead_letters::block_body;
 use super::requests::shard_of;
@@ -110,6 +111,33 @@ impl Streams {
     ) -> Result<(), StreamError> {
         let change = ChangeIntegration { field: Some(field) };
         self.change(name, Change::Integration(change)).await
+    }
+
+    /// Changes the key that selects an integration's partitions. Does nothing while the cluster has
+    /// older nodes, or while a message from before `finished_until_ms` may be unfinished.
+    ///
+    /// # Errors
+    /// The change was not confirmed.
+    pub async fn rekey(&self, name: &str, by_topic: bool, finished_until_ms: u64) -> Result<(), StreamError> {
+        if !self.meta.uses_protocol(protocol::INTEGRATION_REKEYING) {
+            return Ok(());
+        }
+        let all = self.status().await;
+        let status = all.iter().find(|status| status.stream.name == name);
+        let is_caught_up = status
+            .ok_or(StreamError::NotFound)?
+            .partitions
+            .iter()
+            .all(|facts| {
+                facts
+                    .as_ref()
+                    .is_some_and(|facts| facts.backlog == 0 || facts.oldest_ms > finished_until_ms)
+            });
+        if !is_caught_up {
+            return Ok(());
+        }
+        self.change_integration(name, change_integration::Field::IsKeyedByTopic(by_topic))
+            .await
     }
 
     /// Stores messages in a stream's first partition only, without publishing them.

@@ -129,3 +129,29 @@ fn invalid_selections_are_refused() {
         assert!(answer.status == 400 && answer.body.contains(reason), "{answer:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_requeue_continues_with_the_dead_letters_that_its_cursor_has_left() {
+    let broker = start_alone();
+    ctl(&broker, "shares declare GROUP --deliveries-max 3 --partitions 1");
+    for shop in ["a", "b", "c"] {
+        poison(&broker, shop, Message::new("orders/7", shop)).await;
+    }
+    let all = listed(&broker);
+    let requeue = |after: &str| {
+        let path = format!("/api/v1/streams/dead-letters/requeue?in_parts=true&after={after}");
+        Api::at(broker.admin_addr()).post(&path, &json!({"name": GROUP, "all": true}))
+    };
+    // `next` has the group's id, the partition, and the range that is left.
+    let left = format!("0.{}.{}", all[1]["offset"], all[2]["offset"]);
+    assert!(requeue(&format!("99.{left}")).is_err());
+    for count in [1, 0] {
+        let part = requeue(&format!("1.{left}")).unwrap();
+        assert_eq!(json!([part["count"], part["next"]]), json!([count, null]));
+    }
+    let publishers: Value = listed(&broker)
+        .iter()
+        .map(|one| one["publisher"].clone())
+        .collect();
+    assert_eq!(publishers, json!(["a", "c"]));
+}
