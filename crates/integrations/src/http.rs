@@ -25,9 +25,10 @@ use tokio_util::sync::CancellationToken;
 use crate::attempt::order_key;
 use crate::definition::{Mistake, Open};
 use crate::failure::{Failure, Kind, Outcome};
+use crate::health::Source;
 use crate::message::Message;
 use crate::secrets::without_secrets;
-use crate::target::Target;
+use crate::target::{Context, Target};
 use crate::template::ROWS_BYTES_MAX;
 use client::HttpClient;
 use endpoint::{Endpoint, Head};
@@ -124,6 +125,16 @@ impl Target for Http {
 
     fn preview(&self, message: &Message) -> Result<String, String> {
         self.endpoint.preview(message)
+    }
+
+    fn serve<'a>(&'a self, context: &'a Context) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            context.health.pass(Source::Connection);
+            if let Some(provider) = &self.endpoint.oauth {
+                let replacing = self.token.replace_refused(provider, &self.client);
+                context.closing.run_until_cancelled(replacing).await;
+            }
+        })
     }
 }
 
@@ -228,7 +239,7 @@ impl Http {
         if let Some(token) = &token
             && matches!(parts.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
         {
-            self.token.discard(token).await;
+            self.token.discard(token);
         }
         let Some(kind) = status::kind_of(parts.status, self.endpoint.has_varying_head) else {
             return Ok(());

@@ -222,3 +222,31 @@ async fn a_wrong_secret_blocks() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hanging_renewal_after_a_refusal_holds_up_no_message() -> Result<()> {
+    let asked = Arc::new(AtomicUsize::new(0));
+    let requests = Arc::clone(&asked);
+    let handler = async move || {
+        if requests.fetch_add(1, Relaxed) > 0 {
+            std::future::pending::<()>().await;
+        }
+        json!({"access_token": "first"}).to_string()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
+    let server = Server::start(|request, _| {
+        let is_known = request.messages()[0]["topic"] == "data/1";
+        if is_known { 200 } else { 401 }
+    })
+    .await?;
+    let node = node_with(&format!(
+        "{}oauth_url = 'http://{address}/'\nusername = 'u'\npassword = 'p'\ntimeout = '300s'",
+        server.keys("/")
+    ))?;
+    publish(node.mqtt_addr(), "gateway", numbered("data/2", 1)).await?;
+    wait_for(async || asked.load(Relaxed) == 2, LIMIT).await?;
+    publish(node.mqtt_addr(), "gateway", numbered("data/1", 5)).await?;
+    wait_for(async || server.taken().len() == 5, LIMIT).await
+}

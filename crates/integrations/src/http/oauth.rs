@@ -13,8 +13,8 @@ use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{Request, Response};
 use percent_encoding::utf8_percent_encode;
 use serde_json::Value;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::client::HttpClient;
 use super::endpoint::parse_url;
@@ -62,6 +62,7 @@ struct Token {
 pub(super) struct TokenCache {
     token: parking_lot::Mutex<Option<Token>>,
     renewal: Mutex<Renewal>,
+    refusal: Notify,
 }
 
 #[derive(Default)]
@@ -263,8 +264,7 @@ impl TokenCache {
 
     /// A message waits for the renewal, so an early one gets little time.
     async fn in_time(&self, issuing: impl Future<Output = Result<Token, Failure>>) -> Result<Token, Failure> {
-        let is_refused = self.token.lock().as_ref().is_some_and(|token| token.is_refused);
-        if is_refused || self.valid_until(|token| token.ends_at).is_none() {
+        if self.valid_until(|token| token.ends_at).is_none() {
             return issuing.await;
         }
         timeout(EARLY_RENEWAL_TIMEOUT, issuing)
@@ -282,16 +282,36 @@ impl TokenCache {
 
     /// Has a refused token replaced, since it may have been revoked. It serves until then, since the
     /// refusal may concern only one message.
-    pub(super) async fn discard(&self, header: &HeaderValue) {
-        let mut renewal = self.renewal.lock().await;
-        let mut current = self.token.lock();
-        if let Some(token) = current.as_mut()
+    pub(super) fn discard(&self, header: &HeaderValue) {
+        if let Some(token) = self.token.lock().as_mut()
             && token.header == header
-            && !token.is_refused
-            && renewal.admit_refusal(Instant::now())
         {
             token.is_refused = true;
-            token.renew_at = Instant::now();
+            self.refusal.notify_one();
+        }
+    }
+
+    fn is_refused(&self) -> bool {
+        self.token.lock().as_ref().is_some_and(|token| token.is_refused)
+    }
+
+    /// Replaces refused tokens beside the lanes, so that no message waits for that. Never returns.
+    pub(super) async fn replace_refused(&self, provider: &Provider, client: &HttpClient) {
+        loop {
+            self.refusal.notified().await;
+            if !self.is_refused() || !self.renewal.lock().await.admit_refusal(Instant::now()) {
+                continue;
+            }
+            let mut backoff = Backoff::default();
+            while self.is_refused() {
+                let mut renewal = self.renewal.lock().await;
+                if let Ok(token) = provider.issue(client, &mut renewal.logs_in_by_form).await {
+                    *self.token.lock() = Some(token);
+                    break;
+                }
+                drop(renewal);
+                sleep(backoff.next_delay()).await;
+            }
         }
     }
 }
