@@ -35,11 +35,11 @@ pub struct OneDeadLetter {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = DeadLetter)]
 pub struct DeadLetterView {
-    /// Id within the group: `PARTITION-OFFSET`.
+    /// Id within the group: `PARTITION-NUMBER`.
     pub id: String,
     /// Partition, counted from 0.
     pub partition: u32,
-    /// Position among the partition's dead letters.
+    /// Position in the partition. A restored dead letter has its position from the backup.
     pub offset: u64,
     /// Topic.
     pub topic: String,

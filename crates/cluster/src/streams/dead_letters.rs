@@ -84,10 +84,14 @@ impl Streams {
             removal.advance(end);
             return Ok(count);
         }
+        let now_ms = self.local.clock.now_ms();
         let mut letters = Vec::new();
         for letter in page.records {
             if removal.selects(letter.offset) {
-                letters.push((letter.offset, letter.record.unwrap_or_default()));
+                let mut record = letter.record.unwrap_or_default();
+                // A rewind skips messages by this time. The arrival keeps the first one.
+                record.stored_at_ms = now_ms;
+                letters.push((letter.offset, record));
             }
         }
         let mut commands = Vec::new();
@@ -103,7 +107,8 @@ impl Streams {
         Ok(count)
     }
 
-    pub(super) fn has_dead_letter_blocks(&self) -> bool {
+    /// Whether all nodes store dead letters in blocks, with numbers that differ from their offsets.
+    pub fn has_dead_letter_blocks(&self) -> bool {
         self.meta.uses_protocol(protocol::DEAD_LETTER_BLOCKS)
     }
 

@@ -74,8 +74,7 @@ impl Sizes<'_> {
                 .or_insert((facts.backlog, facts.dead_letters));
             let keeps_up =
                 facts.oldest_ms + KEEPING_UP_MS > self.now_ms || facts.backlog_bytes() <= small_bytes;
-            let letters_grow =
-                facts.dead_letters > letters_max && facts.bytes_of(facts.dead_letters) > small_bytes;
+            let letters_grow = facts.bytes_of(facts.dead_letters.saturating_sub(letters_max)) > small_bytes;
             if letters_grow || !keeps_up && facts.backlog >= backlog_max {
                 // A trim without a size makes the group refuse messages, and deletes nothing.
                 trims.push((id, self.trim(None, SizeLimit::Ceiling)));
@@ -172,4 +171,41 @@ fn lowest(limits: Vec<(SizeLimit, Limits)>) -> BTreeMap<PartitionId, (u64, SizeL
         }
     }
     lowest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_at_the_ceiling_refuses_only_after_many_further_dead_letters() {
+        let group = Stream {
+            name: "$share/g/#".to_owned(),
+            ..Stream::default()
+        };
+        let mut ceiling = Ceiling::default();
+        for (dead_letters, refuses) in [(300, false), (301, false), (310, false), (311, true)] {
+            let facts = PartitionFacts {
+                leads: true,
+                dead_letters,
+                bytes: dead_letters * 100,
+                ..PartitionFacts::default()
+            };
+            let nodes = [NodeStreams {
+                bytes_max: 1000 * SMALL_BACKLOGS_PART,
+                partitions: vec![facts],
+            }];
+            let sizes = Sizes {
+                streams: BTreeMap::from([(group.id, &group)]),
+                nodes: &nodes,
+                has_tenants: false,
+                refuses: true,
+                now_ms: 10_000,
+                faults: FaultInjection::default(),
+            };
+            let trims = sizes.trims(&mut ceiling);
+            let is_refusing = trims.iter().any(|(_, trim)| trim.limit() == SizeLimit::Ceiling);
+            assert_eq!(is_refusing, refuses, "{dead_letters}");
+        }
+    }
 }

@@ -17,6 +17,8 @@ use crate::shard::Shard;
 /// A page ends after the block that reaches this size or number of messages.
 const PAGE_BYTES: u64 = 128 << 10;
 const PAGE_MESSAGES: u32 = 512;
+/// Each block of dead letters takes a disk read, so it counts as at least this size.
+const BLOCK_BYTES_MIN: usize = 2048;
 
 /// The messages of a few blocks.
 #[derive(Default)]
@@ -152,7 +154,7 @@ pub(super) async fn dead_letters(
         let bodies = shard.read_blocks(vec![(block.message, reserved)]).await;
         // The request is repeated if the block was replaced during the read.
         let body = bodies.inspect_err(|error| report(error, stream)).ok()?.pop()?;
-        bytes += block.bytes as usize;
+        bytes += BLOCK_BYTES_MIN.max(block.bytes as usize);
         let letters = body
             .records
             .into_iter()
@@ -161,11 +163,13 @@ pub(super) async fn dead_letters(
             .zip(letters)
             .filter(|(number, _)| numbers.contains(*number));
         for (number, (mut record, letter)) in wanted.by_ref().take(room) {
-            record.arrival.get_or_insert(Arrival {
+            let arrival = record.arrival.get_or_insert(Arrival {
                 origin: 0,
                 offset: letter.offset,
                 at_ms: record.stored_at_ms,
             });
+            // Lists and backups show the first time, also after a requeue.
+            record.stored_at_ms = arrival.at_ms;
             answer.records.push(OffsetRecord {
                 offset: number,
                 record: Some(record),

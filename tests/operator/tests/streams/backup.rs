@@ -334,3 +334,18 @@ async fn shared_message_in_the_queue_of_an_earlier_backup_is_delivered() {
     publish(broker.mqtt_addr(), &["new"]).await;
     assert_eq!(receive(&mut worker, 1).await, ["new"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_requeued_message_has_the_time_of_its_requeue() {
+    let broker = start_alone();
+    ctl(&broker, "shares declare GROUP --deliveries-max 3");
+    poison(&broker, "shop", Message::new("orders/7", "bad")).await;
+    let stored_at_ms = || {
+        messages(&ctl(&broker, "sessions backup"))[0]["stored_at_ms"]
+            .as_u64()
+            .unwrap()
+    };
+    let first_ms = stored_at_ms();
+    ctl(&broker, "shares dead-letters requeue GROUP --all");
+    assert!(stored_at_ms() > first_ms);
+}

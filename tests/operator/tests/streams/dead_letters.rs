@@ -23,10 +23,18 @@ async fn poison_message_is_listed_read_and_requeued() {
     poison(&broker, "shop", message).await;
 
     let letter = listed(&broker).remove(0);
-    let keys = ["topic", "publisher", "deliveries", "member", "bytes", "qos"];
+    let keys = [
+        "topic",
+        "publisher",
+        "deliveries",
+        "member",
+        "bytes",
+        "qos",
+        "offset",
+    ];
     assert_eq!(
         json!(keys.map(|key| &letter[key])),
-        json!(["orders/7", "shop", 3, "crasher", 13, 1])
+        json!(["orders/7", "shop", 3, "crasher", 13, 1, 0])
     );
     let id = letter["id"].as_str().unwrap();
     assert!(ctl(&broker, "shares dead-letters list GROUP").contains(&format!("\n{id} ")));
@@ -143,7 +151,8 @@ async fn a_requeue_continues_with_the_dead_letters_that_its_cursor_has_left() {
         Api::at(broker.admin_addr()).post(&path, &json!({"name": GROUP, "all": true}))
     };
     // `next` has the group's id, the partition, and the range that is left.
-    let left = format!("0.{}.{}", all[1]["offset"], all[2]["offset"]);
+    let number = |place: usize| all[place]["id"].as_str().unwrap().replace("0-", "");
+    let left = format!("0.{}.{}", number(1), number(2));
     assert!(requeue(&format!("99.{left}")).is_err());
     for count in [1, 0] {
         let part = requeue(&format!("1.{left}")).unwrap();

@@ -90,6 +90,8 @@ async fn save_stream_messages(
         !record.is_finished || record.dead_letter.is_some() || stream.keep_for_ms != 0
     };
     let now_ms = operator.now_ms();
+    // Older nodes add nothing to the numbers, and a restore needs the parts of all nodes in one order.
+    let has_blocks = operator.cluster().streams().has_dead_letter_blocks();
     let kept = records.iter().filter(is_kept);
     let mut items = Vec::new();
     for record in kept {
@@ -98,7 +100,7 @@ async fn save_stream_messages(
         if stream.integration().is_some() {
             if query.with_arrival {
                 saved.arrival = saved_arrival(record);
-            } else if saved.dead_letter.is_some() {
+            } else if has_blocks && saved.dead_letter.is_some() {
                 saved.offset += UNUSED_OFFSETS;
             }
         }
@@ -286,12 +288,13 @@ fn saved_message(
 
 /// The arrival of a message, unless it follows from its place.
 fn saved_arrival(stored: &OffsetRecord) -> Option<SavedArrival> {
+    let record = stored.record.as_ref()?;
     let Arrival {
         origin,
         offset,
         at_ms,
-    } = stored.record.as_ref()?.arrival?;
-    (origin != 0 || offset != stored.offset).then_some(SavedArrival {
+    } = record.arrival?;
+    (origin != 0 || offset != stored.offset || at_ms != record.stored_at_ms).then_some(SavedArrival {
         origin,
         offset,
         at_ms,
@@ -352,7 +355,7 @@ fn record_of(
         is_finished: saved.is_finished,
         has_failure: false,
         dead_letter: saved.dead_letter.map(|letter| DeadLetter {
-            offset: 0,
+            offset: arrival.map_or(saved.offset, |arrival| arrival.offset) % UNUSED_OFFSETS,
             deliveries: letter.deliveries,
             member: letter.member,
             answer: letter.answer,

@@ -31,7 +31,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(discard_dead_letters))
 }
 
-/// The dead letters of a group, sorted by partition and offset.
+/// The dead letters of a group, sorted by the two numbers of their ids.
 #[utoipa::path(
     get, path = "/api/v1/streams/dead-letters",
     params(DeadLettersQuery),
@@ -231,7 +231,7 @@ fn letter_view(
     let view = DeadLetterView {
         id: format!("{partition}-{}", record.offset),
         partition: partition as u32,
-        offset: record.offset,
+        offset: letter.offset,
         topic: message.topic.clone(),
         publisher: message.publisher.clone(),
         qos: message.qos as u8,
