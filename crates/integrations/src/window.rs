@@ -27,10 +27,6 @@ use settling::Suspect;
 
 /// Time for which a success speaks for the target, and a failure against an order key.
 const MEMORY: Duration = Duration::from_secs(60);
-/// Later messages may overtake one with an ambiguous failure after so many attempts, if nothing has
-/// passed for so long.
-const OVERTAKEN_AFTER: u32 = 6;
-const STANDSTILL: Duration = Duration::from_secs(5);
 /// Most failed messages in a probe.
 const PROBES_MAX: usize = 8;
 
@@ -72,6 +68,8 @@ pub(crate) struct Window {
     pub(crate) failures: Failures,
     inherited: Failures,
     suspects: HashMap<u32, Suspect>,
+    /// Some entry may belong to [`Track::Apart`].
+    has_apart: bool,
     senders: [Sender; Track::ALL.len()],
     parking: Parking,
 }
@@ -86,6 +84,7 @@ impl Window {
             failures: Failures::new(),
             inherited,
             suspects: HashMap::default(),
+            has_apart: false,
             senders: Default::default(),
             parking: Parking::default(),
         }
@@ -116,6 +115,7 @@ impl Window {
                 retry.due = ready_at;
                 self.failures.insert(offset, retry);
             }
+            self.has_apart |= self.is_apart(&entry);
             self.bytes += entry.message.size();
             self.entries.insert(place, entry);
         }
@@ -127,7 +127,7 @@ impl Window {
         let is_ready = self.entries.len() >= count_max || self.room() == 0 || self.ready_at() <= Some(now);
         let has_work = match track {
             Track::Main => is_ready,
-            Track::Apart => is_ready && !self.suspects.is_empty(),
+            Track::Apart => is_ready && self.has_apart,
             Track::Retry => self.failures.values().any(|retry| retry.due <= now),
         };
         has_work && !sender.is_open && breaker.admits(sender.failed_at, now)
@@ -167,11 +167,7 @@ impl Window {
             return None;
         }
         let places = self.select(count_max, |_, entry| {
-            let is_apart = self
-                .suspects
-                .get(&entry.key)
-                .is_some_and(|suspect| suspect.is_apart);
-            is_apart == (track == Track::Apart) && self.retry_of(entry).is_none()
+            self.is_apart(entry) == (track == Track::Apart) && self.retry_of(entry).is_none()
         });
         let has_waited = self.entries[*places.first()?].ready_at <= now;
         (has_waited || places.len() == count_max || self.room() == 0).then_some(places)
@@ -180,7 +176,6 @@ impl Window {
     /// Begins with the retry that has been due longest, so that the probes take turns. True: the
     /// other places are later messages of its order key.
     fn next_retries(&self, count_max: usize, now: Instant, breaker: &Breaker) -> Option<(Vec<usize>, bool)> {
-        let is_due = |entry: &Entry| self.retry_of(entry).is_some_and(|retry| retry.due <= now);
         let mut earlier = Held::default();
         let heads = self.entries.iter().enumerate().filter_map(|(place, entry)| {
             let is_head = !earlier.holds(entry);
@@ -191,21 +186,20 @@ impl Window {
         let (first, key, retry) = heads.min_by_key(|(_, _, retry)| retry.due)?;
         let kind = retry.failure.kind;
         let is_probe = kind != Kind::Throttled && !self.fails_alone(key, kind, breaker.worked_at(now));
-        let stands_still = breaker.passed_at.is_none_or(|at| now >= at + STANDSTILL);
-        let is_lasting = kind.is_ambiguous() && retry.attempts >= OVERTAKEN_AFTER && stands_still;
-        if is_probe && (is_lasting || kind == Kind::Refused) && breaker.permits_overtaking(now) {
-            // Each attempt reaches further, to get past a run of bad messages.
-            let places = self.select(1 + retry.attempts as usize, |_, entry| entry.key == key);
+        if retry.may_be_overtaken && breaker.permits_overtaking(key, now) {
+            let places = self.select(breaker.reach(), |_, entry| entry.key == key);
             if places.len() > 1 {
+                breaker.begin_overtaking(now);
                 return Some((places, true));
             }
         }
-        let count_max = if is_probe {
-            count_max.min(PROBES_MAX)
-        } else {
-            count_max
-        };
-        let places = self.select(count_max, |place, entry| place >= first && is_due(entry));
+        let count_max = count_max.min(if is_probe { PROBES_MAX } else { usize::MAX });
+        let places = self.select(count_max, |place, entry| {
+            let common_bits = (entry.key ^ key).trailing_zeros();
+            let joins =
+                |other: &Retry| other.due <= now && common_bits >= retry.halvings().max(other.halvings());
+            place >= first && self.retry_of(entry).is_some_and(joins)
+        });
         Some((places, false))
     }
 
@@ -220,6 +214,14 @@ impl Window {
             is_free
         });
         free.map(|(place, _)| place).take(count_max).collect()
+    }
+
+    fn is_apart(&self, entry: &Entry) -> bool {
+        !self.has_one_order && self.has_dead_letter(entry.key)
+    }
+
+    fn has_dead_letter(&self, key: u32) -> bool {
+        self.suspects.get(&key).is_some_and(|key| key.has_dead_letter)
     }
 
     fn retry_of(&self, entry: &Entry) -> Option<&Retry> {

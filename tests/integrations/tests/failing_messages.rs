@@ -67,7 +67,7 @@ async fn a_throttled_message_holds_up_only_its_device_until_an_operator_skips_it
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_gets_past_payloads_that_crash_a_webhook_or_exceed_a_remote_quota() -> Result<()> {
-    let is_bad = |payload: &str| matches!(payload, "7" | "8");
+    let is_bad = |payload: &str| payload.ends_with('7');
     let server = Server::start(move |request, _| {
         if request.messages()[0]["payload"].as_str().is_some_and(is_bad) {
             500
@@ -98,13 +98,14 @@ async fn a_gateway_gets_past_payloads_that_crash_a_webhook_or_exceed_a_remote_qu
     publish(
         bridge.mqtt_addr(),
         "gateway",
-        [Message::new("state", "on").retain()]
-            .into_iter()
-            .chain(numbered("data/1", 20)),
+        [Message::new("state", "on").retain()],
     )
     .await?;
+    // Messages in flight behind a failing one would be sent twice.
+    wait_view(bridge.admin_addr(), |view| !view["retried"].is_null()).await?;
+    publish(bridge.mqtt_addr(), "gateway", numbered("data/1", 20)).await?;
 
-    ensure!(wait_drained(hook.admin_addr()).await?.len() == 2);
+    ensure!(wait_drained(hook.admin_addr()).await?.len() == 20);
     ensure!(server.payloads() == Vec::from_iter(numbers(200).into_iter().filter(|payload| !is_bad(payload))));
     let answers = wait_drained(bridge.admin_addr()).await?;
     ensure!(answers.len() == 1 && answers[0].contains("0x97"), "{answers:?}");

@@ -79,6 +79,7 @@ impl Window {
             self.suspects.clear();
         }
         self.park_stuck(now);
+        self.has_apart = self.has_apart && self.entries.iter().any(|entry| self.is_apart(entry));
         let present = self.entries.iter().map(|entry| entry.key).collect();
         if self.parking.awaited.is_subset(&present) {
             return Offsets::default();

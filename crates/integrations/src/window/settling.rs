@@ -1,8 +1,8 @@
 //! Decides from the outcomes of an attempt which messages are delivered, retried or dead letters.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use foldhash::HashMap;
 use tokio::time::Instant;
 
 use super::{Breaker, Entry, Held, MEMORY, Sender, Window};
@@ -13,6 +13,11 @@ use crate::pace::{DELAY_MAX, DELAY_MIN, RETRY_AFTER_MAX};
 
 /// The count at which a message becomes a dead letter.
 const COUNT_MAX: u32 = 10;
+/// Attempts after which a message may be overtaken, and the same if its key has had a dead letter.
+const OVERTAKEN_AFTER: u32 = 6;
+const OVERTAKEN_AGAIN_AFTER: u32 = 3;
+/// A batch that is throttled more often while others pass is not held up by a rate limit.
+const LONE_THROTTLES_MAX: u32 = 4;
 
 /// The failures of one message.
 pub(crate) struct Retry {
@@ -23,6 +28,32 @@ pub(crate) struct Retry {
     pub(super) due: Instant,
     /// Its ambiguous failures while other messages passed.
     count: u32,
+    /// The times that it was throttled while other messages passed.
+    lone_throttles: u32,
+    pub(super) may_be_overtaken: bool,
+}
+
+impl Retry {
+    /// How often the order keys of its batch are halved, by their bits, to free the healthy ones.
+    pub(super) fn halvings(&self) -> u32 {
+        self.lone_throttles
+            .saturating_sub(LONE_THROTTLES_MAX)
+            .min(u32::BITS)
+    }
+
+    /// Counts its last failure. False: the target may be at fault.
+    fn blame(&mut self, fails_alone: bool, attempt: &Attempt, breaker: &mut Breaker) -> bool {
+        match self.failure.kind {
+            Kind::Rejected => self.count = COUNT_MAX,
+            _ if attempt.batch.overtakes && attempt.has_passed() => self.count = COUNT_MAX,
+            Kind::Refused if fails_alone || attempt.has_passed() => self.count = COUNT_MAX,
+            _ if !fails_alone => return false,
+            Kind::Doubtful | Kind::Unclear if self.count > 0 || breaker.take_witness() => self.count += 1,
+            Kind::Throttled => self.lone_throttles += 1,
+            kind => return kind == Kind::Busy,
+        }
+        true
+    }
 }
 
 /// An order key with a recent failure.
@@ -30,9 +61,38 @@ pub(crate) struct Retry {
 pub(super) struct Suspect {
     /// The kind and the start of its failures in a row.
     pub(super) streak: Option<(Kind, Instant)>,
-    /// It has had a dead letter, so its next message might spoil a batch.
-    pub(super) is_apart: bool,
+    /// Its next message might spoil a batch.
+    pub(super) has_dead_letter: bool,
     pub(super) expires_at: Option<Instant>,
+}
+
+impl Suspect {
+    /// Continues its streak, and sets the next step of the message that has failed.
+    fn schedule(&mut self, retry: &mut Retry, is_blamed: bool, attempt: &Attempt) {
+        let kind = retry.failure.kind;
+        let now = attempt.ended;
+        self.streak.take_if(|(known, _)| *known != kind);
+        let (_, since) = *self.streak.get_or_insert((kind, now));
+        let back_off = (now - since.max(retry.since)).clamp(DELAY_MIN, DELAY_MAX);
+        let pause = match retry.failure.retry_after {
+            Some(asked) if !asked.is_zero() => asked.min(RETRY_AFTER_MAX),
+            _ if !is_blamed || kind == Kind::Throttled => back_off,
+            // A message that times out must leave most of the target's time to the others.
+            _ if kind == Kind::Busy => back_off.max((now - attempt.began) * 4),
+            // With pauses, a key whose messages all fail would never catch up.
+            _ if self.has_dead_letter => Duration::ZERO,
+            _ => DELAY_MIN * retry.count,
+        };
+        let attempts_min = match kind {
+            Kind::Refused => 1,
+            _ if self.has_dead_letter => OVERTAKEN_AGAIN_AFTER,
+            _ => OVERTAKEN_AFTER,
+        };
+        retry.may_be_overtaken = kind.is_ambiguous() && !is_blamed && retry.attempts >= attempts_min;
+        retry.due = now + pause;
+        self.expires_at = Some(retry.due + MEMORY);
+        self.has_dead_letter |= retry.count >= COUNT_MAX;
+    }
 }
 
 /// The messages that have left the window, and the gravest failure that keeps one in it.
@@ -71,15 +131,11 @@ impl Window {
     }
 
     pub(crate) fn settle(&mut self, attempt: &Attempt, breaker: &mut Breaker) -> Settled {
-        if attempt.has_passed() {
-            breaker.close(attempt.began);
-        } else if attempt.batch.overtakes && attempt.failures().count() > 1 {
-            breaker.delay_overtaking(attempt.began, attempt.ended);
-        }
-        let mut last_passed = HashMap::default();
-        let after_failure = attempt.results().skip_while(|(_, outcome)| outcome.is_done());
-        for (message, _) in after_failure.filter(|(_, outcome)| outcome.is_done()) {
-            last_passed.insert(order_key(message, self.order_by), message.offset);
+        let passed = attempt.outcomes.iter().filter(|it| it.is_done()).count();
+        if passed > 0 {
+            breaker.close(attempt, passed);
+        } else if attempt.batch.overtakes {
+            breaker.fail_overtaking(order_key(&attempt.batch.messages[0], self.order_by), attempt);
         }
         let mut settled = Settled::default();
         let mut held = Held::default();
@@ -100,22 +156,13 @@ impl Window {
                     return false;
                 }
                 Outcome::Failed(failure) if failure.kind != Kind::Split => {
-                    let kind = failure.kind;
-                    let retry = window.count_failure(entry, failure, attempt, breaker);
-                    let is_overtaken = kind.is_ambiguous() && last_passed.get(&entry.key) > Some(&offset);
-                    if retry.count >= COUNT_MAX || is_overtaken {
-                        window.suspects.entry(entry.key).or_default().is_apart = true;
+                    let retry = window.record_failure(entry, failure, attempt, breaker);
+                    if retry.count >= COUNT_MAX {
+                        window.has_apart |= window.is_apart(entry);
                         settled.dead_letters.push(retry);
                         return false;
                     }
-                    // A throttled batch is retried whole. Otherwise a key's first message goes alone.
-                    let keeps_its_turn = window.has_one_order && kind.is_of_target();
-                    if kind == Kind::Throttled || !held.holds(entry) && !keeps_its_turn {
-                        window.failures.insert(offset, retry);
-                    }
-                    if settled.failure.as_ref().is_none_or(|gravest| kind > gravest.kind) {
-                        settled.failure = Some(Arc::clone(failure));
-                    }
+                    window.keep(retry, !held.holds(entry), &mut settled);
                 }
                 _ => {}
             }
@@ -126,6 +173,18 @@ impl Window {
         settled
     }
 
+    /// Keeps a failed message. A throttled batch is retried whole, otherwise only a key's first one.
+    fn keep(&mut self, retry: Retry, is_first: bool, settled: &mut Settled) {
+        let kind = retry.failure.kind;
+        if settled.failure.as_ref().is_none_or(|gravest| kind > gravest.kind) {
+            settled.failure = Some(Arc::clone(&retry.failure));
+        }
+        let keeps_its_turn = self.has_one_order && kind.is_of_target();
+        if kind == Kind::Throttled || is_first && !keeps_its_turn {
+            self.failures.insert(retry.message.offset, retry);
+        }
+    }
+
     /// Whether the target has worked since a key began to fail in this way.
     pub(super) fn fails_alone(&self, key: u32, kind: Kind, worked_at: Option<Instant>) -> bool {
         let streak = self.suspects.get(&key).and_then(|suspect| suspect.streak);
@@ -133,54 +192,40 @@ impl Window {
     }
 
     /// Records a failure for the message, its order key and the target.
-    fn count_failure(
+    fn record_failure(
         &mut self,
         entry: &Entry,
         failure: &Arc<Failure>,
         attempt: &Attempt,
         breaker: &mut Breaker,
     ) -> Retry {
-        let kind = failure.kind;
         let now = attempt.ended;
-        let fails_alone = !kind.is_of_target() && self.fails_alone(entry.key, kind, attempt.batch.worked_at);
         let earlier = self.failures.remove(&entry.message.offset);
-        let attempts = earlier.as_ref().map_or(1, |retry| retry.attempts + 1);
-        let mut count = earlier.as_ref().map_or(0, |retry| retry.count);
-        let mut pause = (DELAY_MIN * 2_u32.saturating_pow(attempts - 1)).min(DELAY_MAX);
-        let suspect = self.suspects.entry(entry.key).or_default();
-        match kind {
-            Kind::Rejected => count = COUNT_MAX,
-            Kind::Refused if fails_alone || attempt.has_passed() => count = COUNT_MAX,
-            Kind::Doubtful | Kind::Unclear if fails_alone => {
-                count += 1;
-                // With pauses, a key whose messages all fail would never catch up.
-                pause = DELAY_MIN * if suspect.is_apart { 0 } else { count };
-            }
-            // A message that times out must leave most of the target's time to the others.
-            Kind::Busy if fails_alone => pause = pause.max((now - attempt.began) * 4),
-            _ => {}
-        }
-        if let Some(asked) = failure.retry_after.filter(|asked| !asked.is_zero()) {
-            pause = asked.min(RETRY_AFTER_MAX);
-        }
-        if !fails_alone && count < COUNT_MAX {
-            breaker.trip(attempt.began, now);
-            if failure.retry_after.is_some() {
-                breaker.throttle(entry.key, pause, now);
-            }
-        }
-        suspect.expires_at = Some(now + pause + MEMORY);
-        if suspect.streak.is_none_or(|(known, _)| known != kind) {
-            suspect.streak = Some((kind, now));
-        }
-        Retry {
+        let mut retry = earlier.unwrap_or_else(|| Retry {
             message: Arc::clone(&entry.message),
             failure: Arc::clone(failure),
-            attempts,
-            since: earlier.map_or(now, |retry| retry.since),
-            due: now + pause,
-            count,
+            attempts: 0,
+            since: now,
+            due: now,
+            count: 0,
+            lone_throttles: 0,
+            may_be_overtaken: false,
+        });
+        retry.failure = Arc::clone(failure);
+        retry.attempts += 1;
+        let fails_alone = self.fails_alone(entry.key, failure.kind, attempt.batch.worked_at);
+        let is_blamed = retry.blame(fails_alone, attempt, breaker);
+        let suspect = self.suspects.entry(entry.key).or_default();
+        suspect.schedule(&mut retry, is_blamed, attempt);
+        if !is_blamed {
+            breaker.trip(attempt.began, now);
+            if failure.retry_after.is_some() {
+                breaker.throttle(entry.key, retry.due - now, now);
+            } else if failure.kind.is_ambiguous() {
+                breaker.enqueue(entry.key);
+            }
         }
+        retry
     }
 }
 

@@ -19,6 +19,8 @@ struct Rig {
     window: Window,
     breaker: Breaker,
     now: Instant,
+    makes_room_at: Instant,
+    latency: Duration,
     /// The publisher and the topic of each message. All are retained.
     backlog: Vec<(&'static str, &'static str)>,
     unlent: BTreeSet<u64>,
@@ -41,6 +43,8 @@ impl Rig {
             window: Window::new(OrderBy::Publisher, false, Failures::new()),
             breaker: Breaker::default(),
             now: Instant::now(),
+            makes_room_at: Instant::now(),
+            latency: LATENCY,
             unlent: (0..backlog.len() as u64).collect(),
             backlog,
             taken: Vec::new(),
@@ -57,8 +61,8 @@ impl Rig {
     }
 
     fn borrow(&mut self) {
-        // A smaller backlog is never parked.
-        if self.backlog.len() > MESSAGES_MAX {
+        if self.window.is_troubled() && self.now >= self.makes_room_at {
+            self.makes_room_at = self.now + TICK;
             self.unlent
                 .extend(self.window.make_room(self.now).ranges().flatten());
         }
@@ -77,7 +81,9 @@ impl Rig {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
             self.borrow();
-            if self.window.entries.is_empty() {
+            if self.finished.len() + self.rejected.len() == self.backlog.len()
+                && self.window.entries.is_empty()
+            {
                 self.now = end;
                 return assert_eq!(self.window.bytes, 0);
             }
@@ -102,7 +108,7 @@ impl Rig {
     fn send(&mut self, batch: Batch, mut target: impl FnMut(&[Arc<Message>]) -> Vec<Outcome>) {
         let began = self.now;
         let sending = batch.send_with(|messages| {
-            self.now += LATENCY;
+            self.now += self.latency;
             self.requests += 1;
             std::future::ready(target(messages))
         });
@@ -369,6 +375,119 @@ fn an_order_by_topic_holds_up_only_the_failing_topic() {
     rig.run(5, chain(Kind::Throttled));
     rig.run(15, healthy);
     assert_eq!(rig.taken, [2, 0, 1]);
+}
+
+#[test]
+fn one_success_in_an_outage_makes_one_dead_letter_at_most() {
+    for publishers in [1, 3] {
+        let mut rig = Rig::new((0..90).map(|index| (["a", "b", "c"][index % publishers], "bad")));
+        rig.run(2, chain(Kind::Doubtful));
+        rig.publish("other", "good");
+        rig.run(100, chain(Kind::Doubtful));
+        assert_eq!(rig.rejected.len(), usize::from(publishers == 1));
+    }
+}
+
+#[test]
+fn ten_failing_publishers_get_dead_letters_when_as_many_messages_pass() {
+    let mut rig = Rig::new((0..10).map(|number| (&*number.to_string().leak(), "bad")));
+    rig.run(2, each(Kind::Doubtful));
+    (0..10).for_each(|_| rig.publish("other", "good"));
+    rig.run(15, each(Kind::Doubtful));
+    assert_eq!(rig.rejected.len(), 10);
+}
+
+#[test]
+fn a_brief_failure_in_a_pipelined_batch_makes_no_dead_letter() {
+    let mut rig = one_publisher(2, |offset| offset == 0);
+    rig.run(1, each(Kind::Unclear));
+    rig.run(2, healthy);
+    assert_eq!(rig.finished, [0, 1]);
+}
+
+#[test]
+fn a_throttled_payload_frees_the_rest_of_its_batch_while_others_pass() {
+    let mut rig = Rig::new([("a", "good"), ("b", "bad"), ("c", "good"), ("d", "good")]);
+    for _ in 0..100 {
+        rig.run(2, whole(Kind::Throttled));
+        rig.publish("other", "good");
+    }
+    assert!([0, 2, 3].iter().all(|offset| rig.taken.contains(offset)));
+    assert!(rig.rejected.is_empty());
+}
+
+#[test]
+fn many_publishers_are_not_overtaken_but_two_take_turns() {
+    let mut rig = Rig::new((0..100).map(|number| (&*(number % 50).to_string().leak(), "bad")));
+    rig.run(1, each(Kind::Unclear));
+    rig.run(300, |batch| {
+        assert!(batch.iter().all(|message| message.offset < 50));
+        each(Kind::Unclear)(batch)
+    });
+    let mut rig = Rig::new([("a", "bad"), ("a", "bad"), ("b", "bad"), ("b", "good")]);
+    rig.run(90, chain(Kind::Unclear));
+    assert_eq!(rig.taken, [3]);
+}
+
+#[test]
+fn slow_and_long_runs_of_bad_messages_take_minutes() {
+    for (kind, count, latency) in [(Kind::Unclear, 7, 1000 * LATENCY), (Kind::Refused, 1000, LATENCY)] {
+        let mut rig = one_publisher(count + 1, |offset| offset < count);
+        rig.latency = latency;
+        rig.run(240, chain(kind));
+        assert_eq!(rig.taken, [count], "{kind:?}");
+    }
+}
+
+#[test]
+fn further_bad_messages_of_a_lone_publisher_take_about_a_second_each() {
+    let mut rig = one_publisher(200, |offset| offset % 10 == 7);
+    rig.run(30, chain(Kind::Unclear));
+    assert_eq!((rig.rejected.len(), rig.taken.len()), (20, 180));
+}
+
+#[test]
+fn a_bridge_keeps_its_order_after_a_dead_letter() {
+    let mut rig = Rig::new([("a", "bad")]);
+    rig.window = Window::new(OrderBy::Publisher, true, Failures::new());
+    rig.run(1, each(Kind::Rejected));
+    rig.publish("b", "lamp");
+    rig.publish("a", "door");
+    rig.run(1, healthy);
+    assert_eq!(rig.taken, [1, 2]);
+}
+
+#[test]
+fn counted_failures_do_not_lengthen_the_pause_after_an_outage() {
+    let mut rig = Rig::new([("a", "bad"), ("b", "good")]);
+    rig.run(3, chain(Kind::Unclear));
+    rig.run(1, chain(Kind::Retry));
+    rig.run(2, healthy);
+    assert_eq!(rig.taken, [1, 0]);
+}
+
+#[test]
+fn no_batch_is_sought_apart_without_a_message_for_it() {
+    let mut rig = Rig::new([("a", "bad")]);
+    rig.run(1, each(Kind::Rejected));
+    rig.publish("b", "bad");
+    rig.run(1, each(Kind::Unclear));
+    assert!(!rig.window.may_send(Track::Apart, 1, rig.now, &rig.breaker));
+}
+
+#[test]
+fn an_expired_message_leaves_and_frees_the_next() {
+    let mut rig = Rig::new([]);
+    let mut expiring = Message::example(0, "device", "bad", b"");
+    expiring.record.expires_at_ms = 5;
+    rig.window.add(expiring, rig.now);
+    rig.window
+        .add(Message::example(1, "device", "good", b""), rig.now);
+    rig.run(1, chain(Kind::Unclear));
+    assert!(rig.window.remove(|message| message.has_expired(4)).is_empty());
+    assert_eq!(rig.window.remove(|message| message.has_expired(5)), [0]);
+    rig.run(1, chain(Kind::Unclear));
+    assert_eq!((rig.finished, rig.window.failures.len()), (vec![1], 0));
 }
 
 fn throttled(batch: &[Arc<Message>], seconds: u64) -> Vec<Outcome> {

@@ -33,8 +33,7 @@ const REJECTED: &str = "rejected";
 const THROTTLED: &str = "throttled";
 /// The same for a publisher whose messages with some numbers always fail, without a clear answer.
 const MIXED: &str = "mixed";
-/// Each of them may hold up its publisher for several seconds.
-const POISON_INTERVAL: u64 = 64;
+const POISON_INTERVAL: u64 = 16;
 
 /// The target, which outlives all nodes.
 pub(crate) struct Warehouse {
