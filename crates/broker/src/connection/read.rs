@@ -64,7 +64,7 @@ impl<S: Stream> Connection<S> {
         let has_packet = self.contained(|this| this.socket.has_ping_or_puback(cx));
         self.client.tally.received.bytes += (self.socket.buffered() - before) as u64;
         match has_packet {
-            Ok(true) => self.decode_packet(),
+            Ok(true) => self.decode_packets(true),
             Ok(false) => Ok(false),
             Err(error) => {
                 self.client.record_read_error(&error);
@@ -133,26 +133,36 @@ impl<S: Stream> Connection<S> {
         End::Closed(Close::TakenOver)
     }
 
-    /// Handles complete packets, up to one that later packets have to wait for. The output is
-    /// bounded too: a read may hold thousands of SUBSCRIBEs, each of which asks for all retained
-    /// messages.
+    /// Handles complete packets, up to one that later packets have to wait for.
     pub(super) fn decode(&mut self) -> Result<(), End> {
-        while !self.operation.is_running()
+        if self.takes_packets() {
+            self.decode_packets(false)?;
+        }
+        Ok(())
+    }
+
+    /// The output is bounded too: a read may hold thousands of SUBSCRIBEs, each of which asks for
+    /// all retained messages.
+    fn takes_packets(&mut self) -> bool {
+        !self.operation.is_running()
             && !self.publishing.fills_entries()
             && self.socket.buffered() > 0
             && !self.socket.waits_for_memory()
             && self.client.out.len() < OUT_MAX
             && self.publishing.throttled_until(self.client.steady).is_none()
-        {
-            if !self.decode_packet()? {
-                break;
-            }
-        }
-        Ok(())
     }
 
-    /// Handles the next packet. Ok(false): it is not complete.
-    #[inline(always)]
+    /// Handles the next packet, and those that may follow it. Ok(false): the last is not complete.
+    fn decode_packets(&mut self, only_one: bool) -> Result<bool, End> {
+        while self.decode_packet()? {
+            if only_one || !self.takes_packets() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Handles one packet. A second caller would prevent inlining, and packets would be copied.
     fn decode_packet(&mut self) -> Result<bool, End> {
         let before = self.socket.buffered();
         let packet = match self.contained(|this| this.socket.decode()) {
