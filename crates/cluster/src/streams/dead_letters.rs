@@ -11,6 +11,7 @@ use cluster_state::{Block, Offsets, protocol};
 use prost::Message;
 
 use super::{StreamError, Streams, record_body};
+use crate::time::Clock;
 
 /// Most dead letters that one log entry requeues or discards.
 const REMOVED_MAX: u32 = 8192;
