@@ -8,6 +8,9 @@ use tokio::time::Instant;
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 
+/// Further attempts before a message is overtaken, because a target may fail at random.
+const LAST_ATTEMPTS: usize = 4;
+
 /// Messages with the same order key reach the target in order.
 pub(crate) fn order_key(message: &Message, order_by: OrderBy) -> u32 {
     match order_by {
@@ -62,8 +65,12 @@ impl Batch {
             return send(&self.messages).await;
         }
         let mut outcomes = vec![Outcome::Untried; self.messages.len()];
-        for (message, outcome) in self.messages.chunks(1).zip(&mut outcomes) {
-            *outcome = send(message).await.pop().unwrap_or(Outcome::Untried);
+        for place in std::iter::repeat_n(0, LAST_ATTEMPTS).chain(1..self.messages.len()) {
+            let outcome = &mut outcomes[place];
+            *outcome = send(&self.messages[place..=place])
+                .await
+                .pop()
+                .unwrap_or(Outcome::Untried);
             let kind = outcome.failure().map(|failure| failure.kind);
             if !kind.is_some_and(|kind| kind.is_ambiguous() || kind == Kind::Rejected) {
                 break;

@@ -36,6 +36,8 @@ use oauth::TokenCache;
 
 /// Messages that a lane hands over at once if each has a request of its own.
 const SINGLES_MAX: usize = 256;
+/// The same if they are gathered by URL or headers.
+const GATHERED_MAX: usize = 2000;
 /// A batch ends with the message that reaches this size. Many servers take no more than 1 MB.
 const BATCH_BYTES: usize = 512 << 10;
 /// Time after which a chain of requests ends, so that the lane commits the confirmed ones and
@@ -78,8 +80,13 @@ impl Target for Http {
     fn batch_max(&self) -> usize {
         match self.endpoint.content.batch_max {
             1 => SINGLES_MAX,
+            _ if self.endpoint.has_varying_head => GATHERED_MAX,
             count => count,
         }
+    }
+
+    fn joins_messages(&self) -> bool {
+        self.endpoint.content.batch_max > 1
     }
 
     /// The requests of one order key follow each other. Batches mix keys, so all of them do.

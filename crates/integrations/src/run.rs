@@ -163,6 +163,15 @@ impl Run {
         self.target.batch_max().min(self.pace.batch_max())
     }
 
+    /// The time for which a batch waits to fill. Throttling lengthens it.
+    pub(crate) fn batch_wait(&self, now: Instant) -> Duration {
+        let configured = self.definition.batch_wait;
+        if !self.target.joins_messages() {
+            return configured;
+        }
+        configured + self.history.breaker.lock().batch_wait(now)
+    }
+
     pub(crate) async fn attempt(&self, batch: Batch) -> Attempt {
         let began = Instant::now();
         let outcomes = batch.send_with(|messages| self.send(messages)).await;

@@ -21,6 +21,11 @@ pub trait Target: Send + Sync {
     /// Most messages in a batch.
     fn batch_max(&self) -> usize;
 
+    /// Whether fuller batches make fewer requests.
+    fn joins_messages(&self) -> bool {
+        true
+    }
+
     /// Sends messages in their order, and returns an outcome for each. It has its own time limit.
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>>;
 

@@ -4,6 +4,7 @@
 //! most, so failing messages are sent beside the others.
 
 mod breaker;
+mod overtaking;
 mod parking;
 mod settling;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use crate::attempt::{Batch, Track, order_key};
 use crate::failure::Kind;
 use crate::message::Message;
 pub(crate) use breaker::Breaker;
+use overtaking::Overtaking;
 use parking::Parking;
 pub(crate) use settling::Retry;
 use settling::Suspect;
@@ -72,6 +74,7 @@ pub(crate) struct Window {
     has_apart: bool,
     senders: [Sender; Track::ALL.len()],
     parking: Parking,
+    overtaking: Overtaking,
 }
 
 impl Window {
@@ -87,6 +90,7 @@ impl Window {
             has_apart: false,
             senders: Default::default(),
             parking: Parking::default(),
+            overtaking: Overtaking::default(),
         }
     }
 
@@ -143,7 +147,10 @@ impl Window {
     ) -> Option<Batch> {
         let count_max = count_max.min(self.senders[track as usize].limit.unwrap_or(count_max));
         let (places, overtakes) = match track {
-            Track::Retry => self.next_retries(count_max, now, breaker)?,
+            Track::Retry => match self.next_overtaking(now, breaker) {
+                Some(places) => (places, true),
+                None => (self.next_retries(count_max, now, breaker)?, false),
+            },
             _ => (self.next_untried(track, count_max, now)?, false),
         };
         self.senders[track as usize].is_open = true;
@@ -173,34 +180,29 @@ impl Window {
         (has_waited || places.len() == count_max || self.room() == 0).then_some(places)
     }
 
-    /// Begins with the retry that has been due longest, so that the probes take turns. True: the
-    /// other places are later messages of its order key.
-    fn next_retries(&self, count_max: usize, now: Instant, breaker: &Breaker) -> Option<(Vec<usize>, bool)> {
+    /// Place, order key and failures of the failed messages that are due and wait for no other.
+    fn due_retries(&self, now: Instant) -> impl Iterator<Item = (usize, u32, &Retry)> {
         let mut earlier = Held::default();
-        let heads = self.entries.iter().enumerate().filter_map(|(place, entry)| {
+        self.entries.iter().enumerate().filter_map(move |(place, entry)| {
             let is_head = !earlier.holds(entry);
             earlier.add(entry);
             let retry = self.retry_of(entry)?;
             (is_head && retry.due <= now).then_some((place, entry.key, retry))
-        });
-        let (first, key, retry) = heads.min_by_key(|(_, _, retry)| retry.due)?;
+        })
+    }
+
+    /// Begins with the retry that has been due longest, so that the probes take turns.
+    fn next_retries(&self, count_max: usize, now: Instant, breaker: &Breaker) -> Option<Vec<usize>> {
+        let (first, key, retry) = self.due_retries(now).min_by_key(|(_, _, retry)| retry.due)?;
         let kind = retry.failure.kind;
         let is_probe = kind != Kind::Throttled && !self.fails_alone(key, kind, breaker.worked_at(now));
-        if retry.may_be_overtaken && breaker.permits_overtaking(key, now) {
-            let places = self.select(breaker.reach(), |_, entry| entry.key == key);
-            if places.len() > 1 {
-                breaker.begin_overtaking(now);
-                return Some((places, true));
-            }
-        }
         let count_max = count_max.min(if is_probe { PROBES_MAX } else { usize::MAX });
         let places = self.select(count_max, |place, entry| {
             let common_bits = (entry.key ^ key).trailing_zeros();
-            let joins =
-                |other: &Retry| other.due <= now && common_bits >= retry.halvings().max(other.halvings());
+            let joins = |other: &Retry| other.due <= now && common_bits >= retry.halvings.max(other.halvings);
             place >= first && self.retry_of(entry).is_some_and(joins)
         });
-        Some((places, false))
+        Some(places)
     }
 
     /// The places of the first wanted messages that wait for no message outside the selection.
@@ -217,11 +219,11 @@ impl Window {
     }
 
     fn is_apart(&self, entry: &Entry) -> bool {
-        !self.has_one_order && self.has_dead_letter(entry.key)
-    }
-
-    fn has_dead_letter(&self, key: u32) -> bool {
-        self.suspects.get(&key).is_some_and(|key| key.has_dead_letter)
+        !self.has_one_order
+            && self
+                .suspects
+                .get(&entry.key)
+                .is_some_and(|key| key.has_dead_letter)
     }
 
     fn retry_of(&self, entry: &Entry) -> Option<&Retry> {

@@ -1,6 +1,5 @@
 //! The circuit breaker of a target, which all lanes share.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -8,15 +7,6 @@ use tokio::time::Instant;
 use super::MEMORY;
 use crate::attempt::Attempt;
 use crate::pace::{DELAY_MAX, DELAY_MIN};
-
-/// A target that recovers while a message is being overtaken makes a needless dead letter. So
-/// overtaking pauses for so many times its duration, up to [`MEMORY`].
-const OVERTAKING_SHARE: u32 = 200;
-/// Messages in the first batch that overtakes, and the duration up to which their number doubles.
-const REACH_MIN: usize = 4;
-const REACH_DOUBLES_WITHIN: Duration = Duration::from_secs(5);
-/// Most order keys that queue for overtaking.
-const QUEUE_MAX: usize = 256;
 
 #[derive(Default)]
 pub(crate) struct Breaker {
@@ -30,10 +20,8 @@ pub(crate) struct Breaker {
     closed_at: Option<Instant>,
     /// Messages that have passed since it was open, less those that a count has used up.
     witnesses: usize,
-    /// The order keys with an ambiguous failure since the last success, in their turn to overtake.
-    queue: Vec<u32>,
-    overtakes_at: Cell<Option<Instant>>,
-    reach: usize,
+    /// The last time that the target began to throttle, and the wait for full batches from then on.
+    slowed: Option<(Instant, Duration)>,
 }
 
 impl Breaker {
@@ -42,9 +30,6 @@ impl Breaker {
         self.closed_at = Some(attempt.ended);
         self.witnesses = self.witnesses.saturating_add(passed);
         self.opened_at = None;
-        self.queue.clear();
-        self.overtakes_at.set(None);
-        self.reach = 0;
     }
 
     /// Uses up a message that has passed. Each one is evidence against one failing message only.
@@ -77,38 +62,24 @@ impl Breaker {
             .filter(|at| self.opened_at.is_none() && now < *at + MEMORY)
     }
 
-    pub(super) fn enqueue(&mut self, key: u32) {
-        if self.queue.len() < QUEUE_MAX && !self.queue.contains(&key) {
-            self.queue.push(key);
+    /// Doubles the wait for full batches, unless the target has taken nothing since its last failure.
+    pub(super) fn slow_down(&mut self, now: Instant) {
+        if self.opened_at.is_none() {
+            self.slowed = Some((now, (self.batch_wait(now) * 2).clamp(DELAY_MIN, DELAY_MAX)));
         }
     }
 
-    /// A lone key need not wait. Each further one makes an outage likelier, and the wait longer.
-    pub(super) fn permits_overtaking(&self, key: u32, now: Instant) -> bool {
-        let ahead = self.queue.iter().take_while(|other| **other != key).count();
-        let wait = DELAY_MAX * (self.queue.len().saturating_sub(1) + ahead) as u32;
-        self.opened_at
-            .is_some_and(|at| now >= self.overtakes_at.get().unwrap_or(at) + wait)
-    }
-
-    pub(super) fn reach(&self) -> usize {
-        self.reach.max(REACH_MIN)
-    }
-
-    /// Keeps the other lanes from overtaking too.
-    pub(super) fn begin_overtaking(&self, now: Instant) {
-        self.overtakes_at.set(Some(now + MEMORY));
-    }
-
-    /// Ends a key's turn. The next one reaches further, to get past a run of bad messages.
-    pub(super) fn fail_overtaking(&mut self, key: u32, attempt: &Attempt) {
-        let took = attempt.ended - attempt.began;
-        let tried = attempt.failures().count();
-        let further = if took < REACH_DOUBLES_WITHIN { tried } else { 1 };
-        let pause = (took * OVERTAKING_SHARE).min(MEMORY);
-        self.reach = self.reach.max(tried + further);
-        self.overtakes_at.set(Some(attempt.ended + pause));
-        self.queue.retain(|other| *other != key);
+    /// The wait that makes fewer requests for a target that throttles. It halves in each `DELAY_MAX`.
+    pub(crate) fn batch_wait(&self, now: Instant) -> Duration {
+        let Some((since, wait)) = self.slowed else {
+            return Duration::ZERO;
+        };
+        let left = wait.mul_f64(0.5_f64.powf((now - since).div_duration_f64(DELAY_MAX)));
+        if left < DELAY_MIN / 2 {
+            Duration::ZERO
+        } else {
+            left
+        }
     }
 
     /// Records `Retry-After` for one order key. If another one waits too, it is meant for all.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Breaker, Entry, Held, MEMORY, Sender, Window};
-use crate::attempt::{Attempt, order_key};
+use super::{Breaker, Entry, Held, MEMORY, Overtaking, Sender, Window};
+use crate::attempt::{Attempt, Track};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 use crate::pace::{DELAY_MAX, DELAY_MIN, RETRY_AFTER_MAX};
@@ -16,8 +16,6 @@ const COUNT_MAX: u32 = 10;
 /// Attempts after which a message may be overtaken, and the same if its key has had a dead letter.
 const OVERTAKEN_AFTER: u32 = 6;
 const OVERTAKEN_AGAIN_AFTER: u32 = 3;
-/// A batch that is throttled more often while others pass is not held up by a rate limit.
-const LONE_THROTTLES_MAX: u32 = 4;
 
 /// The failures of one message.
 pub(crate) struct Retry {
@@ -28,19 +26,14 @@ pub(crate) struct Retry {
     pub(super) due: Instant,
     /// Its ambiguous failures while other messages passed.
     count: u32,
-    /// The times that it was throttled while other messages passed.
-    lone_throttles: u32,
+    /// Times that it alone was throttled. Each halves the order keys of its batch, by their bits.
+    pub(super) halvings: u32,
     pub(super) may_be_overtaken: bool,
+    /// Probes with its successors that have failed too.
+    pub(super) overtakings: u32,
 }
 
 impl Retry {
-    /// How often the order keys of its batch are halved, by their bits, to free the healthy ones.
-    pub(super) fn halvings(&self) -> u32 {
-        self.lone_throttles
-            .saturating_sub(LONE_THROTTLES_MAX)
-            .min(u32::BITS)
-    }
-
     /// Counts its last failure. False: the target may be at fault.
     fn blame(&mut self, fails_alone: bool, attempt: &Attempt, breaker: &mut Breaker) -> bool {
         match self.failure.kind {
@@ -49,7 +42,9 @@ impl Retry {
             Kind::Refused if fails_alone || attempt.has_passed() => self.count = COUNT_MAX,
             _ if !fails_alone => return false,
             Kind::Doubtful | Kind::Unclear if self.count > 0 || breaker.take_witness() => self.count += 1,
-            Kind::Throttled => self.lone_throttles += 1,
+            Kind::Throttled if breaker.batch_wait(attempt.ended).is_zero() => {
+                self.halvings = u32::BITS.min(self.halvings + 1);
+            }
             kind => return kind == Kind::Busy,
         }
         true
@@ -88,7 +83,7 @@ impl Suspect {
             _ if self.has_dead_letter => OVERTAKEN_AGAIN_AFTER,
             _ => OVERTAKEN_AFTER,
         };
-        retry.may_be_overtaken = kind.is_ambiguous() && !is_blamed && retry.attempts >= attempts_min;
+        retry.may_be_overtaken = !is_blamed && retry.attempts >= attempts_min;
         retry.due = now + pause;
         self.expires_at = Some(retry.due + MEMORY);
         self.has_dead_letter |= retry.count >= COUNT_MAX;
@@ -134,8 +129,12 @@ impl Window {
         let passed = attempt.outcomes.iter().filter(|it| it.is_done()).count();
         if passed > 0 {
             breaker.close(attempt, passed);
+            self.overtaking = Overtaking::default();
         } else if attempt.batch.overtakes {
-            breaker.fail_overtaking(order_key(&attempt.batch.messages[0], self.order_by), attempt);
+            self.overtaking.fail(attempt);
+        }
+        if attempt.batch.track != Track::Retry && attempt.failures().any(|it| it.kind == Kind::Throttled) {
+            breaker.slow_down(attempt.ended);
         }
         let mut settled = Settled::default();
         let mut held = Held::default();
@@ -208,21 +207,21 @@ impl Window {
             since: now,
             due: now,
             count: 0,
-            lone_throttles: 0,
+            halvings: 0,
+            overtakings: 0,
             may_be_overtaken: false,
         });
         retry.failure = Arc::clone(failure);
         retry.attempts += 1;
+        retry.overtakings += u32::from(attempt.batch.overtakes);
         let fails_alone = self.fails_alone(entry.key, failure.kind, attempt.batch.worked_at);
         let is_blamed = retry.blame(fails_alone, attempt, breaker);
         let suspect = self.suspects.entry(entry.key).or_default();
         suspect.schedule(&mut retry, is_blamed, attempt);
-        if !is_blamed {
+        if !is_blamed && (!fails_alone || failure.kind.is_of_target()) {
             breaker.trip(attempt.began, now);
             if failure.retry_after.is_some() {
                 breaker.throttle(entry.key, retry.due - now, now);
-            } else if failure.kind.is_ambiguous() {
-                breaker.enqueue(entry.key);
             }
         }
         retry

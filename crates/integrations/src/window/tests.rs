@@ -72,7 +72,10 @@ impl Rig {
             let (client, topic) = self.backlog[offset as usize];
             let mut message = Message::example(offset, client, topic, b"");
             message.publication.retain = true;
-            self.window.add(message, self.now + self.batch_wait);
+            self.window.add(
+                message,
+                self.now + self.batch_wait.max(self.breaker.batch_wait(self.now)),
+            );
         }
     }
 
@@ -384,7 +387,7 @@ fn one_success_in_an_outage_makes_one_dead_letter_at_most() {
         rig.run(2, chain(Kind::Doubtful));
         rig.publish("other", "good");
         rig.run(100, chain(Kind::Doubtful));
-        assert_eq!(rig.rejected.len(), usize::from(publishers == 1));
+        assert_eq!(rig.rejected.len(), 1);
     }
 }
 
@@ -417,16 +420,49 @@ fn a_throttled_payload_frees_the_rest_of_its_batch_while_others_pass() {
 }
 
 #[test]
-fn many_publishers_are_not_overtaken_but_two_take_turns() {
+fn several_publishers_are_overtaken_late_and_in_turns() {
     let mut rig = Rig::new((0..100).map(|number| (&*(number % 50).to_string().leak(), "bad")));
     rig.run(1, each(Kind::Unclear));
-    rig.run(300, |batch| {
+    rig.run(18, |batch| {
         assert!(batch.iter().all(|message| message.offset < 50));
         each(Kind::Unclear)(batch)
     });
     let mut rig = Rig::new([("a", "bad"), ("a", "bad"), ("b", "bad"), ("b", "good")]);
     rig.run(90, chain(Kind::Unclear));
     assert_eq!(rig.taken, [3]);
+}
+
+#[test]
+fn publishers_that_all_wait_for_a_bad_message_get_on() {
+    for (publishers, with_successors) in [(10, 10), (100, 100), (30, 1)] {
+        let name = |number: usize| &*number.to_string().leak();
+        let mut rig = Rig::new((0..publishers).rev().map(|number| (name(number), "bad")));
+        rig.run(1, each(Kind::Unclear));
+        (0..4 * with_successors).for_each(|number| rig.publish(name(number / 4), "good"));
+        rig.run(80, each(Kind::Unclear));
+        assert_eq!(rig.finished.len(), 4 * with_successors, "{publishers}");
+    }
+}
+
+#[test]
+fn throttling_makes_batches_wait_until_it_has_ended() {
+    let mut rig = Rig::new([]);
+    let mut largest = 0;
+    for second in 0..60 {
+        rig.publish(second.to_string().leak(), "good");
+        let mut is_free = second % 3 == 0;
+        rig.run(1, |batch| {
+            if !std::mem::take(&mut is_free) {
+                return vec![failed(Kind::Throttled); batch.len()];
+            }
+            largest = largest.max(batch.len());
+            healthy(batch)
+        });
+        assert!(rig.window.failures.values().all(|retry| retry.halvings == 0));
+    }
+    assert!(rig.breaker.batch_wait(rig.now) > Duration::from_secs(1) && largest > 2);
+    rig.run(90, healthy);
+    assert_eq!(rig.breaker.batch_wait(rig.now), Duration::ZERO);
 }
 
 #[test]
