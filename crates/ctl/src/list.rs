@@ -1,4 +1,4 @@
-//! Lists that come in pages. Fetches all pages and prints them as one table.
+//! Lists that come in pages. They are printed in parts, so that their length takes no memory.
 
 use std::process::ExitCode;
 
@@ -11,6 +11,9 @@ use terminal::{plain, table};
 use super::http::{escaped, query_string};
 use super::{Ctl, refusals, typed};
 
+/// Items that are printed together. Their columns are aligned.
+const PART_ITEMS: usize = 10_000;
+
 /// The keys that all kinds of pages have. Items stay JSON, which `--output json` prints unchanged.
 #[derive(Deserialize)]
 struct AnyPage {
@@ -21,7 +24,7 @@ struct AnyPage {
     notes: Vec<String>,
 }
 
-/// The items of all pages, with the information on the whole list.
+/// The items of one part, with the information on the whole list.
 #[derive(Default, Serialize)]
 pub(super) struct Listed {
     items: Vec<Value>,
@@ -32,53 +35,123 @@ pub(super) struct Listed {
     /// Refusals that match a search for clients.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) refusals: Vec<Value>,
+    #[serde(skip)]
+    cursor: Cursor,
 }
 
-/// Fetches up to `limit` items, or all if it is 0. `query` leaves `after` and `limit` unset.
+/// The request for the next page.
+#[derive(Default)]
+struct Cursor {
+    path: String,
+    query: String,
+    after: String,
+    /// The number of items that may still follow.
+    left: usize,
+}
+
+/// Begins to fetch up to `limit` items, or all if it is 0. `query` leaves `after` and `limit` unset.
 pub(super) fn fetch_all<Q: Serialize + Default>(
     ctl: &Ctl<'_>,
     path: &str,
     query: &Q,
     limit: usize,
 ) -> anyhow::Result<Listed> {
-    let limit = if limit == 0 { usize::MAX } else { limit };
-    let (mut listed, mut after) = (Listed::default(), String::new());
-    loop {
-        let wanted = (limit - listed.items.len()).min(LIMIT_MAX);
-        let paging = format!("limit={wanted}&after={}", escaped(&after));
-        let page: AnyPage = ctl.get(&format!("/api/v1/{path}?{paging}&{}", query_string(query)))?;
-        listed.items.extend(page.items);
-        (listed.covers, listed.more) = (page.covers, page.next.is_some());
-        for note in page.notes {
-            if !listed.notes.contains(&note) {
-                listed.notes.push(note);
-            }
-        }
-        match page.next {
-            Some(next) if listed.items.len() < limit => after = next,
-            _ => return Ok(listed),
-        }
-    }
+    let cursor = Cursor {
+        path: path.to_owned(),
+        query: query_string(query),
+        after: String::new(),
+        left: if limit == 0 { usize::MAX } else { limit },
+    };
+    let mut listed = Listed {
+        cursor,
+        ..Listed::default()
+    };
+    listed.fetch_part(ctl)?;
+    Ok(listed)
 }
 
 impl Listed {
+    /// Replaces the items by the next ones. There are none at the end of the list.
+    fn fetch_part(&mut self, ctl: &Ctl<'_>) -> anyhow::Result<()> {
+        self.items.clear();
+        let Cursor {
+            path,
+            query,
+            after,
+            left,
+        } = &mut self.cursor;
+        while *left > 0 && self.items.len() < PART_ITEMS {
+            let paging = format!("limit={}&after={}", LIMIT_MAX.min(*left), escaped(after));
+            let page: AnyPage = ctl.get(&format!("/api/v1/{path}?{paging}&{query}"))?;
+            *left = left.saturating_sub(page.items.len());
+            self.items.extend(page.items);
+            self.covers = page.covers;
+            self.more = page.next.is_some();
+            for note in page.notes {
+                if !self.notes.contains(&note) {
+                    self.notes.push(note);
+                }
+            }
+            match page.next {
+                Some(next) => *after = next,
+                None => *left = 0,
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the items, for a command that shows them in its own way. Prints the notes.
-    pub(super) fn typed<T: DeserializeOwned>(self) -> anyhow::Result<Vec<T>> {
+    pub(super) fn typed<T: DeserializeOwned>(mut self, ctl: &Ctl<'_>) -> anyhow::Result<Vec<T>> {
+        let mut all = Vec::new();
+        while !self.items.is_empty() {
+            for item in &self.items {
+                all.push(typed(item)?);
+            }
+            self.fetch_part(ctl)?;
+        }
         print_notes(&self.notes);
-        self.items.iter().map(typed).collect()
+        Ok(all)
+    }
+
+    fn print_json(mut self, ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+        if self.cursor.left == 0 {
+            return ctl.write_json(&json!(self));
+        }
+        let mut lead = "{\"items\":[";
+        while !self.items.is_empty() {
+            let lines: Vec<String> = self.items.iter().map(Value::to_string).collect();
+            ctl.write(&format!("{lead}\n{}", lines.join(",\n")))?;
+            lead = ",";
+            self.fetch_part(ctl)?;
+        }
+        let without_items = serde_json::to_string(&self)?;
+        ctl.write(&format!(
+            "\n{}\n",
+            without_items.trim_start_matches("{\"items\":[")
+        ))?;
+        Ok(ExitCode::SUCCESS)
     }
 
     pub(super) fn print<T: DeserializeOwned, const COLUMNS: usize>(
-        self,
+        mut self,
         ctl: &Ctl<'_>,
         head: [&str; COLUMNS],
         row: impl Fn(&T) -> [String; COLUMNS],
     ) -> anyhow::Result<ExitCode> {
         if ctl.is_json() {
-            return ctl.write_json(&json!(self));
+            return self.print_json(ctl);
         }
-        let rows = self.items.iter().map(|item| typed(item).map(|item| row(&item)));
-        ctl.write(&table(head, rows.collect::<Result<_, _>>()?))?;
+        let table_of = |items: &[Value]| {
+            let rows = items.iter().map(|item| typed(item).map(|item| row(&item)));
+            anyhow::Ok(table(head, rows.collect::<Result<_, _>>()?))
+        };
+        ctl.write(&table_of(&self.items)?)?;
+        while self.cursor.left > 0 {
+            self.fetch_part(ctl)?;
+            let text = table_of(&self.items)?;
+            let (_head, rows) = text.split_once('\n').unwrap_or_default();
+            ctl.write(rows)?;
+        }
         // This goes to standard error, so that scripts can count the lines of the table.
         if let Some(Covers { shards, of, .. }) = self.covers.filter(|covers| covers.shards < covers.of) {
             eprintln!(

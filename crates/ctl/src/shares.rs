@@ -137,7 +137,7 @@ fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
         filter: group.name.clone(),
         ..TopicQuery::default()
     };
-    let subscriptions: Vec<SubscriptionView> = fetch_all(ctl, "subscriptions", &query, 0)?.typed()?;
+    let subscriptions: Vec<SubscriptionView> = fetch_all(ctl, "subscriptions", &query, 0)?.typed(ctl)?;
     let subscribed = subscriptions.iter().filter(|one| one.filter == group.name);
     let mut members: BTreeMap<_, _> = subscribed.map(|one| (&one.client_id, None)).collect();
     members.extend(group.members.iter().map(|one| (&one.client_id, Some(one))));

@@ -58,6 +58,11 @@ async fn many_dead_letters_are_restored_and_requeued_in_order() {
         worker.send(&Packet::PubAck(refusal)).await.unwrap();
     }
     wait_until(old.admin_addr(), GROUP, json!({"dead_letters": COUNT})).await;
+    let table = ctl(&old, "shares dead-letters list GROUP --limit 0");
+    assert_eq!(table.lines().count(), 1 + COUNT);
+    let listed = ctl_json(&old, "shares dead-letters list GROUP --limit 10500");
+    assert_eq!(listed["items"].as_array().unwrap().len(), 10_500);
+    assert_eq!(listed["more"], true);
 
     let new = start();
     restore(new.admin_addr(), &ctl(&old, "sessions backup")).unwrap();
