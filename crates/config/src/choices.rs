@@ -328,7 +328,7 @@ choice! {
     /// The messages that an integration keeps in order.
     pub enum OrderBy {
         /// Those of one client.
-        Publisher = "publisher",
+        Publisher = "client",
         /// Those with one topic.
         Topic = "topic",
     }

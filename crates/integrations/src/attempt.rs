@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 
-/// Further attempts before a message is overtaken, because a target may fail at random.
+/// Attempts for the first of a run of failing messages, before it is overtaken.
 const LAST_ATTEMPTS: usize = 4;
 
 /// Messages with the same order key reach the target in order.
@@ -65,14 +65,18 @@ impl Batch {
             return send(&self.messages).await;
         }
         let mut outcomes = vec![Outcome::Untried; self.messages.len()];
-        for place in std::iter::repeat_n(0, LAST_ATTEMPTS).chain(1..self.messages.len()) {
-            let outcome = &mut outcomes[place];
-            *outcome = send(&self.messages[place..=place])
-                .await
-                .pop()
-                .unwrap_or(Outcome::Untried);
-            let kind = outcome.failure().map(|failure| failure.kind);
-            if !kind.is_some_and(|kind| kind.is_ambiguous() || kind == Kind::Rejected) {
+        let kind_of = |outcome: &Outcome| outcome.failure().map(|failure| failure.kind);
+        let mut previous = None;
+        for (message, outcome) in self.messages.chunks(1).zip(&mut outcomes) {
+            for _ in 0..LAST_ATTEMPTS {
+                *outcome = send(message).await.pop().unwrap_or(Outcome::Untried);
+                let may_be_random = matches!(kind_of(outcome), Some(Kind::Unclear | Kind::Doubtful));
+                if !may_be_random || kind_of(outcome) == previous {
+                    break;
+                }
+            }
+            previous = kind_of(outcome);
+            if !previous.is_some_and(|kind| kind.is_ambiguous() || kind == Kind::Rejected) {
                 break;
             }
         }

@@ -112,10 +112,7 @@ impl Run {
         let by_topic = self.definition.order_by == OrderBy::Topic;
         let mut lag = Duration::ZERO;
         loop {
-            if streams
-                .find(name)
-                .is_some_and(|stream| stream.is_keyed_by_topic != by_topic)
-            {
+            if streams.may_rekey(name, by_topic) {
                 let finished_until_ms = operator.now_ms().saturating_sub(lag.as_millis() as u64);
                 // After a failure, the next round tries again.
                 let _ = streams.rekey(name, by_topic, finished_until_ms).await;
@@ -165,7 +162,12 @@ impl Run {
 
     /// The time for which a batch waits to fill. Throttling lengthens it.
     pub(crate) fn batch_wait(&self, now: Instant) -> Duration {
-        let configured = self.definition.batch_wait;
+        let streams = self.context.operator.cluster().streams();
+        let mut configured = self.definition.batch_wait;
+        if streams.may_rekey(&self.stream.name, self.definition.order_by == OrderBy::Topic) {
+            // The backlog has to catch up first.
+            configured = Duration::ZERO;
+        }
         if !self.target.joins_messages() {
             return configured;
         }

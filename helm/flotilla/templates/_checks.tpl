@@ -147,7 +147,7 @@
 {{- if ne (empty $entry.tls_cert) (empty $entry.tls_key) -}}
 {{- fail (printf "%s: set both tls_cert and tls_key, or neither" $path) -}}
 {{- end -}}
-{{- range $key := list "url_file" "password_file" "token_file" "secret_file" "tls_ca" "tls_cert" "tls_key" -}}
+{{- range $key := list "url_file" "password_file" "token_file" "oauth_key_file" "secret_file" "tls_ca" "tls_cert" "tls_key" -}}
 {{- $file := get $entry $key -}}
 {{- if and $file (not (isAbs $file)) -}}
 {{- fail (printf "%s.%s: needs an absolute path, such as /etc/flotilla/integrations/SECRET/KEY" $path $key) -}}

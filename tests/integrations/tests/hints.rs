@@ -43,7 +43,7 @@ async fn the_suggested_order_frees_other_topics_and_the_key_follows_the_backlog(
         if is_refused { 503 } else { 200 }
     })
     .await?;
-    let keys = server.keys("/") + "order_by = 'publisher'";
+    let keys = server.keys("/") + "order_by = 'client'";
     let cluster = cluster(
         1,
         &format!("[node]\nwatch_files = '0s'\n[integrations.out]\n{keys}\n"),
@@ -54,14 +54,14 @@ async fn the_suggested_order_frees_other_topics_and_the_key_follows_the_backlog(
     }
     wait_view(admin, |view| view["hints"].to_string().contains("order_by")).await?;
 
-    edit(&cluster, 0, "'publisher'", "'topic'")?;
+    edit(&cluster, 0, "'client'", "'topic'")?;
     let view = wait_view(admin, |view| view["stream"]["backlog"] == 3).await?;
     ensure!(view["stream"]["key"] != "topic");
     is_broken.store(false, Relaxed);
     wait_view(admin, |view| view["stream"]["key"] == "topic").await?;
     ensure!(wait_drained(admin).await?.is_empty() && server.taken().len() == 6);
 
-    edit(&cluster, 0, "'topic'", "'publisher'")?;
+    edit(&cluster, 0, "'topic'", "'client'")?;
     wait_view(admin, |view| view["stream"]["key"] != "topic")
         .await
         .map(drop)

@@ -113,13 +113,20 @@ impl Streams {
         self.change(name, Change::Integration(change)).await
     }
 
+    /// Whether an integration's backlog has the other key, and all nodes can change that.
+    pub fn may_rekey(&self, name: &str, by_topic: bool) -> bool {
+        self.find(name)
+            .is_some_and(|stream| stream.is_keyed_by_topic != by_topic)
+            && self.meta.uses_protocol(protocol::INTEGRATION_REKEYING)
+    }
+
     /// Changes the key that selects an integration's partitions. Does nothing while the cluster has
     /// older nodes, or while a message from before `finished_until_ms` may be unfinished.
     ///
     /// # Errors
     /// The change was not confirmed.
     pub async fn rekey(&self, name: &str, by_topic: bool, finished_until_ms: u64) -> Result<(), StreamError> {
-        if !self.meta.uses_protocol(protocol::INTEGRATION_REKEYING) {
+        if !self.may_rekey(name, by_topic) {
             return Ok(());
         }
         let all = self.status().await;

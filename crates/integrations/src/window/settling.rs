@@ -67,7 +67,9 @@ impl Suspect {
         let kind = retry.failure.kind;
         let now = attempt.ended;
         self.streak.take_if(|(known, _)| *known != kind);
-        let (_, since) = *self.streak.get_or_insert((kind, now));
+        // A success in the same batch counts as a later one.
+        let start = if attempt.has_passed() { attempt.began } else { now };
+        let (_, since) = *self.streak.get_or_insert((kind, start));
         let back_off = (now - since.max(retry.since)).clamp(DELAY_MIN, DELAY_MAX);
         let pause = match retry.failure.retry_after {
             Some(asked) if !asked.is_zero() => asked.min(RETRY_AFTER_MAX),

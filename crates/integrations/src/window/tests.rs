@@ -354,6 +354,28 @@ fn a_refusal_is_definite_if_others_of_its_batch_pass() {
 }
 
 #[test]
+fn refusals_stay_definite_after_a_batch_in_which_another_message_has_passed() {
+    let mut rig = Rig::new([("a", "bad"), ("b", "good")]);
+    rig.run(1, each(Kind::Refused));
+    rig.publish("a", "bad");
+    rig.run(1, each(Kind::Refused));
+    assert_eq!(rig.rejected, [0, 2]);
+}
+
+#[test]
+fn a_probe_that_fails_once_by_chance_is_not_overtaken() {
+    let mut rig = one_publisher(3, |offset| offset == 0);
+    let mut resets = true;
+    rig.run(5, |batch| {
+        if batch[0].offset == 1 && std::mem::take(&mut resets) {
+            return vec![failed(Kind::Unclear); batch.len()];
+        }
+        chain(Kind::Refused)(batch)
+    });
+    assert_eq!((rig.rejected, rig.taken), (vec![0], vec![1, 2]));
+}
+
+#[test]
 fn a_target_that_rejects_everything_makes_dead_letters_of_everything() {
     let mut rig = one_publisher(3000, |_| true);
     rig.run(1, each(Kind::Rejected));
