@@ -15,6 +15,7 @@ fn main() {
         "kubernetes-validate",
         "mosquitto_pub",
         "mount",
+        "nginx",
         "nginx-stream",
         "openapi-spec-validator",
         "openssl",

@@ -1,8 +1,8 @@
 //! Access control of the API: by token, or, if none are configured, only from this machine and not
-//! from web pages of other hosts.
+//! through a proxy or from web pages of other hosts.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use api::Role;
@@ -18,6 +18,8 @@ use crate::error::AdminError;
 
 /// Minimum length of a token.
 pub const TOKEN_BYTES_MIN: usize = 32;
+/// Headers in which a proxy names its client.
+const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
 
 /// The configured tokens. If there are none, callers on this machine have full access, and all
 /// others have none.
@@ -151,23 +153,13 @@ impl Access {
                 .grant(token)
                 .ok_or(AdminError::Unauthorized("this node does not know the token"));
         }
-        let refused = |reason: &str| Err(AdminError::Forbidden(reason.to_owned()));
-        if !peer.to_canonical().is_loopback() {
-            return refused(
-                "no API token is configured (admin.read_tokens, admin.write_tokens), so only \
-                 requests from the node's own machine are accepted: run `flotilla ctl` there",
-            );
-        }
-        // Protects from DNS rebinding: a web page whose host name resolves to this machine still
-        // sends its own name.
-        if !is_this_machine(host(headers)) {
-            return refused(
-                "no API token is configured, so the host has to be localhost, 127.0.0.1 or [::1]",
-            );
-        }
-        if is_foreign_page(headers) {
-            return refused("no API token is configured, so requests from other web pages are refused");
-        }
+        check_local(peer, headers).map_err(|reason| {
+            AdminError::Forbidden(format!(
+                "no API token is configured, so {reason}. Run `flotilla ctl` on the node, or create a \
+                 token with `openssl rand -hex 32` and put it in admin.write_tokens \
+                 (Helm: admin.tokens.existingSecret)"
+            ))
+        })?;
         Ok(Granted {
             role: Role::Write,
             by: "loopback",
@@ -241,6 +233,28 @@ pub(crate) async fn guard(
             status = answer.status().as_u16(), token_name = name);
     }
     answer
+}
+
+/// Checks that a request comes directly from a program on this machine.
+fn check_local(peer: IpAddr, headers: &HeaderMap) -> Result<(), &'static str> {
+    // Sidecars relay remote callers from other loopback addresses, such as Istio's 127.0.0.6. Local
+    // programs connect from 127.0.0.1, even to a node that is bound to one of those.
+    let peer = peer.to_canonical();
+    if peer != Ipv4Addr::LOCALHOST && peer != Ipv6Addr::LOCALHOST {
+        return Err("only requests from the node's own machine (127.0.0.1 or ::1) are accepted");
+    }
+    if PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
+        return Err("requests through a proxy are refused");
+    }
+    // Protects from DNS rebinding: a web page whose host name resolves to this machine still sends
+    // its own name.
+    if !is_this_machine(host(headers)) {
+        return Err("the host has to be localhost, 127.0.0.1 or [::1]");
+    }
+    if is_foreign_page(headers) {
+        return Err("requests from other web pages are refused");
+    }
+    Ok(())
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -331,6 +345,21 @@ mod tests {
             Ok(Role::Write)
         );
         assert_eq!(role_or_status(&none, "10.0.0.7", &local), Err(403));
+    }
+
+    #[test]
+    fn without_tokens_proxies_are_refused() {
+        let none = Access::default();
+        let host = ("host", "127.0.0.6:9100");
+        assert_eq!(role_or_status(&none, "127.0.0.1", &[host]), Ok(Role::Write));
+        for sidecar in ["127.0.0.6", "::ffff:127.0.0.6", "::6"] {
+            assert_eq!(role_or_status(&none, sidecar, &[host]), Err(403));
+        }
+        for name in ["forwarded", "x-forwarded-for", "x-real-ip"] {
+            for value in ["192.0.2.1", "127.0.0.1", ""] {
+                assert_eq!(role_or_status(&none, "::1", &[host, (name, value)]), Err(403));
+            }
+        }
     }
 
     #[test]

@@ -103,6 +103,8 @@ pub(crate) fn stream<T: Serialize + Send + 'static>(
     let head = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
+        // Otherwise nginx holds events back until its buffer is full.
+        (header::HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     (head, Body::from_stream(events)).into_response()
 }

@@ -11,6 +11,8 @@ use crate::dashboard;
 /// Path and HTML of each page, sorted by path.
 const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));
 const TEMPLATE: &str = include_str!("dashboard/document.html");
+/// Maximum number of folders that a relative link climbs.
+const DEPTH_MAX: usize = 8;
 /// Addresses that earlier versions served, each with the page that has its content now.
 const MOVED: [(&str, &str); 3] = [
     ("/docs/containers", "/docs/planning"),
@@ -19,7 +21,7 @@ const MOVED: [(&str, &str); 3] = [
 ];
 
 pub(crate) fn routes() -> Router {
-    let manual = get(async || Redirect::temporary("/docs/README"));
+    let manual = get(async |uri: Uri| Redirect::temporary(&format!("{}docs/README", root(&uri))));
     Router::new()
         .route("/runbooks", get(index))
         .route("/runbooks/", get(index))
@@ -29,17 +31,17 @@ pub(crate) fn routes() -> Router {
         .route("/docs/{*name}", get(page))
 }
 
-async fn index() -> Response {
-    document(&format!("<h1>Runbooks</h1>{}", runbook_list()))
+async fn index(uri: Uri) -> Response {
+    document(&uri, &format!("<h1>Runbooks</h1>{}", runbook_list()))
 }
 
 async fn page(uri: Uri) -> Response {
     match find(uri.path()) {
-        Some(html) => document(html),
+        Some(html) => document(&uri, html),
         None => {
             let list = runbook_list();
             let html = format!("<h1>Page not found</h1><p>This node has these runbooks:</p>{list}");
-            (StatusCode::NOT_FOUND, document(&html)).into_response()
+            (StatusCode::NOT_FOUND, document(&uri, &html)).into_response()
         }
     }
 }
@@ -74,10 +76,23 @@ fn first_element<'a>(html: &'a str, tag: &str) -> Option<&'a str> {
     Some(element.split_once('>')?.1)
 }
 
-fn document(content: &str) -> Response {
+/// The relative address of `/` from a page. Links start with it, so that they also work below the
+/// path of a proxy.
+fn root(uri: &Uri) -> String {
+    // Unknown addresses can have any depth, which must not inflate the response.
+    let depth = uri.path().matches('/').skip(1).take(DEPTH_MAX).count();
+    format!("./{}", "../".repeat(depth))
+}
+
+fn document(uri: &Uri, content: &str) -> Response {
     let title = first_element(content, "h1").unwrap_or("Manual");
     let title = title.replace("<code>", "").replace("</code>", "");
-    let html = TEMPLATE.replace("{title}", &title).replace("{content}", content);
+    let root = root(uri);
+    let content = content.replace("<a href=\"/", &format!("<a href=\"{root}"));
+    let html = TEMPLATE
+        .replace("{root}", &root)
+        .replace("{title}", &title)
+        .replace("{content}", &content);
     dashboard::html_response(html, dashboard::policy("", std::iter::empty()))
 }
 

@@ -194,11 +194,9 @@ fn the_broker_accepts_the_configuration_for_systemd() -> Result<()> {
     let files = tempfile::tempdir()?;
     let folder = files.path().display().to_string();
     let text = read("deploy/systemd/flotilla.toml")?.replace("/etc/flotilla", &folder);
-    let (certs, node) = (
-        format!("--dir={folder}/certs"),
-        "--node=node-1=node-1.example.org",
-    );
-    let said = run(&program()?, ["certs", "create", &certs, node])?;
+    std::fs::write(files.path().join("token"), "0123456789abcdef".repeat(4))?;
+    let certs = format!("--dir={folder}/certs");
+    let said = run(&program()?, ["certs", "create", &certs, "--node=node-1"])?;
     ensure!(said.success, "{}", said.err);
     let file = files.path().join("flotilla.toml");
     std::fs::write(&file, &text)?;
@@ -211,7 +209,7 @@ fn the_broker_accepts_the_configuration_for_systemd() -> Result<()> {
 }
 
 /// A running nginx, which ends with this value.
-struct Nginx(Child);
+pub(crate) struct Nginx(pub(crate) Child);
 
 impl Drop for Nginx {
     fn drop(&mut self) {

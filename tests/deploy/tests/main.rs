@@ -13,6 +13,7 @@ mod mounted;
 mod packages;
 mod pitfalls;
 mod prometheus;
+mod proxy;
 mod runbooks;
 mod smoke;
 mod sources;

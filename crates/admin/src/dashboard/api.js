@@ -32,7 +32,7 @@ export function queryString(query) {
 
 async function request(path, { query = {}, headers = {}, ...options }) {
   if (token()) headers.Authorization = `Bearer ${token()}`;
-  const response = await fetch(`/api/v1/${path}${queryString(query)}`, {
+  const response = await fetch(`./api/v1/${path}${queryString(query)}`, {
     ...options,
     headers,
     cache: 'no-store',

@@ -50,7 +50,7 @@ const app = document.getElementById('app');
 let cleanUp = null;
 
 function brand() {
-  return h('div', { class: 'brand' }, h('img', { src: '/dashboard/icon.svg', alt: '' }), 'Flotilla');
+  return h('div', { class: 'brand' }, h('img', { src: './dashboard/icon.svg', alt: '' }), 'Flotilla');
 }
 
 function leavePage() {

@@ -62,8 +62,9 @@ export function clientLink(id) {
 }
 
 /// A link to a runbook or the manual. It opens a new tab, so that open forms are kept.
-export function documentLink(text, href) {
-  return h('a', { href, target: '_blank' }, text);
+/// The link is relative, because a proxy may serve the node's `path` below its own.
+export function documentLink(text, path) {
+  return h('a', { href: `.${path}`, target: '_blank' }, text);
 }
 
 /// A list of names and values. Entries without a value are left out.
