@@ -9,6 +9,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # Pinned, because each version of Rust brings new lints.
+  RUSTUP_TOOLCHAIN: 1.95.0
+
 jobs:
   ci:
     runs-on: ubuntu-24.04
@@ -16,6 +20,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
-      - run: rustup update stable
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       # The tests install packages, and make namespaces and mounts.
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask ci
