@@ -809,6 +809,9 @@ pub struct NodeSettings {
     /// Absent if the node has started before protocol 5 was in use.
     #[prost(message, optional, boxed, tag = "8")]
     pub messages: ::core::option::Option<::prost::alloc::boxed::Box<MessageSettings>>,
+    /// The value of `cluster.machine`, which may differ between nodes. Since protocol 6.
+    #[prost(string, tag = "9")]
+    pub machine: ::prost::alloc::string::String,
 }
 /// Keys of `\[mqtt\]` that each node applies to its own publishers. They are only compared.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -328,6 +328,7 @@ mod tests {
             node_id: name.to_owned(),
             address: String::new(),
             zone: String::new(),
+            machine: String::new(),
             state,
             voter: true,
             leader,

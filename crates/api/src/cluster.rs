@@ -22,6 +22,9 @@ pub struct ClusterStatus {
     /// The faults of the cluster with their remedies, the gravest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
+    /// The machines and zones whose loss would stop shards or the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A member of the cluster.
@@ -36,6 +39,9 @@ pub struct MemberStatus {
     pub address: String,
     /// Availability zone, if configured.
     pub zone: String,
+    /// Machine, if configured.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub machine: String,
     /// State of the member.
     pub state: MemberState,
     /// Whether it is a voter of the Raft group for the cluster's metadata.

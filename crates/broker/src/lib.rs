@@ -443,6 +443,7 @@ fn cluster_config(config: &Config, peers: transport::TcpNet) -> cluster::Config 
         },
         name: config.node.shown_name(),
         zone: config.cluster.zone.clone(),
+        machine: config.cluster.machine.clone(),
         tenants: limits::tenants::declared(&config.tenants),
         messages: cluster::proto::MessageSettings {
             delayed_messages: config.mqtt.delayed_messages,

@@ -3,6 +3,7 @@
 
 mod amounts;
 mod disconnect_reason;
+mod failure_domain;
 mod ids;
 mod refusal_kind;
 mod session_query;
@@ -21,6 +22,7 @@ pub mod raft {
     }
 }
 
+pub use failure_domain::FailureDomain;
 pub use ids::{Epoch, Incarnation, LogIndex, NodeId, ShardId};
 pub use refusal_kind::RefusalKind;
 pub use v1::*;

@@ -15,6 +15,8 @@ pub const RUNS: u32 = 6;
 pub const DEAD_LETTER_BLOCKS: u32 = 6;
 /// The key that selects an integration's partitions can change.
 pub const INTEGRATION_REKEYING: u32 = 6;
+/// Members declare the machines that they run on.
+pub const MACHINES: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

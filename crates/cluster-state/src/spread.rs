@@ -1,11 +1,11 @@
-//! Plans where the replicas of the shards go: evenly over zones and nodes, with as few copies as
-//! possible.
+//! Plans where the replicas of the shards go: evenly over zones, machines and nodes, with as few
+//! copies as possible.
 
 mod assignment;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use assignment::{Cell, improve};
+use assignment::{Cell, Topology, improve};
 use cluster_proto::Member;
 
 /// Returns the nodes of each shard, the preferred leader first. `placed` is the current placement,
@@ -15,7 +15,7 @@ use cluster_proto::Member;
 /// The plan is the best one by these goals, in this order:
 ///
 /// 1. The replicas of a shard are spread over as many zones as possible, and as evenly over them as
-///    their nodes allow. A node without a zone counts as a zone of its own.
+///    their nodes allow. Then the same holds for machines.
 /// 2. All nodes hold the same number of replicas.
 /// 3. As few replicas as possible are copied.
 /// 4. All nodes lead the same number of shards, and as few leaders as possible change.
@@ -26,17 +26,14 @@ use cluster_proto::Member;
 /// The plan can be executed shard by shard and recomputed after each of them without copying a
 /// replica twice. Planning again after a completed plan returns the same plan.
 pub fn spread(placed: &[Vec<u64>], usable: &[Member], factor: usize) -> Vec<Vec<u64>> {
-    let members: BTreeMap<u64, &str> = usable
-        .iter()
-        .map(|member| (member.node, member.zone.as_str()))
-        .collect();
+    let members: BTreeMap<u64, &Member> = usable.iter().map(|member| (member.node, member)).collect();
     let nodes: Vec<u64> = members.keys().copied().collect();
     let count = factor.min(nodes.len());
     if count == 0 {
         return placed.to_vec();
     }
     let mut replicas = fill(placed, &nodes, count);
-    improve(&mut replicas, &number_zones(&members));
+    improve(&mut replicas, &topology_of(&members));
     let plan: Vec<Vec<u64>> = placed
         .iter()
         .zip(&replicas)
@@ -63,17 +60,21 @@ pub fn spread_around(placed: &[Vec<u64>], usable: &[Member], absent: &[u64], fac
     plan
 }
 
-/// Numbers the zones, and returns the zone number of each node.
-fn number_zones(members: &BTreeMap<u64, &str>) -> Vec<usize> {
+/// Numbers the zones, and finds the nodes that share a machine.
+fn topology_of(members: &BTreeMap<u64, &Member>) -> Topology {
     let mut numbers = BTreeMap::new();
-    members
-        .iter()
-        .map(|(node, zone)| {
-            let next = numbers.len();
-            let alone = zone.is_empty().then_some(*node);
-            *numbers.entry((*zone, alone)).or_insert(next)
-        })
-        .collect()
+    let mut zones = Vec::new();
+    let mut machines: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+    for (node, member) in members.values().enumerate() {
+        let next = numbers.len();
+        zones.push(*numbers.entry(member.zone_domain()).or_insert(next));
+        machines.entry(member.machine_domain()).or_default().push(node);
+    }
+    let shared_machines = machines.into_values().filter(|nodes| nodes.len() > 1).collect();
+    Topology {
+        zones,
+        shared_machines,
+    }
 }
 
 /// An initial assignment with the right number of replicas: existing replicas first, then the nodes
@@ -119,8 +120,12 @@ fn choose_leaders(placed: &[Vec<u64>], mut plan: Vec<Vec<u64>>, nodes: &[u64]) -
             nodes.iter().map(cell).collect()
         })
         .collect();
-    // Each shard has one leader, so zones do not matter here.
-    improve(&mut leaders, &vec![0; nodes.len()]);
+    // Each shard has one leader, so zones and machines do not matter here.
+    let flat = Topology {
+        zones: vec![0; nodes.len()],
+        shared_machines: Vec::new(),
+    };
+    improve(&mut leaders, &flat);
     for (replicas, cells) in plan.iter_mut().zip(&leaders) {
         let leads = |node: &u64| {
             nodes

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_proto::Member;
+use cluster_proto::{Member, NodeSettings};
 use cluster_state::{copies, spread};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -11,15 +11,19 @@ use proptest::sample::select;
 
 type Placement = Vec<Vec<u64>>;
 
-/// Pairs of replicas in the same zone, sum of the squares of the nodes' replica counts, replicas to
-/// copy. Compared in this order; lower is better.
-type Cost = (usize, usize, usize);
+/// Pairs of replicas in the same zone, those on the same machine, sum of the squares of the nodes'
+/// replica counts, replicas to copy. Compared in this order; lower is better.
+type Cost = (usize, usize, usize, usize);
 
 fn same_zone(one: &Member, other: &Member) -> bool {
-    !one.zone.is_empty() && one.zone == other.zone
+    same_machine(one, other) || !one.zone.is_empty() && one.zone == other.zone
 }
 
-fn pairs_in_one_zone(replicas: &[u64], members: &[Member]) -> usize {
+fn same_machine(one: &Member, other: &Member) -> bool {
+    !one.machine().is_empty() && one.machine() == other.machine() && one.zone == other.zone
+}
+
+fn count_pairs(replicas: &[u64], members: &[Member], is_pair: fn(&Member, &Member) -> bool) -> usize {
     let here: Vec<&Member> = members
         .iter()
         .filter(|member| replicas.contains(&member.node))
@@ -28,7 +32,7 @@ fn pairs_in_one_zone(replicas: &[u64], members: &[Member]) -> usize {
         .iter()
         .enumerate()
         .flat_map(|(place, one)| here[place + 1..].iter().map(move |other| (one, other)));
-    pairs.filter(|(one, other)| same_zone(one, other)).count()
+    pairs.filter(|(one, other)| is_pair(one, other)).count()
 }
 
 fn zones_of(replicas: &[u64], members: &[Member]) -> usize {
@@ -52,9 +56,14 @@ fn is_level(counts: &[usize]) -> bool {
 }
 
 fn cost(before: &[Vec<u64>], plan: &[Vec<u64>], members: &[Member]) -> Cost {
-    let pairs = plan.iter().map(|replicas| pairs_in_one_zone(replicas, members));
+    let zones = plan
+        .iter()
+        .map(|replicas| count_pairs(replicas, members, same_zone));
+    let machines = plan
+        .iter()
+        .map(|replicas| count_pairs(replicas, members, same_machine));
     let squares = loads(plan, members).into_iter().map(|load| load * load);
-    (pairs.sum(), squares.sum(), copies(before, plan))
+    (zones.sum(), machines.sum(), squares.sum(), copies(before, plan))
 }
 
 /// All subsets of the nodes with this size.
@@ -135,6 +144,22 @@ proptest! {
         let plan = spread(&placed, &members, factor);
         let least = least_cost(&placed, &members, factor.min(members.len()));
         prop_assert_eq!(cost(&placed, &plan, &members), least, "{:?}", plan);
+    }
+
+    #[test]
+    fn a_cluster_that_learns_its_machines_reaches_the_best_plan(
+        zones in vec(select(vec!["", "a", "a", "b"]), 1..=5),
+        machines in vec(select(vec!["", "x", "x", "y"]), 5),
+        factor in 1..=3usize,
+    ) {
+        let mut members = members(&zones);
+        let placed = spread(&vec![Vec::new(); 3], &members, factor);
+        for (member, machine) in members.iter_mut().zip(machines) {
+            member.settings = Some(NodeSettings { machine: machine.to_owned(), ..NodeSettings::default() });
+        }
+        let (last, _) = execute(&placed, &members, factor);
+        let least = least_cost(&placed, &members, factor.min(members.len()));
+        prop_assert_eq!(cost(&placed, &last, &members), least, "{:?}", last);
     }
 
     #[test]

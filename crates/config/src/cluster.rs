@@ -58,6 +58,9 @@ section! {
         /// Failure domain of the node, such as `eu-west-1a`. Replicas of a shard are placed in
         /// different zones where possible.
         zone: String = String::new();
+        /// Machine that the node shares with others. Replicas and votes prefer different machines,
+        /// after different zones. Empty: a machine of its own.
+        machine: String = String::new();
         /// Server Reference in the DISCONNECT with 0x9C (use another server) that clients get from
         /// a drained node. Empty: none.
         server_reference: String = String::new();

@@ -57,7 +57,9 @@ fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     }
     let mut members = status.members.iter();
     let down = members.any(|member| member.state == MemberState::Down);
-    Ok(exit_code(status.ready && !down && !has_left))
+    Ok(exit_code(
+        status.ready && status.problems.is_empty() && !down && !has_left,
+    ))
 }
 
 fn can_stop(ctl: &Ctl<'_>, node: &str) -> anyhow::Result<ExitCode> {
@@ -72,7 +74,8 @@ fn can_stop(ctl: &Ctl<'_>, node: &str) -> anyhow::Result<ExitCode> {
     Ok(exit_code(found.can_stop))
 }
 
-fn shown(status: &ClusterStatus) -> String {
+/// The members. The last column is left out if none names its machine.
+fn member_table(status: &ClusterStatus) -> String {
     let rows = status.members.iter().map(|member| {
         let role = match (member.leader, member.voter) {
             (true, _) => "leader",
@@ -88,9 +91,20 @@ fn shown(status: &ClusterStatus) -> String {
             or_dash(&member.address),
             or_dash(&member.zone),
             member.node_id.clone(),
+            or_dash(&member.machine),
         ]
     });
-    let head = ["NAME", "STATE", "ROLE", "HELD", "LED", "ADDRESS", "ZONE", "ID"];
+    let head = [
+        "NAME", "STATE", "ROLE", "HELD", "LED", "ADDRESS", "ZONE", "ID", "MACHINE",
+    ];
+    if status.members.iter().any(|member| !member.machine.is_empty()) {
+        return table(head, rows.collect());
+    }
+    let [head @ .., _] = head;
+    table(head, rows.map(|[row @ .., _]| row).collect())
+}
+
+fn shown(status: &ClusterStatus) -> String {
     let ready = if status.ready { "ready" } else { "not ready" };
     let clocks = status.members.iter().filter_map(|member| {
         let off_s = member.clock_off_s()?;
@@ -107,7 +121,11 @@ fn shown(status: &ClusterStatus) -> String {
         .iter()
         .filter_map(|member| Some(format!("{} is sick: {}\n", member.name, member.symptom.as_ref()?)));
     let problems = status.problems.iter().map(|problem| format!("{problem}\n"));
-    let notes: String = problems.chain(sick).chain(clocks).collect();
+    let warnings = status
+        .warnings
+        .iter()
+        .map(|warning| format!("warning: {warning}\n"));
+    let notes: String = problems.chain(sick).chain(clocks).chain(warnings).collect();
     let notes = if notes.is_empty() {
         notes
     } else {
@@ -118,7 +136,7 @@ fn shown(status: &ClusterStatus) -> String {
         or_dash(&status.cluster_id),
         status.shards,
         status.node,
-        table(head, rows.collect())
+        member_table(status)
     )
 }
 
@@ -138,6 +156,7 @@ mod tests {
             node_id: "00000000000000aa".to_owned(),
             address: String::new(),
             zone: "east".to_owned(),
+            machine: String::new(),
             state,
             voter: true,
             leader,
@@ -156,6 +175,7 @@ mod tests {
             ready: true,
             shards: 16,
             problems: Vec::new(),
+            warnings: Vec::new(),
             members: vec![
                 member("first", MemberState::Up, true),
                 member("second-one", MemberState::Leaving, false),

@@ -106,6 +106,7 @@ mod tests {
             node_id: format!("id of {name}"),
             address: String::new(),
             zone: String::new(),
+            machine: String::new(),
             state: MemberState::Leaving,
             voter: false,
             leader: false,

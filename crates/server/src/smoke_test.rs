@@ -15,7 +15,12 @@ use terminal::EXIT_PROBLEM_FOUND;
 type Step = fn(&SmokeTestArguments) -> anyhow::Result<String>;
 
 pub(crate) fn run(arguments: &SmokeTestArguments) -> anyhow::Result<ExitCode> {
-    let steps: [(&str, Step); 3] = [("ready", ready), ("members", members), ("messages", messages)];
+    let steps: [(&str, Step); 4] = [
+        ("ready", ready),
+        ("shards", shards),
+        ("members", members),
+        ("messages", messages),
+    ];
     let mut code = ExitCode::SUCCESS;
     for (name, step) in steps {
         match step(arguments) {
@@ -41,6 +46,18 @@ fn ready(SmokeTestArguments { admin, tls, .. }: &SmokeTestArguments) -> anyhow::
     Ok(result)
 }
 
+/// Checks the shards' majorities in the metrics, which need no API token.
+fn shards(SmokeTestArguments { admin, tls, .. }: &SmokeTestArguments) -> anyhow::Result<String> {
+    const SERIES: &str = "flotilla_cluster_shards_without_majority ";
+    let endpoint = ctl::Endpoint::new(admin, tls)?;
+    let answer = http::ask(&http::Request::get(&endpoint, "/metrics"))?;
+    match answer.body.lines().find_map(|line| line.strip_prefix(SERIES)) {
+        Some("0") => Ok("all have a majority".to_owned()),
+        Some(count) => anyhow::bail!("{count} without a majority: see `flotilla ctl cluster status`"),
+        None => Ok("skipped: the node does not report their majorities".to_owned()),
+    }
+}
+
 /// Prints the output of `flotilla ctl cluster status`.
 fn members(arguments: &SmokeTestArguments) -> anyhow::Result<String> {
     if arguments.token_file.is_none() {
@@ -54,7 +71,7 @@ fn members(arguments: &SmokeTestArguments) -> anyhow::Result<String> {
     let code = ctl::run(&command).context("cluster status")?;
     anyhow::ensure!(
         code == ExitCode::SUCCESS,
-        "a member is down, or the node is not ready: see the status above"
+        "the cluster has a problem: see the status above"
     );
     Ok("all are up".to_owned())
 }

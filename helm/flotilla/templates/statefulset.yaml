@@ -117,6 +117,13 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- if not (hasKey (dig "cluster" dict (default dict .Values.config) | default dict) "machine") }}
+            # Sets cluster.machine. Versions without that key ignore this variable.
+            - name: FLOTILLA_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            {{- end }}
             - name: FLOTILLA__NODE__NAME
               value: $(POD_NAME)
             # The DNS name stays the same when the pod gets another address. Nodes resolve it for

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::*;
-use harness::{Cluster, wait_for};
+use harness::{Cluster, ClusterOptions, wait_for};
 
 /// Waits for a status of the first node that begins with this text.
 async fn status_with(cluster: &Cluster, beginning: &str) -> Result<String> {
@@ -34,5 +34,17 @@ async fn the_status_names_dead_nodes_also_without_a_majority() -> Result<()> {
         status.matches(" down ").count() == 2 && !status.contains("leader"),
         "{status}"
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shared_machine_is_a_warning_and_no_failure() -> Result<()> {
+    let cluster = first_three(ClusterOptions {
+        env: vec![("FLOTILLA_MACHINE".to_owned(), "x".to_owned())],
+        ..ClusterOptions::default()
+    })?;
+    status_with(&cluster, "warning: losing machine x would leave the cluster").await?;
+    let output = ctl(&cluster, 0, &["cluster", "status"])?;
+    ensure!(output.status.success(), "{output:?}");
     Ok(())
 }

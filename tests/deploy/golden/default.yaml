@@ -276,7 +276,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
   annotations:
-    checksum/pods: 102c4bdfc3bf82c210a384523ca7950c0461bdb4509502c700e9a81e1a9e58ee
+    checksum/pods: ca7e2ef22858e42fd2de56d27b6d42980ff04c8e185f11fa8d47a38fd6be6f6d
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -341,6 +341,11 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # Sets cluster.machine. Versions without that key ignore this variable.
+            - name: FLOTILLA_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
             - name: FLOTILLA__NODE__NAME
               value: $(POD_NAME)
             # The DNS name stays the same when the pod gets another address. Nodes resolve it for

@@ -58,6 +58,7 @@ pub(super) fn status(this: &Node) -> ClusterStatus {
     members.sort_by(|a, b| (&a.name, &a.node_id).cmp(&(&b.name, &b.node_id)));
     ClusterStatus {
         problems: status.problems(),
+        warnings: status.warnings(),
         cluster_id: status.cluster_id,
         node: this.name(),
         ready,
@@ -206,6 +207,7 @@ fn member_view(member: &cluster::MemberStatus, status: &cluster::Status) -> Memb
         node_id: member.node.to_string(),
         address: member.address.clone(),
         zone: member.zone.clone(),
+        machine: member.machine.clone(),
         state: match member {
             member if status.is_down(member) => MemberState::Down,
             member if member.leaving => MemberState::Leaving,

@@ -2,8 +2,9 @@
 //! until no exchange improves the result.
 //!
 //! Each replica is one unit of flow. It goes from its shard through a zone to a node of that zone,
-//! and ends in the sink. A negative cycle in the residual graph is an exchange that lowers the
-//! cost. If there is none, the assignment is optimal.
+//! and ends in the sink. A machine with several nodes lies between them and their zone. A negative
+//! cycle in the residual graph is an exchange that lowers the cost. If there is none, the
+//! assignment is optimal.
 
 use std::ops::Add;
 
@@ -18,12 +19,22 @@ pub(super) struct Cell {
     pub(super) chosen: bool,
 }
 
+/// The locations of the nodes.
+pub(super) struct Topology {
+    /// The zone number of each node, starting at 0.
+    pub(super) zones: Vec<usize>,
+    /// The nodes of each machine that has several. They are in one zone.
+    pub(super) shared_machines: Vec<Vec<usize>>,
+}
+
 /// The cost of an assignment, compared field by field: a lower cost in a later field never
 /// outweighs a higher cost in an earlier one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Cost {
     /// Pairs of replicas of one shard in the same zone.
     same_zone: i64,
+    /// Pairs of replicas of one shard on the same machine.
+    same_machine: i64,
     /// Sum over the nodes of the square of their number of replicas.
     imbalance: i64,
     /// Replicas that must be copied.
@@ -36,6 +47,7 @@ impl Add for Cost {
     fn add(self, other: Self) -> Self {
         Self {
             same_zone: self.same_zone + other.same_zone,
+            same_machine: self.same_machine + other.same_machine,
             imbalance: self.imbalance + other.imbalance,
             moves: self.moves + other.moves,
         }
@@ -51,12 +63,11 @@ struct Edge {
     cell: Option<(usize, usize)>,
 }
 
-/// Exchanges replicas until the assignment is optimal. `cells` is indexed by shard and node,
-/// `zones` has the zone number of each node, starting at 0. Each shard keeps its number of
-/// replicas.
-pub(super) fn improve(cells: &mut [Vec<Cell>], zones: &[usize]) {
+/// Exchanges replicas until the assignment is optimal. `cells` is indexed by shard and node.
+/// Each shard keeps its number of replicas.
+pub(super) fn improve(cells: &mut [Vec<Cell>], topology: &Topology) {
     loop {
-        let graph = Graph::new(cells, zones);
+        let graph = Graph::new(cells, topology);
         let Some(cycle) = graph.negative_cycle() else {
             return;
         };
@@ -74,8 +85,10 @@ struct Graph {
 
 impl Graph {
     /// Vertices: the sink, the nodes, and for each shard one for itself and one for each zone.
-    fn new(cells: &[Vec<Cell>], zones: &[usize]) -> Self {
+    /// Those of shared machines follow.
+    fn new(cells: &[Vec<Cell>], topology: &Topology) -> Self {
         const SINK: usize = 0;
+        let zones = &topology.zones;
         let nodes = zones.len();
         let zone_count = zones.iter().max().map_or(0, |last| last + 1);
         let mut graph = Self {
@@ -93,7 +106,7 @@ impl Graph {
         }
         for (number, shard) in cells.iter().enumerate() {
             let vertex = 1 + nodes + number * (1 + zone_count);
-            graph.add_shard(number, shard, vertex, zones);
+            graph.add_shard(number, shard, vertex, topology);
         }
         for (node, has) in has.iter().enumerate() {
             graph.add(1 + node, SINK, imbalance(1 + 2 * has));
@@ -112,15 +125,17 @@ impl Graph {
 
     /// Adds the edges between a shard and the nodes. `vertex` is the shard's vertex; those of its
     /// zones follow it.
-    fn add_shard(&mut self, number: usize, shard: &[Cell], vertex: usize, zones: &[usize]) {
+    fn add_shard(&mut self, number: usize, shard: &[Cell], vertex: usize, topology: &Topology) {
+        let zones = &topology.zones;
+        let parents = self.add_machines(shard, vertex, topology);
         let moves = |cell: &Cell| i64::from(!cell.had);
         let mut in_zone = vec![0; zones.iter().max().map_or(0, |last| last + 1)];
         let mut free = Vec::new();
         for (node, (cell, zone)) in shard.iter().zip(zones).enumerate() {
             let (from, to, sign) = if cell.chosen {
-                (1 + node, vertex + 1 + zone, -1)
+                (1 + node, parents[node], -1)
             } else {
-                (vertex + 1 + zone, 1 + node, 1)
+                (parents[node], 1 + node, 1)
             };
             let edge = Edge {
                 from,
@@ -149,6 +164,30 @@ impl Graph {
             self.add(vertex, vertex + 1 + zone, same_zone(*count));
         }
         self.edges.extend(free);
+    }
+
+    /// Adds a shard's vertex for each shared machine. Returns the vertex through which the shard
+    /// reaches each node: that of its machine, or else of its zone.
+    fn add_machines(&mut self, shard: &[Cell], vertex: usize, topology: &Topology) -> Vec<usize> {
+        let same_machine = |same_machine| Cost {
+            same_machine,
+            ..Cost::default()
+        };
+        let mut parents: Vec<usize> = topology.zones.iter().map(|zone| vertex + 1 + zone).collect();
+        for nodes in &topology.shared_machines {
+            let zone = parents[nodes[0]];
+            let machine = self.vertices;
+            self.vertices += 1;
+            let count = nodes.iter().filter(|node| shard[**node].chosen).count() as i64;
+            if count > 0 {
+                self.add(machine, zone, same_machine(1 - count));
+            }
+            self.add(zone, machine, same_machine(count));
+            for node in nodes {
+                parents[*node] = machine;
+            }
+        }
+        parents
     }
 
     /// The edges of a cycle with negative cost, found with the Bellman-Ford algorithm.

@@ -67,6 +67,8 @@ pub struct Config {
     pub name: String,
     /// Zone of the node. The replicas of a shard are spread over zones.
     pub zone: String,
+    /// Machine of the node. Within zones, the replicas of a shard are spread over machines.
+    pub machine: String,
     /// The configured way of assigning clients to tenants.
     /// [`Cluster::tenants`](crate::Cluster::tenants) has the one in use.
     pub tenants: TenantSettings,
@@ -187,6 +189,7 @@ impl Default for Config {
             propose_timeout: Duration::from_secs(10),
             name: String::new(),
             zone: String::new(),
+            machine: String::new(),
             tenants: TenantSettings::default(),
             messages: Default::default(),
             files: Files::default(),

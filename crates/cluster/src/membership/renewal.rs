@@ -30,6 +30,18 @@ impl Membership {
             biased;
             () = self.run_renewals() => {}
             () = self.run_catch_up(attempts) => {}
+            () = self.run_declarations(), if !self.local.config.machine.is_empty() => {}
+        }
+    }
+
+    /// Keeps this node's machine declared. The protocol may permit that only after the catch-up.
+    async fn run_declarations(&self) {
+        let mut ticks = Ticks::new(RENEW_INTERVAL);
+        loop {
+            ticks.tick().await;
+            if self.local.is_ready() {
+                self.meta.declare_settings().await;
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! The choice of the meta group's voters, from the members' zones and liveness.
+//! The choice of the meta group's voters, from the members' zones, machines and liveness.
 
 #[cfg(test)]
 mod tests;
@@ -6,7 +6,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use cluster_proto::{Member, NodeId};
+use cluster_proto::{FailureDomain, Member, NodeId};
 
 use super::Membership;
 use crate::base::fault;
@@ -19,12 +19,15 @@ const VOTERS_MIN: usize = 3;
 /// With this many copies of each shard, the operator expects to survive any two nodes.
 const MANY_COPIES: usize = 5;
 
+/// The zone or the machine of a member.
+type DomainOf = fn(&Member) -> FailureDomain<'_>;
+
 /// The failures that the voters should survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Goal {
-    /// The loss of any zone, and then that of the most nodes.
+    /// The loss of any zone, then of any machine, and then of the most nodes.
     ZonesFirst,
-    /// The loss of the most nodes, and then that of any zone.
+    /// The loss of the most nodes, then of any zone, and then of any machine.
     NodesFirst,
 }
 
@@ -59,8 +62,9 @@ fn choose(
 
     let mut choices = Vec::new();
     for count in (most.min(VOTERS_MIN)..=most).step_by(2) {
-        choices.extend(first_of(&candidates, count, count));
-        choices.extend(first_of(&candidates, count, count / 2));
+        choices.extend(first_of(&candidates, count, count, Member::zone_domain));
+        choices.extend(first_of(&candidates, count, count / 2, Member::zone_domain));
+        choices.extend(first_of(&candidates, count, count / 2, Member::machine_domain));
     }
     let changes = |choice: &[&Member]| ids(choice).symmetric_difference(voting).count();
     let best = choices
@@ -82,32 +86,42 @@ fn ids(members: &[&Member]) -> BTreeSet<NodeId> {
     members.iter().map(|member| member.node_id()).collect()
 }
 
-/// The first `count` candidates, with at most `per_zone` in a zone. `None`: there are too few.
-fn first_of<'a>(candidates: &[&'a Member], count: usize, per_zone: usize) -> Option<Vec<&'a Member>> {
+/// The first `count` candidates, with at most `limit` in a domain. `None`: there are too few.
+fn first_of<'a>(
+    candidates: &[&'a Member],
+    count: usize,
+    limit: usize,
+    domain: DomainOf,
+) -> Option<Vec<&'a Member>> {
     let mut chosen = Vec::new();
     for candidate in candidates {
-        if chosen.len() < count && count_in_zone(&chosen, candidate) < per_zone {
+        if chosen.len() < count && count_beside(&chosen, candidate, domain) < limit {
             chosen.push(*candidate);
         }
     }
     (chosen.len() == count).then_some(chosen)
 }
 
-/// The number of members in the zone of `one`. A node without a zone is a zone of its own.
-fn count_in_zone(members: &[&Member], one: &Member) -> usize {
-    let is_beside = |other: &Member| other.node == one.node || !one.zone.is_empty() && other.zone == one.zone;
-    members.iter().filter(|other| is_beside(other)).count()
+/// The number of members in the domain of `one`.
+fn count_beside(members: &[&Member], one: &Member, domain: DomainOf) -> usize {
+    members
+        .iter()
+        .filter(|other| domain(other) == domain(one))
+        .count()
 }
 
 /// A rank that is higher for voters that meet the goal better.
-fn safety(voters: &[&Member], goal: Goal) -> (usize, usize) {
+fn safety(voters: &[&Member], goal: Goal) -> (usize, usize, usize) {
     let live: Vec<&Member> = voters.iter().copied().filter(|voter| !voter.down).collect();
     let fatal_failures = live.len().saturating_sub(voters.len() / 2);
-    let survives_zones = live
-        .iter()
-        .all(|voter| count_in_zone(&live, voter) < fatal_failures);
+    let survives = |domain: DomainOf| {
+        live.iter()
+            .all(|voter| count_beside(&live, voter, domain) < fatal_failures)
+    };
+    let zones = usize::from(survives(Member::zone_domain));
+    let machines = usize::from(survives(Member::machine_domain));
     match goal {
-        Goal::ZonesFirst => (usize::from(survives_zones), fatal_failures),
-        Goal::NodesFirst => (fatal_failures, usize::from(survives_zones)),
+        Goal::ZonesFirst => (zones, machines, fatal_failures),
+        Goal::NodesFirst => (fatal_failures, zones, machines),
     }
 }

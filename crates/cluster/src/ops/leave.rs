@@ -126,6 +126,7 @@ mod tests {
             name: format!("n-{node}"),
             address: String::new(),
             zone: String::new(),
+            machine: String::new(),
             incarnation: Incarnation(1),
             down: down.contains(&node),
             leaving: leaving.contains(&node),

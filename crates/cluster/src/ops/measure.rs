@@ -27,6 +27,7 @@ struct Handles {
     replicas: Gauge,
     incomplete: Gauge,
     leaderless: Gauge,
+    without_majority: Gauge,
     differing_settings: Gauge,
     route_patterns: Gauge,
     keyed_filters: Gauge,
@@ -61,6 +62,7 @@ impl Handles {
             replicas: gauge!("flotilla_cluster_shard_replicas"),
             incomplete: gauge!("flotilla_cluster_shards_incomplete"),
             leaderless: gauge!("flotilla_cluster_shards_without_leader"),
+            without_majority: gauge!("flotilla_cluster_shards_without_majority"),
             differing_settings: gauge!("flotilla_cluster_settings_differing"),
             route_patterns: gauge!("flotilla_route_patterns"),
             plain_filters: gauge!("flotilla_plain_filters"),
@@ -113,6 +115,9 @@ impl Ops {
         handles.incomplete.set(incomplete.count() as f64);
         let leaderless = status.shards.iter().filter(|shard| shard.leader.is_none());
         handles.leaderless.set(leaderless.count() as f64);
+        handles
+            .without_majority
+            .set(status.shards_without_majority() as f64);
         let differing = self.meta.read(|state| state.setting_differences().len());
         handles.differing_settings.set(differing as f64);
     }
@@ -191,6 +196,10 @@ fn describe() {
     describe_gauge!(
         "flotilla_cluster_shards_without_leader",
         "Shards without a known leader, or without a majority of voters that are up"
+    );
+    describe_gauge!(
+        "flotilla_cluster_shards_without_majority",
+        "Shards with too few voters up"
     );
     describe_routes();
     describe_replication();

@@ -1,5 +1,9 @@
 //! The faults of a cluster in words for its operator, each with its remedy.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_proto::NodeId;
+
 use super::status::{MemberStatus, Status};
 
 impl Status {
@@ -24,18 +28,15 @@ impl Status {
             ));
             return problems;
         }
-        let lacks_majority = |voters: &[_]| {
-            let missing = down.iter().filter(|member| voters.contains(&member.node)).count();
-            missing > 0 && missing * 2 >= voters.len()
-        };
-        let stopped = self
-            .shards
-            .iter()
-            .filter(|shard| lacks_majority(&shard.voters))
-            .count();
+        let stopped = self.shards_without_majority();
         if stopped > 0 {
+            let remedy = if names.is_empty() {
+                "most of their copies are lost. See `flotilla recover --help`".to_owned()
+            } else {
+                format!("start {names}. If their disks are lost for good, see `flotilla recover --help`")
+            };
             problems.push(format!(
-                "{stopped} of {} shards have no majority, and their clients are not served: start {names}",
+                "{stopped} of {} shards have no majority, and their clients are not served: {remedy}",
                 self.shards.len()
             ));
             return problems;
@@ -43,6 +44,59 @@ impl Status {
         problems.extend(down.into_iter().map(advice_for));
         problems
     }
+
+    /// The number of shards with too few voters up. A voter that is no member has lost its disk.
+    pub(super) fn shards_without_majority(&self) -> usize {
+        let up = self.members.iter().filter(|member| !self.is_down(member));
+        let up: BTreeSet<NodeId> = up.map(|member| member.node).collect();
+        self.shards_stopped_by(|node| !up.contains(node))
+    }
+
+    fn shards_stopped_by(&self, is_lost: impl Fn(&NodeId) -> bool + Copy) -> usize {
+        self.shards
+            .iter()
+            .filter(|shard| loses_majority(&shard.voters, is_lost))
+            .count()
+    }
+
+    /// The named machines and zones whose loss would leave a group without a majority.
+    pub fn warnings(&self) -> Vec<String> {
+        if self.members.len() < 2 {
+            return Vec::new();
+        }
+        let mut domains: BTreeMap<(&str, &str), Vec<NodeId>> = BTreeMap::new();
+        for member in &self.members {
+            for domain in [
+                ("machine", member.machine.as_str()),
+                ("zone", member.zone.as_str()),
+            ] {
+                domains.entry(domain).or_default().push(member.node);
+            }
+        }
+        domains.retain(|(_, name), _| !name.is_empty());
+        let mut warnings = Vec::new();
+        for ((kind, name), nodes) in domains {
+            let is_lost = |node: &NodeId| nodes.contains(node);
+            let shards = self.shards_stopped_by(is_lost);
+            let stopped = if loses_majority(&self.meta_voters, is_lost) {
+                "the cluster".to_owned()
+            } else if shards > 0 {
+                format!("{shards} of {} shards", self.shards.len())
+            } else {
+                continue;
+            };
+            warnings.push(format!(
+                "losing {kind} {name} would leave {stopped} without a majority: use at least three \
+                 {kind}s, and three copies of each shard"
+            ));
+        }
+        warnings
+    }
+}
+
+fn loses_majority(voters: &[NodeId], is_lost: impl Fn(&NodeId) -> bool) -> bool {
+    let lost = voters.iter().copied().filter(is_lost).count();
+    lost > 0 && lost * 2 >= voters.len()
 }
 
 fn advice_for(down: &MemberStatus) -> String {
@@ -53,5 +107,68 @@ fn advice_for(down: &MemberStatus) -> String {
         format!(
             "{name} is down: start it, or run `flotilla ctl cluster forget {name}` if it is gone for good"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_proto::Incarnation;
+
+    use super::*;
+    use crate::ShardStatus;
+
+    /// Members from 1 on, each named by its machine, and one shard with these voters.
+    fn cluster(machines: &str, voters: &[u64]) -> Status {
+        let member = |(node, machine): (u64, char)| MemberStatus {
+            node: NodeId(node),
+            name: format!("node-{node}"),
+            address: String::new(),
+            zone: String::new(),
+            machine: machine.to_string(),
+            incarnation: Incarnation(1),
+            down: false,
+            leaving: false,
+            draining: false,
+            finding: None,
+            replicas: 1,
+            clock_ahead_ms: None,
+        };
+        let members: Vec<MemberStatus> = (1..).zip(machines.chars()).map(member).collect();
+        let shard = ShardStatus {
+            shard: 0,
+            placed: Vec::new(),
+            leader: None,
+            voters: voters.iter().copied().map(NodeId).collect(),
+            is_changing: false,
+            applied: None,
+        };
+        Status {
+            meta_voters: members.iter().map(|member| member.node).collect(),
+            members,
+            shards: vec![shard],
+            ..Status::default()
+        }
+    }
+
+    #[test]
+    fn replaced_voters_do_not_count_towards_a_majority() {
+        assert!(cluster("xyz", &[1, 2, 9]).problems().is_empty());
+        let problem = cluster("xyz", &[1, 8, 9]).problems().concat();
+        assert!(problem.starts_with("1 of 1 shards have no majority"), "{problem}");
+    }
+
+    #[test]
+    fn a_machine_or_zone_with_a_majority_causes_a_warning() {
+        assert!(cluster("x", &[1]).warnings().is_empty());
+        assert!(cluster("xxyyz", &[1, 3, 5]).warnings().is_empty());
+        let mut status = cluster("xxyyz", &[1, 2, 3]);
+        for member in &mut status.members[2..] {
+            member.zone.push('a');
+        }
+        let warnings = status.warnings();
+        assert_eq!(warnings.len(), 2);
+        assert!(warnings[0].starts_with("losing machine x would leave 1 of 1 shards"));
+        assert!(warnings[1].starts_with("losing zone a would leave the cluster"));
+        assert!(status.problems().is_empty());
     }
 }

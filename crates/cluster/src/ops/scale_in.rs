@@ -228,6 +228,7 @@ mod tests {
             name: (*name).to_owned(),
             address: String::new(),
             zone: String::new(),
+            machine: String::new(),
             incarnation: Incarnation(1),
             down: false,
             leaving: false,

@@ -52,6 +52,8 @@ pub struct MemberStatus {
     pub address: String,
     /// The configured zone.
     pub zone: String,
+    /// The declared machine.
+    pub machine: String,
     /// Number of starts and returns of the node.
     pub incarnation: Incarnation,
     /// The node is declared down.
@@ -188,6 +190,7 @@ impl Ops {
             node: member.node_id(),
             draining: self.membership.is_draining(member.node_id()),
             finding: self.health.finding(member.node_id()),
+            machine: member.machine().to_owned(),
             name: member.name,
             address: member.address,
             zone: member.zone,

@@ -10,6 +10,8 @@ use super::draft::{Draft, Target};
 use super::keys::{self, INTEGRATIONS, LISTENERS, STREAMS};
 
 const PREFIX: &str = "FLOTILLA__";
+/// Sets `cluster.machine`. Older versions ignore it, but refuse unknown variables with the prefix.
+const MACHINE: &str = "FLOTILLA_MACHINE";
 /// The prefix in lower case, without underscores.
 const PROGRAM: &str = "flotilla";
 
@@ -27,6 +29,10 @@ pub(super) fn apply(variables: impl IntoIterator<Item = (String, String)>, draft
                 .warnings
                 .push(format!("{name} has no effect: did you mean {meant}?"));
         }
+    }
+    if let Some(machine) = others.get(MACHINE) {
+        let origin = Origin::Environment(MACHINE.to_owned());
+        draft.set_text(Target::Section("cluster"), "machine", machine, origin);
     }
     for (name, value) in &variables {
         let origin = Origin::Environment(name.clone());

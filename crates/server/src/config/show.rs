@@ -212,6 +212,7 @@ one beside the configuration, or `./flotilla-data` if a file that it has found n
 | `FLOTILLA__CLUSTER__SEEDS=a:7883,b:7883` | a list, separated by commas |
 | `FLOTILLA__LISTENERS__MQTT__BIND=127.0.0.1:1884` | `bind` of the listener named `mqtt`, which is created if there is none |
 | `FLOTILLA__INTEGRATIONS__CLOUD__PASSWORD=…` | `password` in `[integrations.cloud]` |
+| `FLOTILLA_MACHINE=host-1` | `machine` in `[cluster]` |
 
 Two underscores separate the parts of a name. A variable that differs from a key only in its
 underscores, such as `FLOTILLA_LIMITS__CONNECTIONS_MAX`, has no effect and causes a warning.

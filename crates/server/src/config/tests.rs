@@ -759,3 +759,15 @@ fn settings_that_are_hardly_meant_get_a_warning_with_their_line() {
     }
     assert_eq!(warnings(&format!("{presence}[mqtt]\npresence_events = true")), "");
 }
+
+#[test]
+fn the_short_variable_for_the_machine_yields_to_the_full_one() {
+    let both = [("FLOTILLA_MACHINE", "x"), ("FLOTILLA__CLUSTER__MACHINE", "y")];
+    for (environment, machine) in [(&both[..1], "x"), (&both[..], "y")] {
+        let sources = Sources {
+            environment,
+            ..Sources::default()
+        };
+        assert_eq!(sources.config().cluster.machine, machine);
+    }
+}

@@ -31,6 +31,25 @@ fn no_zone_has_a_majority_of_the_votes() {
 }
 
 #[test]
+fn no_machine_has_a_majority_of_the_votes() {
+    let five: BTreeSet<NodeId> = (1..=5).map(NodeId).collect();
+    for (zones, machines, expected) in [
+        ("-----", "xxxyz", vec![1, 4, 5]),
+        ("aaaaa", "xxxyz", vec![1, 4, 5]),
+        ("aaaaa", "xxyyz", vec![1, 2, 3, 4, 5]),
+        ("aaabbb", "xxxyyz", vec![1, 2, 4, 5, 6]),
+        ("aaabc", "vwxyz", vec![1, 4, 5]),
+    ] {
+        let mut members = cluster(zones);
+        for (member, machine) in members.iter_mut().zip(machines.chars()) {
+            member.settings.get_or_insert_default().machine = machine.to_string();
+        }
+        let voters = choose(&members, &five, LEADER, 5, Goal::ZonesFirst);
+        assert_eq!(NodeId::encode_all(&voters), expected, "{zones} {machines}");
+    }
+}
+
+#[test]
 fn a_dead_node_keeps_its_vote_only_if_that_does_no_harm() {
     assert_eq!(chosen("aAAaa", &[1, 3, 4], 5, Goal::ZonesFirst), [1, 4, 5]);
     assert_eq!(chosen("aaA", &[1, 2, 3], 5, Goal::ZonesFirst), [1, 2, 3]);
