@@ -47,9 +47,9 @@ pub use health::symptom_name;
 pub use membership::{Hold, is_surplus_pod};
 pub use node::Cluster;
 pub use ops::{
-    Census, ClusterRefusals, LeaveState, LeaveTerms, MemberRefusal, MemberStatus, Ops, RecoverError,
-    RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status,
-    SurvivingDisk,
+    Census, ChosenCopy, ClusterRefusals, LeaveState, LeaveTerms, MemberRefusal, MemberStatus, Ops,
+    RecoverError, Recovery, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus,
+    ShardUnavailable, Status, SurvivingDisk,
 };
 pub use raft::{BatchDone, DELIVERIES_MAX};
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};

@@ -36,8 +36,8 @@ pub(crate) enum Command {
     /// Convert the configuration of another broker, and list the settings that could not be
     /// converted.
     Import(ImportArguments),
-    /// Disaster recovery: form a new cluster from the data of one node after a majority of the
-    /// nodes is lost for good. The node must be stopped.
+    /// Disaster recovery: form a new cluster from the data of the surviving nodes after a
+    /// majority is lost for good. All nodes must be stopped.
     Recover(RecoverArguments),
     /// Inspect and control a running node or its cluster.
     Ctl(CtlArguments),
@@ -160,6 +160,13 @@ pub(crate) struct RecoverArguments {
     /// this flag, the command only shows what it would do, and exits with code 3.
     #[arg(long)]
     pub(crate) others_are_gone: bool,
+    /// Recover from these disks into an empty data directory, without changing them. Each is a data
+    /// directory, a file with exports, or - for exports on standard input.
+    #[arg(long, value_name = "DISK", num_args = 1..)]
+    pub(crate) from: Vec<PathBuf>,
+    /// Write the data directory to standard output, for --from on another machine.
+    #[arg(long, conflicts_with_all = ["from", "others_are_gone"])]
+    pub(crate) export: bool,
 }
 
 #[derive(Debug, Args)]

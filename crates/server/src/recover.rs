@@ -1,10 +1,13 @@
 //! `flotilla recover`: disaster recovery after a majority of the nodes lost their data. Forms a new
-//! cluster from the data of this node. Without `--others-are-gone`, it only shows what it would do.
+//! cluster from the surviving disks. Without `--others-are-gone`, it only shows what it would do.
 
+use std::fs::File;
+use std::io::{BufReader, IsTerminal, stdin, stdout};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::Context;
-use cluster::SurvivingDisk;
+use anyhow::{Context, ensure};
+use cluster::{RecoverError, Recovery, SurvivingDisk};
 
 use crate::arguments::RecoverArguments;
 use crate::config;
@@ -20,6 +23,57 @@ pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
     for warning in loaded.warnings() {
         eprintln!("warning: {warning}");
     }
+    if arguments.export {
+        ensure!(
+            !stdout().is_terminal(),
+            "an export is binary: redirect it to a file or a pipe"
+        );
+        SurvivingDisk::export(path, &mut stdout().lock())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if arguments.from.is_empty() {
+        let disk = preview_one(path)?;
+        recover_if_confirmed(arguments, || disk.recover())
+    } else {
+        let recovery = preview_several(path, &arguments.from)?;
+        recover_if_confirmed(arguments, || recovery.finish())
+    }
+}
+
+fn preview_several(path: &Path, sources: &[PathBuf]) -> anyhow::Result<Recovery> {
+    let mut recovery = Recovery::begin(path)?;
+    for source in sources {
+        let name = || source.display().to_string();
+        let added = if source == Path::new("-") {
+            recovery.add_exports(&mut stdin().lock())
+        } else if source.is_dir() {
+            recovery.add_directory(source)
+        } else {
+            recovery.add_exports(&mut BufReader::new(File::open(source).with_context(name)?))
+        };
+        added.with_context(name)?;
+    }
+    for copy in recovery.plan()? {
+        let group = match copy.shard {
+            Some(shard) => format!("shard {shard}"),
+            None => "users, rules, bans and stream settings".to_owned(),
+        };
+        // Half of the voters include one of every majority.
+        let loss = if copy.survivors * 2 >= copy.voters {
+            "complete"
+        } else {
+            "the last changes may be lost"
+        };
+        println!(
+            "{group}: from {}, {} of {} copies left: {loss}",
+            copy.node, copy.survivors, copy.voters
+        );
+    }
+    println!("Disks from snapshots also lack all changes since those were taken.");
+    Ok(recovery)
+}
+
+fn preview_one(path: &Path) -> anyhow::Result<SurvivingDisk> {
     let disk = SurvivingDisk::open(path).with_context(|| path.display().to_string())?;
     println!(
         "members of cluster {}, as stored on this disk:",
@@ -33,6 +87,13 @@ pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
         };
         println!("  {} ({}): {fate}", member.name, member.node_id());
     }
+    Ok(disk)
+}
+
+fn recover_if_confirmed(
+    arguments: &RecoverArguments,
+    recover: impl FnOnce() -> Result<String, RecoverError>,
+) -> anyhow::Result<ExitCode> {
     if !arguments.others_are_gone {
         println!(
             "Nothing was changed. Messages and sessions that only the other nodes have stored \
@@ -41,7 +102,7 @@ pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
         );
         return Ok(ExitCode::from(EXIT_PROBLEM_FOUND));
     }
-    let cluster_id = disk.recover()?;
+    let cluster_id = recover()?;
     println!(
         "done: this node now forms the cluster {cluster_id}. Start it first, then the other nodes \
          with empty data directories: they join and receive a copy of the data"

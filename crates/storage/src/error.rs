@@ -36,6 +36,18 @@ pub enum StorageError {
         /// The data directory.
         path: PathBuf,
     },
+    /// A recovery would overwrite a node's data.
+    #[error("{path} has the data of a node: recover into an empty data directory")]
+    NotEmpty {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The data directory has a part of a recovery's result.
+    #[error("the recovery into {path} was interrupted: repeat `flotilla recover`")]
+    Recovering {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// The identity file cannot be read.
     #[error("{path} is damaged: {detail}. If there is a copy of this file, restore only the file. {RESTORE}")]
     Identity {

@@ -3,11 +3,13 @@
 
 mod release;
 mod set_aside;
+mod transfer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+pub use transfer::{RecoveryDir, export};
 
 use crate::files::{Lock, Mount, failed};
 use crate::{Files, StorageError};
@@ -96,6 +98,11 @@ impl DataDir {
     /// Reads the identity, or creates one with `shards` shard groups and no cluster. Counts this
     /// start. The change is durable when this returns.
     pub fn start_identity(&self, shards: u16) -> Result<Identity, StorageError> {
+        if self.files.exists(&self.path.join(transfer::RECOVERING)) {
+            return Err(StorageError::Recovering {
+                path: self.path.clone(),
+            });
+        }
         self.change(Some(shards), |identity| {
             identity.incarnation += 1;
             Ok(())

@@ -6,6 +6,7 @@ mod shrinking;
 mod sled;
 mod verify;
 
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use shrinking::ShrinkingKv;
 pub use sled::SledKv;
 pub use verify::verify_records;
 
-use crate::types::{Visit, Write};
+use crate::types::{GroupId, Visit, Write, bodies_tree};
 use crate::{Files, StorageError};
 
 /// The state store of a node: sled, or a map in simulations. Dynamic dispatch costs little compared
@@ -61,4 +62,21 @@ impl Files {
             Self::Simulated(disk) => Ok(Arc::new(MemoryKv::open(disk, path)?)),
         }
     }
+}
+
+/// Copies the trees of a group into another store, durably.
+pub fn copy_records(group: GroupId, from: &dyn Kv, to: &dyn Kv) -> Result<(), StorageError> {
+    for tree in [group, bodies_tree(group)] {
+        let mut result = Ok(());
+        from.range(tree, &[], &mut |key, value| {
+            result = to.apply_batch(tree, vec![(key.to_vec(), Some(value.to_vec()))]);
+            if result.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        result?;
+    }
+    to.checkpoint()
 }

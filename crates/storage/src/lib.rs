@@ -15,8 +15,8 @@ mod types;
 
 pub use error::StorageError;
 pub use files::Files;
-pub use identity::{DataDir, Identity, LAYOUT, Layout};
-pub use kv::{Kv, MemoryKv, SharedKv, SledKv, verify_records};
+pub use identity::{DataDir, Identity, LAYOUT, Layout, RecoveryDir, export};
+pub use kv::{Kv, MemoryKv, SharedKv, SledKv, copy_records, verify_records};
 pub use log::{
     Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, SyncTime, Turn, Writing, finish_removals,
 };

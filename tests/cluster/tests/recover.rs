@@ -1,10 +1,11 @@
-//! The disks of a majority are lost for good, and a new cluster is created from the remaining one.
+//! The disks of a majority are lost for good, and a new cluster is created from the remaining ones.
 
+use std::collections::BTreeSet;
 use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::*;
-use harness::{Cluster, wait_for};
+use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
 use tokio::task::block_in_place;
 
 fn recover(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output> {
@@ -78,4 +79,149 @@ async fn a_cluster_recovered_from_one_disk_has_its_acknowledged_messages() -> Re
     load.progress(300, RECOVERY).await.context("with two others")?;
     block_in_place(|| cluster.restart(0))?;
     load.judge(&cluster).await
+}
+
+fn export(cluster: &Cluster, node: usize) -> Result<Vec<u8>> {
+    let output = recover(cluster, node, &["--export"])?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(output.stdout)
+}
+
+fn expect_refusal(output: &Output, reason: &str) -> Result<()> {
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(1) && said.contains(reason), "{said}");
+    Ok(())
+}
+
+async fn five() -> Result<Cluster> {
+    let cluster = block_in_place(|| Cluster::start(ClusterOptions::of(5, "")))?;
+    for node in cluster.all() {
+        wait_member(&cluster, 0, node, RECOVERY, |member| member.shards_held >= 9).await?;
+    }
+    for node in cluster.all() {
+        wait_complete(&cluster, node, 3, RECOVERY).await?;
+    }
+    Ok(cluster)
+}
+
+/// Sends a QoS 2 message and a will from each of many clients, and returns their texts.
+async fn send_through_outboxes(cluster: &Cluster, node: usize, round: &str) -> Result<BTreeSet<Vec<u8>>> {
+    let mut texts = BTreeSet::new();
+    for number in 0..32 {
+        let name = format!("device-{number}");
+        let will = format!("{round} will {number}");
+        let message = format!("{round} message {number}");
+        let options = ConnectOptions::v5(name.as_str())
+            .persistent()
+            .will(Message::new("news", will.as_str()).qos(2));
+        let mut device = Client::connect(cluster.mqtt_addr(node), options).await?;
+        publish(&mut device, "news", &message, 2).await?;
+        texts.extend([will.into_bytes(), message.into_bytes()]);
+    }
+    Ok(texts)
+}
+
+const READERS: [&str; 4] = ["reader-0", "reader-1", "reader-2", "reader-3"];
+
+async fn subscribe_readers(cluster: &Cluster) -> Result<()> {
+    for name in READERS {
+        let mut reader = persistent(cluster, 0, name).await?;
+        subscribe(&mut reader, "news", 1).await?;
+        reader.disconnect().await?;
+    }
+    Ok(())
+}
+
+async fn expect_delivered(cluster: &Cluster, node: usize, texts: &BTreeSet<Vec<u8>>) -> Result<()> {
+    for name in READERS {
+        let mut reader = persistent(cluster, node, name).await?;
+        let mut missing = texts.clone();
+        while !missing.is_empty() {
+            let received = reader
+                .receive()
+                .await
+                .with_context(|| format!("{name} lacks {} messages", missing.len()))?;
+            let text = received.publication.payload().to_vec();
+            missing.remove(&text);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_disks_of_five_have_all_acknowledged_messages() -> Result<()> {
+    let mut cluster = five().await?;
+    subscribe_readers(&cluster).await?;
+    let disks = [0, 1, 2].map(|node| cluster.data_dir(node).display().to_string());
+    let arguments = ["--from", &disks[0], &disks[1], &disks[2], "--others-are-gone"];
+    // Every majority now has a surviving disk.
+    block_in_place(|| cluster.stop(4))?;
+    cluster.wipe(4)?;
+    let acknowledged = send_through_outboxes(&cluster, 0, "before").await?;
+    expect_refusal(&recover(&cluster, 4, &arguments)?, "used by another process")?;
+    for node in 0..4 {
+        cluster.kill9(node);
+    }
+    cluster.wipe(3)?;
+    let untouched = export(&cluster, 0)?;
+
+    expect_refusal(&recover(&cluster, 4, &arguments[..2])?, "no complete copy")?;
+    let preview = recover(&cluster, 4, &arguments[..4])?;
+    let said = String::from_utf8_lossy(&preview.stdout);
+    ensure!(
+        preview.status.code() == Some(3) && said.contains("of 3 copies left"),
+        "{preview:?}"
+    );
+    let done = recover(&cluster, 4, &arguments)?;
+    ensure!(done.status.success(), "{done:?}");
+    expect_refusal(&recover(&cluster, 4, &arguments)?, "has the data of a node")?;
+    // A crash before the last step leaves this directory.
+    std::fs::create_dir(cluster.data_dir(4).join("recovering"))?;
+    let repeated = recover(&cluster, 4, &arguments)?;
+    ensure!(repeated.status.success(), "{repeated:?}");
+    ensure!(export(&cluster, 0)? == untouched, "a source was changed");
+    let recovered = cluster.data_dir(4).display().to_string();
+    expect_refusal(
+        &recover(&cluster, 3, &["--from", &disks[0], &recovered])?,
+        "one cluster only",
+    )?;
+
+    block_in_place(|| cluster.restart(4))?;
+    for node in [0, 1] {
+        cluster.wipe(node)?;
+        block_in_place(|| cluster.restart(node))?;
+    }
+    wait_complete(&cluster, 4, 3, RECOVERY).await?;
+    expect_delivered(&cluster, 0, &acknowledged).await?;
+    expect_delivered(&cluster, 0, &send_through_outboxes(&cluster, 1, "after").await?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wills_and_qos_2_arrive_after_a_recovery_from_older_copies() -> Result<()> {
+    let mut cluster = five().await?;
+    subscribe_readers(&cluster).await?;
+    let mut exports = Vec::new();
+    for node in 1..5 {
+        block_in_place(|| cluster.stop(node))?;
+        exports.extend(export(&cluster, node)?);
+        block_in_place(|| cluster.restart(node))?;
+    }
+    // Only the shards of node 0 will remember these numbers of all outboxes.
+    expect_delivered(&cluster, 0, &send_through_outboxes(&cluster, 0, "before").await?).await?;
+    for node in cluster.all() {
+        cluster.kill9(node);
+    }
+    exports.extend(export(&cluster, 0)?);
+    let file = cluster.files().join("disks").display().to_string();
+    std::fs::write(&file, exports)?;
+    cluster.wipe(1)?;
+    let done = recover(&cluster, 1, &["--from", &file, "--others-are-gone"])?;
+    ensure!(done.status.success(), "{done:?}");
+
+    block_in_place(|| cluster.restart(1))?;
+    expect_delivered(&cluster, 1, &send_through_outboxes(&cluster, 1, "after").await?).await
 }

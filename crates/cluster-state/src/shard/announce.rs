@@ -183,6 +183,11 @@ impl ShardState {
         self.announcements.claimed_after(behind)
     }
 
+    /// The filters whose routes count as known to all nodes.
+    pub fn announced_filters(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.announcements.announced.iter()
+    }
+
     pub(super) fn is_route(&self, filter: &str) -> bool {
         subscribe::parse_plain(filter)
             .and_then(|filter| self.filters.get(&filter))

@@ -78,6 +78,10 @@ impl Node {
             started?;
         }
         self.rewind_sources().await?;
+        for slot in self.shards.slots.iter() {
+            self.routes.restore_announced(slot).await.map_err(meta_failed)?;
+            self.end_connections_of_unknown_nodes(slot).await;
+        }
         self.end_earlier_connections().await;
         self.membership.check_data();
         self.membership.handle(LifeEvent::StartedAlone);
@@ -151,6 +155,26 @@ impl Node {
         };
         let slots = self.shards.slots.iter();
         join_all(slots.map(|slot| self.end_connections_in(slot, &earlier))).await;
+    }
+
+    /// Ends the connections of nodes whose joining the meta group has lost in a recovery. They would
+    /// never be declared down.
+    async fn end_connections_of_unknown_nodes(&self, slot: &Slot) {
+        let Some(group) = slot.led_here() else { return };
+        let connected: Vec<(u64, u64)> = group.machine.read(|state| state.connected_nodes().collect());
+        for (node, incarnation) in connected {
+            if self
+                .meta
+                .read(|state| state.member(node).is_none() && !state.is_retired(node))
+            {
+                let down = NodeDown {
+                    node,
+                    incarnation,
+                    ..NodeDown::default()
+                };
+                self.end_connections_in(slot, &down).await;
+            }
+        }
     }
 
     async fn end_connections_in(&self, slot: &Slot, earlier: &NodeDown) {

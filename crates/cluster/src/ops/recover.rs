@@ -5,23 +5,35 @@
 //! The meta group's log also gets a command that retires the other members and gives the cluster a
 //! new id. A disk of the old cluster can therefore never join the new one.
 
+mod merge;
+
+use std::io::Write;
+use std::iter::repeat_n;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
+use cluster_proto::change_stream::Change;
 use cluster_proto::meta_command::Command;
-use cluster_proto::raft::{Entry, LeaderId, LogId, Membership, Node, Vote, Voters, entry};
-use cluster_proto::{Member, MetaCommand, Recover, ShardId, VolumeRecord};
+use cluster_proto::raft::{Blank, Entry, LeaderId, LogId, Membership, Node, Vote, Voters, entry};
+use cluster_proto::{
+    ChangeStream, DeleteStream, Member, MetaCommand, OpenGroup, Recover, ShardId, VolumeRecord,
+};
+use cluster_state::meta::RouteTarget;
 use cluster_state::{ApplyContext, MetaState};
 use prost::Message;
 use storage::{
-    DataDir, Files, Flushed, GroupLog, Identity, LogOptions, Note, RaftLog, SegmentDir, StateStore,
+    DataDir, Files, Flushed, GroupLog, Identity, LogOptions, Note, RaftLog, SegmentDir, SharedKv, StateStore,
     StorageError,
 };
 
 use crate::base::STATE_CACHE_BYTES;
 use crate::membership::random_cluster_id;
-use crate::meta::restore;
+use crate::meta::{read_applied, restore};
 use crate::raft::{META_GROUP, group_of};
+pub use merge::{ChosenCopy, Recovery};
+
+/// The most new entries in one write.
+const ENTRIES_PER_WRITE: usize = 10_000;
 
 /// Reason why a disk cannot be recovered.
 #[derive(Debug, thiserror::Error)]
@@ -34,9 +46,15 @@ pub enum RecoverError {
     NoCluster,
     /// The disk lacks replicas of some shards.
     #[error(
-        "this disk has no complete copy of shards {0:?}: what is in them would be lost. Recover from a disk that has all of them"
+        "found no complete copy of shards {0:?}: name all surviving disks with --from, or restore a backup"
     )]
     Missing(Vec<u16>),
+    /// The disks are from different clusters.
+    #[error("this disk belongs to cluster {0}, and the first one to {1}: name the disks of one cluster only")]
+    OtherCluster(String, String),
+    /// An export cannot be read or stored.
+    #[error("copying the export: {0}")]
+    Import(std::io::Error),
     /// Reading or writing the files failed.
     #[error("{0}")]
     Storage(#[from] StorageError),
@@ -47,10 +65,15 @@ pub enum RecoverError {
 
 /// The disk of a node that is not running.
 pub struct SurvivingDisk {
-    data_dir: Arc<DataDir>,
     identity: Identity,
     log: RaftLog,
-    members: Vec<Member>,
+    kv: SharedKv,
+    segments: SegmentDir,
+    data_dir: Arc<DataDir>,
+    state: MetaState,
+    meta_voters: Vec<u64>,
+    /// The shards of which the disk has no complete copy.
+    missing: Vec<u16>,
 }
 
 impl SurvivingDisk {
@@ -68,7 +91,26 @@ impl SurvivingDisk {
     /// Like `open`, on the given disk.
     #[doc(hidden)]
     pub fn open_on(files: &Files, path: &Path, options: LogOptions) -> Result<Self, RecoverError> {
-        let data_dir = Arc::new(DataDir::open_on(files, path)?);
+        let disk = Self::read(files, Arc::new(DataDir::open_on(files, path)?), options)?;
+        if !disk.missing.is_empty() {
+            return Err(RecoverError::Missing(disk.missing));
+        }
+        Ok(disk)
+    }
+
+    /// Writes a disk to a stream for [`Recovery::add_exports`], and changes nothing on it.
+    ///
+    /// # Errors
+    /// The disk has no data, is in use, or cannot be read.
+    pub fn export(path: &Path, output: &mut dyn Write) -> Result<(), RecoverError> {
+        if !path.join("IDENTITY").exists() {
+            return Err(RecoverError::NoData(path.to_owned()));
+        }
+        Ok(storage::export(path, output)?)
+    }
+
+    fn read(files: &Files, data_dir: Arc<DataDir>, options: LogOptions) -> Result<Self, RecoverError> {
+        let path = data_dir.path();
         let identity = data_dir.identity()?;
         let identity = identity.ok_or_else(|| RecoverError::NoData(path.to_owned()))?;
         if identity.cluster_id.is_none() {
@@ -78,34 +120,31 @@ impl SurvivingDisk {
         let kv = files.open_kv(&path.join("state"), STATE_CACHE_BYTES)?;
         let segments = SegmentDir::open(data_dir.clone(), u64::MAX)?;
         storage::finish_removals(&log, kv.as_ref(), &segments)?;
-        let mut state = restore(&StateStore::open(kv, META_GROUP)?)?;
-        replay(&log.group(META_GROUP)?, &mut state)?;
+        let (state, meta_voters) = read_meta(&log, &kv)?;
         let mut missing = Vec::new();
         for shard in 0..identity.shards {
             // A replica that has moved away may have left files, which are out of date. One that
             // does not vote yet may have only the beginning of the log.
-            let is_placed_here = state.replicas(shard).contains(&identity.node_id);
-            let is_voter = state
-                .voters(shard)
-                .is_none_or(|voters| voters.nodes.contains(&identity.node_id));
+            let is_voter = voters_of(&state, shard).contains(&identity.node_id);
             let replica = log.group(group_of(ShardId(shard)))?;
             let refill_index: u64 = replica.note(Note::RefillIndex)?.unwrap_or(0);
             let is_filled = replica
                 .state()
                 .last
                 .is_some_and(|last| last.index >= refill_index);
-            if !(is_placed_here && is_voter && is_filled) {
+            if !(is_voter && is_filled) {
                 missing.push(shard);
             }
         }
-        if !missing.is_empty() {
-            return Err(RecoverError::Missing(missing));
-        }
         Ok(Self {
-            members: state.members().cloned().collect(),
-            data_dir,
             identity,
             log,
+            kv,
+            segments,
+            data_dir,
+            state,
+            meta_voters,
+            missing,
         })
     }
 
@@ -117,8 +156,8 @@ impl SurvivingDisk {
     /// All members known to this disk. The flag marks the disk's own node.
     pub fn members(&self) -> impl Iterator<Item = (&Member, bool)> {
         let this = self.identity.node_id;
-        self.members
-            .iter()
+        self.state
+            .members()
             .map(move |member| (member, member.node == this))
     }
 
@@ -129,17 +168,20 @@ impl SurvivingDisk {
     /// The files cannot be written.
     pub fn recover(self) -> Result<String, RecoverError> {
         for shard in 0..self.identity.shards {
-            self.append(&self.log.group(group_of(ShardId(shard)))?, None)?;
+            let log = self.log.group(group_of(ShardId(shard)))?;
+            self.append(&log, last_known_index(&self.state, shard), Vec::new())?;
         }
         let cluster_id = random_cluster_id();
-        let alone = MetaCommand {
-            command: Some(Command::Recover(Recover {
-                node: self.identity.node_id,
-                cluster_id: cluster_id.clone(),
-            })),
-        };
+        let mut commands = Vec::new();
+        if self.state.streams().version() == 0 {
+            commands.extend(use_first_stream_id());
+        }
+        commands.push(Command::Recover(Recover {
+            node: self.identity.node_id,
+            cluster_id: cluster_id.clone(),
+        }));
         let meta = self.log.group(META_GROUP)?;
-        self.append(&meta, Some(alone))?;
+        self.append(&meta, 0, commands)?;
         // The marks of the old cluster's volumes no longer count.
         written(|flushed| meta.save_note(Note::VolumeMarks, &VolumeRecord::default(), flushed))?;
         // Write this last. Until then the node belongs to the old cluster and does not start a
@@ -149,8 +191,9 @@ impl SurvivingDisk {
         Ok(cluster_id)
     }
 
-    /// Appends a membership with this node as the only voter, and optionally a command.
-    fn append(&self, group: &GroupLog, command: Option<MetaCommand>) -> Result<(), RecoverError> {
+    /// Appends blank entries up to `used_index`, a membership with this node as the only voter, and
+    /// the commands.
+    fn append(&self, group: &GroupLog, used_index: u64, commands: Vec<Command>) -> Result<(), RecoverError> {
         let node = self.identity.node_id;
         let last = group.state().last.unwrap_or_default();
         let term_of = |leader: Option<LeaderId>| leader.unwrap_or_default().term;
@@ -174,27 +217,80 @@ impl SurvivingDisk {
                 address: String::new(),
             }],
         };
-        let command = command.map(|command| entry::Payload::Normal(command.encode_to_vec().into()));
-        let payloads = [entry::Payload::Membership(alone)].into_iter().chain(command);
-        let entries = payloads.zip(last.index + 1..).map(|(payload, index)| Entry {
+        let commands = commands.into_iter().map(|command| MetaCommand {
+            command: Some(command),
+        });
+        let lost = used_index.saturating_sub(last.index) as usize;
+        let payloads = repeat_n(entry::Payload::Blank(Blank {}), lost)
+            .chain([entry::Payload::Membership(alone)])
+            .chain(commands.map(|command| entry::Payload::Normal(command.encode_to_vec().into())));
+        let mut entries = payloads.zip(last.index + 1..).map(|(payload, index)| Entry {
             log_id: Some(LogId {
                 leader: Some(LeaderId { term, node: 0 }),
                 index,
             }),
             payload: Some(payload),
         });
-        written(|flushed| group.append(entries.collect(), flushed))
+        loop {
+            let batch: Vec<Entry> = entries.by_ref().take(ENTRIES_PER_WRITE).collect();
+            if batch.is_empty() {
+                return Ok(());
+            }
+            written(|flushed| group.append(batch, flushed))?;
+        }
     }
 }
 
-/// Applies the log after the checkpoint, including uncommitted entries: recovery commits them all.
-fn replay(log: &GroupLog, state: &mut MetaState) -> Result<(), RecoverError> {
-    let log_state = log.state();
-    let first = log_state.purged.map_or(0, |purged| purged.index + 1);
-    for entry in log.entries(first..log_state.last.map_or(0, |last| last.index + 1))? {
+/// The recorded voters of a shard, or else its placement.
+fn voters_of(state: &MetaState, shard: u16) -> &[u64] {
+    state
+        .voters(shard)
+        .map_or(state.replicas(shard), |voters| voters.nodes.as_slice())
+}
+
+/// The highest index of a shard's log that the meta group has as a version. It ignores changes with
+/// lower ones, so an older copy of the shard has to continue from there.
+fn last_known_index(state: &MetaState, shard: u16) -> u64 {
+    let filters = state.routes_to(RouteTarget::Shard(shard), "");
+    let routes = filters.filter_map(|filter| state.destinations(filter)?.version(shard));
+    let voters = state.voters(shard).map(|voters| voters.index);
+    routes.chain(voters).max().unwrap_or(0)
+}
+
+/// Creates and deletes a group. `Recover` skips the ids of lost streams only once an id was used,
+/// but the shards may have partitions of the very first streams.
+fn use_first_stream_id() -> [Command; 2] {
+    let changes = [
+        Change::Open(OpenGroup::default()),
+        Change::Delete(DeleteStream { version: 1 }),
+    ];
+    changes.map(|change| {
+        Command::ChangeStream(ChangeStream {
+            name: "$share/recovery/recovery".to_owned(),
+            change: Some(change),
+        })
+    })
+}
+
+/// The meta group's state and voters, including uncommitted entries: recovery commits them all.
+fn read_meta(log: &RaftLog, kv: &SharedKv) -> Result<(MetaState, Vec<u64>), RecoverError> {
+    let store = StateStore::open(kv.clone(), META_GROUP)?;
+    let mut state = restore(&store)?;
+    let applied = read_applied(&store)?.unwrap_or_default();
+    let first = applied.log_id.map_or(0, |id| id.index + 1);
+    let mut membership = applied
+        .membership
+        .and_then(|stored| stored.membership)
+        .unwrap_or_default();
+    for entry in log.group(META_GROUP)?.entries(first..u64::MAX)? {
         let index = entry.log_id.map_or(0, |id| id.index);
-        let Some(entry::Payload::Normal(bytes)) = entry.payload else {
-            continue;
+        let bytes = match entry.payload {
+            Some(entry::Payload::Normal(bytes)) => bytes,
+            Some(entry::Payload::Membership(later)) => {
+                membership = later;
+                continue;
+            }
+            _ => continue,
         };
         let command = MetaCommand::decode(bytes).map_err(std::io::Error::other)?;
         let context = ApplyContext {
@@ -205,7 +301,7 @@ fn replay(log: &GroupLog, state: &mut MetaState) -> Result<(), RecoverError> {
         };
         state.apply(&context, command, &mut Vec::new());
     }
-    Ok(())
+    Ok((state, membership.configs.pop().unwrap_or_default().ids))
 }
 
 /// Waits until the write is on disk.

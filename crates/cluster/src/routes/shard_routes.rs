@@ -174,6 +174,33 @@ impl Routes {
         true
     }
 
+    /// Adds the routes that a shard has announced, but that the meta group has lost in a recovery.
+    /// No subscriber would announce them again.
+    pub(crate) async fn restore_announced(&self, slot: &Slot) -> Result<(), ProposeError> {
+        let Some(group) = slot.led_here() else {
+            return Ok(());
+        };
+        let (version, mut filters) = group
+            .machine
+            .read_applied(|state, index| (index, Vec::from_iter(state.announced_filters().cloned())));
+        self.meta.read(|state| {
+            filters.retain(|filter| {
+                state.patterns().is_in_meta(filter)
+                    && state
+                        .destinations(filter)
+                        .is_none_or(|known| known.version(slot.id.0).is_none())
+            });
+        });
+        for lost in filters.chunks(CHANGES_MAX) {
+            let changes = lost
+                .iter()
+                .map(|filter| shard_route(slot.id.into(), filter, true, version))
+                .collect();
+            self.change_routes(changes).await?;
+        }
+        Ok(())
+    }
+
     async fn announce_shard(&self, routes: Unannounced) -> Result<(), ProposeError> {
         let index = self.add_shard_routes(&routes).await?;
         within(CHANGE_TIMEOUT, self.wait_until_used(&routes.filters, index)).await?;

@@ -126,6 +126,17 @@ impl SegmentDir {
         self.remove(&self.files(|name, _| name.starts_with(&prefix))?)
     }
 
+    /// Moves all files of a group to a directory on the same real disk, durably. Open that
+    /// directory again before writing segments to it.
+    pub fn move_group(&self, group: GroupId, to: &Self) -> Result<(), StorageError> {
+        let prefix = format!("{group}-");
+        for file in self.files(|name, _| name.starts_with(&prefix))? {
+            let moved = to.0.path.join(file.file_name().unwrap_or_default());
+            std::fs::rename(&file, moved).map_err(failed(&file))?;
+        }
+        to.sync()
+    }
+
     pub(super) fn file_bytes(&self) -> u64 {
         self.0.file_bytes
     }

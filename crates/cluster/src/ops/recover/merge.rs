@@ -1,0 +1,216 @@
+//! Recovery from several disks: the best copy of each group goes into an empty data directory,
+//! which is then recovered like a single disk.
+
+use std::io::BufRead;
+use std::path::Path;
+
+use cluster_proto::ShardId;
+use storage::{Files, GroupId, Identity, LogOptions, RecoveryDir};
+
+use super::{RecoverError, SurvivingDisk, written};
+use crate::raft::{META_GROUP, group_of};
+use crate::time::{ClockRecord, record};
+
+/// Size of the entries that are copied in one write.
+const BATCH_BYTES: usize = 4 << 20;
+/// Other disks may know later incarnations of a node than its own. Their shards would refuse the
+/// node's proposals, so it skips this many.
+const SKIPPED_INCARNATIONS: u64 = 1 << 20;
+
+/// Copies of the surviving disks of one cluster.
+pub struct Recovery {
+    /// Declared first, so that they are closed before `target` removes their files.
+    disks: Vec<SurvivingDisk>,
+    target: RecoveryDir,
+}
+
+/// The copy that a recovery takes of one group.
+pub struct ChosenCopy {
+    /// The shard, or `None` for the meta group.
+    pub shard: Option<u16>,
+    /// The name of the node whose disk has the copy.
+    pub node: String,
+    /// The number of the group's voters whose disks have survived.
+    pub survivors: usize,
+    /// The number of the group's voters.
+    pub voters: usize,
+}
+
+impl Recovery {
+    /// Begins a recovery into an empty data directory.
+    ///
+    /// # Errors
+    /// The directory has a node's data, or cannot be written.
+    pub fn begin(path: &Path) -> Result<Self, RecoverError> {
+        Ok(Self {
+            disks: Vec::new(),
+            target: RecoveryDir::open(path)?,
+        })
+    }
+
+    /// Adds a data directory, which stays unchanged.
+    ///
+    /// # Errors
+    /// The disk is in use, cannot be read, or belongs to another cluster.
+    pub fn add_directory(&mut self, path: &Path) -> Result<(), RecoverError> {
+        if !path.join("IDENTITY").exists() {
+            return Err(RecoverError::NoData(path.to_owned()));
+        }
+        let copy = self.target.copy(path)?;
+        self.add(&copy)
+    }
+
+    /// Adds the exports in a stream, of which there must be at least one.
+    ///
+    /// # Errors
+    /// An export is incomplete, or belongs to another cluster.
+    pub fn add_exports(&mut self, input: &mut dyn BufRead) -> Result<(), RecoverError> {
+        loop {
+            let copy = self.target.import(input).map_err(RecoverError::Import)?;
+            self.add(&copy)?;
+            if input.fill_buf().map_err(RecoverError::Import)?.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn add(&mut self, copy: &Path) -> Result<(), RecoverError> {
+        let data_dir = storage::DataDir::open(copy)?.into();
+        let disk = SurvivingDisk::read(&Files::Real, data_dir, LogOptions::default())?;
+        if let Some(first) = self.disks.first()
+            && first.cluster_id() != disk.cluster_id()
+        {
+            return Err(RecoverError::OtherCluster(
+                disk.cluster_id().into(),
+                first.cluster_id().into(),
+            ));
+        }
+        self.disks.push(disk);
+        Ok(())
+    }
+
+    /// The disk that would win the group's election: by the term of its last entry, then by index.
+    fn best(&self, group: GroupId) -> Result<&SurvivingDisk, RecoverError> {
+        let mut ranked = Vec::new();
+        for disk in &self.disks {
+            let last = disk.log.group(group)?.state().last;
+            ranked.push((
+                last.map(|last| (last.leader.unwrap_or_default().term, last.index)),
+                disk,
+            ));
+        }
+        let best = ranked.into_iter().max_by_key(|(rank, _)| *rank);
+        best.map(|(_, disk)| disk).ok_or(RecoverError::NoCluster)
+    }
+
+    /// The copies that `finish` takes.
+    ///
+    /// # Errors
+    /// No disk has a complete copy of some shard.
+    pub fn plan(&self) -> Result<Vec<ChosenCopy>, RecoverError> {
+        let newest = self.best(META_GROUP)?;
+        let mut missing = newest.missing.clone();
+        missing.retain(|shard| self.disks.iter().all(|disk| disk.missing.contains(shard)));
+        if !missing.is_empty() {
+            return Err(RecoverError::Missing(missing));
+        }
+        let mut plan = vec![self.choose(None, &newest.meta_voters)?];
+        for shard in 0..newest.identity.shards {
+            plan.push(self.choose(Some(shard), super::voters_of(&newest.state, shard))?);
+        }
+        Ok(plan)
+    }
+
+    fn choose(&self, shard: Option<u16>, voters: &[u64]) -> Result<ChosenCopy, RecoverError> {
+        let best = self.best(group(shard))?;
+        let member = best.state.member(best.identity.node_id);
+        let has_copy = |disk: &SurvivingDisk| shard.is_none_or(|shard| !disk.missing.contains(&shard));
+        let survives = |node: u64| {
+            self.disks
+                .iter()
+                .any(|disk| disk.identity.node_id == node && has_copy(disk))
+        };
+        Ok(ChosenCopy {
+            shard,
+            node: member
+                .map_or("a former member", |member| member.name.as_str())
+                .to_owned(),
+            survivors: voters.iter().filter(|node| survives(**node)).count(),
+            voters: voters.len(),
+        })
+    }
+
+    /// The identity of a surviving member, preferably one that is not leaving.
+    fn identity(&self) -> Result<Identity, RecoverError> {
+        let newest = self.best(META_GROUP)?;
+        let members = self
+            .disks
+            .iter()
+            .filter_map(|disk| newest.state.member(disk.identity.node_id));
+        let member = members
+            .min_by_key(|member| member.leaving)
+            .ok_or(RecoverError::NoCluster)?;
+        Ok(Identity {
+            node_id: member.node,
+            incarnation: member.incarnation + SKIPPED_INCARNATIONS,
+            layout: self
+                .disks
+                .iter()
+                .map(|disk| disk.identity.layout)
+                .fold(0, u64::max),
+            ..newest.identity.clone()
+        })
+    }
+
+    /// Turns the directory into a cluster of one node, and returns its new id.
+    ///
+    /// # Errors
+    /// A shard has no copy, or the files cannot be read or written.
+    pub fn finish(mut self) -> Result<String, RecoverError> {
+        let data_dir = self.target.assign(&self.identity()?)?;
+        let mut clocks = Vec::new();
+        for disk in &self.disks {
+            clocks.extend(
+                disk.data_dir
+                    .read_text(record::FILE)?
+                    .as_deref()
+                    .and_then(ClockRecord::parse),
+            );
+        }
+        if let Some(latest) = clocks.iter().max_by_key(|clock| clock.time_ms) {
+            data_dir.write_text(record::FILE, &latest.to_text())?;
+        }
+        let mut merged = SurvivingDisk::read(&Files::Real, data_dir, LogOptions::default())?;
+        for copy in self.plan()? {
+            let group = group(copy.shard);
+            copy_group(group, self.best(group)?, &merged)?;
+        }
+        (merged.state, merged.meta_voters) = super::read_meta(&merged.log, &merged.kv)?;
+        let cluster_id = merged.recover()?;
+        self.disks.clear();
+        self.target.finish()?;
+        Ok(cluster_id)
+    }
+}
+
+fn group(shard: Option<u16>) -> GroupId {
+    shard.map_or(META_GROUP, |shard| group_of(ShardId(shard)))
+}
+
+fn copy_group(group: GroupId, from: &SurvivingDisk, to: &SurvivingDisk) -> Result<(), RecoverError> {
+    from.segments.move_group(group, &to.segments)?;
+    storage::copy_records(group, from.kv.as_ref(), to.kv.as_ref())?;
+    let source = from.log.group(group)?;
+    let target = to.log.group(group)?;
+    if let Some(purged) = source.state().purged {
+        written(|flushed| target.purge(purged, flushed))?;
+    }
+    loop {
+        let next = target.state().last.map_or(0, |last| last.index + 1);
+        let entries = source.first_entries(next..u64::MAX, BATCH_BYTES)?;
+        if entries.is_empty() {
+            return Ok(());
+        }
+        written(|flushed| target.append(entries, flushed))?;
+    }
+}
