@@ -37,6 +37,8 @@ fn a_node_is_saved_restored_and_recovered() -> Result<()> {
         ensure!(previewed.is_err_and(|error| error.to_string().contains("Nothing was changed")));
         follow(sandbox, &recover)?;
         start(sandbox)?;
+        load.expect_progress()?;
+        recover_from_an_export(sandbox)?;
         load.judge()?;
 
         restore_into_an_empty_node(sandbox)?;
@@ -47,6 +49,15 @@ fn a_node_is_saved_restored_and_recovered() -> Result<()> {
         }
         Ok(())
     })
+}
+
+fn recover_from_an_export(sandbox: &Sandbox) -> Result<()> {
+    let [export, recover] = blocks("Recover from several disks", "sh")?;
+    stop(sandbox)?;
+    follow(sandbox, &export)?;
+    sandbox.shell("mv /var/lib/flotilla /var/lib/exported")?;
+    follow(sandbox, &recover)?;
+    start(sandbox)
 }
 
 fn restore_into_an_empty_node(sandbox: &Sandbox) -> Result<()> {
