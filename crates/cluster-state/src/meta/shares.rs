@@ -253,6 +253,13 @@ fn remove_persistent(known: Option<&VersionedMember>, change: &MemberChange) -> 
 }
 
 impl MetaState {
+    /// The highest version of the members that a shard keeps.
+    pub fn last_share_version(&self, shard: u16) -> Option<u64> {
+        let members = self.shares.iter();
+        let stored = members.filter(|(_, known)| known.member.shard == Some(u32::from(shard)));
+        stored.map(|(_, known)| known.version).max()
+    }
+
     /// The members of all shared subscriptions with the complete `$share/name/filter`, ordered by
     /// filter and client id.
     pub fn share_members(&self) -> impl Iterator<Item = (&str, ShareMember)> {

@@ -254,7 +254,11 @@ fn last_known_index(state: &MetaState, shard: u16) -> u64 {
     let filters = state.routes_to(RouteTarget::Shard(shard), "");
     let routes = filters.filter_map(|filter| state.destinations(filter)?.version(shard));
     let voters = state.voters(shard).map(|voters| voters.index);
-    routes.chain(voters).max().unwrap_or(0)
+    routes
+        .chain(voters)
+        .chain(state.last_share_version(shard))
+        .max()
+        .unwrap_or(0)
 }
 
 /// Creates and deletes a group. `Recover` skips the ids of lost streams only once an id was used,
