@@ -14,6 +14,9 @@ rule_files:
 
 scrape_configs:
   - job_name: flotilla
+    # Remove these two lines if the admin listener has no certificate.
+    scheme: https
+    tls_config: {ca_file: flotilla-ca.pem}
     static_configs:
       # Admin listener of each node ([admin] bind).
       - targets: [node-1:9100, node-2:9100, node-3:9100]

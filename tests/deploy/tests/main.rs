@@ -9,6 +9,7 @@ mod image;
 mod integrations;
 mod kept;
 mod kubernetes;
+mod machines;
 mod mounted;
 mod packages;
 mod pitfalls;

@@ -27,6 +27,8 @@ impl Prometheus {
         let targets = Vec::from_iter(nodes.map(|node| cluster.admin_addr(node).to_string()));
         let config = read("deploy/prometheus/prometheus.yml")?
             .replace("node-1:9100, node-2:9100, node-3:9100", &targets.join(", "))
+            .replace("scheme: https", "")
+            .replace("tls_config: {ca_file: flotilla-ca.pem}", "")
             .replace("15s", "1s");
         std::fs::write(files.path().join("prometheus.yml"), config)?;
         std::fs::copy(

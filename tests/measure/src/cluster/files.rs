@@ -137,10 +137,14 @@ frontend status
 ";
 
 const HAPROXY_BACKEND: &str = "    balance leastconn
-    # Nodes that are stopping or have no majority are not ready, and get no new clients.
+    # A node that drains or has no majority answers 503. It gets no new clients, but keeps its
+    # connections (L7OKC), so that a drain moves them at its own pace.
     option httpchk GET /readyz
-    http-check expect status 200
-    default-server send-proxy-v2 inter 1s fall 2 rise 2
+    http-check expect error-status L7OKC status 200
+    # A node that is silent for seven seconds is down. Its connections are closed, so that clients
+    # reconnect without waiting for their keep alive.
+    default-server inter 2s fastinter 500ms fall 3 rise 2 on-marked-down shutdown-sessions
+    default-server send-proxy-v2
 ";
 
 #[cfg(test)]
