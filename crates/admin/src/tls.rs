@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::extract::{ConnectInfo, Request};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use pem_file::{PemError, PemFile, certified_key};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -110,6 +110,13 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Response {
     if caller.lacks_tls.load(Ordering::Relaxed) && !HEALTH_PATHS.contains(&request.uri().path()) {
+        // Alerts link to runbooks without knowing the scheme.
+        let path = request.uri().path();
+        if path.starts_with("/runbooks/")
+            && let Some(Ok(host)) = request.headers().get("host").map(|host| host.to_str())
+        {
+            return Redirect::temporary(&format!("https://{host}{path}")).into_response();
+        }
         let reason = "this port serves HTTPS: use https://, or pass --ca-file to `flotilla ctl`";
         return AdminError::Invalid(reason.to_owned()).into_response();
     }

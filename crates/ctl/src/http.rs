@@ -148,7 +148,10 @@ fn check_sender(response: &Response<Body>, path: &str) -> anyhow::Result<()> {
         .iter()
         .any(|name| content.contains(name));
     let fits_api = (status == 200 && is_data) || matches!(status, 202 | 204 | 405 | 413);
-    let is_node = header("cache-control").contains("no-store") || (path.starts_with("/api/") && fits_api);
+    let has_metrics = path == "/metrics" && status == 200;
+    let is_node = header("cache-control").contains("no-store")
+        || has_metrics
+        || (path.starts_with("/api/") && fits_api);
     match status {
         300..=399 => bail!("the server redirects to {}: use its address", header("location")),
         _ if is_node && !content.contains("html") => Ok(()),

@@ -198,6 +198,8 @@ async fn the_admin_listener_serves_https_and_follows_renewals() -> Result<()> {
     check("ctl node", 1, "this port serves HTTPS")?;
     check("ctl node --ca-file new.pem", 1, "for a private CA")?;
     ensure!(world.broker.admin_get("/metrics").is_err());
+    let runbook = format!("{:?}", world.broker.admin_get("/runbooks/FlotillaDeadLetters"));
+    ensure!(runbook.contains("307"), "{runbook}");
 
     issue(&folder, &new, "admin.example", (-YEAR_S, -60))?;
     check("ctl config reload --ca-file old.pem", 1, "expired on")?;

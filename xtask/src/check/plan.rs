@@ -218,13 +218,14 @@ pub(crate) enum Load {
 }
 
 /// The load of all tests that are not light. The first pattern counts.
-const LOADS: [(&str, Load); 12] = [
+const LOADS: [(&str, Load); 13] = [
     ("tests/simulation::", Load::Background),
     ("tests/conformance::", Load::SharedBroker),
     ("tests/clients::fleet::", Load::Cluster),
     ("tests/cluster::", Load::Cluster),
     ("tests/crash::", Load::Cluster),
     ("tests/deploy::kubernetes::", Load::Cluster),
+    ("tests/deploy::machines::", Load::Cluster),
     ("tests/hostile::", Load::Cluster),
     ("tests/integrations::", Load::Cluster),
     ("tests/upgrade::", Load::Cluster),
