@@ -1,7 +1,7 @@
 //! Reducing the number of nodes: chooses the nodes that leave, one after the other. The only state
 //! is that a node is leaving, so an interrupted operation continues with the next call.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::status::{MemberStatus, Status};
 use super::{MemberRefusal, Ops};
@@ -139,31 +139,41 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, MemberRefu
     })
 }
 
-/// Says so if the cluster survives the loss of any zone now, but not without these members.
+/// Says so if the cluster survives the loss of any zone or machine now, but not without these members.
 fn lost_protection(status: &Status, going: &[MemberStatus], factor: usize) -> Option<String> {
     let mut staying = status.members.clone();
     staying.retain(|member| going.iter().all(|gone| gone.node != member.node));
-    let zones: BTreeSet<&str> = staying.iter().map(|member| member.zone.as_str()).collect();
-    if zones.contains("") || !survives_zones(&status.members, factor) || survives_zones(&staying, factor) {
-        return None;
-    }
-    let sizes = zones
-        .iter()
-        .map(|zone| format!("{} in {zone}", zone_size(&staying, zone)));
-    Some(format!(
-        "the cluster will no longer survive the loss of every zone: of the nodes that stay, there are {}. \
-         To choose other nodes, run `flotilla ctl cluster leave` on each",
-        sizes.collect::<Vec<_>>().join(", ")
-    ))
+    let warning = |kind: &str, domain: fn(&MemberStatus) -> &str| {
+        let before = domain_sizes(&status.members, domain);
+        let after = domain_sizes(&staying, domain);
+        if after.contains_key("") || !survives_each(&before, factor) || survives_each(&after, factor) {
+            return None;
+        }
+        let sizes = after.iter().map(|(name, size)| format!("{size} in {name}"));
+        Some(format!(
+            "the cluster will no longer survive the loss of every {kind}: of the nodes that stay, there are \
+             {}. To choose other nodes, run `flotilla ctl cluster leave` on each",
+            sizes.collect::<Vec<_>>().join(", ")
+        ))
+    };
+    warning("zone", |member| member.zone.as_str())
+        .or_else(|| warning("machine", |member| member.machine.as_str()))
 }
 
-/// Whether the copies of a shard can be placed so that each zone has a minority of them.
-fn survives_zones(members: &[MemberStatus], factor: usize) -> bool {
-    let copies = factor.min(members.len());
+/// The number of members in each zone or machine.
+fn domain_sizes(members: &[MemberStatus], domain: fn(&MemberStatus) -> &str) -> BTreeMap<&str, usize> {
+    let mut sizes = BTreeMap::new();
+    for member in members {
+        *sizes.entry(domain(member)).or_insert(0) += 1;
+    }
+    sizes
+}
+
+/// Whether the copies of a shard can be placed so that each zone or machine has a minority of them.
+fn survives_each(sizes: &BTreeMap<&str, usize>, factor: usize) -> bool {
+    let copies = factor.min(sizes.values().sum::<usize>());
     let minority = copies.saturating_sub(1) / 2;
-    let zones: BTreeSet<&str> = members.iter().map(|member| member.zone.as_str()).collect();
-    let room = zones.iter().map(|zone| zone_size(members, zone).min(minority));
-    room.sum::<usize>() >= copies
+    sizes.values().map(|size| minority.min(*size)).sum::<usize>() >= copies
 }
 
 fn zone_size(members: &[MemberStatus], zone: &str) -> usize {
@@ -305,6 +315,17 @@ mod tests {
         for zones in ["abca", "aabb", ""] {
             assert_eq!(warning(zones), None, "{zones}");
         }
+    }
+
+    #[test]
+    fn a_plan_that_gives_up_a_machine_says_so() {
+        let mut status = in_zones(&["n-0", "n-1", "n-2", "n-3"], "aabc");
+        for member in &mut status.members {
+            member.machine = std::mem::take(&mut member.zone);
+        }
+        let warning = lost_protection(&status, &status.members[3..], 3).unwrap();
+        assert!(warning.contains("every machine"), "{warning}");
+        assert_eq!(lost_protection(&status, &status.members[..1], 3), None);
     }
 
     #[test]
