@@ -61,6 +61,9 @@ fn preview_several(path: &Path, sources: &[PathBuf]) -> anyhow::Result<Recovery>
         // Half of the voters include one of every majority.
         let loss = if copy.survivors * 2 >= copy.voters {
             "complete"
+        } else if copy.shard.is_none() {
+            "the last changes may be lost. Streams and worker groups created since this copy are \
+             deleted with their messages"
         } else {
             "the last changes may be lost"
         };

@@ -43,7 +43,9 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// The data directory has a part of a recovery's result.
-    #[error("the recovery into {path} was interrupted: repeat `flotilla recover`")]
+    #[error(
+        "the recovery into {path} was interrupted: repeat `flotilla recover --from` with the surviving disks"
+    )]
     Recovering {
         /// The data directory.
         path: PathBuf,

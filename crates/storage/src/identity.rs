@@ -95,14 +95,20 @@ impl DataDir {
         })
     }
 
-    /// Reads the identity, or creates one with `shards` shard groups and no cluster. Counts this
-    /// start. The change is durable when this returns.
-    pub fn start_identity(&self, shards: u16) -> Result<Identity, StorageError> {
+    /// Fails if the directory has only a part of a recovery's result.
+    pub fn check_no_unfinished_recovery(&self) -> Result<(), StorageError> {
         if self.files.exists(&self.path.join(transfer::RECOVERING)) {
             return Err(StorageError::Recovering {
                 path: self.path.clone(),
             });
         }
+        Ok(())
+    }
+
+    /// Reads the identity, or creates one with `shards` shard groups and no cluster. Counts this
+    /// start. The change is durable when this returns.
+    pub fn start_identity(&self, shards: u16) -> Result<Identity, StorageError> {
+        self.check_no_unfinished_recovery()?;
         self.change(Some(shards), |identity| {
             identity.incarnation += 1;
             Ok(())

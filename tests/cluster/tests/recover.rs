@@ -180,11 +180,15 @@ async fn three_disks_of_five_have_all_acknowledged_messages() -> Result<()> {
     ensure!(done.status.success(), "{done:?}");
     expect_refusal(&recover(&cluster, 4, &arguments)?, "has the data of a node")?;
     // A crash before the last step leaves this directory.
-    std::fs::create_dir(cluster.data_dir(4).join("recovering"))?;
+    std::fs::create_dir(cluster.data_dir(4).join(".unfinished-recovery"))?;
+    let recovered = cluster.data_dir(4).display().to_string();
+    for flag in ["--others-are-gone", "--export"] {
+        expect_refusal(&recover(&cluster, 4, &[flag])?, "recover --from")?;
+    }
+    expect_refusal(&recover(&cluster, 3, &["--from", &recovered])?, "recover --from")?;
     let repeated = recover(&cluster, 4, &arguments)?;
     ensure!(repeated.status.success(), "{repeated:?}");
     ensure!(export(&cluster, 0)? == untouched, "a source was changed");
-    let recovered = cluster.data_dir(4).display().to_string();
     expect_refusal(
         &recover(&cluster, 3, &["--from", &disks[0], &recovered])?,
         "one cluster only",

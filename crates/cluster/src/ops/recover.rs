@@ -15,14 +15,16 @@ use std::sync::{Arc, mpsc};
 use cluster_proto::change_stream::Change;
 use cluster_proto::meta_command::Command;
 use cluster_proto::raft::{Blank, Entry, LeaderId, LogId, Membership, Node, Vote, Voters, entry};
+use cluster_proto::route_change::Destination;
 use cluster_proto::{
-    ChangeStream, DeleteStream, Member, MetaCommand, OpenGroup, Recover, ShardId, VolumeRecord,
+    ChangeRoutes, ChangeStream, DeleteStream, Member, MetaCommand, OpenGroup, Recover, RouteChange, ShardId,
+    ShareMember, VolumeRecord,
 };
 use cluster_state::meta::RouteTarget;
 use cluster_state::{ApplyContext, MetaState};
 use prost::Message;
 use storage::{
-    DataDir, Files, Flushed, GroupLog, Identity, LogOptions, Note, RaftLog, SegmentDir, SharedKv, StateStore,
+    DataDir, Files, Flushed, GroupId, Identity, LogOptions, Note, RaftLog, SegmentDir, SharedKv, StateStore,
     StorageError,
 };
 
@@ -74,6 +76,8 @@ pub struct SurvivingDisk {
     meta_voters: Vec<u64>,
     /// The shards of which the disk has no complete copy.
     missing: Vec<u16>,
+    /// The last index of each shard's copy, unless that is empty or being refilled.
+    filled: Vec<Option<u64>>,
 }
 
 impl SurvivingDisk {
@@ -91,7 +95,9 @@ impl SurvivingDisk {
     /// Like `open`, on the given disk.
     #[doc(hidden)]
     pub fn open_on(files: &Files, path: &Path, options: LogOptions) -> Result<Self, RecoverError> {
-        let disk = Self::read(files, Arc::new(DataDir::open_on(files, path)?), options)?;
+        let data_dir = DataDir::open_on(files, path)?;
+        data_dir.check_no_unfinished_recovery()?;
+        let disk = Self::read(files, Arc::new(data_dir), options)?;
         if !disk.missing.is_empty() {
             return Err(RecoverError::Missing(disk.missing));
         }
@@ -121,22 +127,7 @@ impl SurvivingDisk {
         let segments = SegmentDir::open(data_dir.clone(), u64::MAX)?;
         storage::finish_removals(&log, kv.as_ref(), &segments)?;
         let (state, meta_voters) = read_meta(&log, &kv)?;
-        let mut missing = Vec::new();
-        for shard in 0..identity.shards {
-            // A replica that has moved away may have left files, which are out of date. One that
-            // does not vote yet may have only the beginning of the log.
-            let is_voter = voters_of(&state, shard).contains(&identity.node_id);
-            let replica = log.group(group_of(ShardId(shard)))?;
-            let refill_index: u64 = replica.note(Note::RefillIndex)?.unwrap_or(0);
-            let is_filled = replica
-                .state()
-                .last
-                .is_some_and(|last| last.index >= refill_index);
-            if !(is_voter && is_filled) {
-                missing.push(shard);
-            }
-        }
-        Ok(Self {
+        let mut disk = Self {
             identity,
             log,
             kv,
@@ -144,8 +135,32 @@ impl SurvivingDisk {
             data_dir,
             state,
             meta_voters,
-            missing,
-        })
+            missing: Vec::new(),
+            filled: Vec::new(),
+        };
+        for shard in 0..disk.identity.shards {
+            // A replica that has moved away may have left files, which are out of date. One that
+            // does not vote yet may have only the beginning of the log.
+            let is_placed_here = disk.state.replicas(shard).contains(&disk.identity.node_id);
+            let is_voter = voters_of(&disk.state, shard).contains(&disk.identity.node_id);
+            let group = group_of(ShardId(shard));
+            let refill_index: u64 = disk.log.group(group)?.note(Note::RefillIndex)?.unwrap_or(0);
+            let last = disk.last_id(group)?.map(|last| last.index);
+            let filled = last.filter(|index| *index >= refill_index);
+            if !(is_placed_here && is_voter && filled.is_some()) {
+                disk.missing.push(shard);
+            }
+            disk.filled.push(filled);
+        }
+        Ok(disk)
+    }
+
+    /// The last entry of a group's copy. An installed snapshot can put the checkpoint ahead of the log.
+    fn last_id(&self, group: GroupId) -> Result<Option<LogId>, RecoverError> {
+        let store = StateStore::open_with_segments(self.kv.clone(), group, &self.segments)?;
+        let applied = read_applied(&store)?.and_then(|applied| applied.log_id);
+        let logged = self.log.group(group)?.state().last;
+        Ok(applied.into_iter().chain(logged).max_by_key(|id| rank(*id)))
     }
 
     /// The id of the disk's cluster.
@@ -168,11 +183,11 @@ impl SurvivingDisk {
     /// The files cannot be written.
     pub fn recover(self) -> Result<String, RecoverError> {
         for shard in 0..self.identity.shards {
-            let log = self.log.group(group_of(ShardId(shard)))?;
-            self.append(&log, last_known_index(&self.state, shard), Vec::new())?;
+            let group = group_of(ShardId(shard));
+            self.append(group, last_known_index(&self.state, shard), Vec::new())?;
         }
         let cluster_id = random_cluster_id();
-        let mut commands = Vec::new();
+        let mut commands = reset_share_epochs(&self.state);
         if self.state.streams().version() == 0 {
             commands.extend(use_first_stream_id());
         }
@@ -181,7 +196,7 @@ impl SurvivingDisk {
             cluster_id: cluster_id.clone(),
         }));
         let meta = self.log.group(META_GROUP)?;
-        self.append(&meta, 0, commands)?;
+        self.append(META_GROUP, 0, commands)?;
         // The marks of the old cluster's volumes no longer count.
         written(|flushed| meta.save_note(Note::VolumeMarks, &VolumeRecord::default(), flushed))?;
         // Write this last. Until then the node belongs to the old cluster and does not start a
@@ -193,9 +208,15 @@ impl SurvivingDisk {
 
     /// Appends blank entries up to `used_index`, a membership with this node as the only voter, and
     /// the commands.
-    fn append(&self, group: &GroupLog, used_index: u64, commands: Vec<Command>) -> Result<(), RecoverError> {
+    fn append(&self, id: GroupId, used_index: u64, commands: Vec<Command>) -> Result<(), RecoverError> {
         let node = self.identity.node_id;
-        let last = group.state().last.unwrap_or_default();
+        let group = self.log.group(id)?;
+        let last = self.last_id(id)?.unwrap_or_default();
+        if last != group.state().last.unwrap_or_default() {
+            // The log continues after the checkpoint.
+            written(|flushed| group.truncate_after(Some(last), flushed))?;
+            written(|flushed| group.purge(last, flushed))?;
+        }
         let term_of = |leader: Option<LeaderId>| leader.unwrap_or_default().term;
         let voted = group.vote().map_or(0, |vote| term_of(vote.leader));
         // A term without a leader so far.
@@ -239,6 +260,37 @@ impl SurvivingDisk {
             written(|flushed| group.append(batch, flushed))?;
         }
     }
+}
+
+/// The order of entries in an election: by term, then by index.
+fn rank(id: LogId) -> (u64, u64) {
+    (id.leader.unwrap_or_default().term, id.index)
+}
+
+/// Resets the epochs of persistent members of shared subscriptions, because an older copy of a shard
+/// gives out lower ones. One command removes and adds a member, so its group is never without it.
+fn reset_share_epochs(state: &MetaState) -> Vec<Command> {
+    let stored = state.share_members().filter(|(_, member)| member.shard.is_some());
+    let commands = stored.map(|(filter, member)| {
+        let member = ShareMember {
+            node: 0,
+            epoch: 0,
+            ..member
+        };
+        let change = |added, version| RouteChange {
+            filter: filter.to_owned(),
+            destination: Some(Destination::Member(member.clone())),
+            added,
+            qos_0_only: false,
+            version,
+        };
+        Command::ChangeRoutes(ChangeRoutes {
+            changes: vec![change(false, u64::MAX), change(true, 1)],
+            node: 0,
+            incarnation: 0,
+        })
+    });
+    commands.collect()
 }
 
 /// The recorded voters of a shard, or else its placement.

@@ -15,7 +15,7 @@ use crate::StorageError;
 use crate::files::{FILE_MODE, failed};
 
 /// The directory with the copies. No node starts while it exists.
-pub(super) const RECOVERING: &str = "recovering";
+pub(super) const RECOVERING: &str = ".unfinished-recovery";
 const SMALL_FILES: [&str; 2] = ["IDENTITY", "CLOCK"];
 const FIRST_LINE: &str = "flotilla data directory 1";
 const LAST_LINE: &str = "end";
@@ -45,6 +45,9 @@ fn lock_and_list(path: &Path) -> Result<(File, Vec<PathBuf>), StorageError> {
         TryLockError::WouldBlock => StorageError::InUse { path: path.into() },
         TryLockError::Error(error) => failed(path)(error),
     })?;
+    if path.join(RECOVERING).exists() {
+        return Err(StorageError::Recovering { path: path.into() });
+    }
     let mut pending: Vec<PathBuf> = PARTS.iter().chain(&SMALL_FILES).map(PathBuf::from).collect();
     let mut names = Vec::new();
     while let Some(name) = pending.pop() {
@@ -215,6 +218,7 @@ mod tests {
         let path = folder.path();
         let start = || DataDir::open(path).unwrap().start_identity(4);
         start().unwrap();
+        fs::create_dir(path.join("recovering")).unwrap();
         assert!(matches!(
             RecoveryDir::open(path),
             Err(StorageError::NotEmpty { .. })

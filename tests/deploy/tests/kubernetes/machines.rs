@@ -55,7 +55,7 @@ fn recover_from_an_export(sandbox: &Sandbox) -> Result<()> {
     let [export, recover] = blocks("Recover from several disks", "sh")?;
     stop(sandbox)?;
     follow(sandbox, &export)?;
-    sandbox.shell("mv /var/lib/flotilla /var/lib/exported")?;
+    sandbox.shell("mv /var/lib/flotilla /var/lib/exported && mkdir /var/lib/flotilla")?;
     follow(sandbox, &recover)?;
     start(sandbox)
 }

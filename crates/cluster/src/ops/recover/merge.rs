@@ -93,11 +93,7 @@ impl Recovery {
     fn best(&self, group: GroupId) -> Result<&SurvivingDisk, RecoverError> {
         let mut ranked = Vec::new();
         for disk in &self.disks {
-            let last = disk.log.group(group)?.state().last;
-            ranked.push((
-                last.map(|last| (last.leader.unwrap_or_default().term, last.index)),
-                disk,
-            ));
+            ranked.push((disk.last_id(group)?.map(super::rank), disk));
         }
         let best = ranked.into_iter().max_by_key(|(rank, _)| *rank);
         best.map(|(_, disk)| disk).ok_or(RecoverError::NoCluster)
@@ -110,7 +106,7 @@ impl Recovery {
     pub fn plan(&self) -> Result<Vec<ChosenCopy>, RecoverError> {
         let newest = self.best(META_GROUP)?;
         let mut missing = newest.missing.clone();
-        missing.retain(|shard| self.disks.iter().all(|disk| disk.missing.contains(shard)));
+        missing.retain(|shard| self.disks.iter().all(|disk| !has_shard(disk, *shard, newest)));
         if !missing.is_empty() {
             return Err(RecoverError::Missing(missing));
         }
@@ -124,7 +120,8 @@ impl Recovery {
     fn choose(&self, shard: Option<u16>, voters: &[u64]) -> Result<ChosenCopy, RecoverError> {
         let best = self.best(group(shard))?;
         let member = best.state.member(best.identity.node_id);
-        let has_copy = |disk: &SurvivingDisk| shard.is_none_or(|shard| !disk.missing.contains(&shard));
+        let newest = self.best(META_GROUP)?;
+        let has_copy = |disk: &SurvivingDisk| shard.is_none_or(|shard| has_shard(disk, shard, newest));
         let survives = |node: u64| {
             self.disks
                 .iter()
@@ -185,12 +182,22 @@ impl Recovery {
             let group = group(copy.shard);
             copy_group(group, self.best(group)?, &merged)?;
         }
-        (merged.state, merged.meta_voters) = super::read_meta(&merged.log, &merged.kv)?;
+        (merged.state, _) = super::read_meta(&merged.log, &merged.kv)?;
         let cluster_id = merged.recover()?;
         self.disks.clear();
         self.target.finish()?;
         Ok(cluster_id)
     }
+}
+
+/// Whether a disk has a complete copy of a shard. Its own meta state may not know that yet.
+fn has_shard(disk: &SurvivingDisk, shard: u16, newest: &SurvivingDisk) -> bool {
+    let filled = disk.filled.get(usize::from(shard)).copied().flatten();
+    let is_recorded = newest
+        .state
+        .voters(shard)
+        .is_some_and(|voters| voters.nodes.contains(&disk.identity.node_id) && filled >= Some(voters.index));
+    is_recorded || !disk.missing.contains(&shard)
 }
 
 fn group(shard: Option<u16>) -> GroupId {
