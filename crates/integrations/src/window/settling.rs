@@ -58,6 +58,8 @@ pub(super) struct Suspect {
     pub(super) streak: Option<(Kind, Instant)>,
     /// Its next message might spoil a batch.
     pub(super) has_dead_letter: bool,
+    /// Its last finished message was definitely refused, so a further refusal is definite too.
+    is_refused: bool,
     pub(super) expires_at: Option<Instant>,
 }
 
@@ -89,6 +91,7 @@ impl Suspect {
         retry.due = now + pause;
         self.expires_at = Some(retry.due + MEMORY);
         self.has_dead_letter |= retry.count >= COUNT_MAX;
+        self.is_refused |= retry.count >= COUNT_MAX && kind == Kind::Refused;
     }
 }
 
@@ -152,6 +155,7 @@ impl Window {
                 Outcome::Done if !held.holds(entry) => {
                     if let Some(suspect) = window.suspects.get_mut(&entry.key) {
                         suspect.streak = None;
+                        suspect.is_refused = false;
                     }
                     settled.delivered.push(offset);
                     return false;
@@ -217,8 +221,9 @@ impl Window {
         retry.attempts += 1;
         retry.overtakings += u32::from(attempt.batch.overtakes);
         let fails_alone = self.fails_alone(entry.key, failure.kind, attempt.batch.worked_at);
-        let is_blamed = retry.blame(fails_alone, attempt, breaker);
         let suspect = self.suspects.entry(entry.key).or_default();
+        let is_refused_again = suspect.is_refused && failure.kind == Kind::Refused;
+        let is_blamed = retry.blame(fails_alone || is_refused_again, attempt, breaker);
         suspect.schedule(&mut retry, is_blamed, attempt);
         if !is_blamed && (!fails_alone || failure.kind.is_of_target()) {
             breaker.trip(attempt.began, now);

@@ -354,11 +354,17 @@ fn a_refusal_is_definite_if_others_of_its_batch_pass() {
 }
 
 #[test]
-fn refusals_stay_definite_after_a_batch_in_which_another_message_has_passed() {
+fn refusals_stay_definite_through_a_reconnect_until_the_publisher_has_a_success() {
     let mut rig = Rig::new([("a", "bad"), ("b", "good")]);
     rig.run(1, each(Kind::Refused));
     rig.publish("a", "bad");
-    rig.run(1, each(Kind::Refused));
+    rig.run(1, each(Kind::Retry));
+    rig.run(3, each(Kind::Refused));
+    assert_eq!(rig.rejected, [0, 2]);
+    for topic in ["good", "bad"] {
+        rig.publish("a", topic);
+        rig.run(3, each(Kind::Refused));
+    }
     assert_eq!(rig.rejected, [0, 2]);
 }
 
