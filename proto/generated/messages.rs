@@ -404,7 +404,7 @@ pub struct Arrival {
 pub struct StreamBlock {
     #[prost(message, repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<StreamRecord>,
-    /// In a block of dead letters, the failure of each record. Since protocol 6.
+    /// The failure of each record, if these are dead letters. Since protocol 6.
     #[prost(message, repeated, tag = "2")]
     pub failures: ::prost::alloc::vec::Vec<DeadLetter>,
 }

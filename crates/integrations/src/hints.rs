@@ -25,7 +25,7 @@ pub(crate) struct Hints {
 struct Placeholder {
     key: &'static str,
     field: Field,
-    /// Its name and its key, for display.
+    /// The field's name and configuration key, for display.
     label: String,
 }
 

@@ -76,7 +76,7 @@ async fn without_a_token_nginx_serves_the_pages_but_not_the_api() -> Result<()> 
 #[cfg_attr(missing = "nginx", ignore = "needs nginx")]
 async fn with_a_token_the_api_and_traces_work_behind_nginx() -> Result<()> {
     trace_a_client("1.1").await?;
-    // With its default version, nginx buffers events unless the node forbids that.
+    // nginx uses HTTP/1.0 by default, and then buffers events unless the node forbids that.
     trace_a_client("1.0").await
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Rows {
     pub(super) places: Vec<usize>,
     /// The number of rows up to the end of each of these messages.
     pub(super) ends: Vec<i32>,
-    /// With partial updates, whether the message lacks a value: one flag per column, row by row.
+    /// Flags for the values that a partial update lacks: one per column, row by row.
     pub(super) absent: Vec<bool>,
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Retry {
     pub(crate) attempts: u32,
     pub(crate) since: Instant,
     pub(super) due: Instant,
-    /// Its ambiguous failures while other messages passed.
+    /// The number of ambiguous failures while other messages passed.
     count: u32,
     /// Times that it alone was throttled. Each halves the order keys of its batch, by their bits.
     pub(super) halvings: u32,
@@ -56,9 +56,9 @@ impl Retry {
 pub(super) struct Suspect {
     /// The kind and the start of its failures in a row.
     pub(super) streak: Option<(Kind, Instant)>,
-    /// Its next message might spoil a batch.
+    /// The key has had a dead letter, so its next message might spoil a batch.
     pub(super) has_dead_letter: bool,
-    /// Its last finished message was definitely refused, so a further refusal is definite too.
+    /// Nothing of this key has passed since a definite refusal, so the next one is definite too.
     is_refused: bool,
     pub(super) expires_at: Option<Instant>,
 }
@@ -78,7 +78,7 @@ impl Suspect {
             _ if !is_blamed || kind == Kind::Throttled => back_off,
             // A message that times out must leave most of the target's time to the others.
             _ if kind == Kind::Busy => back_off.max((now - attempt.began) * 4),
-            // With pauses, a key whose messages all fail would never catch up.
+            // A key whose messages all fail would never catch up if it paused.
             _ if self.has_dead_letter => Duration::ZERO,
             _ => DELAY_MIN * retry.count,
         };
@@ -151,7 +151,7 @@ impl Window {
             };
             entry.is_open = false;
             match outcome {
-                // Behind a message that stays, it is sent again. Its last copy is then in order.
+                // A message behind a failed one is sent again, so that its last copy is in order.
                 Outcome::Done if !held.holds(entry) => {
                     if let Some(suspect) = window.suspects.get_mut(&entry.key) {
                         suspect.streak = None;
