@@ -24,6 +24,18 @@ pub(super) struct Request {
     pub(super) days: i64,
 }
 
+impl Request {
+    pub(super) fn for_authority(entry: &Entry, key: &KeyPair, days: i64) -> Self {
+        Self {
+            // Unique, so that one file can hold the authorities of several directories.
+            subject: format!("{}{:08x}", name_prefix(entry), rand::random::<u32>()),
+            hosts: Vec::new(),
+            public_key: key.public_key_raw().to_vec(),
+            days,
+        }
+    }
+}
+
 impl From<CertificateFields> for Request {
     /// The same certificate for another period of the same length. Needs no private key, which may
     /// exist only on the device.
@@ -76,13 +88,7 @@ impl<'a> Authority<'a> {
             );
         }
         let key = KeyPair::generate()?;
-        let request = Request {
-            // Unique, so that one file can hold the authorities of several directories.
-            subject: format!("{}{:08x}", name_prefix(entry), rand::random::<u32>()),
-            hosts: Vec::new(),
-            public_key: key.public_key_raw().to_vec(),
-            days,
-        };
+        let request = Request::for_authority(entry, &key, days);
         let certificate = parameters(entry, &request, now)?.self_signed(&key)?;
         directory.write_pair(entry, &key, &certificate.pem())
     }
@@ -202,7 +208,7 @@ fn name_prefix(authority: &Entry) -> &'static str {
     }
 }
 
-fn parameters(entry: &Entry, request: &Request, now: OffsetDateTime) -> Result<CertificateParams> {
+pub(super) fn parameters(entry: &Entry, request: &Request, now: OffsetDateTime) -> Result<CertificateParams> {
     let mut parameters = CertificateParams::new(request.hosts.clone())?;
     parameters.distinguished_name = DistinguishedName::new();
     parameters

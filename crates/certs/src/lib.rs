@@ -15,6 +15,7 @@ mod entry;
 mod list;
 mod renew;
 mod revoke;
+mod shared;
 #[doc(hidden)]
 pub mod test_files;
 
@@ -27,6 +28,7 @@ pub use arguments::CertsArguments;
 use arguments::CertsCommand;
 pub use directory::Directory;
 pub use entry::Entry;
+pub use shared::SharedCertificate;
 
 const DAY_S: i64 = 86_400;
 

@@ -3,6 +3,7 @@
 mod access;
 mod archive;
 mod directory;
+mod once;
 pub(super) mod retained;
 mod timers;
 
@@ -44,9 +45,13 @@ pub(crate) struct RestoreFlags {
     /// Only check that the backup is complete and undamaged. Needs no node.
     #[arg(long)]
     dry_run: bool,
-    /// After the check of the backup, wait up to this time for the node to be ready.
+    /// Wait up to this time for the node to be ready.
     #[arg(long, value_name = "TIME", value_parser = super::arguments::duration, conflicts_with = "dry_run")]
     wait: Option<Duration>,
+    /// Do nothing if a restore of this name into this cluster has ended before. A file beside the
+    /// backup records that.
+    #[arg(long, value_name = "NAME", requires = "path", conflicts_with = "dry_run")]
+    once: Option<String>,
     /// Maximum number of lines of sessions, streams and timers to restore per second.
     #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
@@ -149,21 +154,30 @@ fn hide_from_others(file: &Path) -> anyhow::Result<()> {
 }
 
 pub(super) fn restore(ctl: &Ctl<'_>, flags: &RestoreFlags) -> anyhow::Result<ExitCode> {
+    if let Some(name) = &flags.once {
+        return once::restore(ctl, flags, name)?.print(ctl);
+    }
+    let archive = open_archive(flags)?;
+    await_readiness(ctl, flags.wait)?;
+    restore_archive(ctl, flags, &archive)?.print(ctl)
+}
+
+fn open_archive(flags: &RestoreFlags) -> anyhow::Result<Archive> {
     let file = match named(flags.path.as_deref()) {
         Some(folder) if folder.is_dir() => Some(directory::newest(folder)?),
         path => path.map(Path::to_owned),
     };
-    let archive = Archive::verified(file.as_deref()).context("nothing was restored")?;
+    Archive::verified(file.as_deref()).context("nothing was restored")
+}
+
+fn restore_archive(ctl: &Ctl<'_>, flags: &RestoreFlags, archive: &Archive) -> anyhow::Result<Outcome> {
     let mut all = Outcome {
         is_complete: true,
         json: json!({"backup": archive.head}),
         text: format!("{}\n", archive.description()),
     };
     if flags.dry_run {
-        return all.print(ctl);
-    }
-    if let Some(within) = flags.wait {
-        await_readiness(ctl, within).context("nothing was restored")?;
+        return Ok(all);
     }
     let progress = || Progress::new(flags.progress.progress);
     let mut lines = archive.body()?;
@@ -198,15 +212,18 @@ pub(super) fn restore(ctl: &Ctl<'_>, flags: &RestoreFlags) -> anyhow::Result<Exi
         all.json[name] = outcome.json;
         all.text += &outcome.text;
     }
-    all.print(ctl)
+    Ok(all)
 }
 
-fn await_readiness(ctl: &Ctl<'_>, within: Duration) -> anyhow::Result<()> {
+fn await_readiness(ctl: &Ctl<'_>, within: Option<Duration>) -> anyhow::Result<()> {
+    let Some(within) = within else {
+        return Ok(());
+    };
     let begun = Instant::now();
     let mut is_reported = false;
     while let Err(error) = ctl.ask("GET", "/readyz") {
         if begun.elapsed() >= within {
-            return Err(error.context("the node did not become ready"));
+            return Err(error.context("nothing was restored: the node did not become ready"));
         }
         if !std::mem::replace(&mut is_reported, true) {
             eprintln!("waiting for the node: {error:#}");

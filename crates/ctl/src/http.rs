@@ -172,7 +172,7 @@ fn is_cut_off(error: &ureq::Error) -> bool {
     }
 }
 
-fn read_body(mut response: Response<Body>) -> anyhow::Result<Answer> {
+pub(crate) fn read_body(mut response: Response<Body>) -> anyhow::Result<Answer> {
     let limited = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
     let body = limited.read_to_vec().map_err(|error| match error {
         error if is_cut_off(&error) => anyhow!("the response is incomplete: the connection was closed early"),

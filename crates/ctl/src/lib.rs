@@ -20,6 +20,7 @@ mod drain;
 mod endpoint;
 pub mod http;
 mod integrations;
+pub mod kubernetes;
 mod leave;
 mod list;
 mod login_time;

@@ -9,6 +9,8 @@ use clap::{Args, Parser, Subcommand};
 use ctl::CtlArguments;
 use import::ImportArguments;
 
+use crate::create_secret::CreateSecretArguments;
+
 #[derive(Debug, Parser)]
 #[command(
     name = "flotilla",
@@ -54,6 +56,9 @@ pub(crate) enum Command {
     /// Hook of the Helm chart: check a configuration against the running pods, and make the nodes
     /// of surplus pods leave the cluster.
     PrepareUpgrade(PrepareUpgradeArguments),
+    /// Hook of the Helm chart: create the Kubernetes secret with the certificate of the nodes,
+    /// unless it exists.
+    CreateSecret(CreateSecretArguments),
     /// Load test: put an MQTT broker under load and measure it.
     Bench(flotilla_bench::Args),
     /// Print the shell completion script: `source <(flotilla completions bash)`.
@@ -138,6 +143,9 @@ pub(crate) struct PrepareUpgradeArguments {
     /// Number of pods after the upgrade.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) pods: u32,
+    /// Number of pods before the upgrade, running or not. A stopped cluster may not get fewer.
+    #[arg(long, value_name = "COUNT", env = "PREVIOUS_REPLICA_COUNT")]
+    pub(crate) previous_pods: Option<u32>,
     /// Directory whose files may be missing, since they come with the upgrade (repeatable).
     #[arg(long, value_name = "DIR")]
     pub(crate) pending: Vec<String>,

@@ -9,6 +9,7 @@ mod build;
 mod check_config;
 mod completions;
 mod config;
+mod create_secret;
 mod files_limit;
 #[cfg(fuzzing)]
 pub mod fuzz;
@@ -83,6 +84,7 @@ pub fn main_with(on_start: fn(SharedBroker)) -> ExitCode {
         Command::Health(arguments) => health::run(&arguments),
         Command::SmokeTest(arguments) => smoke_test::run(&arguments),
         Command::PrepareUpgrade(arguments) => prepare_upgrade::run(&arguments).map(|()| ExitCode::SUCCESS),
+        Command::CreateSecret(arguments) => create_secret::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Completions { shell } => completions::print(shell).map(|()| ExitCode::SUCCESS),
         Command::Man => man::print().map(|()| ExitCode::SUCCESS),
         Command::Pub(arguments) => Ok(flotilla_client::publish(&arguments)),

@@ -30,6 +30,7 @@ pub(crate) fn run(arguments: &PrepareUpgradeArguments) -> anyhow::Result<()> {
 async fn prepare(arguments: &PrepareUpgradeArguments) -> anyhow::Result<()> {
     // Argo CD runs the hook before the first installation, too. Its secrets may not exist yet.
     if pods::are_absent(arguments).await {
+        plan::check_stopped(arguments.previous_pods, arguments.pods)?;
         println!("no pod is running: nothing to prepare");
         return Ok(());
     }
@@ -43,6 +44,7 @@ async fn prepare(arguments: &PrepareUpgradeArguments) -> anyhow::Result<()> {
     let greeter = Greeter::new(arguments, &config.cluster)?;
     let target = Target {
         pods: arguments.pods,
+        previous_pods: arguments.previous_pods,
         shards: config.storage.shards,
     };
     let mut unblocked_at = Instant::now();

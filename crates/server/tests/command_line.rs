@@ -2,6 +2,7 @@
 
 mod configuration_files;
 mod failed_backups;
+mod restore_once;
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};

@@ -1,6 +1,7 @@
 //! Decides the next step of the hook from the answers of the pods. An upgrade that removes no pod
 //! passes in a broken cluster, because it may be the repair.
 
+use anyhow::bail;
 use cluster::is_surplus_pod;
 use cluster::proto::{Introduction, Member};
 
@@ -9,6 +10,8 @@ use super::pods::{PodAnswer, Survey};
 /// The release after the upgrade.
 pub(super) struct Target {
     pub(super) pods: u32,
+    /// The number of pods before it, if the installed release records that.
+    pub(super) previous_pods: Option<u32>,
     pub(super) shards: Option<u16>,
 }
 
@@ -23,6 +26,19 @@ pub(super) enum Step {
     Blocked(String),
     /// An obstacle that will not pass.
     Refuse(String),
+}
+
+/// Refuses fewer pods while none is running. The removed ones may hold the majority of a shard.
+pub(super) fn check_stopped(previous_pods: Option<u32>, pods: u32) -> anyhow::Result<()> {
+    if let Some(previous) = previous_pods
+        && previous > pods
+    {
+        bail!(
+            "replicaCount: no data can be moved, since the cluster is stopped: start it with its {previous} \
+             pods first. If it has no data to keep, set upgradeHook.enabled=false"
+        );
+    }
+    Ok(())
 }
 
 pub(super) fn next_step(survey: &Survey, target: &Target) -> Step {
@@ -109,7 +125,10 @@ fn without_leader(survey: &Survey, target: &Target) -> Step {
     }
     let mut members = survey.answers.iter().flat_map(|answer| &answer.hello.members);
     let has_surplus_member = members.any(|member| is_surplus_pod(&member.name, target.pods));
-    if has_surplus_member || survey.has_surplus_name || pods > target.pods as usize {
+    let had_more_pods = target
+        .previous_pods
+        .is_some_and(|previous| previous > target.pods);
+    if has_surplus_member || had_more_pods || survey.has_surplus_name || pods > target.pods as usize {
         return Step::Blocked(
             "replicaCount: no data can be moved, since the cluster has no leader or cannot be reached: \
              upgrade with the previous replicaCount first"
@@ -177,7 +196,14 @@ mod tests {
     }
 
     fn step(survey: &Survey, pods: u32) -> Step {
-        next_step(survey, &Target { pods, shards: None })
+        next_step(
+            survey,
+            &Target {
+                pods,
+                previous_pods: None,
+                shards: None,
+            },
+        )
     }
 
     #[test]
@@ -207,6 +233,26 @@ mod tests {
     }
 
     #[test]
+    fn a_stopped_cluster_can_be_started_but_not_shrunk() {
+        let partly_stopped = Survey {
+            pods: Some(1),
+            ..Survey::default()
+        };
+        for (previous_pods, passes) in [(None, true), (Some(1), true), (Some(3), true), (Some(4), false)] {
+            assert_eq!(check_stopped(previous_pods, 3).is_ok(), passes);
+            let target = Target {
+                pods: 3,
+                previous_pods,
+                shards: None,
+            };
+            assert_eq!(
+                matches!(next_step(&partly_stopped, &target), Step::Done(_)),
+                passes
+            );
+        }
+    }
+
+    #[test]
     fn pods_that_never_formed_a_cluster_can_be_removed() {
         let mut survey = cluster(&[0, 1, 2]);
         survey
@@ -224,7 +270,16 @@ mod tests {
     #[test]
     fn pods_that_could_not_join_are_refused() {
         let mut survey = cluster(&[0, 1, 2]);
-        let with = |shards| next_step(&survey, &Target { pods: 3, shards });
+        let with = |shards| {
+            next_step(
+                &survey,
+                &Target {
+                    pods: 3,
+                    previous_pods: None,
+                    shards,
+                },
+            )
+        };
         assert!(matches!(with(Some(16)), Step::Done(_)));
         assert!(matches!(with(Some(64)), Step::Refuse(_)));
         survey.answers[1].node.protocol_min = cluster::PROTOCOL + 1;
