@@ -187,6 +187,6 @@ async fn a_disk_without_all_shards_does_not_become_a_cluster_of_its_own() {
     let empty = tempfile::tempdir().unwrap();
     assert!(matches!(
         SurvivingDisk::open(empty.path()).err(),
-        Some(RecoverError::NoData(_))
+        Some(RecoverError::Storage(storage::StorageError::NoData { .. }))
     ));
 }

@@ -36,6 +36,12 @@ pub enum StorageError {
         /// The data directory.
         path: PathBuf,
     },
+    /// The source of a recovery is not a node's data directory.
+    #[error("{path} has no data of a node")]
+    NoData {
+        /// The directory.
+        path: PathBuf,
+    },
     /// A recovery would overwrite a node's data.
     #[error("{path} has the data of a node: recover into an empty data directory")]
     NotEmpty {

@@ -6,7 +6,6 @@ mod shrinking;
 mod sled;
 mod verify;
 
-use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -67,16 +66,7 @@ impl Files {
 /// Copies the trees of a group into another store, durably.
 pub fn copy_records(group: GroupId, from: &dyn Kv, to: &dyn Kv) -> Result<(), StorageError> {
     for tree in [group, bodies_tree(group)] {
-        let mut result = Ok(());
-        from.range(tree, &[], &mut |key, value| {
-            result = to.apply_batch(tree, vec![(key.to_vec(), Some(value.to_vec()))]);
-            if result.is_ok() {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        })?;
-        result?;
+        shrinking::copy_tree(from, to, tree, &|| Ok(None))?;
     }
     to.checkpoint()
 }

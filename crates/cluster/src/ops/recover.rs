@@ -7,9 +7,10 @@
 
 mod merge;
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::iter::repeat_n;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, mpsc};
 
 use cluster_proto::change_stream::Change;
@@ -40,9 +41,6 @@ const ENTRIES_PER_WRITE: usize = 10_000;
 /// Reason why a disk cannot be recovered.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The directory has no node's data.
-    #[error("{} has no data of a node", .0.display())]
-    NoData(PathBuf),
     /// The node never belonged to a cluster.
     #[error("the node has never belonged to a cluster: it has nothing to recover")]
     NoCluster,
@@ -74,6 +72,8 @@ pub struct SurvivingDisk {
     data_dir: Arc<DataDir>,
     state: MetaState,
     meta_voters: Vec<u64>,
+    /// The last entry of each group that has one.
+    last_ids: BTreeMap<GroupId, LogId>,
     /// The shards of which the disk has no complete copy.
     missing: Vec<u16>,
     /// The last index of each shard's copy, unless that is empty or being refilled.
@@ -87,7 +87,7 @@ impl SurvivingDisk {
     /// The disk has no data of a cluster, lacks some shards, is in use, or cannot be read.
     pub fn open(path: &Path) -> Result<Self, RecoverError> {
         if !path.join("IDENTITY").exists() {
-            return Err(RecoverError::NoData(path.to_owned()));
+            return Err(StorageError::NoData { path: path.into() }.into());
         }
         Self::open_on(&Files::Real, path, LogOptions::default())
     }
@@ -109,16 +109,13 @@ impl SurvivingDisk {
     /// # Errors
     /// The disk has no data, is in use, or cannot be read.
     pub fn export(path: &Path, output: &mut dyn Write) -> Result<(), RecoverError> {
-        if !path.join("IDENTITY").exists() {
-            return Err(RecoverError::NoData(path.to_owned()));
-        }
         Ok(storage::export(path, output)?)
     }
 
     fn read(files: &Files, data_dir: Arc<DataDir>, options: LogOptions) -> Result<Self, RecoverError> {
         let path = data_dir.path();
         let identity = data_dir.identity()?;
-        let identity = identity.ok_or_else(|| RecoverError::NoData(path.to_owned()))?;
+        let identity = identity.ok_or_else(|| StorageError::NoData { path: path.into() })?;
         if identity.cluster_id.is_none() {
             return Err(RecoverError::NoCluster);
         }
@@ -135,9 +132,11 @@ impl SurvivingDisk {
             data_dir,
             state,
             meta_voters,
+            last_ids: BTreeMap::new(),
             missing: Vec::new(),
             filled: Vec::new(),
         };
+        disk.read_last_id(META_GROUP)?;
         for shard in 0..disk.identity.shards {
             // A replica that has moved away may have left files, which are out of date. One that
             // does not vote yet may have only the beginning of the log.
@@ -145,7 +144,7 @@ impl SurvivingDisk {
             let is_voter = voters_of(&disk.state, shard).contains(&disk.identity.node_id);
             let group = group_of(ShardId(shard));
             let refill_index: u64 = disk.log.group(group)?.note(Note::RefillIndex)?.unwrap_or(0);
-            let last = disk.last_id(group)?.map(|last| last.index);
+            let last = disk.read_last_id(group)?.map(|last| last.index);
             let filled = last.filter(|index| *index >= refill_index);
             if !(is_placed_here && is_voter && filled.is_some()) {
                 disk.missing.push(shard);
@@ -155,12 +154,14 @@ impl SurvivingDisk {
         Ok(disk)
     }
 
-    /// The last entry of a group's copy. An installed snapshot can put the checkpoint ahead of the log.
-    fn last_id(&self, group: GroupId) -> Result<Option<LogId>, RecoverError> {
+    /// Finds and notes a group's last entry. An installed snapshot can put the checkpoint ahead of the log.
+    fn read_last_id(&mut self, group: GroupId) -> Result<Option<LogId>, RecoverError> {
         let store = StateStore::open_with_segments(self.kv.clone(), group, &self.segments)?;
         let applied = read_applied(&store)?.and_then(|applied| applied.log_id);
         let logged = self.log.group(group)?.state().last;
-        Ok(applied.into_iter().chain(logged).max_by_key(|id| rank(*id)))
+        let last = applied.into_iter().chain(logged).max_by_key(|id| rank(*id));
+        self.last_ids.extend(last.map(|id| (group, id)));
+        Ok(last)
     }
 
     /// The id of the disk's cluster.
@@ -211,7 +212,7 @@ impl SurvivingDisk {
     fn append(&self, id: GroupId, used_index: u64, commands: Vec<Command>) -> Result<(), RecoverError> {
         let node = self.identity.node_id;
         let group = self.log.group(id)?;
-        let last = self.last_id(id)?.unwrap_or_default();
+        let last = self.last_ids.get(&id).copied().unwrap_or_default();
         if last != group.state().last.unwrap_or_default() {
             // The log continues after the checkpoint.
             written(|flushed| group.truncate_after(Some(last), flushed))?;
@@ -314,7 +315,8 @@ fn last_known_index(state: &MetaState, shard: u16) -> u64 {
 }
 
 /// Creates and deletes a group. `Recover` skips the ids of lost streams only once an id was used,
-/// but the shards may have partitions of the very first streams.
+/// but the shards may have partitions of the very first streams. Version 0.3.0 may replay this log,
+/// so `Recover` itself has to keep its effect.
 fn use_first_stream_id() -> [Command; 2] {
     let changes = [
         Change::Open(OpenGroup::default()),
@@ -366,4 +368,58 @@ fn written(write: impl FnOnce(Flushed)) -> Result<(), RecoverError> {
     write(Box::new(move |result| drop(sender.send(result))));
     let result = receiver.recv();
     Ok(result.unwrap_or_else(|_| Err(std::io::Error::other("the log has stopped")))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_shard_can_still_change_its_members_of_shared_subscriptions() {
+        let mut state = MetaState::default();
+        let mut context = ApplyContext {
+            index: 0,
+            command: 0,
+            now_ms: 0,
+            shard: 0,
+        };
+        let mut apply = |state: &mut MetaState, command| {
+            context.index += 1;
+            let command = Some(command);
+            assert!(
+                state
+                    .apply(&context, MetaCommand { command }, &mut Vec::new())
+                    .accepted
+            );
+        };
+        let found = cluster_proto::Found {
+            cluster_id: "old".into(),
+            shards: 4,
+        };
+        apply(&mut state, Command::Found(found));
+        let member = |epoch| ShareMember {
+            client: "worker".into(),
+            shard: Some(3),
+            qos: 1,
+            epoch,
+            ..ShareMember::default()
+        };
+        let change = RouteChange {
+            filter: "$share/g/jobs".into(),
+            destination: Some(Destination::Member(member(70))),
+            added: true,
+            version: 900,
+            ..RouteChange::default()
+        };
+        let routes = ChangeRoutes {
+            changes: vec![change],
+            ..ChangeRoutes::default()
+        };
+        apply(&mut state, Command::ChangeRoutes(routes));
+        assert_eq!(last_known_index(&state, 3), 900);
+        for command in reset_share_epochs(&state) {
+            apply(&mut state, command);
+        }
+        assert_eq!(state.share_member("$share/g/jobs", "worker"), Some(member(0)));
+    }
 }

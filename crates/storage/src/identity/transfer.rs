@@ -39,6 +39,9 @@ pub fn export(path: &Path, output: &mut dyn Write) -> Result<(), StorageError> {
 
 /// Keeps the directory's node from starting, and lists the relative paths of its data.
 fn lock_and_list(path: &Path) -> Result<(File, Vec<PathBuf>), StorageError> {
+    if !path.join("IDENTITY").try_exists().map_err(failed(path))? {
+        return Err(StorageError::NoData { path: path.into() });
+    }
     let lock = path.join("LOCK");
     let lock = File::open(&lock).map_err(failed(&lock))?;
     lock.try_lock_shared().map_err(|error| match error {
@@ -197,6 +200,8 @@ mod tests {
     #[test]
     fn only_a_complete_export_is_imported() {
         let source = tempfile::tempdir().unwrap();
+        let empty = export(source.path(), &mut Vec::new());
+        assert!(matches!(empty, Err(StorageError::NoData { .. })));
         DataDir::open(source.path()).unwrap().start_identity(4).unwrap();
         let mut bytes = Vec::new();
         export(source.path(), &mut bytes).unwrap();

@@ -108,7 +108,7 @@ impl Schedule {
 
 /// Why a copy was given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum GivenUp {
+pub(super) enum GivenUp {
     /// Too much of the store is in use, or it is being read all the time.
     InUse,
     /// The disk has no room for a copy.
@@ -264,9 +264,9 @@ fn has_room_to_verify(space: DiskSpace, store_bytes: u64) -> bool {
 }
 
 /// Copies the records of a tree in batches. `check` is called after each one, and may end the copy.
-fn copy_tree(
-    from: &SledKv,
-    to: &SledKv,
+pub(super) fn copy_tree(
+    from: &dyn Kv,
+    to: &dyn Kv,
     tree: u64,
     check: &dyn Fn() -> Result<Option<GivenUp>, StorageError>,
 ) -> Result<Option<GivenUp>, StorageError> {

@@ -53,9 +53,6 @@ impl Recovery {
     /// # Errors
     /// The disk is in use, cannot be read, or belongs to another cluster.
     pub fn add_directory(&mut self, path: &Path) -> Result<(), RecoverError> {
-        if !path.join("IDENTITY").exists() {
-            return Err(RecoverError::NoData(path.to_owned()));
-        }
         let copy = self.target.copy(path)?;
         self.add(&copy)
     }
@@ -91,12 +88,8 @@ impl Recovery {
 
     /// The disk that would win the group's election: by the term of its last entry, then by index.
     fn best(&self, group: GroupId) -> Result<&SurvivingDisk, RecoverError> {
-        let mut ranked = Vec::new();
-        for disk in &self.disks {
-            ranked.push((disk.last_id(group)?.map(super::rank), disk));
-        }
-        let best = ranked.into_iter().max_by_key(|(rank, _)| *rank);
-        best.map(|(_, disk)| disk).ok_or(RecoverError::NoCluster)
+        let rank = |disk: &&SurvivingDisk| disk.last_ids.get(&group).copied().map(super::rank);
+        self.disks.iter().max_by_key(rank).ok_or(RecoverError::NoCluster)
     }
 
     /// The copies that `finish` takes.
@@ -181,6 +174,7 @@ impl Recovery {
         for copy in self.plan()? {
             let group = group(copy.shard);
             copy_group(group, self.best(group)?, &merged)?;
+            merged.read_last_id(group)?;
         }
         (merged.state, _) = super::read_meta(&merged.log, &merged.kv)?;
         let cluster_id = merged.recover()?;
