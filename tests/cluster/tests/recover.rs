@@ -1,11 +1,13 @@
 //! The disks of a majority are lost for good, and a new cluster is created from the remaining ones.
 
 use std::collections::BTreeSet;
-use std::process::Output;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
+use storage::{GroupId, LogOptions, RaftLog};
 use tokio::task::block_in_place;
 
 fn recover(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output> {
@@ -127,10 +129,11 @@ async fn send_through_outboxes(cluster: &Cluster, node: usize, round: &str) -> R
 
 const READERS: [&str; 4] = ["reader-0", "reader-1", "reader-2", "reader-3"];
 
-async fn subscribe_readers(cluster: &Cluster) -> Result<()> {
+/// `NAME` in the filter stands for the client id.
+async fn subscribe_readers(cluster: &Cluster, filter: &str) -> Result<()> {
     for name in READERS {
         let mut reader = persistent(cluster, 0, name).await?;
-        subscribe(&mut reader, "news", 1).await?;
+        subscribe(&mut reader, &filter.replace("NAME", name), 1).await?;
         reader.disconnect().await?;
     }
     Ok(())
@@ -155,7 +158,7 @@ async fn expect_delivered(cluster: &Cluster, node: usize, texts: &BTreeSet<Vec<u
 #[tokio::test(flavor = "multi_thread")]
 async fn three_disks_of_five_have_all_acknowledged_messages() -> Result<()> {
     let mut cluster = five().await?;
-    subscribe_readers(&cluster).await?;
+    subscribe_readers(&cluster, "news").await?;
     let disks = [0, 1, 2].map(|node| cluster.data_dir(node).display().to_string());
     let arguments = ["--from", &disks[0], &disks[1], &disks[2], "--others-are-gone"];
     // Every majority now has a surviving disk.
@@ -207,7 +210,7 @@ async fn three_disks_of_five_have_all_acknowledged_messages() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn wills_and_qos_2_arrive_after_a_recovery_from_older_copies() -> Result<()> {
     let mut cluster = five().await?;
-    subscribe_readers(&cluster).await?;
+    subscribe_readers(&cluster, "news").await?;
     let mut exports = Vec::new();
     for node in 1..5 {
         block_in_place(|| cluster.stop(node))?;
@@ -228,4 +231,114 @@ async fn wills_and_qos_2_arrive_after_a_recovery_from_older_copies() -> Result<(
 
     block_in_place(|| cluster.restart(1))?;
     expect_delivered(&cluster, 1, &send_through_outboxes(&cluster, 1, "after").await?).await
+}
+
+const META_GROUP: GroupId = 0;
+const DECLARE: &str = "streams declare history news --partitions 16";
+
+fn single() -> Result<Cluster> {
+    block_in_place(|| Cluster::start(ClusterOptions::of(1, "")))
+}
+
+fn operate(cluster: &Cluster, line: &str) -> Result<String> {
+    block_in_place(|| harness::ctl(cluster.admin_addr(0), line, ""))
+}
+
+/// Copies the disk of the only node during a restart.
+fn copy_disk(cluster: &mut Cluster) -> Result<PathBuf> {
+    let copy = cluster.files().join("older");
+    block_in_place(|| cluster.stop(0))?;
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(cluster.data_dir(0))
+        .arg(&copy)
+        .status()?;
+    ensure!(copied.success());
+    block_in_place(|| cluster.restart(0))?;
+    Ok(copy)
+}
+
+/// Recovers the only node, with these Raft groups from the older disk and the rest from its own.
+fn set_back(cluster: &mut Cluster, older: &Path, groups: impl IntoIterator<Item = GroupId>) -> Result<()> {
+    block_in_place(|| cluster.stop(0))?;
+    let newer = cluster.files().join("newer");
+    std::fs::rename(cluster.data_dir(0), &newer)?;
+    let log = RaftLog::open(&newer.join("log"), LogOptions::default())?;
+    for group in groups {
+        let (sender, removed) = std::sync::mpsc::sync_channel(1);
+        log.remove_group(group, Box::new(move |result| drop(sender.send(result))));
+        removed.recv_timeout(RECOVERY)??;
+    }
+    log.close();
+    drop(log);
+    let disks = [older, newer.as_path()].map(|disk| disk.display().to_string());
+    std::fs::create_dir(cluster.data_dir(0))?;
+    let done = recover(cluster, 0, &["--from", &disks[0], &disks[1], "--others-are-gone"])?;
+    ensure!(done.status.success(), "{done:?}");
+    block_in_place(|| cluster.restart(0))
+}
+
+async fn expect_round(cluster: &Cluster, round: &str) -> Result<()> {
+    expect_delivered(cluster, 0, &send_through_outboxes(cluster, 0, round).await?).await
+}
+
+async fn expect_no_skip_with_older_shards(filter: &str) -> Result<()> {
+    let mut cluster = single()?;
+    operate(&cluster, DECLARE)?;
+    subscribe_readers(&cluster, filter).await?;
+    let older = copy_disk(&mut cluster)?;
+    expect_round(&cluster, "before").await?;
+    set_back(&mut cluster, &older, (1..=16).step_by(2))?;
+    expect_round(&cluster, "after").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_beyond_an_older_partition_skip_no_new_message() -> Result<()> {
+    expect_no_skip_with_older_shards("$stream/history").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_of_an_older_partition_skip_no_new_message() -> Result<()> {
+    expect_no_skip_with_older_shards("$share/NAME/news").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_whose_deletion_was_lost_delivers_new_messages() -> Result<()> {
+    let mut cluster = single()?;
+    operate(&cluster, DECLARE)?;
+    subscribe_readers(&cluster, "$stream/history").await?;
+    let older = copy_disk(&mut cluster)?;
+    expect_round(&cluster, "before").await?;
+    operate(&cluster, "streams delete history")?;
+    set_back(&mut cluster, &older, [META_GROUP])?;
+    expect_round(&cluster, "after").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_stream_inherits_nothing_from_a_lost_first_one() -> Result<()> {
+    let mut cluster = single()?;
+    let older = copy_disk(&mut cluster)?;
+    operate(&cluster, DECLARE)?;
+    publish(&mut client(&cluster, 0, "device").await?, "news", "before", 1).await?;
+    set_back(&mut cluster, &older, [META_GROUP])?;
+    operate(&cluster, DECLARE)?;
+    let mut device = client(&cluster, 0, "device").await?;
+    publish(&mut device, "news", "after", 1).await?;
+    subscribe(&mut device, "$stream@earliest/history/#", 1).await?;
+    expect_text(&mut device, "after").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_continues_after_a_checkpoint_that_is_ahead_of_the_log() -> Result<()> {
+    let mut cluster = single()?;
+    let older = copy_disk(&mut cluster)?;
+    subscribe_readers(&cluster, "news").await?;
+    block_in_place(|| cluster.stop(0))?;
+    let log = cluster.data_dir(0).join("log");
+    std::fs::remove_dir_all(&log)?;
+    std::fs::rename(older.join("log"), &log)?;
+    let done = recover(&cluster, 0, &["--others-are-gone"])?;
+    ensure!(done.status.success(), "{done:?}");
+    block_in_place(|| cluster.restart(0))?;
+    expect_round(&cluster, "after").await
 }

@@ -1,5 +1,6 @@
 //! The positions of a persistent session's subscriptions that read a stream.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_proto::{ShardResponse, StreamPosition, TrackStream};
@@ -8,6 +9,33 @@ use super::session::StoredSession;
 use super::{ShardState, answer};
 
 impl ShardState {
+    /// The commands that move readers back to the end of each partition that they are beyond.
+    /// `ends` is keyed by the id of the stream and the number of the partition.
+    pub fn reader_rewinds(&self, ends: &BTreeMap<(u64, usize), u64>) -> Vec<TrackStream> {
+        let mut rewinds = Vec::new();
+        for (client, _, session) in self.sessions.iter() {
+            for stored in session.streams.values() {
+                let mut offsets = stored.offsets.clone();
+                for (partition, offset) in offsets.iter_mut().enumerate() {
+                    if let Some(&end) = ends.get(&(stored.stream, partition)) {
+                        *offset = end.min(*offset);
+                    }
+                }
+                if offsets != stored.offsets {
+                    rewinds.push(TrackStream {
+                        client: client.to_string(),
+                        epoch: session.owner.epoch,
+                        position: Some(StreamPosition {
+                            offsets,
+                            ..stored.clone()
+                        }),
+                    });
+                }
+            }
+        }
+        rewinds
+    }
+
     /// Accepted from a closed connection too, as long as no other one has taken over.
     pub(super) fn track_stream(&mut self, command: TrackStream) -> ShardResponse {
         let id = match self.last_owned(&command.client, command.epoch) {

@@ -1,20 +1,25 @@
 //! Start of a cluster's only member. It is ready without waiting for other nodes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Join, NodeDown, Place, RewindSource, meta_command::Command, shard_command};
-use cluster_state::ShardState;
-use futures_util::future::join_all;
+use cluster_proto::{
+    Join, NodeDown, Place, RewindSource, ShardCommand, ShardId, meta_command::Command, shard_command,
+};
+use cluster_state::{Partition, ShardState};
+use futures_util::future::{join_all, try_join_all};
 
 use super::Node;
 use crate::base::{ProposeError, StartError, protocol};
 use crate::local::LifeEvent;
-use crate::raft::META_GROUP;
+use crate::raft::{META_GROUP, group_of};
 use crate::shard::{Slot, command, retained_source};
 
 /// Time limit for each command of the meta group.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Most corrections of readers that wait for their commit at once.
+const REWINDS_MAX: usize = 256;
 
 fn meta_failed(error: ProposeError) -> StartError {
     StartError::Group {
@@ -78,6 +83,7 @@ impl Node {
             started?;
         }
         self.rewind_sources().await?;
+        self.align_streams().await?;
         for slot in self.shards.slots.iter() {
             self.routes.restore_announced(slot).await.map_err(meta_failed)?;
             self.end_connections_of_unknown_nodes(slot).await;
@@ -132,17 +138,63 @@ impl Node {
                 if applied <= rewind.number {
                     continue;
                 }
-                let rewound = self
-                    .shards
-                    .request(*shard, command(shard_command::Command::RewindSource(rewind)))
-                    .await;
-                rewound.map_err(|error| StartError::Group {
-                    group: receiver.id,
-                    reason: error.to_string(),
-                })?;
+                self.correct(*shard, command(shard_command::Command::RewindSource(rewind)))
+                    .await?;
             }
         }
         Ok(())
+    }
+
+    /// Makes streams, partitions and readers agree before any new message. On a recovered disk, a
+    /// shard may have deleted a partition that is still defined, and would drop its messages. A
+    /// reader may be beyond the end of a partition, and would skip the next ones.
+    async fn align_streams(&self) -> Result<(), StartError> {
+        let streams = self.streams.all();
+        if streams.is_empty() {
+            return Ok(());
+        }
+        // Only these replicas are known to have applied their whole log.
+        let mut replicas = BTreeMap::new();
+        for slot in self.shards.slots.iter() {
+            if let Some(group) = slot.led_here()
+                && group.is_only_replica().await?
+            {
+                replicas.insert(slot.id, group.machine.clone());
+            }
+        }
+        let mut ends = BTreeMap::new();
+        for stream in &streams {
+            for partition in 0..stream.shards.len() {
+                if let Some(replica) = replicas.get(&stream.shard(partition)) {
+                    let end = replica.read(|state| state.partition(stream.id).map_or(0, Partition::end));
+                    ends.insert((stream.id, partition), end);
+                }
+            }
+        }
+        for (shard, replica) in replicas {
+            if let Some(sync) = self.streams.due_sync(shard, &replica) {
+                self.correct(shard, sync).await?;
+            }
+            let rewinds = replica.read(|state| state.reader_rewinds(&ends));
+            for batch in rewinds.chunks(REWINDS_MAX) {
+                let mut commits = Vec::new();
+                for rewind in batch {
+                    let track = shard_command::Command::TrackStream(rewind.clone());
+                    commits.push(self.correct(shard, command(track)));
+                }
+                try_join_all(commits).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits a command without which the node must not serve.
+    async fn correct(&self, shard: ShardId, correction: ShardCommand) -> Result<(), StartError> {
+        let answer = self.shards.request(shard, correction).await;
+        answer.map(drop).map_err(|error| StartError::Group {
+            group: group_of(shard),
+            reason: error.to_string(),
+        })
     }
 
     /// Ends the connections of the node's earlier incarnations in all shards: their wills and

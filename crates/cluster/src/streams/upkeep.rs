@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::Streams;
 use super::drops::Drops;
 use super::limits::{Ceiling, Sizes};
-use crate::shard::{Slot, command};
+use crate::shard::{Shard, Slot, command};
 use crate::time::{Clock, Ticks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -71,23 +71,25 @@ impl Streams {
         command(Command::SyncPartitions(self.plans(shard)))
     }
 
+    /// Like `sync_command`, but only if that would change the shard's partitions.
+    pub(crate) fn due_sync(&self, id: ShardId, shard: &Shard) -> Option<ShardCommand> {
+        let sync = self.plans(id);
+        let is_due = shard.read(|state| {
+            let plans = state.partitions().map(|partition| partition.plan());
+            sync.version > state.streams_version() && plans.ne(&sync.plans)
+        });
+        is_due.then(|| command(Command::SyncPartitions(sync)))
+    }
+
     /// The commands that a shard needs, if this node leads it.
     fn due(&self, slot: &Slot, streams: &[Arc<Stream>]) -> Option<Vec<ShardCommand>> {
         if !self.local.clock.is_known() {
             return None;
         }
         let group = slot.led_here()?;
-        let sync = self.plans(slot.id);
         let now_ms = self.local.clock.now_ms();
-        let mut commands = Vec::new();
+        let mut commands = Vec::from_iter(self.due_sync(slot.id, &group.machine));
         group.machine.read(|state| {
-            let is_planned = state
-                .partitions()
-                .map(|partition| partition.plan())
-                .eq(&sync.plans);
-            if !is_planned && sync.version > state.streams_version() {
-                commands.push(command(Command::SyncPartitions(sync)));
-            }
             for stream in streams.iter().filter(|stream| stream.keep_for_ms > 0) {
                 let before_ms = now_ms.saturating_sub(stream.keep_for_ms);
                 if state
