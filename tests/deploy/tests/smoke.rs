@@ -1,6 +1,8 @@
 //! `helm test` reports each step and its result, for clusters with anonymous clients, with users,
 //! and with access rules.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
@@ -134,5 +136,27 @@ fn the_smoke_test_fails_when_the_cluster_does_not_answer() -> Result<()> {
         "messages: FAILED: ",
         "refused",
     ];
+    is_told(&(said.success, said.out), false, &parts)
+}
+
+#[test]
+fn the_smoke_test_fails_when_a_ready_node_reports_shards_without_a_majority() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let admin = format!("--admin={}", listener.local_addr()?);
+    std::thread::spawn(move || -> Result<()> {
+        for body in ["ready", "flotilla_cluster_shards_without_majority 3\n"] {
+            let (mut stream, _) = listener.accept()?;
+            for line in BufReader::new(&stream).lines() {
+                if line?.is_empty() {
+                    break;
+                }
+            }
+            let head = "HTTP/1.1 200 OK\r\nConnection: close";
+            write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
+        }
+        Ok(())
+    });
+    let said = run_with(&program()?, ["smoke-test".to_owned(), admin], &[])?;
+    let parts = ["returned 200", "shards: FAILED: 3 without a majority"];
     is_told(&(said.success, said.out), false, &parts)
 }

@@ -1,13 +1,13 @@
-//! Groups of the configuration keep their settings through a rolling upgrade.
+//! Settings of the configuration during a rolling upgrade.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::RECOVERY;
+use cluster_tests::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use harness::{Cluster, ClusterOptions, ctl, wait_for};
 use tokio::task::block_in_place;
-use upgrade_tests::{old_program, raises_qos_0};
+use upgrade_tests::{old_program, protocol_of, raises_qos_0};
 
 const KEPT: &str = "$share/kept/jobs";
 const SWITCHED: &str = "$share/switched/jobs";
@@ -52,6 +52,33 @@ async fn groups_keep_qos_0_unless_switched_when_nodes_are_upgraded_one_by_one() 
     has_declared(&cluster, 1, earlier + 1).await?;
     ensure!(raises_qos_0(&cluster, SWITCHED)? && !raises_qos_0(&cluster, KEPT)?);
     check_backup_with(&old, &cluster)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
+async fn machines_count_once_the_last_node_is_upgraded() -> Result<()> {
+    let old = old_program()?;
+    let mut cluster = Cluster::prepare(ClusterOptions {
+        env: vec![("FLOTILLA_MACHINE".to_owned(), "host-x".to_owned())],
+        ..ClusterOptions::default()
+    })?;
+    cluster.set_program(0, &old);
+    block_in_place(|| cluster.launch_all(RECOVERY))?;
+    let mut reader = persistent(&cluster, 0, "reader").await?;
+    subscribe(&mut reader, "news", 1).await?;
+    publish(&mut client(&cluster, 1, "writer").await?, "news", "mixed", 1).await?;
+    expect_text(&mut reader, "mixed").await?;
+    reader.disconnect().await?;
+    let mixed = cluster.admin_get(1, "/api/v1/cluster")?;
+    ensure!(protocol_of(&old)? > 5 || !mixed.contains("host-x"), "{mixed}");
+
+    // The warning needs the machine of a node that is not restarted.
+    restart_as_new(&mut cluster, 0)?;
+    let warns = async || {
+        let status = block_in_place(|| ctl(cluster.admin_addr(1), "cluster status", ""));
+        status.is_ok_and(|status| status.contains("losing machine host-x"))
+    };
+    wait_for(warns, RECOVERY).await
 }
 
 fn restart_as_new(cluster: &mut Cluster, node: usize) -> Result<()> {
