@@ -3,7 +3,7 @@
 {{- if and .Chart.IsRoot (eq (toString .Values.enabled) "false") -}}
 {{- fail "enabled: has no effect unless this chart is a dependency of another chart; use `helm uninstall` to remove the release" -}}
 {{- end -}}
-{{- if and .Release.IsInstall (gt (int .Values.replicaCount) 16) -}}
+{{- if and .Release.IsInstall (not .Values.recover) (gt (int .Values.replicaCount) 16) -}}
 {{- fail "replicaCount: a new cluster can have at most 16 nodes; install with fewer and scale up afterwards" -}}
 {{- end -}}
 {{- if and (eq .Values.cluster.tls.mode "existing-secret") (not .Values.cluster.tls.existingSecret) -}}
@@ -46,6 +46,10 @@
 {{- if gt (len (compact (list .Values.access.rules .Values.access.existingSecret $access.rules $access.mosquitto_acl))) 1 -}}
 {{- fail "access.rules, access.existingSecret, config.access.rules and config.access.mosquitto_acl exclude each other" -}}
 {{- end -}}
+{{- if not (has (int (.Values.scaleGuard).scaleInTo) (list 0 (int .Values.replicaCount))) -}}
+{{- fail "scaleGuard.scaleInTo: differs from replicaCount; remove it, so that it cannot confirm a later scale-in" -}}
+{{- end -}}
+{{- include "flotilla.checkIngress" . -}}
 {{- include "flotilla.checkStreams" . -}}
 {{- include "flotilla.checkIntegrations" . -}}
 {{- $listeners := include "flotilla.listeners" . | fromJsonArray -}}
@@ -92,6 +96,25 @@
 {{- end -}}
 {{- if and (ne .proxyProtocol "off") (not .proxyTrusted) -}}
 {{- fail (printf "%s.proxyTrusted: required with proxyProtocol: set the addresses of the load balancer as seen by the pods, such as [\"10.0.0.0/8\"]" $path) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* An Ingress needs a backend that authenticates its clients. */}}
+{{- define "flotilla.checkIngress" -}}
+{{- if and ((.Values.ingress).dashboard).enabled (not .Values.admin.tokens.existingSecret) -}}
+{{- fail "ingress.dashboard: needs tokens; set admin.tokens.existingSecret" -}}
+{{- end -}}
+{{- with $name := include "flotilla.ingressListener" . -}}
+{{- $listener := dict -}}
+{{- range include "flotilla.listeners" $ | fromJsonArray -}}
+{{- if and (eq .name $name) (hasPrefix "ws" .protocol) .service.enabled -}}{{- $listener = . -}}{{- end -}}
+{{- end -}}
+{{- if not $listener -}}
+{{- fail (printf "ingress.websocket.listener: %q is not an enabled WebSocket listener with a service; enable it, or name another" $name) -}}
+{{- end -}}
+{{- if not (or $listener.allowAnonymous (include "flotilla.knowsUsers" $)) -}}
+{{- fail (printf "ingress.websocket: would admit anonymous clients from outside; set auth.clusterUsers, auth.passwords.existingSecret or listeners.%s.allowAnonymous" $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

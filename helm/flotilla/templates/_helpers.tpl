@@ -167,17 +167,6 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- toYaml $context -}}
 {{- end -}}
 
-{{- define "flotilla.testLimits" -}}
-resources:
-  requests:
-    cpu: 50m
-    memory: 64Mi
-  limits:
-    memory: 256Mi
-securityContext:
-  {{- toYaml .Values.containerSecurityContext | nindent 2 }}
-{{- end -}}
-
 {{/* Variables with which `flotilla ctl` reaches an admin listener with HTTPS. Otherwise empty. */}}
 {{- define "flotilla.adminTlsEnv" -}}
 {{- if dig "tls" "existingSecret" "" .Values.admin -}}
@@ -226,24 +215,32 @@ tlsConfig:
       protocol: TCP
 {{- end -}}
 
-{{/* Settings that the pods of all jobs share with the nodes. */}}
-{{- define "flotilla.jobPodSettings" -}}
-automountServiceAccountToken: false
-enableServiceLinks: false
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- range . }}
-  - name: {{ . }}
+{{/* Name of the listener behind the Ingress. Empty without one. */}}
+{{- define "flotilla.ingressListener" -}}
+{{- with (.Values.ingress).websocket -}}{{- if .enabled -}}{{ default "ws" .listener }}{{- end -}}{{- end -}}
+{{- end -}}
+
+{{/* Claim for the data of a node. */}}
+{{- define "flotilla.dataClaim" -}}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data
+  {{- /* Nothing here may change between releases, since Kubernetes refuses changes of claim
+         templates. */}}
+  labels:
+    {{- include "flotilla.selectorLabels" . | nindent 4 }}
+  {{- with .Values.persistence.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
   {{- end }}
-{{- end }}
-securityContext:
-  {{- include "flotilla.podSecurityContext" . | nindent 2 }}
-{{- with .Values.nodeSelector }}
-nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .Values.tolerations }}
-tolerations:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
+spec:
+  accessModes:
+    {{- toYaml .Values.persistence.accessModes | nindent 4 }}
+  {{- with .Values.persistence.storageClass }}
+  storageClassName: {{ . }}
+  {{- end }}
+  resources:
+    requests:
+      storage: {{ .Values.persistence.size }}
 {{- end -}}

@@ -1,29 +1,42 @@
 {{/* `yes` if the image is of a version without `prepare-upgrade` and `restore --wait`. */}}
-{{- define "flotilla.hasOldImage" -}}
+{{- define "flotilla.imageIsBefore03" -}}
 {{- if regexMatch "^v?0[.][12][.]" (toString .Values.image.tag) -}}yes{{- end -}}
+{{- end -}}
+
+{{/* `yes` if the image is of a version without `create-secret` and `restore --once`. */}}
+{{- define "flotilla.imageIsBefore04" -}}
+{{- if regexMatch "^v?0[.][123]([.-]|$)" (toString .Values.image.tag) -}}yes{{- end -}}
+{{- end -}}
+
+{{/* `yes` if Helm itself applies this rendering, and so runs its hooks in order. Empty for `helm
+     template` and Argo CD, where a look-up returns not even an empty list. */}}
+{{- define "flotilla.isLive" -}}
+{{- if lookup "v1" "ConfigMap" .Release.Namespace "" -}}yes{{- end -}}
 {{- end -}}
 
 {{/* `yes` if the hook runs before upgrades and rollbacks, otherwise empty. */}}
 {{- define "flotilla.hasHook" -}}
-{{- if and (dig "enabled" true (default dict .Values.upgradeHook)) (not (include "flotilla.hasOldImage" .)) -}}yes{{- end -}}
+{{- if and (dig "enabled" true (default dict .Values.upgradeHook)) (not (include "flotilla.imageIsBefore03" .)) -}}yes{{- end -}}
 {{- end -}}
 
-{{/* Labels of the hook's pod. The services and the disruption budget do not select it. */}}
-{{- define "flotilla.hookLabels" -}}
-app.kubernetes.io/name: {{ include "flotilla.name" . }}-upgrade
-app.kubernetes.io/instance: {{ .Release.Name }}
+{{/* Name of a hook's Job or Pod. Helm replaces the previous one by its name. A plain apply cannot, so
+     there the name changes with the content. Argument: a list of context, base name and content. */}}
+{{- define "flotilla.hookName" -}}
+{{ index . 1 }}{{ if not (include "flotilla.isLive" (first .)) }}-{{ last . | sha256sum | trunc 8 }}{{ end }}
 {{- end -}}
 
-{{/* Metadata of the hook's objects. Argument: a list of context and further annotations. */}}
+{{/* Metadata of a hook's objects. Argument: a list of context, name, events and weight. */}}
 {{- define "flotilla.hookMetadata" -}}
 {{- $context := index . 0 -}}
-{{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
+{{- $hook := dict "helm.sh/hook" (index . 2) "helm.sh/hook-weight" (index . 3 | toString)
+      "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" -}}
 metadata:
-  name: {{ include "flotilla.fullname" $context }}-upgrade
+  name: {{ index . 1 }}
   namespace: {{ $context.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" $context | nindent 4 }}
-  {{- include "flotilla.annotations" (list $context (merge $hook (index . 1))) }}
+    app.kubernetes.io/component: hook
+  {{- include "flotilla.annotations" (list $context $hook) }}
 {{- end -}}
 
 {{/* Folders whose files the hook may lack although the new pods get them, as a JSON list. */}}

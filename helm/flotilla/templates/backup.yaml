@@ -9,7 +9,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- /* Not the labels of the nodes' claims, which operators delete by selector. */}}
-    {{- include "flotilla.backupLabels" . | nindent 4 }}
+    {{- include "flotilla.jobLabels" (list . "backup") | nindent 4 }}
     {{- with .Values.commonLabels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -23,6 +23,23 @@ spec:
     requests:
       storage: {{ $backup.size }}
 ---
+{{- if not $backup.restore }}
+{{- $pod := include "flotilla.backupPod" (list . "bind" (list "--version")) }}
+# Many storage classes bind a claim only when a pod uses it, and `helm --wait` waits for that.
+# The Job has no time to live, since Argo CD and Flux would create it again.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "flotilla.fullname" . }}-bind-{{ sha256sum $pod | trunc 8 }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+  {{- include "flotilla.annotations" (list . dict) }}
+spec:
+  template:
+    {{- $pod | nindent 4 }}
+---
+{{- end }}
 {{- end }}
 apiVersion: batch/v1
 kind: CronJob
@@ -42,12 +59,19 @@ spec:
       backoffLimit: 3
       activeDeadlineSeconds: {{ int $backup.timeoutSeconds }}
       template:
-        {{- include "flotilla.backupPod" (list . (list "backup" "/backup" (printf "--keep=%d" (int $backup.keep)))) | nindent 8 }}
+        {{- include "flotilla.backupPod" (list . "backup" (list "ctl" "backup" "/backup" (printf "--keep=%d" (int $backup.keep)))) | nindent 8 }}
 {{- end }}
 {{- if $backup.restore }}
 {{- $path := ternary "/backup" (printf "/backup/%s" $backup.restore) (eq $backup.restore "latest") }}
-{{- $canWait := not (include "flotilla.hasOldImage" .) }}
-{{- $pod := include "flotilla.backupPod" (list . (compact (list "restore" $path (ternary "--wait=900" "" $canWait)))) }}
+{{- $canWait := not (include "flotilla.imageIsBefore03" .) }}
+{{- $args := list "ctl" "restore" $path }}
+{{- if $canWait }}
+{{- $args = append $args "--wait=900" }}
+{{- end }}
+{{- if not (include "flotilla.imageIsBefore04" .) }}
+{{- $args = append $args (print "--once=" (list $backup.restore $backup.restoreId | compact | join "/")) }}
+{{- end }}
+{{- $pod := include "flotilla.backupPod" (list . "backup" $args) }}
 ---
 apiVersion: batch/v1
 kind: Job

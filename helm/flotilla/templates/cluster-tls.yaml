@@ -5,16 +5,17 @@
 {{- if eq $mode "chart" -}}
 {{- $kept := lookup "v1" "Secret" .Release.Namespace $name -}}
 {{- $data := dict -}}
-{{- if and $kept (hasKey (default dict $kept.data) "tls.key") -}}
-{{- /* Made by an earlier install: another authority would cut the nodes off from each other. */ -}}
-{{- $data = $kept.data -}}
-{{- else -}}
+{{- if $kept -}}
+{{- /* A secret that a release has rendered stays in it, or Helm could not roll back. The hook's never enters one. */ -}}
+{{- if not (dig "metadata" "labels" "flotilla/created-by" "" $kept) -}}{{- $data = $kept.data -}}{{- end -}}
+{{- else if include "flotilla.imageIsBefore04" . -}}
 {{- /* The authority's key is not kept: nobody can make further certificates with it. */ -}}
 {{- $days := int .Values.cluster.tls.validityDays -}}
 {{- $ca := genCA (printf "%s nodes" (include "flotilla.fullname" .)) $days -}}
 {{- $node := genSignedCert $domain nil $names $days $ca -}}
 {{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $node.Cert) "tls.key" (b64enc $node.Key) -}}
 {{- end -}}
+{{- if $data -}}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -28,6 +29,7 @@ data:
   ca.crt: {{ index $data "ca.crt" }}
   tls.crt: {{ index $data "tls.crt" }}
   tls.key: {{ index $data "tls.key" }}
+{{- end }}
 {{- else if eq $mode "cert-manager" -}}
 {{- $issuer := .Values.cluster.tls.certManager.issuerRef -}}
 {{- if not $issuer -}}

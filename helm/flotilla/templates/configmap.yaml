@@ -22,3 +22,15 @@ metadata:
   {{- include "flotilla.annotations" (list $ dict) }}
 data: {{ toJson $data }}
 {{- end }}
+---
+# The hook of the next upgrade reads the size here, since a stopped cluster cannot report it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "flotilla.fullname" . }}-size
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+  {{- include "flotilla.annotations" (list . dict) }}
+data:
+  replicaCount: {{ quote .Values.replicaCount }}

@@ -14,8 +14,12 @@ metadata:
 spec:
   secretName: {{ include "flotilla.listenerSecret" (list $root .) }}
   dnsNames:
+    {{- if dig "serviceNames" true .tls.certManager }}
     - {{ $service }}.{{ $root.Release.Namespace }}.svc
     - {{ $service }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}
+    {{- else if not .tls.certManager.dnsNames }}
+    {{- fail (printf "listeners.%s.tls.certManager.dnsNames: without serviceNames, the certificate needs a name here" .name) }}
+    {{- end }}
     {{- with .tls.certManager.dnsNames }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -20,7 +20,7 @@ spec:
               {{- include "flotilla.selectorLabels" . | nindent 14 }}
         - podSelector:
             matchLabels:
-              {{- include "flotilla.hookLabels" . | nindent 14 }}
+              {{- include "flotilla.jobLabels" (list . "upgrade") | nindent 14 }}
       ports:
         - port: {{ .Values.cluster.port }}
           protocol: TCP
@@ -31,7 +31,7 @@ spec:
         {{- if or $backup.enabled $backup.restore }}
         - podSelector:
             matchLabels:
-              {{- include "flotilla.backupLabels" . | nindent 14 }}
+              {{- include "flotilla.jobLabels" (list . "backup") | nindent 14 }}
         {{- end }}
         {{- else }}
         - namespaceSelector: {}
@@ -47,7 +47,7 @@ spec:
       {{- if .allowFrom }}
       from:
         {{- toYaml .allowFrom | nindent 8 }}
-      {{- else if not .external }}
+      {{- else if not (or .external (eq .name (include "flotilla.ingressListener" $))) }}
       from:
         - podSelector: {}
       {{- end }}

@@ -19,6 +19,7 @@ spec:
     - name: peers
       port: {{ .Values.cluster.port }}
       targetPort: peers
+      appProtocol: tcp
 ---
 # Health checks, metrics, API and dashboard.
 apiVersion: v1
@@ -38,6 +39,7 @@ spec:
     - name: admin
       port: {{ .Values.admin.port }}
       targetPort: admin
+      appProtocol: {{ if dig "tls" "existingSecret" "" .Values.admin }}https{{ else }}http{{ end }}
 {{- range include "flotilla.listeners" . | fromJsonArray }}
 {{- if .service.enabled }}
 {{- $service := .service }}
@@ -89,6 +91,9 @@ spec:
     - name: {{ .name }}
       port: {{ int (default .port $service.port) }}
       targetPort: {{ .name }}
+      {{- /* A proxy that expects HTTP or TLS would refuse a PROXY header. */}}
+      {{- $protocol := ternary .protocol "tcp" (eq .proxyProtocol "off") }}
+      appProtocol: {{ if hasPrefix "ws" $protocol }}kubernetes.io/{{ end }}{{ $protocol }}
       {{- if and (ne $service.type "ClusterIP") $service.nodePort }}
       nodePort: {{ int $service.nodePort }}
       {{- end }}

@@ -1,3 +1,8 @@
+{{- $annotations := dict "checksum/pods" (include "flotilla.podChecksum" .) -}}
+{{- /* For the scale guard. Also set without it, since the guard checks a rollback to this revision. */}}
+{{- if or (.Values.scaleGuard).scaleInTo (and (include "flotilla.hasHook" .) (include "flotilla.isLive" .)) -}}
+{{- $_ := set $annotations "flotilla/scale-in-to" (toString .Values.replicaCount) -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -5,7 +10,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
-  {{- include "flotilla.annotations" (list . (dict "checksum/pods" (include "flotilla.podChecksum" .))) }}
+  {{- include "flotilla.annotations" (list . $annotations) }}
 spec:
   serviceName: {{ include "flotilla.headless" . }}
   replicas: {{ .Values.replicaCount }}
@@ -50,40 +55,10 @@ spec:
     spec:
       serviceAccountName: {{ include "flotilla.serviceAccountName" . }}
       automountServiceAccountToken: false
-      # Kubernetes would set variables for other services, which could be mistaken for settings.
-      enableServiceLinks: false
       terminationGracePeriodSeconds: {{ include "flotilla.gracePeriod" . }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ . }}
-        {{- end }}
-      {{- end }}
-      securityContext:
-        {{- include "flotilla.podSecurityContext" . | nindent 8 }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.schedulerName }}
-      schedulerName: {{ . }}
-      {{- end }}
-      {{- with .Values.runtimeClassName }}
-      runtimeClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.dnsConfig }}
-      dnsConfig:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "flotilla.podSettings" . | nindent 6 }}
       {{- with .Values.affinity }}
       affinity:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- $spread := .Values.topologySpread }}
@@ -243,25 +218,5 @@ spec:
   {{- end }}
   {{- if .Values.persistence.enabled }}
   volumeClaimTemplates:
-    - apiVersion: v1
-      kind: PersistentVolumeClaim
-      metadata:
-        name: data
-        {{- /* Nothing here may change between releases, since Kubernetes refuses changes of claim
-               templates. */}}
-        labels:
-          {{- include "flotilla.selectorLabels" . | nindent 10 }}
-        {{- with .Values.persistence.annotations }}
-        annotations:
-          {{- toYaml . | nindent 10 }}
-        {{- end }}
-      spec:
-        accessModes:
-          {{- toYaml .Values.persistence.accessModes | nindent 10 }}
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.persistence.size }}
+    - {{ include "flotilla.dataClaim" . | indent 6 | trim }}
   {{- end }}

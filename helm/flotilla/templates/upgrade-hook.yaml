@@ -1,97 +1,60 @@
 {{- if include "flotilla.hasHook" . -}}
 {{- $full := include "flotilla.fullname" . -}}
-{{- $secrets := include "flotilla.secretMounts" . | fromJsonArray -}}
+{{- $name := print $full "-upgrade" -}}
+{{- $events := "pre-upgrade,pre-rollback" -}}
 {{- $extra := include "flotilla.hookEnvironment" . | fromJson -}}
 {{- $account := include "flotilla.serviceAccountName" . -}}
 # The configuration that the hook checks. No node reads this copy.
 apiVersion: v1
 kind: ConfigMap
-{{ include "flotilla.hookMetadata" (list . (dict "helm.sh/hook-weight" "-1")) }}
+{{ include "flotilla.hookMetadata" (list . $name $events -1) }}
 {{ include "flotilla.configData" . }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-{{ include "flotilla.hookMetadata" (list . (dict "helm.sh/hook-weight" "-1")) }}
+{{ include "flotilla.hookMetadata" (list . $name $events -1) }}
 spec:
   podSelector:
     matchLabels:
-      {{- include "flotilla.hookLabels" . | nindent 6 }}
+      {{- include "flotilla.jobLabels" (list . "upgrade") | nindent 6 }}
   policyTypes: [Ingress, Egress]
   egress:
     {{- include "flotilla.egress" . | nindent 4 }}
 {{- end }}
+{{- $args := list "prepare-upgrade" "--config=/etc/flotilla/config/flotilla.toml" (print "--stateful-set=" $full)
+      (print "--service=" (include "flotilla.domain" .)) (print "--pods=" (int .Values.replicaCount)) }}
+{{- range include "flotilla.pendingFolders" . | fromJsonArray }}
+{{- $args = append $args (print "--pending=" .) }}
+{{- end }}
+{{- /* The configuration is checked as that of the first pod. */}}
+{{- $size := dict "name" (print $full "-size") "key" "replicaCount" "optional" true }}
+{{- $env := list (dict "name" "POD_NAME" "value" (print $full "-0"))
+      (dict "name" "FLOTILLA__CLUSTER__ADVERTISE" "value" (include "flotilla.advertise" .))
+      (dict "name" "PREVIOUS_REPLICA_COUNT" "valueFrom" (dict "configMapKeyRef" $size)) }}
+{{- $mounts := list (dict "name" "config" "path" "/etc/flotilla/config" "source" (dict "configMap" (dict "name" $name))) }}
+{{- /* Optional, so that the hook starts and names a missing file. */}}
+{{- range include "flotilla.secretMounts" . | fromJsonArray }}
+{{- $mounts = append $mounts (set . "optional" true) }}
+{{- end }}
+{{- $container := dict "args" $args "env" (concat $env $extra.env) "envFrom" $extra.envFrom }}
+{{- /* The hook of an abandoned upgrade must not work beside the next one. */}}
+{{- $job := dict "task" "upgrade" "stopsAtOnce" true "container" $container "mounts" $mounts }}
+{{- /* An account that comes with this upgrade does not exist yet. */}}
+{{- if or (not .Values.serviceAccount.create) (lookup "v1" "ServiceAccount" .Release.Namespace $account) }}
+{{- $_ := set $job "account" $account }}
+{{- end }}
+{{- $pod := include "flotilla.jobPod" (list . $job) }}
+{{- $jobName := include "flotilla.hookName" (list . $name (print $pod (include "flotilla.configData" .))) }}
 ---
 # Checks the new image and configuration, and moves the data off the pods that the upgrade removes.
 apiVersion: batch/v1
 kind: Job
-{{ include "flotilla.hookMetadata" (list . (dict "helm.sh/hook-output-log-policy" "hook-failed")) }}
+{{ include "flotilla.hookMetadata" (list . $jobName $events 0) }}
 spec:
   backoffLimit: 0
   activeDeadlineSeconds: 3600
   ttlSecondsAfterFinished: 86400
   template:
-    metadata:
-      labels:
-        {{- include "flotilla.hookLabels" . | nindent 8 }}
-        {{- with merge (dict) .Values.podLabels .Values.commonLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-    spec:
-      restartPolicy: Never
-      # The hook of an abandoned upgrade must not work beside the next one.
-      terminationGracePeriodSeconds: 1
-      {{- /* An account that comes with this upgrade does not exist yet. */}}
-      {{- if or (not .Values.serviceAccount.create) (lookup "v1" "ServiceAccount" .Release.Namespace $account) }}
-      serviceAccountName: {{ $account }}
-      {{- end }}
-      {{- include "flotilla.jobPodSettings" . | nindent 6 }}
-      containers:
-        - name: flotilla
-          image: {{ include "flotilla.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args:
-            - prepare-upgrade
-            - --config=/etc/flotilla/config/flotilla.toml
-            - --stateful-set={{ $full }}
-            - --service={{ include "flotilla.domain" . }}
-            - --pods={{ int .Values.replicaCount }}
-            {{- range include "flotilla.pendingFolders" . | fromJsonArray }}
-            - {{ print "--pending=" . | quote }}
-            {{- end }}
-          env:
-            # The configuration is checked as that of the first pod.
-            - name: POD_NAME
-              value: {{ $full }}-0
-            - name: FLOTILLA__CLUSTER__ADVERTISE
-              value: {{ include "flotilla.advertise" . }}
-            {{- with $extra.env }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-          {{- with $extra.envFrom }}
-          envFrom:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-          {{- include "flotilla.testLimits" . | nindent 10 }}
-          volumeMounts:
-            - name: config
-              mountPath: /etc/flotilla/config
-              readOnly: true
-            {{- range $secrets }}
-            - name: {{ .name }}
-              mountPath: {{ .path }}
-              readOnly: true
-            {{- end }}
-      volumes:
-        - name: config
-          configMap:
-            name: {{ $full }}-upgrade
-        {{- /* Optional, so that the hook starts and names a missing file. */}}
-        {{- range $secrets }}
-        - name: {{ .name }}
-          secret:
-            secretName: {{ toYaml .secret }}
-            defaultMode: 0440
-            optional: true
-        {{- end }}
+    {{- $pod | nindent 4 }}
 {{- end }}

@@ -103,26 +103,6 @@ metadata:
     helm.sh/chart: flotilla-0.4.0
 automountServiceAccountToken: false
 ---
-# Source: flotilla/templates/cluster-tls.yaml
-apiVersion: v1
-kind: Secret
-metadata:
-  name: flotilla-cluster-tls
-  namespace: mqtt
-  labels:
-    app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.4.0"
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
-  annotations:
-    helm.sh/resource-policy: keep
-type: kubernetes.io/tls
-data:
-  ca.crt: MADE
-  tls.crt: MADE
-  tls.key: MADE
----
 # Source: flotilla/templates/configmap.yaml
 apiVersion: v1
 kind: ConfigMap
@@ -167,6 +147,22 @@ data:
     name = "ws"
     protocol = "ws"
 ---
+# Source: flotilla/templates/configmap.yaml
+# The hook of the next upgrade reads the size here, since a stopped cluster cannot report it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: flotilla-size
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.4.0
+data:
+  replicaCount: "3"
+---
 # Source: flotilla/templates/services.yaml
 # DNS names for connections between nodes. Also published for pods that are not ready, since a node
 # needs the others to become ready.
@@ -192,6 +188,7 @@ spec:
     - name: peers
       port: 7883
       targetPort: peers
+      appProtocol: tcp
 ---
 # Source: flotilla/templates/services.yaml
 # Health checks, metrics, API and dashboard.
@@ -216,6 +213,7 @@ spec:
     - name: admin
       port: 9100
       targetPort: admin
+      appProtocol: http
 ---
 # Source: flotilla/templates/services.yaml
 apiVersion: v1
@@ -239,6 +237,7 @@ spec:
     - name: mqtt
       port: 1883
       targetPort: mqtt
+      appProtocol: tcp
 ---
 # Source: flotilla/templates/services.yaml
 apiVersion: v1
@@ -262,6 +261,7 @@ spec:
     - name: ws
       port: 8083
       targetPort: ws
+      appProtocol: kubernetes.io/ws
 ---
 # Source: flotilla/templates/statefulset.yaml
 apiVersion: apps/v1
@@ -305,9 +305,9 @@ spec:
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 58
       # Kubernetes would set variables for other services, which could be mistaken for settings.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 58
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -445,6 +445,33 @@ spec:
           requests:
             storage: 10Gi
 ---
+# Source: flotilla/templates/secret-hook.yaml
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: flotilla-secret
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.4.0
+    app.kubernetes.io/component: hook
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: "1"
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: flotilla-secret
+      app.kubernetes.io/instance: flotilla
+  policyTypes: [Ingress, Egress]
+  # No selector matches the API server, and its address and port vary.
+  egress: [{}]
+---
 # Source: flotilla/templates/upgrade-hook.yaml
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -457,9 +484,11 @@ metadata:
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
+    app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: "-1"
 spec:
   podSelector:
@@ -487,6 +516,26 @@ spec:
         - port: 5353
           protocol: TCP
 ---
+# Source: flotilla/templates/secret-hook.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: flotilla-secret
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.4.0
+    app.kubernetes.io/component: hook
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: "1"
+automountServiceAccountToken: false
+---
 # Source: flotilla/templates/upgrade-hook.yaml
 # The configuration that the hook checks. No node reads this copy.
 apiVersion: v1
@@ -500,9 +549,11 @@ metadata:
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
+    app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: "-1"
 data:
   flotilla.toml: |
@@ -533,24 +584,92 @@ data:
     name = "ws"
     protocol = "ws"
 ---
+# Source: flotilla/templates/secret-hook.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: flotilla-secret
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.4.0
+    app.kubernetes.io/component: hook
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: "1"
+rules:
+  # Kubernetes cannot restrict `create` to a name.
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
+  - {apiGroups: [""], resources: [secrets], verbs: [patch], resourceNames: [flotilla-cluster-tls]}
+---
+# Source: flotilla/templates/secret-hook.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: flotilla-secret
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.4.0
+    app.kubernetes.io/component: hook
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: "2"
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flotilla-secret}
+subjects:
+  - {kind: ServiceAccount, name: flotilla-secret, namespace: "mqtt"}
+---
 # Source: flotilla/templates/tests/cluster.yaml
 # A single container that is kept until the next test: older versions of `helm test --logs` only
 # show one container, and read its log after the test.
 apiVersion: v1
 kind: Pod
 metadata:
-  name: flotilla-test
-  namespace: mqtt
-  labels:
-    app.kubernetes.io/name: flotilla-test
-    app.kubernetes.io/instance: flotilla
   annotations:
+    config.alpha.linkerd.io/proxy-enable-native-sidecar: "true"
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
+    sidecar.istio.io/nativeSidecar: "true"
+  labels:
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/name: flotilla-test
+  name: flotilla-test-b612800b
+  namespace: mqtt
 spec:
-  restartPolicy: Never
   automountServiceAccountToken: false
+  containers:
+  - args:
+    - smoke-test
+    - --admin=flotilla-admin:9100
+    - --mqtt=flotilla-mqtt:1883
+    - --topic=flotilla-smoke-test
+    image: flotilla:0.4.0
+    imagePullPolicy: IfNotPresent
+    name: test
+    resources:
+      limits:
+        memory: 256Mi
+      requests:
+        cpu: 50m
+        memory: 64Mi
+    securityContext:
+      allowPrivilegeEscalation: false
+      capabilities:
+        drop:
+        - ALL
+      readOnlyRootFilesystem: true
   enableServiceLinks: false
+  restartPolicy: Never
   securityContext:
     fsGroup: 65532
     fsGroupChangePolicy: OnRootMismatch
@@ -559,34 +678,14 @@ spec:
     runAsUser: 65532
     seccompProfile:
       type: RuntimeDefault
-  containers:
-    - name: smoke-test
-      image: flotilla:0.4.0
-      imagePullPolicy: IfNotPresent
-      args:
-        - smoke-test
-        - --admin=flotilla-admin:9100
-        - --mqtt=flotilla-mqtt:1883
-        - "--topic=flotilla-smoke-test"
-      resources:
-        requests:
-          cpu: 50m
-          memory: 64Mi
-        limits:
-          memory: 256Mi
-      securityContext:
-        allowPrivilegeEscalation: false
-        capabilities:
-          drop:
-          - ALL
-        readOnlyRootFilesystem: true
+  serviceAccountName: flotilla
 ---
-# Source: flotilla/templates/upgrade-hook.yaml
-# Checks the new image and configuration, and moves the data off the pods that the upgrade removes.
+# Source: flotilla/templates/secret-hook.yaml
+# Creates the certificates between nodes, unless they exist.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: flotilla-upgrade
+  name: flotilla-secret-b46208bb
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
@@ -594,24 +693,29 @@ metadata:
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
+    app.kubernetes.io/component: hook
   annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: "3"
 spec:
-  backoffLimit: 0
+  backoffLimit: 2
   activeDeadlineSeconds: 3600
-  ttlSecondsAfterFinished: 86400
+  ttlSecondsAfterFinished: 600
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: flotilla-upgrade
+        app.kubernetes.io/name: flotilla-secret
         app.kubernetes.io/instance: flotilla
+      annotations:
+        config.alpha.linkerd.io/proxy-enable-native-sidecar: "true"
+        sidecar.istio.io/nativeSidecar: "true"
     spec:
       restartPolicy: Never
-      # The hook of an abandoned upgrade must not work beside the next one.
-      terminationGracePeriodSeconds: 1
-      automountServiceAccountToken: false
+      serviceAccountName: flotilla-secret
+      automountServiceAccountToken: true
+      # Kubernetes would set variables for other services, which could be mistaken for settings.
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532
@@ -622,29 +726,109 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       containers:
-        - name: flotilla
+        - name: secret
           image: flotilla:0.4.0
           imagePullPolicy: IfNotPresent
           args:
-            - prepare-upgrade
-            - --config=/etc/flotilla/config/flotilla.toml
-            - --stateful-set=flotilla
-            - --service=flotilla-headless.mqtt.svc.cluster.local
-            - --pods=3
-            - "--pending=/var/lib/flotilla"
-            - "--pending=/etc/flotilla/cluster-tls"
-          env:
-            # The configuration is checked as that of the first pod.
-            - name: POD_NAME
-              value: flotilla-0
-            - name: FLOTILLA__CLUSTER__ADVERTISE
-              value: $(POD_NAME).flotilla-headless.mqtt.svc.cluster.local:7883
+          - create-secret
+          - --name=flotilla-cluster-tls
+          - --domain=flotilla-headless.mqtt.svc.cluster.local
+          - --days=3650
+          - --label=app.kubernetes.io/managed-by=Helm
+          - --label=flotilla/created-by=hook
+          - --annotation=argocd.argoproj.io/compare-options=IgnoreExtraneous
+          - --annotation=argocd.argoproj.io/sync-options=Prune=false
+          - --annotation=helm.sh/resource-policy=keep
+          - --annotation=kustomize.toolkit.fluxcd.io/prune=disabled
+          - --annotation=meta.helm.sh/release-name=flotilla
+          - --annotation=meta.helm.sh/release-namespace=mqtt
           resources:
+            limits:
+              memory: 256Mi
             requests:
               cpu: 50m
               memory: 64Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+---
+# Source: flotilla/templates/upgrade-hook.yaml
+# Checks the new image and configuration, and moves the data off the pods that the upgrade removes.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: flotilla-upgrade-554a38c2
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.4.0
+    app.kubernetes.io/component: hook
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: "0"
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 3600
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: flotilla-upgrade
+        app.kubernetes.io/instance: flotilla
+      annotations:
+        config.alpha.linkerd.io/proxy-enable-native-sidecar: "true"
+        sidecar.istio.io/nativeSidecar: "true"
+    spec:
+      restartPolicy: Never
+      terminationGracePeriodSeconds: 1
+      automountServiceAccountToken: false
+      # Kubernetes would set variables for other services, which could be mistaken for settings.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: upgrade
+          image: flotilla:0.4.0
+          imagePullPolicy: IfNotPresent
+          args:
+          - prepare-upgrade
+          - --config=/etc/flotilla/config/flotilla.toml
+          - --stateful-set=flotilla
+          - --service=flotilla-headless.mqtt.svc.cluster.local
+          - --pods=3
+          - --pending=/var/lib/flotilla
+          - --pending=/etc/flotilla/cluster-tls
+          env:
+          - name: POD_NAME
+            value: flotilla-0
+          - name: FLOTILLA__CLUSTER__ADVERTISE
+            value: $(POD_NAME).flotilla-headless.mqtt.svc.cluster.local:7883
+          - name: PREVIOUS_REPLICA_COUNT
+            valueFrom:
+              configMapKeyRef:
+                key: replicaCount
+                name: flotilla-size
+                optional: true
+          resources:
             limits:
               memory: 256Mi
+            requests:
+              cpu: 50m
+              memory: 64Mi
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -654,10 +838,8 @@ spec:
           volumeMounts:
             - name: config
               mountPath: /etc/flotilla/config
-              readOnly: true
             - name: cluster-tls
               mountPath: /etc/flotilla/cluster-tls
-              readOnly: true
       volumes:
         - name: config
           configMap:

@@ -4,13 +4,17 @@ use anyhow::{Context, Result, ensure};
 use deploy::{object, render, run_with, tool};
 use harness::{Broker, BrokerOptions, ctl, program};
 
+use crate::gitops::job_object;
+
 const ENABLED: &str = "backup.enabled=true,admin.tokens.existingSecret=operators";
 
 /// Runs the command of a job against a broker, with this directory as its volume.
 fn run_job(job: &str, broker: &Broker, volume: &str) -> Result<()> {
-    let arguments = job.lines().find_map(|line| line.trim().strip_prefix("args: "));
-    let arguments: Vec<String> =
-        serde_json::from_str(&arguments.context("args")?.replace("/backup", volume))?;
+    let (_, list) = job.split_once("args:\n").context("args")?;
+    let arguments = list
+        .lines()
+        .map_while(|line| line.trim().strip_prefix("- "))
+        .map(|argument| argument.replace("/backup", volume));
     let admin = broker.admin_addr().to_string();
     let said = run_with(
         &program()?,
@@ -36,12 +40,13 @@ fn the_restore_job_brings_back_what_the_cron_job_has_saved() -> Result<()> {
     let volume = volume.path().to_str().context("a path in UTF-8")?;
     ctl(old.admin_addr(), "publish lamp on --retain", "")?;
     run_job(object(&rendered, "CronJob", "flotilla-backup")?, &old, volume)?;
-    run_job(
-        rendered.split_once("\nkind: Job\n").context("no Job")?.1,
-        &new,
-        volume,
-    )?;
+    let restore = job_object(&rendered, "Job", "restore")?;
+    run_job(restore, &new, volume)?;
     ensure!(ctl(new.admin_addr(), "retained show lamp", "")? == "on\n");
+    // A rollback creates the job again.
+    ctl(new.admin_addr(), "publish lamp off --retain", "")?;
+    run_job(restore, &new, volume)?;
+    ensure!(ctl(new.admin_addr(), "retained show lamp", "")? == "off\n");
     Ok(())
 }
 
@@ -62,7 +67,7 @@ fn a_restore_keeps_clients_out_and_pauses_backups_without_restarting_pods() -> R
             "{mark}"
         );
     }
-    ensure!(restoring.contains("\"/backup/old.jsonl\"") && usual.contains("--keep=2"));
+    ensure!(restoring.contains("- /backup/old.jsonl\n") && usual.contains("--keep=2"));
     for (kind, name) in [("Service", "flotilla-admin"), ("StatefulSet", "flotilla")] {
         ensure!(
             object(&usual, kind, name)? == object(&restoring, kind, name)?,

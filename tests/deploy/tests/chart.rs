@@ -14,7 +14,11 @@ use crate::mounted::write_files_of;
 const DEFAULT_GOLDEN: &str = "tests/deploy/golden/default.yaml";
 
 /// Findings of checkov that are accepted, and the reason.
-const NOT_DONE: [(&str, &str); 6] = [
+const NOT_DONE: [(&str, &str); 7] = [
+    (
+        "CKV_K8S_38",
+        "no token: the hook that creates the secret needs one",
+    ),
     (
         "CKV_K8S_11",
         "a CPU limit: a node that is throttled misses its heartbeats",
@@ -52,7 +56,7 @@ fn helm_lint_accepts_the_chart() -> Result<()> {
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
 fn the_chart_renders_the_expected_objects() -> Result<()> {
     let helm = tool("helm");
-    let render = |case: &str| render_case(&helm, case).map(|rendered| without_secrets(&rendered));
+    let render = |case: &str| render_case(&helm, case).map(|rendered| without_empty_lines(&rendered));
     expect_golden(DEFAULT_GOLDEN, &render("default")?)?;
     // Alert rules and dashboard are compared with their own files in another test.
     for case in cases()?
@@ -91,18 +95,12 @@ fn changes_from_default(case: &str, rendered: &str) -> Result<String> {
     Ok(said.out)
 }
 
-/// Replaces certificates, which are new in each rendering. Drops empty lines, which depend on the
-/// version of Helm.
-fn without_secrets(rendered: &str) -> String {
-    let mut text = String::new();
-    for line in rendered.lines().filter(|line| !line.is_empty()) {
-        match line.split_once(": ") {
-            Some((key @ ("  ca.crt" | "  tls.crt" | "  tls.key"), _)) => text += &format!("{key}: MADE"),
-            _ => text += line,
-        }
-        text.push('\n');
-    }
-    text
+/// Drops empty lines, which depend on the version of Helm.
+fn without_empty_lines(rendered: &str) -> String {
+    rendered
+        .split_inclusive('\n')
+        .filter(|line| *line != "\n")
+        .collect()
 }
 
 #[test]

@@ -3,6 +3,8 @@
 use anyhow::{Result, ensure};
 use deploy::{mounted_config_map, object, render, tool};
 
+use crate::gitops::job_object;
+
 fn with(values: &str) -> Result<String> {
     render(&tool("helm"), &["--set", values])
 }
@@ -11,7 +13,7 @@ fn with(values: &str) -> Result<String> {
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
 fn the_hook_runs_before_upgrades_and_rollbacks_and_may_reach_the_nodes() -> Result<()> {
     let rendered = with("replicaCount=4,admin.tokens.existingSecret=tokens")?;
-    let job = object(&rendered, "Job", "flotilla-upgrade")?;
+    let job = job_object(&rendered, "Job", "upgrade")?;
     ensure!(
         job.contains("pre-upgrade,pre-rollback") && job.contains("--pods=4"),
         "{job}"

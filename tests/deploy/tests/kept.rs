@@ -28,9 +28,9 @@ fn an_upgrade_keeps_the_certificates_of_the_first_install() -> Result<()> {
 
 #[test]
 #[cfg_attr(any(missing = "helm", missing = "openssl"), ignore = "needs helm and openssl")]
-fn a_first_install_creates_an_authority_and_a_certificate_for_every_node() -> Result<()> {
+fn an_image_without_the_hook_gets_an_authority_and_a_certificate_for_every_node() -> Result<()> {
     let (helm, openssl) = (tool("helm"), tool("openssl"));
-    let rendered = render(&helm, &["--set", "replicaCount=3"])?;
+    let rendered = render(&helm, &["--set", "image.tag=0.3.0"])?;
     let secret = object(&rendered, "Secret", "flotilla-cluster-tls")?;
     let files = tempfile::tempdir()?;
     for key in ["ca.crt", "tls.crt", "tls.key"] {
@@ -74,5 +74,19 @@ fn a_first_install_creates_an_authority_and_a_certificate_for_every_node() -> Re
         !secret.contains("ca.key"),
         "the secret contains the key of the authority"
     );
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn the_secret_of_the_hook_never_enters_a_release() -> Result<()> {
+    let api = KubernetesApi::start(vec![json!({
+        "apiVersion": "v1", "kind": "Secret", "data": {"tls.key": "S0VQVC1LRVk="},
+        "metadata": {"name": "flotilla-cluster-tls", "labels": {"flotilla/created-by": "hook"}},
+    })])?;
+    for image in ["image.tag=next", "image.tag=0.3.0"] {
+        let rendered = api.upgrade(&tool("helm"), &["--set", image])?;
+        ensure!(!rendered.contains("kind: Secret") && !rendered.contains("create-secret"));
+    }
     Ok(())
 }

@@ -4,6 +4,7 @@ mod around;
 mod backup;
 mod changes;
 mod chart;
+mod gitops;
 mod hook;
 mod image;
 mod integrations;

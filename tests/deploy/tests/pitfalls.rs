@@ -3,6 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use deploy::{broker_config, object, read, render, render_case, root, run, tool};
 
+use crate::gitops::job_object;
+
 const IMAGE: &str = concat!("image: flotilla:", env!("CARGO_PKG_VERSION"));
 
 /// Renders the chart with these values.
@@ -16,7 +18,7 @@ fn nodes(rendered: &str) -> Result<&str> {
 
 /// The pod that `helm test` runs.
 fn test(rendered: &str) -> Result<&str> {
-    object(rendered, "Pod", "flotilla-test")
+    job_object(rendered, "Pod", "test")
 }
 
 fn needs(text: &str, lines: &[&str]) -> Result<()> {
@@ -322,10 +324,18 @@ fn the_chart_depends_on_no_other_chart_or_image() -> Result<()> {
 
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
-fn the_chart_needs_no_api_rights_no_password_and_no_pod_token() -> Result<()> {
+fn only_the_hook_for_the_secret_has_api_rights_and_no_pod_has_a_password() -> Result<()> {
     let helm = tool("helm");
     for case in ["default", "outside", "extras"] {
         let rendered = render_case(&helm, case)?;
+        let (hook, others): (Vec<&str>, Vec<&str>) = rendered
+            .split("\n---\n")
+            .partition(|object| object.contains("templates/secret-hook.yaml"));
+        lacks(
+            &hook.concat(),
+            &["ClusterRole", "name: flotilla,", "serviceAccountName: flotilla\n"],
+        )?;
+        let rendered = others.concat();
         lacks(
             &rendered,
             &[

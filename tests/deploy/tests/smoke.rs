@@ -6,8 +6,10 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use deploy::{object, render, run_with, tool};
+use deploy::{render, run_with, tool};
 use harness::{Broker, BrokerOptions, passwd, program};
+
+use crate::gitops::job_object;
 
 const TOKEN: &str = "write-0123456789abcdef0123456789a";
 
@@ -20,7 +22,7 @@ fn the_test_of_the_chart_is_one_container_whose_log_stays() -> Result<()> {
         &helm,
         &["--set", "test.user.existingSecret=tester,test.topic=a/b"],
     )?;
-    let pod = object(&rendered, "Pod", "flotilla-test")?;
+    let pod = job_object(&rendered, "Pod", "test")?;
     ensure!(
         pod.matches("image: ").count() == 1,
         "helm shows the log of one container:\n{pod}"
@@ -29,7 +31,7 @@ fn the_test_of_the_chart_is_one_container_whose_log_stays() -> Result<()> {
         "- smoke-test\n",
         "- --admin=flotilla-admin:9100\n",
         "- --mqtt=flotilla-mqtt:1883\n",
-        "- \"--topic=a/b\"\n",
+        "- --topic=a/b\n",
         "- --user-dir=/etc/flotilla/test-user\n",
         "secretName: tester\n",
         "helm.sh/hook-delete-policy: before-hook-creation\n",

@@ -4,86 +4,24 @@
 {{- $plain = printf "%s-%s:%d" (include "flotilla.fullname" $) .name (int (default .port .service.port)) -}}
 {{- end -}}
 {{- end -}}
-{{- $user := dig "user" "existingSecret" "" .Values.test -}}
-{{- $tokens := .Values.admin.tokens.existingSecret -}}
-{{- $tls := dig "tls" "existingSecret" "" .Values.admin -}}
+{{- $full := include "flotilla.fullname" . -}}
+{{- $admin := include "flotilla.adminAccess" . | fromJson -}}
+{{- $mounts := $admin.mounts -}}
+{{- $args := list "smoke-test" (printf "--admin=%s-admin:%d" $full (int .Values.admin.port)) -}}
+{{- if and $plain .Values.test.messages -}}
+{{- $args = concat $args (list (print "--mqtt=" $plain) (print "--topic=" (dig "topic" "flotilla-smoke-test" .Values.test))) -}}
+{{- with dig "user" "existingSecret" "" .Values.test -}}
+{{- $args = append $args "--user-dir=/etc/flotilla/test-user" -}}
+{{- $mounts = append $mounts (dict "name" "test-user" "path" "/etc/flotilla/test-user" "secret" .) -}}
+{{- end -}}
+{{- end -}}
+{{- $job := dict "task" "test" "account" (include "flotilla.serviceAccountName" .) "container" (dict "args" $args "env" $admin.env) "mounts" $mounts -}}
+{{- $pod := include "flotilla.jobPod" (list . $job) | fromYaml -}}
+{{- $name := include "flotilla.hookName" (list . (print $full "-test") (toJson $pod)) -}}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" -}}
+{{- $_ := merge $pod.metadata (dict "name" $name "namespace" .Release.Namespace "annotations" $hook) -}}
 # A single container that is kept until the next test: older versions of `helm test --logs` only
 # show one container, and read its log after the test.
 apiVersion: v1
 kind: Pod
-metadata:
-  name: {{ include "flotilla.fullname" . }}-test
-  namespace: {{ .Release.Namespace }}
-  labels:
-    app.kubernetes.io/name: {{ include "flotilla.name" . }}-test
-    app.kubernetes.io/instance: {{ .Release.Name }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation
-spec:
-  restartPolicy: Never
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with .Values.image.pullSecrets }}
-  imagePullSecrets:
-    {{- range . }}
-    - name: {{ . }}
-    {{- end }}
-  {{- end }}
-  securityContext:
-    {{- include "flotilla.podSecurityContext" . | nindent 4 }}
-  containers:
-    - name: smoke-test
-      image: {{ include "flotilla.image" . }}
-      imagePullPolicy: {{ .Values.image.pullPolicy }}
-      args:
-        - smoke-test
-        - --admin={{ include "flotilla.fullname" . }}-admin:{{ int .Values.admin.port }}
-        {{- if and $plain .Values.test.messages }}
-        - --mqtt={{ $plain }}
-        - {{ printf "--topic=%s" (dig "topic" "flotilla-smoke-test" .Values.test) | quote }}
-        {{- if $user }}
-        - --user-dir=/etc/flotilla/test-user
-        {{- end }}
-        {{- end }}
-      {{- if or $tokens $tls }}
-      env:
-        {{- with include "flotilla.adminTlsEnv" . }}
-        {{- . | nindent 8 }}
-        {{- end }}
-        {{- if $tokens }}
-        # Requests from other pods need an API token. Without one, the test skips the members.
-        - name: FLOTILLA_TOKEN_FILE
-          value: {{ printf "/etc/flotilla/admin-tokens/%s" .Values.admin.tokens.writeKey }}
-        {{- end }}
-      {{- end }}
-      {{- if or $tokens $user $tls }}
-      volumeMounts:
-        {{- if $tls }}
-        - name: admin-tls
-          mountPath: /etc/flotilla/admin-tls
-          readOnly: true
-        {{- end }}
-        {{- if $tokens }}
-        - name: admin-tokens
-          mountPath: /etc/flotilla/admin-tokens
-          readOnly: true
-        {{- end }}
-        {{- if $user }}
-        - name: test-user
-          mountPath: /etc/flotilla/test-user
-          readOnly: true
-        {{- end }}
-      {{- end }}
-      {{- include "flotilla.testLimits" . | nindent 6 }}
-  {{- if or $tokens $user $tls }}
-  volumes:
-    {{- range $volume, $secret := dict "admin-tls" $tls "admin-tokens" $tokens "test-user" $user }}
-    {{- if $secret }}
-    - name: {{ $volume }}
-      secret:
-        secretName: {{ $secret }}
-        defaultMode: 0440
-    {{- end }}
-    {{- end }}
-  {{- end }}
+{{ toYaml $pod }}
