@@ -16,6 +16,8 @@ pub(crate) use machine::remove_control_groups;
 /// The address of the machine, the API server and DNS, on the bridge of the pods.
 const ADDRESS: &str = "10.24.0.1";
 const SERVICES: &str = "10.96.0.0/16";
+/// The address of the API server for pods.
+const API_SERVICE: &str = "10.96.0.1";
 const PROGRAMS: &str =
     "coredns etcd kube-apiserver kube-controller-manager kube-proxy kube-scheduler kubectl kubelet";
 /// Volumes for one test. None is used twice.
@@ -36,6 +38,9 @@ pub fn start(sandbox: &Sandbox) -> Result<()> {
     create_volumes(sandbox)?;
     sandbox.wait_for("kubectl wait --for=condition=Ready node/machine")?;
     sandbox.wait_for("kubectl get serviceaccount default")?;
+    sandbox.wait_for(&format!(
+        "kubectl --server https://{API_SERVICE} --request-timeout 2s get --raw /readyz"
+    ))?;
     Ok(())
 }
 

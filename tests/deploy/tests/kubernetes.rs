@@ -3,6 +3,7 @@
 
 mod backups;
 mod features;
+mod gitops;
 mod load;
 mod machines;
 mod maintenance;

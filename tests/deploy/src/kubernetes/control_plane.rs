@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::json;
 
-use super::{ADDRESS, SERVICES};
+use super::{ADDRESS, API_SERVICE, SERVICES};
 use crate::sandbox::Sandbox;
 
 pub(super) fn start(sandbox: &Sandbox) -> Result<()> {
@@ -13,6 +13,7 @@ pub(super) fn start(sandbox: &Sandbox) -> Result<()> {
     let api_server = format!(
         "--etcd-servers http://127.0.0.1:2379 --advertise-address {ADDRESS} --token-auth-file api.tokens \
          --tls-cert-file api.crt --tls-private-key-file api.key --service-account-issuer test \
+         --authorization-mode RBAC \
          --service-account-key-file api.crt --service-account-signing-key-file api.key \
          --service-cluster-ip-range {SERVICES} --kubelet-preferred-address-types InternalIP"
     );
@@ -22,7 +23,7 @@ pub(super) fn start(sandbox: &Sandbox) -> Result<()> {
     sandbox.serve("kube-scheduler", single)?;
     sandbox.serve(
         "kube-controller-manager",
-        &format!("{single} --node-monitor-grace-period 15m"),
+        &format!("{single} --node-monitor-grace-period 15m --root-ca-file api.crt"),
     )?;
     // Many clusters cache answers for 30 seconds, also those for missing names.
     let zone = "kubernetes cluster.local {\n kubeconfig kubeconfig test\n ttl 30\n}";
@@ -33,11 +34,11 @@ pub(super) fn start(sandbox: &Sandbox) -> Result<()> {
     sandbox.serve("coredns", "")
 }
 
-/// One certificate and one token serve all components.
+/// One certificate and one token serve all components. Pods have only the rights of their service account.
 fn write_credentials(sandbox: &Sandbox) -> Result<()> {
     sandbox.query(&format!(
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout api.key -out api.crt -subj /CN=kubernetes \
-         -addext subjectAltName=IP:{ADDRESS}"
+         -addext subjectAltName=IP:{ADDRESS},IP:{API_SERVICE},DNS:kubernetes.default.svc"
     ))?;
     let token = sandbox.query("openssl rand -hex 16")?;
     sandbox.write("api.tokens", format!("{token},admin,1,system:masters\n"))?;

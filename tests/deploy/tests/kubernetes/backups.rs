@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::load::{Load, expect_queued, queue_messages};
-use super::release::{CTL, blocks, with_release};
+use super::release::{CTL, Release, UPGRADE, blocks, with_release};
 
 #[test]
 #[cfg_attr(
@@ -17,8 +17,14 @@ fn a_backup_under_load_restores_a_deleted_release() -> Result<()> {
         release.shell("kubectl create namespace mqtt && openssl rand -hex 32 > write-token")?;
         release.shell("kubectl -n mqtt create secret generic operators --from-file=write=write-token")?;
         release.set_example("Backup")?;
-        release.install()?;
+        // The claim for backups binds only when a pod uses it.
+        release.shell(&format!("{UPGRADE} --install --wait"))?;
+        release.wait_for_members(3)?;
         queue_messages(release.sandbox, release.mqtt_address()?)?;
+        release.shell(&format!(
+            "flotilla pub -h {} -t obsolete -m on -r -q 1",
+            release.mqtt_address()?
+        ))?;
         let load = Load::start(release.mqtt_address()?)?;
         release.shell(&blocks::<2>("Backup", "sh")?.join("\n"))?;
         load.judge()?;
@@ -45,11 +51,33 @@ fn a_backup_under_load_restores_a_deleted_release() -> Result<()> {
         );
         release.upgrade("")?;
         expect_queued(release.sandbox, release.mqtt_address()?)?;
+        expect_restore_only_on_request(release, &restore)?;
 
         release.shell(&format!("{CTL} clients disconnect absent --end-session"))?;
         release.shell(&restore_own_file)?;
         expect_queued(release.sandbox, release.mqtt_address()?)
     })
+}
+
+/// Rolls back to revision 1, which has restored. Deleted data returns only with another `restoreId`.
+fn expect_restore_only_on_request(release: &Release<'_>, restore: &str) -> Result<()> {
+    let list = format!("{CTL} retained list");
+    release.shell(&format!("{CTL} retained delete obsolete"))?;
+    release.shell("helm rollback flotilla 1 -n mqtt")?;
+    release.wait_for_jobs()?;
+    let log = release.shell("kubectl -n mqtt logs -l app.kubernetes.io/name=flotilla-backup")?;
+    ensure!(log.contains("has run before"), "{log}");
+    ensure!(
+        !release.shell(&list)?.contains("obsolete"),
+        "the rollback has restored again"
+    );
+
+    release.shell(&restore.replace("=latest", "=latest,backup.restoreId=again"))?;
+    ensure!(
+        release.shell(&list)?.contains("obsolete"),
+        "the restore was not repeated"
+    );
+    release.upgrade("")
 }
 
 #[test]
@@ -67,6 +95,31 @@ fn one_volume_recovers_the_cluster() -> Result<()> {
         release.shell(&recover)?;
         release.shell(&start)?;
         release.wait_for_members(3)?;
+        expect_queued(release.sandbox, release.mqtt_address()?)?;
+        Load::start(release.mqtt_address()?)?.judge()
+    })
+}
+
+#[test]
+#[cfg_attr(
+    any(missing = "helm", missing = "kubernetes", missing = "container-runtime"),
+    ignore = "needs root, helm, kubernetes and containerd"
+)]
+fn a_stopped_cluster_keeps_its_size_and_recovers_from_several_claims() -> Result<()> {
+    with_release(|release| {
+        release.set("replicaCount: 5")?;
+        release.install()?;
+        queue_messages(release.sandbox, release.mqtt_address()?)?;
+        release.follow("Stop all nodes")?;
+        release.expect_refusal(
+            &format!("{UPGRADE} --set replicaCount=3"),
+            "start it with its 5 pods first",
+        )?;
+
+        let [preview, merge] = blocks("Several claims on Kubernetes", "sh")?;
+        release.shell(&preview)?;
+        release.shell(&merge)?;
+        release.wait_for_members(5)?;
         expect_queued(release.sandbox, release.mqtt_address()?)?;
         Load::start(release.mqtt_address()?)?.judge()
     })

@@ -68,6 +68,7 @@ fn require_tls_and_users(release: &Release<'_>) -> Result<()> {
     release.set_example("Test an installation")?;
     release.set("test: {topic: devices/tester/smoke-test}")?;
     release.follow("Test an installation")?;
+    release.follow("AWS Network Load Balancer")?;
     release.shell("echo PASSWORD | flotilla passwd users tester")?;
     release.shell(&upgrade)?;
     release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;

@@ -12,6 +12,8 @@ use serde_json::Value;
 
 pub(super) const PAGES: [&str; 2] = ["docs/operation/kubernetes.md", "docs/operation/backup.md"];
 pub(super) const UPGRADE: &str = "helm upgrade flotilla helm/flotilla -n mqtt --values my.yaml";
+pub(super) const TEMPLATE: &str =
+    "helm template flotilla helm/flotilla -n mqtt --values my.yaml --skip-tests";
 pub(super) const CTL: &str = "kubectl -n mqtt exec flotilla-0 -- flotilla ctl";
 const IMAGE: &str = concat!("registry.test/flotilla:", env!("CARGO_PKG_VERSION"));
 const SHARDS: u64 = 4;
@@ -42,12 +44,7 @@ pub(super) fn blocks<const N: usize>(section: &str, language: &str) -> Result<[S
     for page in PAGES {
         for block in code_blocks(page)? {
             if block.section == section && block.language == language {
-                found.push(
-                    block
-                        .text
-                        .replace("REGISTRY", "registry.test")
-                        .replace("IMAGE", IMAGE),
-                );
+                found.push(block.text.replace("REGISTRY", "registry.test"));
             }
         }
     }
@@ -124,9 +121,9 @@ impl Release<'_> {
         self.follow("Upgrades and rollbacks").map(drop)
     }
 
-    /// Expects that a command of Helm fails with this text, and changes nothing that pods depend on.
+    /// Expects that a command fails with this text, and changes nothing that pods depend on.
     pub(super) fn expect_refusal(&self, command: &str, reason: &str) -> Result<()> {
-        let state = "kubectl -n mqtt get statefulset flotilla -o jsonpath={.spec}
+        let state = "kubectl -n mqtt get statefulset flotilla --ignore-not-found -o jsonpath={.spec}
                      kubectl -n mqtt get configmap --field-selector metadata.name!=flotilla-upgrade -o yaml";
         let before = self.sandbox.query(state)?;
         let Err(error) = self.shell(command) else {
@@ -165,6 +162,22 @@ impl Release<'_> {
             ensure!(self.pod_ids()?.len() == count, "a surplus pod is left");
             Ok(())
         })
+    }
+
+    /// Waits until all Jobs have ended, and fails if one of them has failed.
+    pub(super) fn wait_for_jobs(&self) -> Result<()> {
+        let wait = "kubectl -n mqtt wait job --all";
+        self.shell(&format!(
+            "{wait} --for=jsonpath={{.status.conditions[0].status}}=True --timeout=5m"
+        ))?;
+        self.shell(&format!("{wait} --for=condition=complete --timeout=1m"))
+            .map(drop)
+    }
+
+    /// The id and the data of the secret for TLS between the nodes.
+    pub(super) fn cluster_secret(&self) -> Result<String> {
+        self.sandbox
+            .query("kubectl -n mqtt get secret flotilla-cluster-tls -o jsonpath={.metadata.uid}{.data}")
     }
 
     pub(super) fn pod_ids(&self) -> Result<BTreeSet<String>> {

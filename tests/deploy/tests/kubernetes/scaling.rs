@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::load::Load;
-use super::release::{CTL, Release, UPGRADE, with_release};
+use super::release::{CTL, Release, TEMPLATE, UPGRADE, with_release};
 
 #[test]
 #[cfg_attr(
@@ -12,12 +12,18 @@ use super::release::{CTL, Release, UPGRADE, with_release};
 )]
 fn upgrades_and_rollbacks_scale_in_both_directions() -> Result<()> {
     with_release(|release| {
+        // The policy has to admit every change that the hook has prepared.
+        release.set("scaleGuard: {enabled: true}")?;
         release.install()?;
         let load = Load::start(release.mqtt_address()?)?;
         let first_pods = release.pod_ids()?;
         release.shell(&format!("{UPGRADE} --set replicaCount=5"))?;
         release.wait_for_members(5)?;
         release.expect_refusal(&format!("{UPGRADE} --set replicaCount=2"), "3 copies")?;
+        release.expect_refusal(
+            "kubectl -n mqtt scale statefulset/flotilla --replicas=3",
+            "scaleGuard",
+        )?;
         // This upgrade forgets the number.
         release.shell(UPGRADE)?;
         release.wait_for_members(3)?;
@@ -75,12 +81,9 @@ fn a_scale_down_that_cannot_begin_or_is_abandoned_does_no_harm() -> Result<()> {
 
 /// Applies the hook as Argo CD does: rendered without access to Kubernetes.
 fn run_only_the_hook(release: &Release<'_>, pods: usize) -> Result<()> {
-    let render = UPGRADE.replace("upgrade", "template");
     let hook = "--show-only templates/upgrade-hook.yaml";
     release.shell(&format!(
-        "{render} --set replicaCount={pods} {hook} | kubectl create -f -"
+        "{TEMPLATE} --set replicaCount={pods} {hook} | kubectl create -f -"
     ))?;
-    release
-        .shell("kubectl -n mqtt wait --for=condition=complete job/flotilla-upgrade --timeout=5m")
-        .map(drop)
+    release.wait_for_jobs()
 }

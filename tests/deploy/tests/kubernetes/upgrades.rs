@@ -52,8 +52,9 @@ fn every_pod_can_start_after_a_refused_or_partial_upgrade() -> Result<()> {
         release.shell(&format!(
             "{UPGRADE} --set listeners.mqtts.enabled=false,updatePartition=0"
         ))?;
-        let maps =
-            release.shell("kubectl -n mqtt get configmap -l app.kubernetes.io/name=flotilla -o name")?;
+        let maps = release.shell(
+            "kubectl -n mqtt get configmap -l app.kubernetes.io/name=flotilla -o name | grep -v size",
+        )?;
         ensure!(maps.lines().count() == 1, "unused ConfigMaps are left: {maps}");
         release.upgrade(OWN_SECRETS)?;
         load.judge()
@@ -67,6 +68,7 @@ fn the_last_release_is_upgraded_and_its_claims_are_used_again() -> Result<()> {
         release.set("replicaCount: 4")?;
         install_last_release(release)?;
         release.wait_for_members(4)?;
+        let secret = release.cluster_secret()?;
         let load = Load::start(release.mqtt_address()?)?;
         // The new hook needs the answers of the old nodes for this refusal.
         release.expect_refusal(&format!("{UPGRADE} --set replicaCount=2"), "3 copies")?;
@@ -82,9 +84,17 @@ fn the_last_release_is_upgraded_and_its_claims_are_used_again() -> Result<()> {
         // Two pods still run the old version, so the protocol cannot have been raised.
         release.shell("helm rollback flotilla 3 -n mqtt")?;
         release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;
+        ensure!(
+            release.cluster_secret()? == secret,
+            "an upgrade or the rollback has changed the nodes' secret"
+        );
         release.upgrade("updatePartition: 0")?;
         release.upgrade("replicaCount: 4")?;
         release.wait_for_members(4)?;
+        ensure!(
+            release.cluster_secret()? == secret,
+            "an upgrade has changed the nodes' secret"
+        );
         load.judge()
     })
 }
