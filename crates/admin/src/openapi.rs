@@ -61,7 +61,8 @@ pub(crate) fn complete(mut generated: OpenApi) -> String {
         "description": DESCRIPTION,
         "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
     });
-    document["servers"] = json!([{"url": "/", "description": "The admin listener of any node."}]);
+    // Relative to the document, since a proxy may serve the API below a path.
+    document["servers"] = json!([{"url": "../..", "description": "The admin listener of any node."}]);
     document["security"] = json!([{"token": []}]);
     let components = &mut document["components"];
     components["securitySchemes"] =

@@ -87,5 +87,6 @@ async fn access(Extension(granted): Extension<Granted>) -> Json<Caller> {
 
 /// Response for unknown paths of the API.
 pub(crate) async fn unknown() -> Response {
-    refusal(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json")
+    let advice = "see /api/v1/openapi.json. A slash in a name is written %2F, which a proxy must not decode";
+    refusal(StatusCode::NOT_FOUND, &format!("{}: {advice}", api::UNKNOWN_PATH))
 }

@@ -230,6 +230,19 @@ async fn the_api_is_unavailable_until_the_node_has_started() {
 }
 
 #[tokio::test]
+async fn responses_allow_for_a_proxy_with_a_path() {
+    let node = Node::starting().await;
+    for (path, expected) in [
+        ("/api/v1/openapi.json", r#""url": "../..""#),
+        ("/api/v1/clients/a/b", "a proxy must not decode"),
+        ("/", "add a slash"),
+    ] {
+        let (_, text) = node.get(path).await;
+        assert!(text.contains(expected), "{path}: {text}");
+    }
+}
+
+#[tokio::test]
 async fn a_web_page_may_not_change_anything() {
     let node = Node::starting().await;
     let page = "Origin: http://example.com\r\n";

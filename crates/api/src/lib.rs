@@ -62,3 +62,6 @@ pub use streams::*;
 pub use timers::*;
 pub use topics::*;
 pub use trace::*;
+
+/// Start of the text of a 404 response for which no route exists, as opposed to a missing object.
+pub const UNKNOWN_PATH: &str = "unknown path";

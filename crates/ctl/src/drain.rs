@@ -1,4 +1,4 @@
-//! `flotilla ctl drain` and `flotilla ctl rebalance`, with their progress.
+//! `flotilla ctl drain`, `undrain` and `rebalance`, with their progress.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use terminal::{cell, table};
 
 use super::http::query_string;
 use super::progress::Progress;
-use super::{Ctl, exit_code, typed};
+use super::{Ctl, exit_code, one_node, typed};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A rebalancing counts as finished after this time without progress.
@@ -17,23 +17,37 @@ const NO_PROGRESS_LIMIT: Duration = Duration::from_secs(10);
 
 /// Starts a drain. With `wait`, watches it for this time at the most.
 pub(super) fn run(ctl: &Ctl<'_>, rate: Option<u32>, wait: Option<Duration>) -> anyhow::Result<ExitCode> {
+    let node = one_node::identify(ctl)?;
     ctl.ask(
         "POST",
         &format!("/api/v1/node/drain?{}", query_string(&RateQuery { rate })),
     )?;
-    match wait {
-        Some(within) => watch_drain(ctl, within),
-        None if ctl.is_json() => ctl.done(),
-        None => {
-            let node = ctl.get::<NodeView>("/api/v1/node");
-            if node.is_ok_and(|node| node.membership == LeaveState::Left) {
-                eprintln!("the node has left the cluster for good: stop it");
-            } else {
-                eprintln!("the drain has started: `flotilla ctl node` shows its progress");
-            }
-            ctl.done()
+    if !ctl.is_json() {
+        let name = &node.name;
+        if node.membership == LeaveState::Left {
+            eprintln!("{name} has left the cluster for good: stop it");
+        } else {
+            eprintln!("the drain has started on {name}: `flotilla ctl node` shows its progress");
         }
     }
+    match wait {
+        Some(within) => watch_drain(ctl, &node, within),
+        None => ctl.done(),
+    }
+}
+
+/// Ends a drain.
+pub(super) fn undo(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    let node = one_node::identify(ctl)?;
+    ctl.ask("POST", "/api/v1/node/undrain")?;
+    if !ctl.is_json() {
+        if node.drain.is_some() {
+            eprintln!("the drain has ended on {}", node.name);
+        } else {
+            eprintln!("{} was not drained", node.name);
+        }
+    }
+    ctl.done()
 }
 
 /// Starts a rebalancing, and prints the connections of each node and how many it will disconnect.
@@ -90,17 +104,19 @@ fn connections_to_move(shares: &[ShareView], nodes: &[NodeNumbers]) -> u64 {
 }
 
 /// Prints a line after each change. With JSON output, prints only the final state.
-fn watch_drain(ctl: &Ctl<'_>, within: Duration) -> anyhow::Result<ExitCode> {
+fn watch_drain(ctl: &Ctl<'_>, target: &NodeView, within: Duration) -> anyhow::Result<ExitCode> {
     let deadline = Instant::now() + within;
     let mut shown = None;
     loop {
         let node: Value = ctl.get("/api/v1/node")?;
-        let drain = typed::<NodeView>(&node)?.drain;
+        let view: NodeView = typed(&node)?;
+        one_node::check_same(target, &view)?;
+        let drain = view.drain;
         let is_drained = drain.as_ref().is_some_and(|drain| drain.phase == "drained");
         let is_over = is_drained || drain.is_none() || Instant::now() >= deadline;
         if ctl.is_json() && is_over {
             ctl.write_json(&node)?;
-        } else if !ctl.is_json() && drain != shown {
+        } else if !ctl.is_json() && (drain != shown || drain.is_none()) {
             ctl.write(&line(drain.as_ref()))?;
         }
         if is_over {

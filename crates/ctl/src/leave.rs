@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::{Leave, LeaveState};
 
-use super::{Ctl, exit_code, parse};
+use super::{Ctl, exit_code, one_node, parse};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PATH: &str = "/api/v1/cluster/leave";
@@ -26,6 +26,7 @@ pub(super) fn run(
     beside_down: bool,
     limits: &WatchLimits,
 ) -> anyhow::Result<ExitCode> {
+    one_node::identify(ctl)?;
     let begun = Instant::now();
     let mut moved = begun;
     let mut before: Option<Leave> = None;

@@ -26,6 +26,7 @@ mod list;
 mod login_time;
 mod migration;
 mod node;
+mod one_node;
 mod overview;
 mod progress;
 mod publish;
@@ -85,7 +86,7 @@ impl Refused {
     pub fn exit_code(&self) -> ExitCode {
         match self.status {
             401 | 403 => ExitCode::from(EXIT_NOT_PERMITTED),
-            404 => ExitCode::from(EXIT_NOT_FOUND),
+            404 if !self.reason.starts_with(api::UNKNOWN_PATH) => ExitCode::from(EXIT_NOT_FOUND),
             _ => ExitCode::FAILURE,
         }
     }
@@ -105,7 +106,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             drain::rebalance(&ctl, *rate, Progress::new(progress.progress))
         }
         CtlAbout::ClearAuthCache => ctl.change("DELETE", "/api/v1/auth/cache"),
-        CtlAbout::Undrain => ctl.change("POST", "/api/v1/node/undrain"),
+        CtlAbout::Undrain => drain::undo(&ctl),
         CtlAbout::Clients(noun) => clients::run(&ctl, noun),
         CtlAbout::Sessions(noun) => sessions::run(&ctl, noun),
         CtlAbout::Backup(flags) => backup::back_up(&ctl, flags),
@@ -340,5 +341,20 @@ fn success_body(answer: http::Answer) -> anyhow::Result<String> {
             reason: answer.body.trim().to_owned(),
         }
         .into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_path_does_not_mean_that_the_object_is_missing() {
+        let code = |reason: &str| {
+            let reason = reason.to_owned();
+            Refused { status: 404, reason }.exit_code()
+        };
+        assert_eq!(code("no such client"), ExitCode::from(EXIT_NOT_FOUND));
+        assert_eq!(code("unknown path: see /api/v1/openapi.json"), ExitCode::FAILURE);
     }
 }

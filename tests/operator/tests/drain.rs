@@ -145,7 +145,11 @@ async fn ctl_waits_for_a_drain_and_shows_its_progress() -> Result<()> {
     );
     client.expect_disconnect(ReasonCode::ServerShuttingDown).await?;
     assert!(printed(&broker.ctl(&["node"])?).contains("drained, 0 connections left"));
-    assert!(broker.ctl(&["undrain"])?.status.success());
+    for expected in ["the drain has ended on", "was not drained"] {
+        let output = broker.ctl(&["undrain"])?;
+        let notice = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && notice.contains(expected), "{output:?}");
+    }
     in_state(&api, "ready").await.map(drop)
 }
 

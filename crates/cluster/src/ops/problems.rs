@@ -75,7 +75,7 @@ impl Status {
         }
         domains.retain(|(_, name), _| !name.is_empty());
         let mut warnings = Vec::new();
-        for ((kind, name), nodes) in domains {
+        for (&(kind, name), nodes) in &domains {
             let is_lost = |node: &NodeId| nodes.contains(node);
             let shards = self.shards_stopped_by(is_lost);
             let stopped = if loses_majority(&self.meta_voters, is_lost) {
@@ -85,12 +85,24 @@ impl Status {
             } else {
                 continue;
             };
+            let count = domains.keys().filter(|(other, _)| *other == kind).count();
+            let remedy = self.remedy_for_spread(kind, count);
             warnings.push(format!(
-                "losing {kind} {name} would leave {stopped} without a majority: use at least three \
-                 {kind}s, and three copies of each shard"
+                "losing {kind} {name} would leave {stopped} without a majority: {remedy}"
             ));
         }
         warnings
+    }
+
+    /// The next step for a cluster that has `count` machines or zones, and depends on one of them.
+    fn remedy_for_spread(&self, kind: &str, count: usize) -> String {
+        if count < 3 {
+            format!("use at least three {kind}s, and three copies of each shard")
+        } else if self.shards.iter().all(|shard| shard.placed.len() < 3) {
+            "use three copies of each shard".to_owned()
+        } else {
+            format!("copies may still be moving. If this lasts, run equally many nodes per {kind}")
+        }
     }
 }
 
@@ -136,7 +148,7 @@ mod tests {
         let members: Vec<MemberStatus> = (1..).zip(machines.chars()).map(member).collect();
         let shard = ShardStatus {
             shard: 0,
-            placed: Vec::new(),
+            placed: voters.iter().copied().map(NodeId).collect(),
             leader: None,
             voters: voters.iter().copied().map(NodeId).collect(),
             is_changing: false,
@@ -155,6 +167,18 @@ mod tests {
         assert!(cluster("xyz", &[1, 2, 9]).problems().is_empty());
         let problem = cluster("xyz", &[1, 8, 9]).problems().concat();
         assert!(problem.starts_with("1 of 1 shards have no majority"), "{problem}");
+    }
+
+    #[test]
+    fn a_warning_asks_for_machines_or_copies_only_if_they_are_missing() {
+        for (machines, voters, remedy) in [
+            ("xxy", &[1, 2, 3][..], ": use at least three machines"),
+            ("xyz", &[1][..], ": use three copies"),
+            ("xxyyz", &[1, 2, 3][..], ": copies may still be moving"),
+        ] {
+            let warning = cluster(machines, voters).warnings().concat();
+            assert!(warning.contains(remedy), "{warning}");
+        }
     }
 
     #[test]
