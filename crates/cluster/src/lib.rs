@@ -47,7 +47,7 @@ pub use health::symptom_name;
 pub use membership::{Hold, is_surplus_pod};
 pub use node::Cluster;
 pub use ops::{
-    Census, ChosenCopy, ClusterRefusals, LeaveState, LeaveTerms, MemberRefusal, MemberStatus, Ops,
+    Census, ChosenCopy, ClusterRefusals, DiskAge, LeaveState, LeaveTerms, MemberRefusal, MemberStatus, Ops,
     RecoverError, Recovery, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus,
     ShardUnavailable, Status, SurvivingDisk,
 };

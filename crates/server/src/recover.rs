@@ -2,16 +2,25 @@
 //! cluster from the surviving disks. Without `--others-are-gone`, it only shows what it would do.
 
 use std::fs::File;
-use std::io::{BufReader, IsTerminal, stdin, stdout};
+use std::io::{BufReader, IsTerminal, Write, stdin, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use cluster::{RecoverError, Recovery, SurvivingDisk};
+use cluster::{DiskAge, RecoverError, Recovery, SurvivingDisk};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::arguments::RecoverArguments;
 use crate::config;
-use terminal::EXIT_PROBLEM_FOUND;
+use terminal::{EXIT_PROBLEM_FOUND, plain_lines};
+
+/// Like `println`, but a closed output does not interrupt the recovery. The exit code tells the result.
+macro_rules! report {
+    ($($format:tt)+) => {{
+        let _ = writeln!(stdout(), "{}", plain_lines(&format!($($format)+)));
+    }};
+}
 
 pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
     let loaded = config::load(&arguments.flags)?;
@@ -42,6 +51,7 @@ pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
 
 fn preview_several(path: &Path, sources: &[PathBuf]) -> anyhow::Result<Recovery> {
     let mut recovery = Recovery::begin(path)?;
+    let mut origins = Vec::new();
     for source in sources {
         let name = || source.display().to_string();
         let added = if source == Path::new("-") {
@@ -52,6 +62,10 @@ fn preview_several(path: &Path, sources: &[PathBuf]) -> anyhow::Result<Recovery>
             recovery.add_exports(&mut BufReader::new(File::open(source).with_context(name)?))
         };
         added.with_context(name)?;
+        origins.resize(recovery.disks().len(), name());
+    }
+    for (index, (disk, origin)) in recovery.disks().iter().zip(origins).enumerate() {
+        report!("disk {} ({origin}): {}", index + 1, describe(disk));
     }
     for copy in recovery.plan()? {
         let group = match copy.shard {
@@ -67,18 +81,35 @@ fn preview_several(path: &Path, sources: &[PathBuf]) -> anyhow::Result<Recovery>
         } else {
             "the last changes may be lost"
         };
-        println!(
-            "{group}: from {}, {} of {} copies left: {loss}",
-            copy.node, copy.survivors, copy.voters
+        report!(
+            "{group}: from {} (disk {}), {} of {} copies left: {loss}",
+            copy.node,
+            copy.disk,
+            copy.survivors,
+            copy.voters
         );
     }
-    println!("Disks from snapshots also lack all changes since those were taken.");
+    report!("Check the times: an older copy is recognized only if a newer disk is among these.");
     Ok(recovery)
+}
+
+fn describe(disk: &DiskAge) -> String {
+    let written = disk
+        .written_ms
+        .and_then(|ms| OffsetDateTime::from_unix_timestamp((ms / 1000) as i64).ok())
+        .and_then(|time| time.format(&Rfc3339).ok());
+    let written = written.as_deref().unwrap_or("an unknown time");
+    let remark = if disk.is_older_copy {
+        ": an older copy, not counted among the copies left"
+    } else {
+        ""
+    };
+    format!("{}, last written at {written}{remark}", disk.node)
 }
 
 fn preview_one(path: &Path) -> anyhow::Result<SurvivingDisk> {
     let disk = SurvivingDisk::open(path).with_context(|| path.display().to_string())?;
-    println!(
+    report!(
         "members of cluster {}, as stored on this disk:",
         disk.cluster_id()
     );
@@ -88,7 +119,7 @@ fn preview_one(path: &Path) -> anyhow::Result<SurvivingDisk> {
         } else {
             "will be removed; it can never rejoin with its old data"
         };
-        println!("  {} ({}): {fate}", member.name, member.node_id());
+        report!("  {} ({}): {fate}", member.name, member.node_id());
     }
     Ok(disk)
 }
@@ -98,7 +129,7 @@ fn recover_if_confirmed(
     recover: impl FnOnce() -> Result<String, RecoverError>,
 ) -> anyhow::Result<ExitCode> {
     if !arguments.others_are_gone {
-        println!(
+        report!(
             "Nothing was changed. Messages and sessions that only the other nodes have stored \
              would be lost. Make sure that no other node is running or can start again with its \
              old data. Then run the command with --others-are-gone"
@@ -106,7 +137,7 @@ fn recover_if_confirmed(
         return Ok(ExitCode::from(EXIT_PROBLEM_FOUND));
     }
     let cluster_id = recover()?;
-    println!(
+    report!(
         "done: this node now forms the cluster {cluster_id}. Start it first, then the other nodes \
          with empty data directories: they join and receive a copy of the data"
     );

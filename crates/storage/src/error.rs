@@ -42,6 +42,9 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
+    /// The destination of an export does not accept it.
+    #[error("writing the export: {0}. The data directory is unchanged: export it to another place")]
+    Export(io::Error),
     /// A recovery would overwrite a node's data.
     #[error("{path} has the data of a node: recover into an empty data directory")]
     NotEmpty {
@@ -134,6 +137,17 @@ impl StorageError {
             | Self::State(sled::Error::Corruption { .. }) => true,
             Self::Log(Log::Io(error)) | Self::State(sled::Error::Io(error)) => is_unreadable(error),
             _ => false,
+        }
+    }
+
+    /// Describes damaged data without its directory, and without the advice for a running node.
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            Self::DataDamaged { what, detail, .. } | Self::Damaged { what, detail } => {
+                Some(format!("{what} is damaged: {detail}"))
+            }
+            Self::Identity { detail, .. } => Some(format!("the file IDENTITY is damaged: {detail}")),
+            _ => self.is_damage().then(|| self.to_string()),
         }
     }
 

@@ -95,7 +95,10 @@ fn export(cluster: &Cluster, node: usize) -> Result<Vec<u8>> {
 
 fn expect_refusal(output: &Output, reason: &str) -> Result<()> {
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1) && said.contains(reason), "{said}");
+    ensure!(
+        output.status.code() == Some(1) && said.matches(reason).count() == 1,
+        "{said}"
+    );
     Ok(())
 }
 
@@ -176,7 +179,9 @@ async fn three_disks_of_five_have_all_acknowledged_messages() -> Result<()> {
     let preview = recover(&cluster, 4, &arguments[..4])?;
     let said = String::from_utf8_lossy(&preview.stdout);
     ensure!(
-        preview.status.code() == Some(3) && said.contains("of 3 copies left"),
+        preview.status.code() == Some(3)
+            && said.contains("of 3 copies left")
+            && !said.contains("not counted"),
         "{preview:?}"
     );
     let done = recover(&cluster, 4, &arguments)?;
@@ -228,9 +233,48 @@ async fn wills_and_qos_2_arrive_after_a_recovery_from_older_copies() -> Result<(
     cluster.wipe(1)?;
     let done = recover(&cluster, 1, &["--from", &file, "--others-are-gone"])?;
     ensure!(done.status.success(), "{done:?}");
+    let said = String::from_utf8_lossy(&done.stdout);
+    ensure!(said.matches("last written at 2").count() == 5, "{said}");
 
     block_in_place(|| cluster.restart(1))?;
     expect_delivered(&cluster, 1, &send_through_outboxes(&cluster, 1, "after").await?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preview_names_the_chosen_disk_and_a_damaged_one() -> Result<()> {
+    let mut cluster = single()?;
+    let older = copy_disk(&mut cluster)?;
+    block_in_place(|| cluster.stop(0))?;
+    let newer = cluster.files().join("newer");
+    std::fs::rename(cluster.data_dir(0), &newer)?;
+    std::fs::create_dir(cluster.data_dir(0))?;
+    let disks = [&newer, &older].map(|disk| disk.display().to_string());
+    let arguments = ["--from", &disks[0], &disks[1]];
+    let said = String::from_utf8(recover(&cluster, 0, &arguments)?.stdout)?;
+    ensure!(said.contains(&format!("disk 2 ({})", disks[1])), "{said}");
+    ensure!(said.contains("(disk 1), 1 of 1 copies left: complete"), "{said}");
+
+    std::fs::write(older.join("IDENTITY"), "damaged")?;
+    let refused = recover(&cluster, 0, &arguments)?;
+    expect_refusal(&refused, "disk 2: the file IDENTITY is damaged")?;
+    expect_refusal(&refused, "leave it out")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_finishes_although_nobody_reads_its_output() -> Result<()> {
+    let mut cluster = single()?;
+    block_in_place(|| cluster.stop(0))?;
+    let identity = cluster.data_dir(0).join("IDENTITY");
+    let before = std::fs::read(&identity)?;
+    let (reader, writer) = std::io::pipe()?;
+    drop(reader);
+    let mut command = harness::flotilla(cluster.admin_addr(0))?;
+    command.args(["recover", "--others-are-gone", "--data-dir"]);
+    command.arg(cluster.data_dir(0)).stdout(writer);
+    let done = block_in_place(|| command.output())?;
+    ensure!(done.status.success(), "{done:?}");
+    ensure!(std::fs::read(&identity)? != before, "the cluster has its old id");
+    Ok(())
 }
 
 const META_GROUP: GroupId = 0;

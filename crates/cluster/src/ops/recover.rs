@@ -5,12 +5,13 @@
 //! The meta group's log also gets a command that retires the other members and gives the cluster a
 //! new id. A disk of the old cluster can therefore never join the new one.
 
+mod age;
 mod merge;
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::iter::repeat_n;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
 use cluster_proto::change_stream::Change;
@@ -33,6 +34,7 @@ use crate::base::STATE_CACHE_BYTES;
 use crate::membership::random_cluster_id;
 use crate::meta::{read_applied, restore};
 use crate::raft::{META_GROUP, group_of};
+pub use age::DiskAge;
 pub use merge::{ChosenCopy, Recovery};
 
 /// The most new entries in one write.
@@ -55,12 +57,52 @@ pub enum RecoverError {
     /// An export cannot be read or stored.
     #[error("copying the export: {0}")]
     Import(std::io::Error),
+    /// The only disk has damaged data.
+    #[error("{0}. Keep this disk, and recover from other disks or restore a backup")]
+    Damaged(String),
+    /// One of several disks has damaged data. They are numbered from 1.
+    #[error("disk {0}: {1}. Export or copy that disk again, or leave it out of --from")]
+    DamagedSource(usize, String),
+    /// The disk of the new data directory is full.
+    #[error("no space is left for {0}: free space on that disk, and repeat the command")]
+    NoSpace(PathBuf),
     /// Reading or writing the files failed.
     #[error("{0}")]
-    Storage(#[from] StorageError),
+    Storage(StorageError),
     /// Writing the log failed.
     #[error("writing the log: {0}")]
-    Log(#[from] std::io::Error),
+    Log(std::io::Error),
+}
+
+impl RecoverError {
+    /// Attributes damage to one of several disks.
+    fn on_disk(self, number: usize) -> Self {
+        match self {
+            Self::Damaged(damage) => Self::DamagedSource(number, damage),
+            other => other,
+        }
+    }
+}
+
+/// Replaces advice that is meant for a running node.
+impl From<StorageError> for RecoverError {
+    fn from(error: StorageError) -> Self {
+        if let Some(damage) = error.damage() {
+            return Self::Damaged(damage);
+        }
+        match error {
+            StorageError::NoSpace { path } => Self::NoSpace(path),
+            other => Self::Storage(other),
+        }
+    }
+}
+
+impl From<std::io::Error> for RecoverError {
+    fn from(error: std::io::Error) -> Self {
+        error
+            .downcast::<StorageError>()
+            .map_or_else(Self::Log, Self::from)
+    }
 }
 
 /// The disk of a node that is not running.

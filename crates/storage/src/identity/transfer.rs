@@ -20,21 +20,29 @@ const SMALL_FILES: [&str; 2] = ["IDENTITY", "CLOCK"];
 const FIRST_LINE: &str = "flotilla data directory 1";
 const LAST_LINE: &str = "end";
 const LINE_BYTES_MAX: u64 = 1024;
+const COPY_BYTES: usize = 64 << 10;
 
 /// Writes a stopped node's data directory to a stream, and changes nothing in it.
 pub fn export(path: &Path, output: &mut dyn Write) -> Result<(), StorageError> {
     let (_lock, names) = lock_and_list(path)?;
-    let mut write = || {
-        writeln!(output, "{FIRST_LINE}")?;
-        for name in &names {
-            let mut file = File::open(path.join(name))?;
-            writeln!(output, "{} {}", file.metadata()?.len(), name.display())?;
-            io::copy(&mut file, output)?;
+    writeln!(output, "{FIRST_LINE}").map_err(StorageError::Export)?;
+    let mut buffer = vec![0; COPY_BYTES];
+    for name in &names {
+        let source = path.join(name);
+        let mut file = File::open(&source).map_err(failed(&source))?;
+        let length = file.metadata().map_err(failed(&source))?.len();
+        writeln!(output, "{length} {}", name.display()).map_err(StorageError::Export)?;
+        // `io::copy` does not tell which side has failed.
+        loop {
+            let count = file.read(&mut buffer).map_err(failed(&source))?;
+            if count == 0 {
+                break;
+            }
+            output.write_all(&buffer[..count]).map_err(StorageError::Export)?;
         }
-        writeln!(output, "{LAST_LINE}")?;
-        output.flush()
-    };
-    write().map_err(failed(path))
+    }
+    writeln!(output, "{LAST_LINE}").map_err(StorageError::Export)?;
+    output.flush().map_err(StorageError::Export)
 }
 
 /// Keeps the directory's node from starting, and lists the relative paths of its data.
@@ -209,6 +217,8 @@ mod tests {
         let mut target = RecoveryDir::open(target.path()).unwrap();
         for length in (0..bytes.len()).rev().step_by(7) {
             assert!(target.import(&mut &bytes[..length]).is_err(), "{length}");
+            let full = export(source.path(), &mut vec![0_u8; length].as_mut_slice());
+            assert!(matches!(full, Err(StorageError::Export(_))), "{length}");
         }
         let outside = format!("{FIRST_LINE}\n0 ../file\n{LAST_LINE}\n");
         assert!(target.import(&mut outside.as_bytes()).is_err());

@@ -7,7 +7,7 @@ use std::path::Path;
 use cluster_proto::ShardId;
 use storage::{Files, GroupId, Identity, LogOptions, RecoveryDir};
 
-use super::{RecoverError, SurvivingDisk, written};
+use super::{DiskAge, RecoverError, SurvivingDisk, written};
 use crate::raft::{META_GROUP, group_of};
 use crate::time::{ClockRecord, record};
 
@@ -21,6 +21,8 @@ const SKIPPED_INCARNATIONS: u64 = 1 << 20;
 pub struct Recovery {
     /// Declared first, so that they are closed before `target` removes their files.
     disks: Vec<SurvivingDisk>,
+    /// The age of each of `disks`.
+    ages: Vec<DiskAge>,
     target: RecoveryDir,
 }
 
@@ -30,7 +32,9 @@ pub struct ChosenCopy {
     pub shard: Option<u16>,
     /// The name of the node whose disk has the copy.
     pub node: String,
-    /// The number of the group's voters whose disks have survived.
+    /// The number of that disk, from 1 in the order of adding.
+    pub disk: usize,
+    /// The number of the group's voters whose disks have survived. Older copies do not count.
     pub survivors: usize,
     /// The number of the group's voters.
     pub voters: usize,
@@ -44,6 +48,7 @@ impl Recovery {
     pub fn begin(path: &Path) -> Result<Self, RecoverError> {
         Ok(Self {
             disks: Vec::new(),
+            ages: Vec::new(),
             target: RecoveryDir::open(path)?,
         })
     }
@@ -71,7 +76,17 @@ impl Recovery {
         }
     }
 
+    /// The disks in the order of adding.
+    pub fn disks(&self) -> &[DiskAge] {
+        &self.ages
+    }
+
     fn add(&mut self, copy: &Path) -> Result<(), RecoverError> {
+        let number = self.disks.len() + 1;
+        self.read_disk(copy).map_err(|error| error.on_disk(number))
+    }
+
+    fn read_disk(&mut self, copy: &Path) -> Result<(), RecoverError> {
         let data_dir = storage::DataDir::open(copy)?.into();
         let disk = SurvivingDisk::read(&Files::Real, data_dir, LogOptions::default())?;
         if let Some(first) = self.disks.first()
@@ -82,14 +97,29 @@ impl Recovery {
                 first.cluster_id().into(),
             ));
         }
+        let mut age = DiskAge::read(&disk)?;
+        for other in &mut self.ages {
+            age.compare(other);
+            other.compare(&age);
+        }
+        self.ages.push(age);
         self.disks.push(disk);
         Ok(())
     }
 
     /// The disk that would win the group's election: by the term of its last entry, then by index.
     fn best(&self, group: GroupId) -> Result<&SurvivingDisk, RecoverError> {
-        let rank = |disk: &&SurvivingDisk| disk.last_ids.get(&group).copied().map(super::rank);
-        self.disks.iter().max_by_key(rank).ok_or(RecoverError::NoCluster)
+        Ok(&self.disks[self.best_index(group)?])
+    }
+
+    fn best_index(&self, group: GroupId) -> Result<usize, RecoverError> {
+        let rank = |index: &usize| {
+            let last = self.disks[*index].last_ids.get(&group).copied();
+            (last.map(super::rank), !self.ages[*index].is_older_copy)
+        };
+        (0..self.disks.len())
+            .max_by_key(rank)
+            .ok_or(RecoverError::NoCluster)
     }
 
     /// The copies that `finish` takes.
@@ -111,20 +141,19 @@ impl Recovery {
     }
 
     fn choose(&self, shard: Option<u16>, voters: &[u64]) -> Result<ChosenCopy, RecoverError> {
-        let best = self.best(group(shard))?;
-        let member = best.state.member(best.identity.node_id);
+        let best = self.best_index(group(shard))?;
         let newest = self.best(META_GROUP)?;
         let has_copy = |disk: &SurvivingDisk| shard.is_none_or(|shard| has_shard(disk, shard, newest));
         let survives = |node: u64| {
             self.disks
                 .iter()
-                .any(|disk| disk.identity.node_id == node && has_copy(disk))
+                .zip(&self.ages)
+                .any(|(disk, age)| disk.identity.node_id == node && !age.is_older_copy && has_copy(disk))
         };
         Ok(ChosenCopy {
             shard,
-            node: member
-                .map_or("a former member", |member| member.name.as_str())
-                .to_owned(),
+            node: self.ages[best].node.clone(),
+            disk: best + 1,
             survivors: voters.iter().filter(|node| survives(**node)).count(),
             voters: voters.len(),
         })
@@ -173,7 +202,7 @@ impl Recovery {
         let mut merged = SurvivingDisk::read(&Files::Real, data_dir, LogOptions::default())?;
         for copy in self.plan()? {
             let group = group(copy.shard);
-            copy_group(group, self.best(group)?, &merged)?;
+            copy_group(group, self.best(group)?, &merged).map_err(|error| error.on_disk(copy.disk))?;
             merged.read_last_id(group)?;
         }
         (merged.state, _) = super::read_meta(&merged.log, &merged.kv)?;
