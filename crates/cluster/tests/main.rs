@@ -3,4 +3,5 @@
 mod common;
 mod far;
 mod many;
+mod recovered;
 mod single;

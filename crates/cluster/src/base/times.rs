@@ -114,7 +114,8 @@ pub(crate) const LATE_AFTER: Duration = WATCH_INTERVAL.saturating_mul(2);
 pub(crate) const LATE_RECENTLY: Duration = WATCH_INTERVAL.saturating_add(RENEWAL_GAP);
 /// Time limit for one probe. The peer is late until one is answered.
 pub(crate) const PROBE_TIMEOUT: Duration = LATE_AFTER.saturating_mul(2);
-/// Time that a node waits for calls before it serves alone. A cluster probes its missing members.
+/// Time that a node waits for calls before it founds a cluster or serves alone. A cluster probes
+/// its missing members.
 pub(crate) const CALLER_WAIT: Duration = WATCH_INTERVAL.saturating_mul(4);
 /// A timer that fires this late shows a stall of the process.
 pub(crate) const STALL_MIN: Duration = WATCH_INTERVAL;

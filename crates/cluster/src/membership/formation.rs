@@ -4,8 +4,8 @@
 //! The node with the smallest address founds the cluster. It does so only if every seed has
 //! answered, none has a log, and each has recorded that it belongs to the new cluster. A founder
 //! that loses its disk afterwards finds nodes with a log and joins them, or finds that the cluster
-//! was never founded. A node that would found a cluster alone first waits for calls from one that
-//! misses it (`other_cluster`).
+//! was never founded. Before a founding, the seeds wait for calls from a cluster that misses them
+//! (`other_cluster`).
 //!
 //! A node without a configured number of shards takes that of its seeds. All its parts are built
 //! for one number, so it records the new one and restarts.
@@ -14,12 +14,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_proto::{AdoptRequest, HelloResponse, Introduction, Member, NodeId};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::Membership;
 use super::outdated::runs_outdated;
 use super::voters::founding_voters;
+use crate::base::times::CALLER_WAIT;
 use crate::base::{Config, PeerConfig, StartError, StatusLog, protocol, simulation_env};
 use crate::local::KnowsLeader;
 
@@ -27,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Time for an orchestrator to publish the addresses of nodes that start together. An earlier
 /// look-up gets an incomplete answer, which CoreDNS caches for 30 seconds.
-const DNS_DELAY: Duration = Duration::from_secs(3);
+pub(super) const DNS_DELAY: Duration = Duration::from_secs(3);
 
 /// Result of asking all seeds.
 enum SeedAnswers {
@@ -97,6 +98,7 @@ impl Membership {
 
     /// Looks for a cluster until this node can join one, or has founded one.
     pub(crate) async fn run_formation(&self) {
+        let begun = Instant::now();
         if self.local.peer_config().is_some_and(PeerConfig::has_dns_seed) {
             let stop = &self.local.lifecycle.stop;
             stop.run_until_cancelled(sleep(DNS_DELAY)).await;
@@ -105,6 +107,9 @@ impl Membership {
         while !self.meta.is_founded() && !self.local.lifecycle.is_stopping() {
             let formed = match self.ask_seeds().await {
                 SeedAnswers::Join(answer) => self.join_cluster_of(&answer),
+                SeedAnswers::Found(everybody) if everybody.len() > 1 && begun.elapsed() < CALLER_WAIT => {
+                    Err("an existing cluster may still call this node".to_owned())
+                }
                 SeedAnswers::Found(everybody) => self.found_unless_missed(everybody).await,
                 SeedAnswers::Shards(shards) => self.restart_with(shards),
                 SeedAnswers::Wait(reason) => Err(reason),
@@ -154,40 +159,56 @@ impl Membership {
     }
 
     /// Founds the cluster, unless one that misses this node has called. Several seeds have waited
-    /// for each other already; a single one waits for calls here.
+    /// for calls already; a single one waits here.
     async fn found_unless_missed(&self, everybody: BTreeMap<NodeId, Introduction>) -> Result<(), String> {
         let caller = match everybody.len() {
             1 => self.await_caller().await,
             _ => self.ask_caller().await,
         };
         match caller {
-            Some(answer) => self.join_cluster_of(&answer),
+            Some(answer) => {
+                let other = answer.introduction.as_ref();
+                match other.and_then(|other| self.shards_to_adopt(other)) {
+                    Some(shards) => self.restart_with(shards),
+                    None => self.join_cluster_of(&answer),
+                }
+            }
             None if self.meta.is_founded() => Ok(()),
             None => self.found_with(everybody).await,
         }
+    }
+
+    /// The answers by address: of the seeds, and last of a caller whose cluster misses this node.
+    async fn collect_answers(&self, seeds: &[String]) -> Vec<(String, HelloResponse)> {
+        let asking = seeds
+            .iter()
+            .chain(&self.recorded_peers)
+            .map(async |seed| (seed.clone(), self.send_hello(seed).await.unwrap_or_default()));
+        let mut answers = futures_util::future::join_all(asking).await;
+        if self.recorded_peers.is_empty()
+            && let Some(answer) = self.ask_caller().await
+            && let Some(caller) = &answer.introduction
+        {
+            answers.push((caller.address.clone(), answer));
+        }
+        answers
     }
 
     async fn ask_seeds(&self) -> SeedAnswers {
         let Some(config) = self.local.peer_config() else {
             return SeedAnswers::Wait("no cluster peers are configured".to_owned());
         };
-        let asking = config
-            .seeds
-            .iter()
-            .chain(&self.recorded_peers)
-            .map(async |seed| (seed, self.send_hello(seed).await));
         let me = self.introduction();
         let mut everybody = BTreeMap::from([(me.node_id(), me.clone())]);
         let mut silent = Vec::new();
-        for (seed, answer) in futures_util::future::join_all(asking).await {
-            let answer = answer.unwrap_or_default();
+        for (seed, answer) in self.collect_answers(&config.seeds).await {
             let Some(other) = answer.introduction.clone() else {
-                silent.push(seed.as_str());
+                silent.push(seed);
                 continue;
             };
             self.outdated.note(&other);
             if other.protocol_max < protocol::OLDEST {
-                return SeedAnswers::Wait(runs_outdated(seed, other.protocol_max));
+                return SeedAnswers::Wait(runs_outdated(&seed, other.protocol_max));
             }
             if let Some(shards) = self.shards_to_adopt(&other) {
                 return SeedAnswers::Shards(shards);

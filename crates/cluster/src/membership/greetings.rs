@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_proto::{HelloRequest, HelloResponse, Introduction};
-use futures_util::future::join_all;
-use tokio::time::sleep_until;
+use futures_util::future::{join_all, select_all};
+use tokio::time::{sleep, sleep_until};
 use tracing::warn;
 use transport::PeerError;
 
 use super::Membership;
+use super::formation::DNS_DELAY;
 use crate::base::{StatusLog, simulation_env};
 use crate::time::next_tick;
 
@@ -31,6 +32,48 @@ impl Membership {
                 self.log_hold(&mut said);
                 if !self.local.lease.is_held() {
                     self.greet_some().await;
+                }
+            }
+            sleep_until(next_tick(PAUSE)).await;
+        }
+    }
+
+    /// Greets the seeds while this node is the only member, until one answers from its cluster. After
+    /// a recovery, empty seeds know nothing of this node and would found a second cluster.
+    pub(crate) async fn invite_seeds(&self) {
+        let Some(config) = self.local.peer_config() else {
+            return;
+        };
+        if config.seeds.is_empty() || config.seeds.contains(&config.advertise) {
+            return;
+        }
+        if config.has_dns_seed() {
+            sleep(DNS_DELAY).await;
+        }
+        // Each seed has its own loop, so that a silent one does not delay the others.
+        select_all(config.seeds.iter().map(|seed| Box::pin(self.invite(seed)))).await;
+    }
+
+    async fn invite(&self, seed: &str) {
+        let mut said = StatusLog::default();
+        loop {
+            let is_only_member = self
+                .meta
+                .read(|state| state.members().map(|member| member.node).eq([self.local.id.0]));
+            if is_only_member
+                && let Ok(answer) = self.send_hello(seed).await
+                && let Some(other) = answer.introduction
+                && other.founded
+            {
+                if other.cluster_id == self.local.identity.cluster_id() {
+                    return;
+                }
+                if said.should_log(&other.cluster_id) {
+                    warn!(
+                        seed,
+                        "a seed belongs to another cluster: correct cluster.seeds, or stop all nodes of the \
+                         unwanted cluster and start them with empty data directories"
+                    );
                 }
             }
             sleep_until(next_tick(PAUSE)).await;

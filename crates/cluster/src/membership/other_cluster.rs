@@ -1,6 +1,8 @@
 //! Meetings with a cluster that has a member at this node's address or name. Usually this node was
 //! that member, and has lost its disk. If it has no cluster yet, it joins that one instead of
 //! founding a second. If it has, it serves no clients: a load balancer would mix both clusters.
+//!
+//! A node without a cluster also joins a caller that has it as a seed, such as a recovered node.
 
 use std::time::Duration;
 
@@ -66,11 +68,23 @@ impl Membership {
         members.find(|member| member.address == config.advertise || is_my_name(&member.name))
     }
 
-    /// Asks the latest caller for its members. Returns its answer if one is in this node's place.
+    /// Whether a node of a cluster names this one as a seed. Seeds may be aliases of the advertised
+    /// addresses, so the same list counts, too.
+    fn is_seed_of(&self, answer: &HelloResponse) -> bool {
+        let Some(other) = &answer.introduction else {
+            return false;
+        };
+        let me = self.introduction();
+        let is_named = other.seeds == me.seeds || other.seeds.split(',').any(|seed| seed == me.address);
+        other.founded && !other.seeds.is_empty() && is_named
+    }
+
+    /// Returns the latest caller's answer if its cluster misses this node, as a member or as a seed.
     pub(crate) async fn ask_caller(&self) -> Option<HelloResponse> {
         let address = self.other_cluster.caller.lock().take()?;
         let answer = self.send_hello(&address).await.ok()?;
-        self.member_in_my_place(&answer).is_some().then_some(answer)
+        let is_missed = self.member_in_my_place(&answer).is_some() || self.is_seed_of(&answer);
+        is_missed.then_some(answer)
     }
 
     /// Waits for a call from a cluster that misses this node, and returns its answer.

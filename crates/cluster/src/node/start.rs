@@ -336,7 +336,9 @@ impl Node {
         let is_alone = self.meta.group.is_only_replica().await?;
         if is_alone && self.meta.started_as_only_voter && self.local.links.peers.is_some() {
             // The disk may be a copy from before the cluster grew. Only a peer's call can show that.
-            tokio::time::sleep(times::CALLER_WAIT).await;
+            let until = tokio::time::Instant::now() + times::CALLER_WAIT;
+            _ = tokio::time::timeout_at(until, self.membership.invite_seeds()).await;
+            tokio::time::sleep_until(until).await;
         }
         self.spawn_proposers();
         if is_alone {

@@ -35,6 +35,9 @@ impl Node {
         if self.local.links.peers.is_some() {
             self.membership.refresh_members();
             self.spawn_endless(async |node| node.membership.run_greetings().await);
+            if self.local.is_alone() {
+                self.spawn_endless(async |node| node.membership.invite_seeds().await);
+            }
             self.spawn_endless(async |node| node.leadership.run_hand_over().await);
             self.spawn_endless(async |node| node.health.run_stall_watch().await);
             self.spawn(async |node| node.rejoin().run().await);
