@@ -5,15 +5,17 @@
 {{- mergeOverwrite $defaults (default dict .Values.backup | deepCopy) | toJson -}}
 {{- end -}}
 
-{{/* Template of a pod with the volume of the backups. Argument: a list of context, task and arguments. */}}
+{{/* Template of a pod with the volume of the backups. Argument: a list of context, container name and arguments. */}}
 {{- define "flotilla.backupPod" -}}
-{{- $task := index . 1 -}}
+{{- $name := index . 1 -}}
+{{- $task := ternary "bind" "backup" (eq $name "bind") -}}
 {{- $args := index . 2 -}}
 {{- with index . 0 -}}
 {{- $full := include "flotilla.fullname" . -}}
 {{- $backup := include "flotilla.backup" . | fromJson -}}
 {{- $admin := include "flotilla.adminAccess" . | fromJson -}}
 {{- $usual := dict "requests" (dict "cpu" "100m" "memory" "128Mi") "limits" (dict "memory" "1Gi") -}}
+{{- if eq $task "bind" -}}{{- $usual = dict -}}{{- end -}}
 {{- $resources := $backup.resources | default (include "flotilla.jobResources" (list . $usual) | fromYaml) -}}
 {{- $env := append $admin.env (dict "name" "FLOTILLA_ADMIN" "value" (printf "%s-admin:%d" $full (int .Values.admin.port))) -}}
 {{- /* The root file system is read-only. */}}
@@ -21,6 +23,6 @@
 {{- $claim := dict "persistentVolumeClaim" (dict "claimName" (default (print $full "-backup") $backup.existingClaim)) -}}
 {{- $mounts := append $admin.mounts (dict "name" "backup" "path" "/backup" "source" $claim) -}}
 {{- $container := dict "args" $args "env" $env "resources" $resources -}}
-{{- include "flotilla.jobPod" (list . (dict "task" $task "account" (include "flotilla.serviceAccountName" .) "container" $container "mounts" $mounts)) -}}
+{{- include "flotilla.jobPod" (list . (dict "task" $task "name" $name "account" (include "flotilla.serviceAccountName" .) "container" $container "mounts" $mounts)) -}}
 {{- end -}}
 {{- end -}}

@@ -113,6 +113,13 @@
 {{- if not $listener -}}
 {{- fail (printf "ingress.websocket.listener: %q is not an enabled WebSocket listener with a service; enable it, or name another" $name) -}}
 {{- end -}}
+{{- if eq $listener.proxyProtocol "required" -}}
+{{- fail (printf "listeners.%s.proxyProtocol: an Ingress sends no PROXY header; set it to `off`" $name) -}}
+{{- end -}}
+{{- $ingress := $.Values.ingress -}}
+{{- if and ($ingress.dashboard).enabled $ingress.websocket.host (eq $ingress.dashboard.host $ingress.websocket.host) (has $listener.path (list "" "/")) -}}
+{{- fail (printf "ingress.websocket: has the host and path of the dashboard; set another host, or listeners.%s.path" $name) -}}
+{{- end -}}
 {{- if not (or $listener.allowAnonymous (include "flotilla.knowsUsers" $)) -}}
 {{- fail (printf "ingress.websocket: would admit anonymous clients from outside; set auth.clusterUsers, auth.passwords.existingSecret or listeners.%s.allowAnonymous" $name) -}}
 {{- end -}}

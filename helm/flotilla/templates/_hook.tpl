@@ -19,6 +19,24 @@
 {{- if and (dig "enabled" true (default dict .Values.upgradeHook)) (not (include "flotilla.imageIsBefore03" .)) -}}yes{{- end -}}
 {{- end -}}
 
+{{/* `yes` if a Job creates the nodes' secret. A rendering without look-ups would replace it each time. */}}
+{{- define "flotilla.hasSecretHook" -}}
+{{- if not (or (include "flotilla.isLive" .) (include "flotilla.imageIsBefore04" .)) -}}yes{{- end -}}
+{{- end -}}
+
+{{/* Annotations of the objects that the scale guard checks, as JSON. The confirmation is also set
+     without the guard, which may check a rollback to this revision. */}}
+{{- define "flotilla.sizeAnnotations" -}}
+{{- $annotations := dict -}}
+{{- if (.Values.scaleGuard).enabled -}}
+{{- $_ := set $annotations "flotilla/replicas" (toString .Values.replicaCount) -}}
+{{- end -}}
+{{- if or (.Values.scaleGuard).scaleInTo (and (include "flotilla.hasHook" .) (include "flotilla.isLive" .)) -}}
+{{- $_ := set $annotations "flotilla/scale-in-to" (toString .Values.replicaCount) -}}
+{{- end -}}
+{{- toJson $annotations -}}
+{{- end -}}
+
 {{/* Name of a hook's Job or Pod. Helm replaces the previous one by its name. A plain apply cannot, so
      there the name changes with the content. Argument: a list of context, base name and content. */}}
 {{- define "flotilla.hookName" -}}

@@ -33,7 +33,8 @@ app.kubernetes.io/instance: {{ (first .).Release.Name }}
 {{- end -}}
 
 {{/* Metadata and spec of every pod that is not a node. Argument: a list of context and a dict:
-     task: names the container, and labels the pod
+     task: labels the pod
+     name: the container's name, by default the task
      container: its own fields, such as args and env
      mounts: a list of name, path, and either secret or source (the fields of a volume)
      account, hasToken: its service account, and whether it may use it
@@ -67,7 +68,7 @@ spec:
     {{- toYaml . | nindent 4 }}
   {{- end }}
   containers:
-    - name: {{ $job.task }}
+    - name: {{ default $job.task $job.name }}
       image: {{ include "flotilla.image" . }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       {{- range $key, $value := $job.container }}

@@ -71,7 +71,7 @@ spec:
 {{- if not (include "flotilla.imageIsBefore04" .) }}
 {{- $args = append $args (print "--once=" (list $backup.restore $backup.restoreId | compact | join "/")) }}
 {{- end }}
-{{- $pod := include "flotilla.backupPod" (list . "backup" $args) }}
+{{- $pod := include "flotilla.backupPod" (list . "restore" $args) }}
 ---
 apiVersion: batch/v1
 kind: Job

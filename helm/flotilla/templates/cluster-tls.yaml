@@ -8,7 +8,7 @@
 {{- if $kept -}}
 {{- /* A secret that a release has rendered stays in it, or Helm could not roll back. The hook's never enters one. */ -}}
 {{- if not (dig "metadata" "labels" "flotilla/created-by" "" $kept) -}}{{- $data = $kept.data -}}{{- end -}}
-{{- else if include "flotilla.imageIsBefore04" . -}}
+{{- else if not (include "flotilla.hasSecretHook" .) -}}
 {{- /* The authority's key is not kept: nobody can make further certificates with it. */ -}}
 {{- $days := int .Values.cluster.tls.validityDays -}}
 {{- $ca := genCA (printf "%s nodes" (include "flotilla.fullname" .)) $days -}}

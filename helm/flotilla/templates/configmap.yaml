@@ -31,6 +31,6 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
-  {{- include "flotilla.annotations" (list . dict) }}
+  {{- include "flotilla.annotations" (list . (include "flotilla.sizeAnnotations" . | fromJson)) }}
 data:
   replicaCount: {{ quote .Values.replicaCount }}

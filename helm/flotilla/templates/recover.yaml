@@ -4,6 +4,9 @@
 {{- if and $recover (include "flotilla.isLive" .) -}}
 {{- fail "recover: is not part of a release; use it with `helm template -s templates/recover.yaml` (docs/operation/backup.md)" -}}
 {{- end -}}
+{{- if and $recover (.Values.backup).restore -}}
+{{- fail "backup.restore: would run again over the recovered data, since the cluster gets a new id; remove it from your values" -}}
+{{- end -}}
 {{- if hasKey $recover "into" -}}
 {{- if or (has (toString $recover.into) $ordinals) (ge (int $recover.into) (int .Values.replicaCount)) -}}
 {{- fail "recover.into: name a pod below replicaCount that is not in recover.from" -}}
@@ -12,6 +15,12 @@
 {{- $claim := include "flotilla.dataClaim" . | fromYaml -}}
 {{- $_ := mergeOverwrite $claim.metadata (dict "name" (printf "data-%s-%s" $full (last $ordinals)) "namespace" .Release.Namespace) -}}
 {{ toYaml $claim }}
+{{- else }}
+{{- range $ordinals }}
+{{- if ge (int .) (int $.Values.replicaCount) }}
+{{- fail (printf "recover.from: pod %s would not start, and the others would form an empty cluster; raise replicaCount, or set recover.into" .) }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- range $ordinals }}
 {{- /* The image has no `sleep`. This preview waits for input that never comes, and leaves the claim alone. */}}

@@ -10,6 +10,9 @@ metadata:
   {{- include "flotilla.annotations" (list . dict) }}
 spec:
   failurePolicy: Fail
+  # The headless service records the size, also while there is no StatefulSet.
+  # Unlike ConfigMaps, services are in the API server's cache anyway.
+  paramKind: {apiVersion: v1, kind: Service}
   matchConstraints:
     namespaceSelector:
       matchLabels:
@@ -17,23 +20,40 @@ spec:
     resourceRules:
       - apiGroups: [apps]
         apiVersions: [v1]
-        operations: [UPDATE]
+        operations: [CREATE, UPDATE]
         resources: [statefulsets, statefulsets/scale]
         resourceNames: [{{ $full }}]
+      # A plain apply continues after a refusal. It must not lower the recorded size or start the hook.
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [services, configmaps]
+        resourceNames: [{{ include "flotilla.headless" . }}, {{ $full }}-size]
+      - apiGroups: [batch]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [jobs]
+  matchConditions:
+    - name: belongs-to-release
+      expression: "request.resource.resource != 'jobs' || request.name.matches('^{{ $full }}-upgrade(-[0-9a-f]{8})?$')"
   variables:
+    - name: hasPods
+      expression: "request.resource.resource == 'statefulsets'"
+    - name: recorded
+      expression: "int(params.metadata.?annotations[?'flotilla/replicas'].orValue('0'))"
     # A Scale omits a count of 0, and has no annotations.
-    - name: before
-      expression: "has(oldObject.spec.replicas) ? oldObject.spec.replicas : 0"
-    - name: after
-      expression: "has(object.spec.replicas) ? object.spec.replicas : 0"
-    - name: keepsAllPods
-      expression: "variables.after == variables.before || variables.after >= (variables.before == 0 ? {{ int .Values.replicaCount }} : variables.before)"
-    - name: isSafeStop
-      expression: "variables.after == 0 && {{ and .Values.persistence.enabled (eq .Values.persistence.whenScaled "Retain") }}"
-    - name: isConfirmed
+    - name: running
+      expression: "variables.hasPods && oldObject != null ? dyn(oldObject).spec.?replicas.orValue(0) : 0"
+    - name: wanted
       expression: >-
-        has(object.metadata.annotations) && 'flotilla/scale-in-to' in object.metadata.annotations &&
-        object.metadata.annotations['flotilla/scale-in-to'] == string(variables.after)
+        variables.hasPods ? dyn(object).spec.?replicas.orValue(0) :
+        int(object.metadata.?annotations[?'flotilla/replicas'].orValue(string(variables.recorded)))
+    - name: keepsAllPods
+      expression: "variables.wanted >= (variables.running > 0 ? variables.running : variables.recorded)"
+    - name: isSafeStop
+      expression: "variables.wanted == 0 && (variables.running == 0 || {{ and .Values.persistence.enabled (eq .Values.persistence.whenScaled "Retain") }})"
+    - name: isConfirmed
+      expression: "object.metadata.?annotations[?'flotilla/scale-in-to'].orValue('') == string(variables.wanted)"
   validations:
     - expression: variables.keepsAllPods || variables.isSafeStop || variables.isConfirmed
       message: >-
@@ -49,5 +69,9 @@ metadata:
   {{- include "flotilla.annotations" (list . dict) }}
 spec:
   policyName: {{ $name }}
+  paramRef:
+    name: {{ include "flotilla.headless" . }}
+    namespace: {{ .Release.Namespace }}
+    parameterNotFoundAction: Allow
   validationActions: [Deny]
 {{- end }}

@@ -1,16 +1,13 @@
 {{- $secret := include "flotilla.clusterSecret" . -}}
-{{- if and (eq .Values.cluster.tls.mode "chart") (not (include "flotilla.imageIsBefore04" .)) (not (lookup "v1" "Secret" .Release.Namespace $secret)) -}}
+{{- if and (eq .Values.cluster.tls.mode "chart") (include "flotilla.hasSecretHook" .) (not (lookup "v1" "Secret" .Release.Namespace $secret)) -}}
 {{- $name := printf "%s-secret" (include "flotilla.fullname" .) -}}
-{{- $events := "pre-install,pre-upgrade,pre-rollback" -}}
+{{- $events := "pre-install,pre-upgrade" -}}
 {{- /* These weights follow the upgrade hook, so a refused upgrade creates no secret. */}}
 {{- $metadata := include "flotilla.hookMetadata" (list . $name $events 1) -}}
 apiVersion: v1
 kind: ServiceAccount
 {{ $metadata }}
 automountServiceAccountToken: false
-{{- with (lookup "v1" "ServiceAccount" .Release.Namespace (include "flotilla.serviceAccountName" .)).imagePullSecrets }}
-imagePullSecrets: {{ toJson . }}
-{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

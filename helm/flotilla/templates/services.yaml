@@ -9,7 +9,7 @@ metadata:
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
     app.kubernetes.io/component: peers
-  {{- include "flotilla.annotations" (list . dict) }}
+  {{- include "flotilla.annotations" (list . (include "flotilla.sizeAnnotations" . | fromJson)) }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true

@@ -1,8 +1,5 @@
-{{- $annotations := dict "checksum/pods" (include "flotilla.podChecksum" .) -}}
-{{- /* For the scale guard. Also set without it, since the guard checks a rollback to this revision. */}}
-{{- if or (.Values.scaleGuard).scaleInTo (and (include "flotilla.hasHook" .) (include "flotilla.isLive" .)) -}}
-{{- $_ := set $annotations "flotilla/scale-in-to" (toString .Values.replicaCount) -}}
-{{- end -}}
+{{- $annotations := include "flotilla.sizeAnnotations" . | fromJson -}}
+{{- $_ := set $annotations "checksum/pods" (include "flotilla.podChecksum" .) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -39,7 +39,7 @@ spec:
 {{- end }}
 {{- $container := dict "args" $args "env" (concat $env $extra.env) "envFrom" $extra.envFrom }}
 {{- /* The hook of an abandoned upgrade must not work beside the next one. */}}
-{{- $job := dict "task" "upgrade" "stopsAtOnce" true "container" $container "mounts" $mounts }}
+{{- $job := dict "task" "upgrade" "name" "flotilla" "stopsAtOnce" true "container" $container "mounts" $mounts }}
 {{- /* An account that comes with this upgrade does not exist yet. */}}
 {{- if or (not .Values.serviceAccount.create) (lookup "v1" "ServiceAccount" .Release.Namespace $account) }}
 {{- $_ := set $job "account" $account }}
@@ -51,8 +51,12 @@ spec:
 apiVersion: batch/v1
 kind: Job
 {{ include "flotilla.hookMetadata" (list . $jobName $events 0) }}
+    {{- with include "flotilla.sizeAnnotations" . | fromJson }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
-  backoffLimit: 0
+  {{- /* A plain apply starts it beside everything else, so its first pod may lack a new secret. */}}
+  backoffLimit: {{ if include "flotilla.isLive" . }}0{{ else }}2{{ end }}
   activeDeadlineSeconds: 3600
   ttlSecondsAfterFinished: 86400
   template:

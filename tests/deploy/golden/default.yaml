@@ -459,7 +459,7 @@ metadata:
     helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: hook
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: "1"
@@ -530,7 +530,7 @@ metadata:
     helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: hook
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: "1"
@@ -598,7 +598,7 @@ metadata:
     helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: hook
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: "1"
@@ -621,7 +621,7 @@ metadata:
     helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: hook
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: "2"
@@ -643,7 +643,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla-test
-  name: flotilla-test-b612800b
+  name: flotilla-test-b2aef042
   namespace: mqtt
 spec:
   automountServiceAccountToken: false
@@ -655,7 +655,7 @@ spec:
     - --topic=flotilla-smoke-test
     image: flotilla:0.4.0
     imagePullPolicy: IfNotPresent
-    name: test
+    name: smoke-test
     resources:
       limits:
         memory: 256Mi
@@ -695,7 +695,7 @@ metadata:
     helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: hook
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: "3"
@@ -760,7 +760,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: flotilla-upgrade-554a38c2
+  name: flotilla-upgrade-e82d7bd9
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
@@ -775,7 +775,7 @@ metadata:
     helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: "0"
 spec:
-  backoffLimit: 0
+  backoffLimit: 2
   activeDeadlineSeconds: 3600
   ttlSecondsAfterFinished: 86400
   template:
@@ -801,7 +801,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       containers:
-        - name: upgrade
+        - name: flotilla
           image: flotilla:0.4.0
           imagePullPolicy: IfNotPresent
           args:

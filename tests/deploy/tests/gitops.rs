@@ -5,10 +5,10 @@ use deploy::{render, tool};
 
 use crate::chart::refused;
 
-const ALL_PODS: &str = "backup.enabled=true,admin.tokens.existingSecret=tokens,recover.into=0";
+const ALL_JOBS: &str = "backup.enabled=true,admin.tokens.existingSecret=tokens";
 
 fn with(values: &str) -> Result<String> {
-    render(&tool("helm"), &["--set", ALL_PODS, "--set", values])
+    render(&tool("helm"), &["--set", ALL_JOBS, "--set", values])
 }
 
 /// The Job or Pod of a task. Its name ends in a checksum.
@@ -44,7 +44,9 @@ fn renderings_repeat_and_a_changed_job_gets_another_name() -> Result<()> {
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
 fn every_pod_follows_the_rules_of_the_namespace() -> Result<()> {
-    let rendered = with("resources.limits.cpu=1234m,commonAnnotations.owner=fleet,priorityClassName=high")?;
+    let rendered = with(
+        "resources.limits.cpu=1234m,commonAnnotations.owner=fleet,priorityClassName=high,recover.into=0",
+    )?;
     let pods: Vec<&str> = rendered
         .split("\n---\n")
         .filter(|object| object.contains(" containers:"))
@@ -80,6 +82,17 @@ fn values_that_would_expose_or_lose_data_are_refused() -> Result<()> {
     for (values, reason) in [
         ("scaleGuard.scaleInTo=2", "differs from replicaCount"),
         ("recover.from={1},recover.into=1", "not in recover.from"),
+        ("recover.from={3}", "would not start"),
+        ("recover.from={1},backup.restore=latest", "would run again"),
+        (
+            "ingress.websocket.enabled=true,ingress.websocket.host=a,listeners.ws.proxyProtocol=required",
+            "no PROXY header",
+        ),
+        (
+            "ingress.websocket.enabled=true,ingress.websocket.host=a,\
+             ingress.dashboard.enabled=true,ingress.dashboard.host=a,admin.tokens.existingSecret=tokens",
+            "host and path of the dashboard",
+        ),
         (
             "ingress.dashboard.enabled=true,ingress.dashboard.host=a",
             "needs tokens",
@@ -90,6 +103,23 @@ fn values_that_would_expose_or_lose_data_are_refused() -> Result<()> {
         ),
     ] {
         refused(&tool("helm"), values, reason)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn containers_keep_their_released_names() -> Result<()> {
+    let rendered = with("backup.restore=latest")?;
+    for (kind, task, name) in [
+        ("Job", "upgrade", "flotilla"),
+        ("Job", "restore", "restore"),
+        ("Pod", "test", "smoke-test"),
+    ] {
+        ensure!(
+            job_object(&rendered, kind, task)?.contains(&format!(" name: {name}\n    ")),
+            "{task}"
+        );
     }
     Ok(())
 }

@@ -15,7 +15,7 @@
 {{- $mounts = append $mounts (dict "name" "test-user" "path" "/etc/flotilla/test-user" "secret" .) -}}
 {{- end -}}
 {{- end -}}
-{{- $job := dict "task" "test" "account" (include "flotilla.serviceAccountName" .) "container" (dict "args" $args "env" $admin.env) "mounts" $mounts -}}
+{{- $job := dict "task" "test" "name" "smoke-test" "account" (include "flotilla.serviceAccountName" .) "container" (dict "args" $args "env" $admin.env) "mounts" $mounts -}}
 {{- $pod := include "flotilla.jobPod" (list . $job) | fromYaml -}}
 {{- $name := include "flotilla.hookName" (list . (print $full "-test") (toJson $pod)) -}}
 {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" -}}

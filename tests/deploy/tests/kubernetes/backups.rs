@@ -17,8 +17,11 @@ fn a_backup_under_load_restores_a_deleted_release() -> Result<()> {
         release.shell("kubectl create namespace mqtt && openssl rand -hex 32 > write-token")?;
         release.shell("kubectl -n mqtt create secret generic operators --from-file=write=write-token")?;
         release.set_example("Backup")?;
+        release.shell("kubectl -n mqtt create rolebinding installer --clusterrole=edit --user=installer")?;
         // The claim for backups binds only when a pod uses it.
-        release.shell(&format!("{UPGRADE} --install --wait"))?;
+        release.shell(&format!(
+            "{UPGRADE} --install --wait --no-hooks --kube-as-user installer"
+        ))?;
         release.wait_for_members(3)?;
         queue_messages(release.sandbox, release.mqtt_address()?)?;
         release.shell(&format!(
@@ -63,7 +66,8 @@ fn a_backup_under_load_restores_a_deleted_release() -> Result<()> {
 fn expect_restore_only_on_request(release: &Release<'_>, restore: &str) -> Result<()> {
     let list = format!("{CTL} retained list");
     release.shell(&format!("{CTL} retained delete obsolete"))?;
-    release.shell("helm rollback flotilla 1 -n mqtt")?;
+    release.expect_refusal("helm rollback flotilla 1 -n mqtt", "keeps clients out")?;
+    release.shell("helm rollback flotilla 1 -n mqtt --no-hooks")?;
     release.wait_for_jobs()?;
     let log = release.shell("kubectl -n mqtt logs -l app.kubernetes.io/name=flotilla-backup")?;
     ensure!(log.contains("has run before"), "{log}");

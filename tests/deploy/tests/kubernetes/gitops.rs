@@ -48,7 +48,13 @@ fn plain_applies_install_upgrade_and_scale_in_a_strict_namespace() -> Result<()>
             release.cluster_secret()? == secret,
             "the nodes' secret has changed"
         );
-        load.judge()
+        load.judge()?;
+
+        release.follow("Stop all nodes")?;
+        expect_refused_apply(release, 3)?;
+        release.expect_refusal(&bare_apply, REFUSAL)?;
+        release.set("replicaCount: 3")?;
+        apply(release, 3)
     })
 }
 
@@ -73,8 +79,18 @@ fn expect_guarded(release: &Release<'_>) -> Result<()> {
     release.expect_refusal(&format!("{SCALE} --replicas=1"), REFUSAL)?;
     release.shell(&format!("{SCALE} --replicas=5 --dry-run=server"))?;
 
-    // A refused apply still changes the other objects.
-    release.set("replicaCount: 1")?;
+    expect_refused_apply(release, pods.len())?;
+    release.wait_for_members(pods.len())?;
+    ensure!(release.pod_ids()? == pods, "a pod was removed");
+    Ok(())
+}
+
+/// Applies one pod less than `size`. That must neither start the hook nor lower the recorded size.
+fn expect_refused_apply(release: &Release<'_>, size: usize) -> Result<()> {
+    release.set(&format!(
+        "{{replicaCount: {}, scaleGuard: {{scaleInTo: 0}}}}",
+        size - 1
+    ))?;
     let applied = release.follow("GitOps");
     ensure!(
         applied
@@ -82,7 +98,11 @@ fn expect_guarded(release: &Release<'_>) -> Result<()> {
             .is_err_and(|error| error.to_string().contains(REFUSAL)),
         "{applied:?}"
     );
-    release.wait_for_members(pods.len())?;
-    ensure!(release.pod_ids()? == pods, "a pod was removed");
+    let jobs = release.shell("kubectl -n mqtt get jobs -o name")?;
+    ensure!(!jobs.contains("upgrade"), "{jobs}");
+    let recorded = release
+        .sandbox
+        .query("kubectl -n mqtt get configmap flotilla-size -o jsonpath={.data.replicaCount}")?;
+    ensure!(recorded == size.to_string(), "{recorded}");
     Ok(())
 }
