@@ -5,6 +5,7 @@ mod amounts;
 mod disconnect_reason;
 mod failure_domain;
 mod ids;
+mod lineage;
 mod refusal_kind;
 mod session_query;
 mod streams;
@@ -24,5 +25,6 @@ pub mod raft {
 
 pub use failure_domain::FailureDomain;
 pub use ids::{Epoch, Incarnation, LogIndex, NodeId, ShardId};
+pub use lineage::{lineage, recovered_cluster_id};
 pub use refusal_kind::RefusalKind;
 pub use v1::*;

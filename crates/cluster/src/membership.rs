@@ -32,7 +32,6 @@ use crate::routes::Routes;
 use crate::shard::Shards;
 
 pub(crate) use drain::Draining;
-pub(crate) use formation::random_cluster_id;
 pub(crate) use heartbeats::Heartbeats;
 pub use hold::Hold;
 pub(crate) use other_cluster::OtherCluster;

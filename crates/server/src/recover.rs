@@ -138,8 +138,8 @@ fn recover_if_confirmed(
     }
     let cluster_id = recover()?;
     report!(
-        "done: this node now forms the cluster {cluster_id}. Start it first, then the other nodes \
-         with empty data directories: they join and receive a copy of the data"
+        "done: this node now forms the cluster {cluster_id}. Start it. Once it is ready, start the \
+         others with empty data directories: they join and receive a copy of the data"
     );
     Ok(ExitCode::SUCCESS)
 }

@@ -331,7 +331,7 @@ impl Membership {
 }
 
 /// A random id for a new cluster.
-pub(crate) fn random_cluster_id() -> String {
+fn random_cluster_id() -> String {
     format!(
         "{:016x}{:016x}",
         simulation_env::number(),

@@ -30,8 +30,7 @@ use storage::{
     StorageError,
 };
 
-use crate::base::STATE_CACHE_BYTES;
-use crate::membership::random_cluster_id;
+use crate::base::{STATE_CACHE_BYTES, simulation_env};
 use crate::meta::{read_applied, restore};
 use crate::raft::{META_GROUP, group_of};
 pub use age::DiskAge;
@@ -229,7 +228,7 @@ impl SurvivingDisk {
             let group = group_of(ShardId(shard));
             self.append(group, last_known_index(&self.state, shard), Vec::new())?;
         }
-        let cluster_id = random_cluster_id();
+        let cluster_id = cluster_proto::recovered_cluster_id(self.cluster_id(), simulation_env::number());
         let mut commands = reset_share_epochs(&self.state);
         if self.state.streams().version() == 0 {
             commands.extend(use_first_stream_id());

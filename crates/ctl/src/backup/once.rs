@@ -47,6 +47,8 @@ fn marker_path(ctl: &Ctl<'_>, backups: &Path, name: &str) -> anyhow::Result<Path
         !cluster.is_empty(),
         "the node has not joined a cluster yet: use --wait"
     );
+    // A recovered cluster still has what was restored into it.
+    let cluster = cluster_proto::lineage(cluster);
     // The name may be long, and may contain slashes.
     let hash = digest(&SHA256, format!("{cluster}\n{name}").as_bytes());
     let file = format!(".restored-{}", hex::encode(&hash.as_ref()[..16]));
