@@ -4,9 +4,6 @@
 {{- if and $recover (include "flotilla.isLive" .) -}}
 {{- fail "recover: is not part of a release; use it with `helm template -s templates/recover.yaml` (docs/operation/backup.md)" -}}
 {{- end -}}
-{{- if and $recover (.Values.backup).restore -}}
-{{- fail "backup.restore: would run again over the recovered data, since the cluster gets a new id; remove it from your values" -}}
-{{- end -}}
 {{- if hasKey $recover "into" -}}
 {{- if or (has (toString $recover.into) $ordinals) (ge (int $recover.into) (int .Values.replicaCount)) -}}
 {{- fail "recover.into: name a pod below replicaCount that is not in recover.from" -}}

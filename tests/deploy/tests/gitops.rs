@@ -83,7 +83,6 @@ fn values_that_would_expose_or_lose_data_are_refused() -> Result<()> {
         ("scaleGuard.scaleInTo=2", "differs from replicaCount"),
         ("recover.from={1},recover.into=1", "not in recover.from"),
         ("recover.from={3}", "would not start"),
-        ("recover.from={1},backup.restore=latest", "would run again"),
         (
             "ingress.websocket.enabled=true,ingress.websocket.host=a,listeners.ws.proxyProtocol=required",
             "no PROXY header",
