@@ -42,8 +42,3 @@ async fn empty_seeds_join_a_recovered_node_that_is_no_seed() {
 async fn a_single_seed_joins_a_recovered_node() {
     assert_empty_nodes_join(1, &[1]).await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn seeds_join_a_recovered_node_while_another_seed_is_gone() {
-    assert_empty_nodes_join(3, &[2, 3]).await;
-}

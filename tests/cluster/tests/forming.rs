@@ -50,7 +50,7 @@ async fn a_cluster_forms_only_when_all_expected_nodes_are_there() -> Result<()> 
         cluster.launch(0)?;
         cluster.launch(1)?;
         ensure!(
-            cluster.wait_ready(&[0, 1], Duration::from_secs(3)).is_err(),
+            cluster.wait_ready(&[0, 1], Duration::from_secs(5)).is_err(),
             "two of three nodes are ready"
         );
         cluster.launch(2)?;

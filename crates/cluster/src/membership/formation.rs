@@ -178,37 +178,27 @@ impl Membership {
         }
     }
 
-    /// The answers by address: of the seeds, and last of a caller whose cluster misses this node.
-    async fn collect_answers(&self, seeds: &[String]) -> Vec<(String, HelloResponse)> {
-        let asking = seeds
-            .iter()
-            .chain(&self.recorded_peers)
-            .map(async |seed| (seed.clone(), self.send_hello(seed).await.unwrap_or_default()));
-        let mut answers = futures_util::future::join_all(asking).await;
-        if self.recorded_peers.is_empty()
-            && let Some(answer) = self.ask_caller().await
-            && let Some(caller) = &answer.introduction
-        {
-            answers.push((caller.address.clone(), answer));
-        }
-        answers
-    }
-
     async fn ask_seeds(&self) -> SeedAnswers {
         let Some(config) = self.local.peer_config() else {
             return SeedAnswers::Wait("no cluster peers are configured".to_owned());
         };
+        let asking = config
+            .seeds
+            .iter()
+            .chain(&self.recorded_peers)
+            .map(async |seed| (seed, self.send_hello(seed).await));
         let me = self.introduction();
         let mut everybody = BTreeMap::from([(me.node_id(), me.clone())]);
         let mut silent = Vec::new();
-        for (seed, answer) in self.collect_answers(&config.seeds).await {
+        for (seed, answer) in futures_util::future::join_all(asking).await {
+            let answer = answer.unwrap_or_default();
             let Some(other) = answer.introduction.clone() else {
-                silent.push(seed);
+                silent.push(seed.as_str());
                 continue;
             };
             self.outdated.note(&other);
             if other.protocol_max < protocol::OLDEST {
-                return SeedAnswers::Wait(runs_outdated(&seed, other.protocol_max));
+                return SeedAnswers::Wait(runs_outdated(seed, other.protocol_max));
             }
             if let Some(shards) = self.shards_to_adopt(&other) {
                 return SeedAnswers::Shards(shards);

@@ -60,6 +60,9 @@ impl Membership {
             let is_only_member = self
                 .meta
                 .read(|state| state.members().map(|member| member.node).eq([self.local.id.0]));
+            if !is_only_member && self.local.lease.was_admitted() {
+                return;
+            }
             if is_only_member
                 && let Ok(answer) = self.send_hello(seed).await
                 && let Some(other) = answer.introduction

@@ -2,7 +2,8 @@
 //! that member, and has lost its disk. If it has no cluster yet, it joins that one instead of
 //! founding a second. If it has, it serves no clients: a load balancer would mix both clusters.
 //!
-//! A node without a cluster also joins a caller that has it as a seed, such as a recovered node.
+//! Seeds that are all empty also join a caller that has them as seeds, such as a recovered node.
+//! While one is silent they wait, since it may belong to another cluster than the caller.
 
 use std::time::Duration;
 
