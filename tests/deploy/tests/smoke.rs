@@ -153,7 +153,7 @@ fn the_smoke_test_fails_when_a_ready_node_reports_shards_without_a_majority() ->
                     break;
                 }
             }
-            let head = "HTTP/1.1 200 OK\r\nConnection: close";
+            let head = "HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nConnection: close";
             write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
         }
         Ok(())
