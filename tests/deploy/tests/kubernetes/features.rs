@@ -58,7 +58,7 @@ fn require_tls_and_users(release: &Release<'_>) -> Result<()> {
     let [example] = blocks(section, "yaml")?;
     // A secret stands in for cert-manager. `helm test` needs a listener without TLS, and a rule.
     let is_kept = |line: &&str| {
-        !["certManager", "issuerRef", "dnsNames"]
+        !["certManager", "issuerRef", "dnsNames", "serviceNames"]
             .iter()
             .any(|key| line.contains(key))
     };
