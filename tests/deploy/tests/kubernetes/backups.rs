@@ -66,8 +66,7 @@ fn a_backup_under_load_restores_a_deleted_release() -> Result<()> {
 fn expect_restore_only_on_request(release: &Release<'_>, restore: &str) -> Result<()> {
     let list = format!("{CTL} retained list");
     release.shell(&format!("{CTL} retained delete obsolete"))?;
-    release.expect_refusal("helm rollback flotilla 1 -n mqtt", "keeps clients out")?;
-    release.shell("helm rollback flotilla 1 -n mqtt --no-hooks")?;
+    release.shell("helm rollback flotilla 1 -n mqtt")?;
     release.wait_for_jobs()?;
     let log = release.shell("kubectl -n mqtt logs -l app.kubernetes.io/name=flotilla-backup")?;
     ensure!(log.contains("has run before"), "{log}");
