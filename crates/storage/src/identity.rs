@@ -283,9 +283,11 @@ fn find<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 
 /// Data of the first layout has no layout number.
 fn layout_of(text: &str) -> Result<u64, String> {
-    find(text, "layout").map_or(Ok(1), |layout| {
-        layout.parse().map_err(|error| format!("`layout`: {error}"))
-    })
+    match find(text, "layout") {
+        Some(layout) => layout.parse().map_err(|error| format!("`layout`: {error}")),
+        None if find(text, "node").is_some() => Ok(1),
+        None => Err("`layout` and `node` are missing".to_owned()),
+    }
 }
 
 #[cfg(test)]
