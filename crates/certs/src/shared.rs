@@ -13,7 +13,7 @@ pub struct SharedCertificate {
     pub authority: String,
     /// The certificate of the nodes, as servers and as clients.
     pub certificate: String,
-    /// Its private key.
+    /// The private key of the nodes.
     pub key: String,
 }
 

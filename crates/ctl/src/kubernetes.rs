@@ -18,7 +18,7 @@ const SOCKET_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A secret of the type `kubernetes.io/tls`.
 pub struct TlsSecret {
-    /// Its name in the pod's namespace.
+    /// The name in the pod's namespace.
     pub name: String,
     /// Labels of a new secret.
     pub labels: BTreeMap<String, String>,

@@ -114,10 +114,10 @@ fn a_stopped_cluster_keeps_its_size_and_recovers_from_several_claims() -> Result
         release.install()?;
         queue_messages(release.sandbox, release.mqtt_address()?)?;
         release.follow("Stop all nodes")?;
-        release.expect_refusal(
-            &format!("{UPGRADE} --set replicaCount=3"),
-            "start it with its 5 pods first",
-        )?;
+        let shrink = format!("{UPGRADE} --set replicaCount=3");
+        // While DNS still lists the pods, the hook waits for them, and then calls them unreachable.
+        release.expect_refusal(&shrink, "no data can be moved")?;
+        release.expect_refusal(&shrink, "start it with its 5 pods first")?;
 
         let [preview, merge] = blocks("Several claims on Kubernetes", "sh")?;
         release.shell(&preview)?;
