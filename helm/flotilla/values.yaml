@@ -224,6 +224,8 @@ backup:
   restore: ""
   ## @param backup.restoreId A cluster restores each name once. Another id repeats the restore
   restoreId: ""
+  ## @param backup.restoreAllTimers Also restore timers that may have fired or been cancelled
+  restoreAllTimers: false
 ## @extra recover.from Ordinals of the pods whose claims survive. Only for `helm template` (docs/operation/backup.md)
 ## @extra recover.into Ordinal of a lost pod, which gets a new claim for the merged data
 

@@ -211,6 +211,11 @@ section! {
         /// Bytes of retained messages of one user, counted and refused in the same way. 0B: no
         /// limit.
         retained_bytes_per_user_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
+        /// Timers in the whole cluster set by one authenticated user, as for `timers_max`. Clients
+        /// without a user name count as one user; tenants have their own limit. 0: no limit.
+        timers_per_user_max: u32 = 0, 0 => 100_000_000;
+        /// Bytes of the messages of one user's timers. 0B: no limit.
+        timer_bytes_per_user_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
         /// Topic filters in one SUBSCRIBE. Further ones are refused with 0x97 (quota exceeded) in
         /// SUBACK. More than 262,144 filters in a SUBSCRIBE or UNSUBSCRIBE close the connection
         /// with 0x97.
@@ -255,7 +260,8 @@ section! {
 section! {
     /// Message queues of sessions. Payloads that do not fit into memory are read back from disk.
     pub struct Queues {
-        /// Messages waiting for one session.
+        /// Messages waiting for one session. A connected client may have its messages in flight in
+        /// addition.
         messages_max: u32 = 100_000, 1 => 100_000_000;
         /// Bytes of messages waiting for one session. The entries of the queue, 17 bytes each, are
         /// limited to the same size, so a small value may allow fewer than `messages_max` messages.
@@ -321,8 +327,8 @@ section! {
         /// Topic filters whose QoS 1 and 2 messages for persistent sessions are reported below
         /// `$SYS/receipts/`. See `docs/guides/commands.md`.
         receipts: Vec<String> = Vec::new();
-        /// Whether every message for an absent client causes a `waiting` receipt, instead of the
-        /// first one of each absence.
+        /// Whether every message for an absent client causes a `waiting` receipt, instead of one
+        /// in three minutes.
         receipts_waiting_each: bool = false;
         /// Whether `waiting` receipts have the message's payload, up to 4 KiB.
         receipts_waiting_payload: bool = false;

@@ -52,6 +52,10 @@ pub(crate) struct RestoreFlags {
     /// backup records that.
     #[arg(long, value_name = "NAME", requires = "path", conflicts_with = "dry_run")]
     once: Option<String>,
+    /// Also set overdue timers, and those of a backup of this cluster. They may have fired or been
+    /// cancelled since. Overdue ones fire at once.
+    #[arg(long)]
+    all_timers: bool,
     /// Maximum number of lines of sessions, streams and timers to restore per second.
     #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
@@ -194,7 +198,7 @@ fn restore_archive(ctl: &Ctl<'_>, flags: &RestoreFlags, archive: &Archive) -> an
         }
         lines.end_after(count);
         let outcome = match section {
-            Section::Timers => timers::restore(ctl, flags.rate, &mut lines, progress()),
+            Section::Timers => timers::restore(ctl, flags, &archive.head, &mut lines, progress()),
             Section::Rules => access::restore_rules(ctl, &mut lines),
             Section::Bans => access::restore_list(ctl, List::Bans, &mut lines, progress()),
             Section::Users => access::restore_list(ctl, List::Users, &mut lines, progress()),

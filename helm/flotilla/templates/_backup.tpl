@@ -1,7 +1,8 @@
 {{/* The values of `backup` as JSON, with the defaults that `helm upgrade --reuse-values` does not add. */}}
 {{- define "flotilla.backup" -}}
 {{- $defaults := dict "enabled" false "schedule" "0 2 * * *" "timeZone" "Etc/UTC" "keep" 7 "timeoutSeconds" 21600
-      "existingClaim" "" "size" "20Gi" "storageClass" "" "resources" dict "restore" "" "restoreId" "" -}}
+      "existingClaim" "" "size" "20Gi" "storageClass" "" "resources" dict "restore" "" "restoreId" ""
+      "restoreAllTimers" false -}}
 {{- mergeOverwrite $defaults (default dict .Values.backup | deepCopy) | toJson -}}
 {{- end -}}
 

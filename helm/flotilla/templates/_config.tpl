@@ -201,6 +201,8 @@ limits:
   - timer_bytes_max
   - retained_messages_per_user_max
   - retained_bytes_per_user_max
+  - timers_per_user_max
+  - timer_bytes_per_user_max
   - filters_per_packet_max
   - receive_maximum
   - in_flight_max

@@ -70,6 +70,9 @@ spec:
 {{- end }}
 {{- if not (include "flotilla.imageIsBefore04" .) }}
 {{- $args = append $args (print "--once=" (list $backup.restore $backup.restoreId | compact | join "/")) }}
+{{- if $backup.restoreAllTimers }}
+{{- $args = append $args "--all-timers" }}
+{{- end }}
 {{- end }}
 {{- $pod := include "flotilla.backupPod" (list . "restore" $args) }}
 ---

@@ -64,9 +64,9 @@ async fn every_qos_a_will_and_the_api_publish_once_and_not_early() -> Result<()>
 
     let due_s = UNIX_EPOCH.elapsed()?.as_secs() + 2;
     watcher.publish(alarm(42_949_669, "the longest delay")).await?;
-    watcher.publish(alarm(42_949_670, "in 1971")).await?;
+    watcher.publish(alarm(due_s - 364 * 86_400, "past")).await?;
     watcher.publish(alarm(due_s, "at a Unix time")).await?;
-    expect_alarms(&mut watcher, &["in 1971", "at a Unix time"]).await?;
+    expect_alarms(&mut watcher, &["past", "at a Unix time"]).await?;
     ensure!(UNIX_EPOCH.elapsed()? + ROUNDING >= Duration::from_secs(due_s));
     Ok(())
 }
@@ -147,6 +147,22 @@ async fn rules_keys_and_limits_apply_within_the_tenant() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_user_at_the_limit_can_only_replace_timers() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    let config = format!("[limits]\ntimers_per_user_max = 1\n{ON}");
+    let node = node_with_tenants(files.path(), "allow all alarm\n", &config)?;
+    let mut user = log_in(&node, "operator", "app").await?;
+    for (key, code) in [("a", Success), ("b", QuotaExceeded), ("a", Success)] {
+        assert_eq!(user.publish(keyed(600, key, "late")).await?, code, "{key}");
+    }
+    let mut tenant = log_in(&node, "acme.app", "app").await?;
+    for key in ["a", "b"] {
+        assert_eq!(tenant.publish(keyed(600, key, "late")).await?, Success);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn malformed_and_oversized_timers_are_refused() -> Result<()> {
     let node = node(&format!("{ON}[limits]\ntimer_bytes_max = '1KiB'"))?;
     let mut client = connect(node.mqtt_addr(), "client").await?;
@@ -158,6 +174,9 @@ async fn malformed_and_oversized_timers_are_refused() -> Result<()> {
         "soon/a",
         "-1/a",
         "1.5/a",
+        "42949670/a",
+        "63072000/a",
+        "86400000/a",
         "1800000000000/a",
         "5/$delayed/5/a",
         "5/$SYS/a",

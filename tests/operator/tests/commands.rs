@@ -198,7 +198,12 @@ async fn queued_message_and_overdue_timer_get_receipts_after_a_restore() -> Resu
         LIMIT,
     )
     .await?;
-    ctl(new.admin_addr(), "restore", &backup)?;
+    let said = ctl(new.admin_addr(), "restore", &backup)?;
+    ensure!(
+        said.contains("0 timers set") && said.contains("1 timers left out"),
+        "{said}"
+    );
+    ctl(new.admin_addr(), "restore --all-timers", &backup)?;
 
     let mut app = subscriber(
         new.mqtt_addr(),
@@ -215,6 +220,57 @@ async fn queued_message_and_overdue_timer_get_receipts_after_a_restore() -> Resu
             "{said}: {receipt}"
         );
     }
+    Ok(())
+}
+
+#[test]
+fn restore_into_the_same_cluster_sets_timers_only_on_request() -> Result<()> {
+    let broker = Broker::with_config(CONFIG)?;
+    let admin = broker.admin_addr();
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().display();
+    ctl(admin, "publish $delayed/900/pump dose", "")?;
+    expect(admin, &format!("backup {path}"), 0, "1 timers")?;
+    ctl(admin, "timers cancel --filter pump", "")?;
+    expect(
+        admin,
+        &format!("restore {path}"),
+        0,
+        "left out the timer for \"pump\"",
+    )?;
+    ensure!(all_items(admin, "timers?")?.is_empty());
+    expect(admin, &format!("restore {path} --all-timers"), 0, "1 timers set")?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timer_is_dropped_if_its_client_or_user_is_banned_when_it_is_due() -> Result<()> {
+    let broker = Broker::with_config(CONFIG)?;
+    let admin = broker.admin_addr();
+    let mut gate = subscriber(broker.mqtt_addr(), ConnectOptions::v5("gate"), "gate").await?;
+    for change in [
+        "add --client guest",
+        "add --user carl",
+        "add --user anna",
+        "remove --user anna",
+    ] {
+        ctl(admin, &format!("bans {change}"), "")?;
+    }
+    // Restored timers are due at once, so none can fire before its ban.
+    for (number, client, user) in [(1, "guest", ""), (2, "phone", "carl"), (3, "phone", "anna")] {
+        let timer = json!({
+            "id": format!("{number:032}"), "topic": "gate", "key": "", "due_at_ms": number * 10_000,
+            "delay_s": 0, "payload": "AAAA".repeat(number), "qos": 1, "retain": false,
+            "publisher": client, "user": user, "owner": "",
+        });
+        Api::at(admin).post("/api/v1/timers/backup", &json!({"items": [timer]}))?;
+    }
+    assert_eq!(
+        gate.receive().await?.publication.payload().len(),
+        9,
+        "the third timer"
+    );
+    expect(admin, "refusals --kind drop", 0, "guest")?;
     Ok(())
 }
 

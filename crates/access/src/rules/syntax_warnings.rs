@@ -82,6 +82,8 @@ fn of_topic(topic: &str) -> Option<&'static str> {
         "has a backslash: separate levels with /"
     } else if topic.starts_with("$queue/") || StreamFilter::parse(topic).is_some() {
         "is a subscription: name the topics of its messages"
+    } else if topic.starts_with("$delayed/") {
+        "does nothing for timers: name the topic that follows $delayed/SECONDS/"
     } else {
         return None;
     })
@@ -142,6 +144,7 @@ mod tests {
             ("d//# d/", "empty level"),
             ("d\\a", "backslash"),
             ("$queue/a $stream/a", "subscription"),
+            ("$delayed/# $delayed/+/door", "nothing for timers"),
             ("a,b", "not a list"),
         ] {
             for topic in rules.split(' ') {

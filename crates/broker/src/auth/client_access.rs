@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use access::rules::{Coverage, Permissions, Verdict};
+use cluster::proto::Amount;
 use config::{Limits, WideSubscriptions};
 use mqtt_codec::QoS;
 use mqtt_topic::{SubscriptionFilter, TopicFilter, TopicName};
@@ -74,7 +75,7 @@ impl ClientAccess {
         self.admission.principal.user.as_deref()
     }
 
-    /// User or tenant that the client's retained messages are counted for.
+    /// User or tenant that the client's retained messages and timers are counted for.
     pub(crate) fn owner(&self, limits: &Limits) -> Owner {
         if let Some(tenant) = &self.tenant {
             return tenant.owner();
@@ -84,7 +85,11 @@ impl ClientAccess {
             messages_max: limits.retained_messages_per_user_max.into(),
             bytes_max: limits.retained_bytes_per_user_max.get(),
             limit: Limited::RetainedPerUser,
-            ..Owner::NOBODY
+            timers_max: Amount {
+                count: limits.timers_per_user_max.into(),
+                bytes: limits.timer_bytes_per_user_max.get(),
+            },
+            timers_limit: Limited::TimersPerUser,
         }
     }
 

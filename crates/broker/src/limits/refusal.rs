@@ -116,6 +116,8 @@ pub(crate) enum Limited {
     Timers,
     /// `tenants.timers_max`, `tenants.timer_bytes_max`
     TimersPerTenant,
+    /// `limits.timers_per_user_max`, `limits.timer_bytes_per_user_max`
+    TimersPerUser,
     /// Receipts arise faster than they are published.
     Receipts,
 }
@@ -125,14 +127,14 @@ impl Limited {
     pub(crate) fn lack_of_room(self) -> &'static str {
         match self {
             Self::Disk => SHORT_OF_DISK,
-            Self::Timers | Self::TimersPerTenant => "no more timers can be stored",
+            Self::Timers | Self::TimersPerTenant | Self::TimersPerUser => "no more timers can be stored",
             Self::Receipts => "too many receipts wait to be published",
             _ => "no more retained messages can be stored",
         }
     }
 
     /// Values of the label `kind`, in the order of the variants.
-    pub(crate) const WORDS: [&'static str; 16] = [
+    pub(crate) const WORDS: [&'static str; 17] = [
         "messages",
         "bytes",
         "overload",
@@ -148,6 +150,7 @@ impl Limited {
         "disk",
         "timers",
         "timers_per_tenant",
+        "timers_per_user",
         "receipts",
     ];
 }

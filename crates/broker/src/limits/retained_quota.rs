@@ -21,6 +21,8 @@ pub(crate) struct Owner {
     pub(crate) limit: Limited,
     /// The limit on the owner's timers.
     pub(crate) timers_max: Amount,
+    /// Limit to report when the owner exceeds `timers_max`.
+    pub(crate) timers_limit: Limited,
 }
 
 impl Owner {
@@ -31,6 +33,7 @@ impl Owner {
         bytes_max: 0,
         limit: Limited::Retained,
         timers_max: Amount { count: 0, bytes: 0 },
+        timers_limit: Limited::Timers,
     };
 
     fn quota(&self) -> Option<Quota> {

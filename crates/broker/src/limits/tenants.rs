@@ -122,6 +122,7 @@ impl Tenant {
             messages_max: self.quotas.retained_messages_max.into(),
             bytes_max: self.quotas.retained_bytes_max.get(),
             limit: Limited::RetainedPerTenant,
+            timers_limit: Limited::TimersPerTenant,
             timers_max: Amount {
                 count: self.quotas.timers_max.into(),
                 bytes: self.quotas.timer_bytes_max.get(),

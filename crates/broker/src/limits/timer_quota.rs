@@ -1,4 +1,4 @@
-//! Limits on timers, for the cluster and for each tenant.
+//! Limits on timers, for the cluster and for each user or tenant.
 
 use cluster::proto::{Amount, Measure, Timer, measure::Kind};
 use config::Limits;
@@ -81,7 +81,7 @@ impl StorageQuotas<'_> {
         let charges: Vec<_> = quotas.iter().map(|quota| (quota, growth)).collect();
         self.usage
             .admit(&charges)
-            .map_err(|position| [Limited::Timers, Limited::TimersPerTenant][position])
+            .map_err(|position| [Limited::Timers, owner.timers_limit][position])
     }
 
     /// The amount of the timer that a message replaces, if there is one.

@@ -67,7 +67,7 @@ impl Node {
             );
             return Ok(None);
         }
-        timer::take(publication, self.clock.as_ref(), &self.wall_offset).map(Some)
+        timer::take(publication, &self.cluster, &self.wall_offset).map(Some)
     }
 
     /// Completes an allowed message whose topic is in the cluster's view: adds the broker's

@@ -237,6 +237,10 @@ impl Cause {
                 "too many or too large timers",
                 "raise limits.timers_max or limits.timer_bytes_max",
             ),
+            Limited::TimersPerUser => (
+                "too many or too large timers of this user",
+                "raise limits.timers_per_user_max or limits.timer_bytes_per_user_max",
+            ),
             Limited::TimersPerTenant => (
                 "too many or too large timers of this tenant",
                 "raise tenants.timers_max or tenants.timer_bytes_max",

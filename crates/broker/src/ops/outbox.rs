@@ -20,10 +20,11 @@ use mqtt_topic::TopicName;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
-use crate::auth::author;
 use crate::auth::client_access::Denied;
+use crate::auth::{author, bans};
 use crate::node::Node;
 use crate::observe::cause::{CHECK_RULES, Cause};
+use crate::observe::drops::Loss;
 use crate::observe::refusals::Refused;
 use crate::ops::observer::OutboxSignal;
 use crate::ops::{presence, receipt};
@@ -168,8 +169,9 @@ fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
         OutboxKind::Plain => None,
         OutboxKind::Will(author) => Some(&**author),
         OutboxKind::Presence(_) | OutboxKind::Receipt(_) => return true,
-        // These were checked when they were published.
-        OutboxKind::Shared(_) | OutboxKind::Fired(_) => return true,
+        // The rules were checked when these were published.
+        OutboxKind::Shared(_) => return true,
+        OutboxKind::Fired(timer) => return may_fire(node, &message.publication.publisher, &timer.user),
     };
     let stored = &message.publication;
     let auth = &node.config.auth;
@@ -240,6 +242,17 @@ fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
         });
     }
     is_allowed
+}
+
+/// Checks the publisher of a due timer against the current bans, and counts a drop.
+fn may_fire(node: &Node, publisher: &str, user: &str) -> bool {
+    let client = Some(publisher).filter(|name| !name.is_empty());
+    let user = Some(user).filter(|name| !name.is_empty());
+    let is_banned = bans::find(&node.cluster, None, user, client).is_some();
+    if is_banned {
+        node.metrics.lost(Loss::Banned, publisher, 1);
+    }
+    !is_banned
 }
 
 /// Sends messages on their path, and waits for all their destinations.

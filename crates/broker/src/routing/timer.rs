@@ -2,8 +2,8 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use cluster::Clock;
 use cluster::proto::Timer;
+use cluster::{Clock, Cluster};
 use mqtt_codec::Publication;
 use mqtt_topic::TopicName;
 use parking_lot::Mutex;
@@ -12,6 +12,8 @@ pub(crate) const PREFIX: &str = "$delayed/";
 const KEY_PROPERTY: &str = "timer-key";
 /// The longest delay, about 497 days. As in EMQX, a higher number is a Unix time.
 const DELAY_S_MAX: u64 = 42_949_669;
+/// The age of the oldest Unix time. An older one is probably meant as a delay.
+const AGE_S_MAX: u64 = 365 * 24 * 3600;
 const ID_BYTES: usize = 16;
 const OFFSET_STEP_MS: i64 = 100;
 
@@ -23,7 +25,7 @@ pub(crate) fn split(topic: &str) -> Option<(&str, &str)> {
 /// Gives a delayed message its final topic, and returns the time and the key of its timer.
 pub(crate) fn take(
     publication: &mut Publication,
-    clock: &dyn Clock,
+    cluster: &Cluster,
     offset: &WallOffset,
 ) -> Result<Box<Timer>, &'static str> {
     const MALFORMED: &str = "a delayed topic has the form $delayed/SECONDS/TOPIC, with a whole number";
@@ -39,10 +41,9 @@ pub(crate) fn take(
     let mut timer = Box::<Timer>::default();
     if seconds <= DELAY_S_MAX {
         timer.delay_s = seconds as u32;
-    } else if seconds <= clock.wall_ms() / 1000 + DELAY_S_MAX {
-        timer.due_ms = offset.cluster_time(seconds * 1000, clock);
     } else {
-        return Err("a delayed message is due in more than 497 days: a Unix time has to be in seconds");
+        check_date(seconds, cluster.clock().agreed_wall_ms(cluster.node_id()) / 1000)?;
+        timer.due_ms = offset.cluster_time(seconds * 1000, cluster);
     }
     let pairs = publication.properties().user_properties;
     let mut keys = pairs.iter().filter(|(name, _)| name == KEY_PROPERTY);
@@ -56,24 +57,35 @@ pub(crate) fn take(
     Ok(timer)
 }
 
+fn check_date(due_s: u64, now_s: u64) -> Result<(), &'static str> {
+    if due_s > now_s + DELAY_S_MAX {
+        return Err("a delayed message is due in more than 497 days: a Unix time has to be in seconds");
+    }
+    if due_s < now_s.saturating_sub(AGE_S_MAX) {
+        return Err("SECONDS is a Unix time over a year ago: a delay is in seconds, and at most 497 days");
+    }
+    Ok(())
+}
+
 /// Converts between the wall clock and the cluster's. The measured difference jitters, which would
 /// reorder timers for one Unix time. So it is rounded up, alike on all nodes, and changes rarely.
 #[derive(Default)]
 pub(crate) struct WallOffset(Mutex<Option<i64>>);
 
 impl WallOffset {
-    pub(crate) fn cluster_time(&self, wall_ms: u64, clock: &dyn Clock) -> u64 {
-        wall_ms.saturating_add_signed(self.current(clock)).max(1)
+    pub(crate) fn cluster_time(&self, wall_ms: u64, cluster: &Cluster) -> u64 {
+        wall_ms.saturating_add_signed(self.current(cluster)).max(1)
     }
 
-    pub(crate) fn wall_time(&self, cluster_ms: u64, clock: &dyn Clock) -> u64 {
-        cluster_ms.saturating_add_signed(-self.current(clock))
+    pub(crate) fn wall_time(&self, cluster_ms: u64, cluster: &Cluster) -> u64 {
+        cluster_ms.saturating_add_signed(-self.current(cluster))
     }
 
-    fn current(&self, clock: &dyn Clock) -> i64 {
+    fn current(&self, cluster: &Cluster) -> i64 {
+        let clock = cluster.clock();
         // A thread that is paused between the two clocks measures too much.
         let measure = || {
-            let wall_ms = clock.wall_ms() as i64;
+            let wall_ms = clock.agreed_wall_ms(cluster.node_id()) as i64;
             clock.now_ms() as i64 - wall_ms
         };
         self.rounded(measure().min(measure()))

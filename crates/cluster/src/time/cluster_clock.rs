@@ -171,6 +171,16 @@ impl ClusterClock {
         self.own.wall_ms()
     }
 
+    /// The wall clock of this node, corrected if it is known to differ from most others.
+    pub fn agreed_wall_ms(&self, this_node: NodeId) -> u64 {
+        match self.ahead.lock().get(&this_node) {
+            Some(deviation) if deviation.ahead_ms.abs() > TOLERANCE_MS => {
+                self.own.wall_ms().saturating_add_signed(-deviation.ahead_ms)
+            }
+            _ => self.own.wall_ms(),
+        }
+    }
+
     /// The record to write for the next start, if one is due. It counts as written.
     pub(crate) fn record_due(&self) -> Option<ClockRecord> {
         if !self.is_known.load(Ordering::Acquire) {
@@ -499,6 +509,17 @@ mod tests {
             late.ahead_ms()
         );
         assert!(late.ahead_ms()[&NodeId(3)].abs() < 100);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_wrong_wall_clock_is_corrected() {
+        for (ahead_ms, left_ms) in [(HOUR_MS, 0), (-HOUR_MS, 0), (500, 500)] {
+            let (_, leader) = at(DAY_MS);
+            let (_, clock) = at(DAY_MS + ahead_ms);
+            let lease = told(&leader, &[(2, DAY_MS + ahead_ms), (3, DAY_MS)], &[1, 2, 3]);
+            clock.follow(&lease, Instant::now());
+            assert_eq!(clock.agreed_wall_ms(NodeId(2)) as i64, DAY_MS + left_ms);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,7 +10,11 @@ use time::OffsetDateTime;
 
 /// The time in a backup's header, as in `20260131T020000Z`.
 pub(super) fn timestamp(head: &Value) -> Option<String> {
-    let time = OffsetDateTime::from_unix_timestamp(head["taken_at_s"].as_i64()?).ok()?;
+    format_time(head["taken_at_s"].as_i64()?)
+}
+
+pub(super) fn format_time(unix_s: i64) -> Option<String> {
+    let time = OffsetDateTime::from_unix_timestamp(unix_s).ok()?;
     let (year, month, day) = time.to_calendar_date();
     let (hour, minute, second) = time.to_hms();
     let month = u8::from(month);

@@ -1,9 +1,13 @@
 //! Backup and restore of timers as JSON lines.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use api::{Items, Page, RestoreResult, RestoredTimer};
+use cluster_proto::lineage;
 use serde_json::{Value, json};
 
-use super::Outcome;
+use super::directory::format_time;
+use super::{Outcome, RestoreFlags};
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
 use crate::backup_pace::Pace;
@@ -44,20 +48,29 @@ pub(super) fn write(
 
 pub(super) fn restore(
     ctl: &Ctl<'_>,
-    rate: u32,
+    flags: &RestoreFlags,
+    head: &Value,
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
-    let mut pace = Pace::new(rate);
+    let is_origin = is_origin(ctl, head)?;
+    let mut pace = Pace::new(flags.rate);
     let mut restored = 0;
     let mut known = 0;
     let mut failed = 0;
+    let mut left_out = 0;
     loop {
-        let items = lines.next_batch(|count, bytes| pace.is_full(count, bytes))?;
+        let mut items = lines.next_batch(|count, bytes| pace.is_full(count, bytes))?;
         if items.is_empty() {
             break;
         }
         pace.wait(items.len());
+        if !flags.all_timers {
+            left_out += leave_out_stale(&mut items, is_origin)?;
+        }
+        if items.is_empty() {
+            continue;
+        }
         let results: Items<RestoredTimer> = typed(&send(ctl, PATH, &Items { items })?)?;
         for timer in results.items {
             match timer.outcome {
@@ -72,9 +85,47 @@ pub(super) fn restore(
         progress.update(|| format!("setting timers: {restored}"));
     }
     progress.finish(|| format!("setting timers: {restored}"));
+    let mut text = format!("{restored} timers set, {known} already pending, {failed} failed\n");
+    if left_out > 0 {
+        text = format!(
+            "{text}{left_out} timers left out, since they may have fired or been cancelled. To set them, \
+             use --all-timers (backup.restoreAllTimers in the Helm chart)\n"
+        );
+    }
     Ok(Outcome {
         is_complete: failed == 0,
-        json: json!({"restored": restored, "known": known, "failed": failed}),
-        text: format!("{restored} timers set, {known} already pending, {failed} failed\n"),
+        json: json!({"restored": restored, "known": known, "failed": failed, "left_out": left_out}),
+        text,
     })
+}
+
+/// Whether the backup is of this cluster. A recovered cluster still has its timers, too.
+fn is_origin(ctl: &Ctl<'_>, head: &Value) -> anyhow::Result<bool> {
+    let status: Value = ctl.get("/api/v1/cluster")?;
+    let own = status["cluster_id"].as_str().unwrap_or_default();
+    let saved = head["cluster_id"].as_str().unwrap_or_default();
+    Ok(!own.is_empty() && lineage(own) == lineage(saved))
+}
+
+/// Removes and prints the timers that may have fired or been cancelled. Returns their number.
+fn leave_out_stale(timers: &mut Vec<Value>, is_origin: bool) -> anyhow::Result<usize> {
+    #[allow(clippy::disallowed_methods, reason = "a backup has times of the wall clock")]
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as i64;
+    let count = timers.len();
+    timers.retain(|timer| {
+        let due_ms = timer["due_at_ms"].as_i64().unwrap_or_default();
+        let reason = if is_origin {
+            "the backup is of this cluster"
+        } else if due_ms <= now_ms {
+            "it is overdue"
+        } else {
+            return true;
+        };
+        let topic = timer["topic"].as_str().unwrap_or_default();
+        let key = timer["key"].as_str().unwrap_or_default();
+        let due = format_time(due_ms / 1000).unwrap_or_default();
+        eprintln!("flotilla: left out the timer for {topic:?} (key {key:?}, due {due}): {reason}");
+        false
+    });
+    Ok(count - timers.len())
 }

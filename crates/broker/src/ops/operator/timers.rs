@@ -20,7 +20,7 @@ impl Operator {
 
     /// The time of the wall clock at which a timer is due.
     pub fn due_at(&self, due_ms: u64) -> u64 {
-        self.node.wall_offset.wall_time(due_ms, self.node.clock.as_ref())
+        self.node.wall_offset.wall_time(due_ms, &self.node.cluster)
     }
 
     /// Cancels timers, and returns how many of them existed.
@@ -62,10 +62,7 @@ impl Operator {
             Err(reason) => return Restored::Refused(reason),
         };
         let terms = publication.timer.get_or_insert_default();
-        terms.due_ms = self
-            .node
-            .wall_offset
-            .cluster_time(terms.due_ms, self.node.clock.as_ref());
+        terms.due_ms = self.node.wall_offset.cluster_time(terms.due_ms, cluster);
         if !terms.key.is_empty() {
             terms.id = timer::id_of(&publication.topic, &terms.key);
         }
