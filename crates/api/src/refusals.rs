@@ -67,7 +67,7 @@ pub struct RefusalView {
     pub node: String,
     /// Seconds since the last occurrence.
     pub ago_s: u64,
-    /// Number of consecutive identical refusals.
+    /// Number of consecutive identical refusals, or of dropped messages.
     pub count: u64,
     /// Name of the kind.
     #[serde(default)]
@@ -79,7 +79,7 @@ pub struct RefusalView {
     /// `connect`, `publish`, `subscribe`, `will`, `deliver`, `resume` or `disconnect`.
     #[schema(value_type = RefusedAction)]
     pub action: String,
-    /// Client id, if known.
+    /// Client id, if known. For the kind `drop`, it may be the name of a group or stream.
     pub client_id: String,
     /// User name. For `connect`, it is the one that the client sent, which may be false. Empty if
     /// anonymous.

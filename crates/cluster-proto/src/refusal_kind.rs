@@ -17,11 +17,12 @@ pub enum RefusalKind {
     Takeover,
     Unavailable,
     Operator,
+    Drop,
 }
 
 impl RefusalKind {
     /// All kinds, in the order of the variants.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Login,
         Self::Ban,
         Self::Rule,
@@ -36,6 +37,7 @@ impl RefusalKind {
         Self::Takeover,
         Self::Unavailable,
         Self::Operator,
+        Self::Drop,
     ];
 
     /// The name in the API and between nodes.
@@ -55,6 +57,7 @@ impl RefusalKind {
             Self::Takeover => "takeover",
             Self::Unavailable => "unavailable",
             Self::Operator => "operator",
+            Self::Drop => "drop",
         }
     }
 
@@ -75,6 +78,7 @@ impl RefusalKind {
             Self::Takeover => "another connection with the same client id",
             Self::Unavailable => "a node without quorum, memory or disk space",
             Self::Operator => "a drain, a rebalance or a disconnect by an operator",
+            Self::Drop => "messages that were dropped for a receiver",
         }
     }
 }

@@ -79,7 +79,7 @@ async fn all_retained_messages_pass_the_small_queue_of_a_persistent_session() ->
 }
 
 #[tokio::test]
-async fn messages_dropped_with_a_session_in_memory_are_counted() -> Result<()> {
+async fn a_clean_session_that_leaves_has_lost_nothing() -> Result<()> {
     let broker = with_config("")?;
     let options = ConnectOptions::v5("c").receive_maximum(1);
     let mut client = Client::connect(broker.mqtt_addr(), options).await?;
@@ -91,8 +91,11 @@ async fn messages_dropped_with_a_session_in_memory_are_counted() -> Result<()> {
             .await?;
     }
     client.expect_publish().await?;
-    drop(client);
-    expect_dropped(&broker, "session_ended", 5).await
+    client.disconnect().await?;
+    let closed = "flotilla_connections_closed_total{reason=\"client_disconnect\"}";
+    let is_closed = async || broker.metric(closed).is_ok_and(|count| count >= 1.0);
+    wait_for(is_closed, Duration::from_secs(20)).await?;
+    expect_dropped(&broker, "session_ended", 0).await
 }
 
 #[tokio::test]

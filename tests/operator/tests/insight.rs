@@ -23,6 +23,7 @@ async fn dropped_messages_and_backlogs_are_in_the_overview_of_every_node() -> Re
     let expected = [
         "5 messages in backlogs",
         "Messages are dropped: queue_full\n  3 did not",
+        "absent",
         "/runbooks/FlotillaMessagesDropped",
     ];
     for node in broker.nodes() {
@@ -32,6 +33,11 @@ async fn dropped_messages_and_backlogs_are_in_the_overview_of_every_node() -> Re
             expected.iter().all(|part| text.contains(part))
         };
         wait_for(is_complete, LIMIT).await.with_context(shown)?;
+        for command in [["refusals", "--kind", "drop"], ["clients", "show", "absent"]] {
+            let text = printed(&node.ctl(&command)?);
+            let names_it = |line: &str| line.contains("absent") && line.contains("(queue_full)");
+            assert!(text.lines().any(names_it), "{text}");
+        }
     }
     Ok(())
 }

@@ -206,7 +206,10 @@ connections_max = 1
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_are_listed_with_their_keys() -> Result<()> {
     let (broker, api) = broker(LIMITS)?;
-    let options = ConnectOptions::v5("meter").maximum_packet_size(200).persistent();
+    let options = ConnectOptions::v5("meter")
+        .maximum_packet_size(200)
+        .receive_maximum(1)
+        .persistent();
     let mut client = Client::connect(broker.mqtt_addr(), options).await?;
     for filter in ["a", "second", "a/b/c/d", "$share/g/a"] {
         client.subscribe(filter, 1).await?;
@@ -225,7 +228,7 @@ async fn limits_are_listed_with_their_keys() -> Result<()> {
         &["deliver", r#""topic":"a""#, "Maximum Packet Size"],
     )
     .await?;
-    for _ in 0..2 {
+    for _ in 0..3 {
         client.send_publish(Message::new("a", "x").qos(1)).await?;
     }
     expect(&api, "limit", &["queues.messages_max"]).await?;

@@ -86,7 +86,7 @@ export function refusals(page, query) {
   });
   page.append(
     heading('Refusals', [
-      'Connections and operations that the nodes have refused recently. ',
+      'Recently refused connections and operations, and dropped messages. ',
       documentLink('Kinds and remedies', '/docs/refusals'),
     ]),
     list.element,

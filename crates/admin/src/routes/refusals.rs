@@ -15,8 +15,8 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(refusals))
 }
 
-/// Recent refusals of all nodes: refused connections and packets, and connections that a node
-/// closed.
+/// Recent refusals of all nodes: refused connections and packets, connections that a node closed,
+/// and dropped messages.
 #[utoipa::path(
     get, path = "/api/v1/refusals",
     params(RefusalQuery),

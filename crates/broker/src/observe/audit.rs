@@ -14,6 +14,7 @@ use crate::auth::client_access::{ClientAccess, Denied};
 use crate::limits::log_limit::LogLimit;
 use crate::limits::refusal::Rejected;
 use crate::observe::cause::{CHECK_RULES, Cause};
+use crate::observe::drops::Loss;
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::{Refusals, Refused};
 use crate::observe::trace::Traces;
@@ -101,7 +102,7 @@ impl Audit {
 
     /// Counts and logs a QoS 2 message that its receiver has refused.
     pub(crate) fn declined(&self, client_id: &str, reason_code: ReasonCode) {
-        self.metrics.dropped_declined.increment(1);
+        self.metrics.lost(Loss::Declined, client_id, 1);
         if let Some(left_out) = self.dead_letters.line() {
             warn!(
                 ?client_id,

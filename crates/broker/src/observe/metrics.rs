@@ -16,6 +16,7 @@ use crate::auth::client_access::Denied;
 use crate::limits::overload::MemoryKind;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::proxy_protocol::Rejection;
+use crate::observe::drops::{Loss, RecentDrops};
 use crate::observe::traffic::Traffic;
 
 /// Values of the label `reason` for closed connections.
@@ -111,15 +112,14 @@ pub(crate) struct Metrics {
     pub(crate) traffic: Traffic,
     pub(crate) trace_lines_lost: Counter,
     pub(crate) no_subscribers: Counter,
-    pub(crate) dropped_congested: SharedCounter,
-    pub(crate) dropped_queue_full: SharedCounter,
-    pub(crate) dropped_expired: SharedCounter,
-    pub(crate) dropped_too_large: SharedCounter,
-    pub(crate) dropped_session_ended: SharedCounter,
-    pub(crate) dropped_declined: SharedCounter,
+    losses: [SharedCounter; Loss::ALL.len()],
+    pub(crate) drops: RecentDrops,
     pub(crate) dropped_peer_congested: SharedCounter,
     pub(crate) dropped_overload: SharedCounter,
-    pub(crate) dropped_rate_limited: SharedCounter,
+    pub(crate) connections_lost: SharedCounter,
+    pub(crate) clients_missing: Gauge,
+    pub(crate) clients_locked_out: Gauge,
+    pub(crate) subscribers_stalled: Gauge,
     pub(crate) forwarded_in: Counter,
     forwarded_out: Counter,
     forward_refused: Counter,
@@ -221,15 +221,14 @@ impl Metrics {
             traffic: Traffic::new(),
             trace_lines_lost: counter!("flotilla_trace_lines_lost_total"),
             no_subscribers: counter!("flotilla_messages_dropped_total", "reason" => "no_subscribers"),
-            dropped_congested: dropped("qos0_congested"),
-            dropped_queue_full: dropped("queue_full"),
-            dropped_expired: dropped("expired"),
-            dropped_too_large: dropped("too_large"),
-            dropped_session_ended: dropped("session_ended"),
-            dropped_declined: dropped("declined"),
+            losses: Loss::ALL.map(Loss::label).map(dropped),
+            drops: RecentDrops::default(),
             dropped_peer_congested: dropped("peer_congested"),
             dropped_overload: dropped("overload"),
-            dropped_rate_limited: dropped("rate_limited"),
+            connections_lost: SharedCounter::new(counter!("flotilla_connections_lost_total")),
+            clients_missing: gauge!("flotilla_clients_missing"),
+            clients_locked_out: gauge!("flotilla_clients_locked_out"),
+            subscribers_stalled: gauge!("flotilla_subscribers_stalled"),
             forwarded_in: counter!("flotilla_forwarded_messages_total", "direction" => "in"),
             forwarded_out: counter!("flotilla_forwarded_messages_total", "direction" => "out"),
             forward_refused: forward_errors("congested"),
@@ -283,18 +282,8 @@ impl Metrics {
 
     /// Messages dropped on their way to a subscriber.
     pub(crate) fn dropped_total(&self) -> u64 {
-        let reasons = [
-            &self.dropped_congested,
-            &self.dropped_queue_full,
-            &self.dropped_expired,
-            &self.dropped_too_large,
-            &self.dropped_session_ended,
-            &self.dropped_declined,
-            &self.dropped_peer_congested,
-            &self.dropped_overload,
-            &self.dropped_rate_limited,
-        ];
-        reasons.into_iter().map(SharedCounter::total).sum()
+        let others = [&self.dropped_peer_congested, &self.dropped_overload];
+        self.losses.iter().chain(others).map(SharedCounter::total).sum()
     }
 
     pub(crate) fn overtaking(&self, reason: Overtaking) {
@@ -372,19 +361,32 @@ impl Metrics {
         self.proxy_rejected[rejection.place()].increment(1);
     }
 
-    /// Counts messages that a slow receiver did not get.
+    /// Counts messages that found no room before their receivers were known.
     pub(crate) fn dropped(&self, qos: QoS, messages: usize) {
-        let counter = if qos == QoS::AtMostOnce {
-            &self.dropped_congested
-        } else {
-            &self.dropped_queue_full
-        };
-        counter.increment(messages as u64);
+        self.losses[Loss::no_room(qos) as usize].increment(messages as u64);
+    }
+
+    /// Counts messages that a client or a shared subscription has lost, and records its name.
+    #[cold]
+    pub(crate) fn lost(&self, loss: Loss, client: &str, count: u64) {
+        if count > 0 {
+            self.drops.note_client(loss, client, count);
+            self.losses[loss as usize].increment(count);
+        }
+    }
+
+    /// Like `lost`, for the id of a stream or of a group's backlog.
+    pub(crate) fn lost_by_stream(&self, loss: Loss, stream: u64, count: u64) {
+        if count > 0 {
+            self.drops.note_stream(loss, stream, count);
+            self.losses[loss as usize].increment(count);
+        }
     }
 }
 
 fn describe() {
     describe_connections();
+    describe_fleet();
     describe_limits();
     describe_messages();
     describe_sessions();
@@ -441,6 +443,25 @@ fn describe_connections() {
     describe_gauge!(
         "flotilla_drain_remaining_connections",
         "Client connections that a drain has not closed yet"
+    );
+}
+
+fn describe_fleet() {
+    describe_counter!(
+        "flotilla_connections_lost_total",
+        "Established connections that ended without the client asking for it"
+    );
+    describe_gauge!(
+        "flotilla_clients_missing",
+        "Lost clients of the whole cluster that have not returned; 0 unless they are a large share"
+    );
+    describe_gauge!(
+        "flotilla_clients_locked_out",
+        "Known clients whose logins fail; 0 unless most logins of known clients fail"
+    );
+    describe_gauge!(
+        "flotilla_subscribers_stalled",
+        "Connected clients that have stopped acknowledging messages"
     );
 }
 

@@ -3,6 +3,8 @@
 pub(crate) mod activity;
 pub(crate) mod audit;
 pub(crate) mod cause;
+pub(crate) mod drops;
+pub(crate) mod logins;
 pub(crate) mod metrics;
 pub(crate) mod refusals;
 pub(crate) mod trace;

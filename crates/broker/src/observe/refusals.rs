@@ -164,11 +164,23 @@ fn to_proto(refused: Refused, count: u64, at_ms: u64) -> Refusal {
     }
 }
 
-/// Cuts a text to `TEXT_MAX` characters, and frees the memory of the rest.
+/// The first `TEXT_MAX` characters of a text.
+pub(super) fn beginning(text: &str) -> &str {
+    if text.len() <= TEXT_MAX {
+        return text;
+    }
+    text.char_indices()
+        .nth(TEXT_MAX)
+        .map_or(text, |(end, _)| &text[..end])
+}
+
+/// Cuts a text to its beginning, and frees the memory of the rest.
 fn shortened(text: String) -> String {
-    match text.char_indices().nth(TEXT_MAX) {
-        Some((end, _)) => text[..end].to_owned(),
-        None => text,
+    let kept = beginning(&text);
+    if kept.len() < text.len() {
+        kept.to_owned()
+    } else {
+        text
     }
 }
 

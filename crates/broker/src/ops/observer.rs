@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use cluster::{
-    ConnectionSummary, Epoch, Kicked, KickedBy, NodeId, Observer, RefusalPage, RetainedDone, ShardId,
-    StreamPolicy, proto,
+    ConnectionSummary, DropReceiver, Epoch, Kicked, KickedBy, NodeId, Observer, RefusalPage, RetainedDone,
+    ShardId, StreamPolicy, proto,
 };
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -13,6 +13,7 @@ use tracing::warn;
 
 use crate::auth::author;
 use crate::node::Node;
+use crate::observe::drops::Loss;
 use crate::observe::metrics::Metrics;
 use crate::ops::groups;
 use crate::ops::operator;
@@ -101,14 +102,12 @@ impl Observer for NodeObserver {
         }
     }
 
-    fn dropped(&self, reason: &'static str, count: u64) {
-        let counter = match reason {
-            "expired" => &self.metrics.dropped_expired,
-            "declined" => &self.metrics.dropped_declined,
-            "session_ended" => &self.metrics.dropped_session_ended,
-            _ => &self.metrics.dropped_queue_full,
-        };
-        counter.increment(count);
+    fn dropped(&self, reason: &'static str, receiver: &DropReceiver, count: u64) {
+        let loss = Loss::from_label(reason).unwrap_or(Loss::QueueFull);
+        match receiver {
+            DropReceiver::Client(client) => self.metrics.lost(loss, client, count),
+            DropReceiver::Stream(stream) => self.metrics.lost_by_stream(loss, *stream, count),
+        }
     }
 
     fn forwarded(&self, from: NodeId, messages: Vec<proto::ForwardMessage>) {
@@ -196,8 +195,19 @@ impl Observer for NodeObserver {
     }
 
     fn refusals(&self, query: &proto::RefusalQuery) -> RefusalPage {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Default::default, |node| node.audit.refusals.newest(query))
+        let Some(node) = self.node.get().and_then(Weak::upgrade) else {
+            return RefusalPage::default();
+        };
+        let streams = node.cluster.streams().all();
+        let stream_name = |id: u64| match streams.iter().find(|stream| stream.id == id) {
+            Some(stream) => stream.name.clone(),
+            None => format!("stream {id}"),
+        };
+        let drops = self.metrics.drops.refusals(node.clock.now_ms(), stream_name);
+        let mut page = node.audit.refusals.newest(query);
+        page.search(query, &drops);
+        page.keep_newest(query);
+        page
     }
 
     fn slowest(&self, limit: usize) -> Vec<proto::SlowSubscriber> {

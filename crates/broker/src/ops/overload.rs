@@ -161,7 +161,6 @@ pub(crate) async fn shorten_queues(node: Arc<Node>) {
             () = node.stopping.cancelled() => return,
         };
         if dropped > 0 {
-            node.metrics.dropped_queue_full.increment(dropped);
             warn!(
                 messages = dropped,
                 "memory is running short: dropped messages from the longest queues of disconnected clients"

@@ -13,6 +13,7 @@ use mqtt_session::Delivery;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::observe::drops::Loss;
 use crate::routing::backlog::Appending;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::reason_code;
@@ -124,7 +125,7 @@ pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handov
         .expires_at
         .is_some_and(|at| at.get() <= dispatcher.clock.now_ms())
     {
-        dispatcher.metrics.dropped_expired.increment(1);
+        dispatcher.metrics.lost(Loss::Expired, &handover.group, 1);
         return ReasonCode::Success;
     }
     if let Some(group) = dispatcher

@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::observe::drops::Loss;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::count_of;
 use crate::routing::handover::{self, HOPS_MAX, Handover, delivery_for};
@@ -170,11 +171,12 @@ impl Lane {
                 return;
             }
         }
+        let loss = Loss::no_room(handover.message.qos);
         if handover.hops > HOPS_MAX {
-            return dispatcher.metrics.dropped(handover.message.qos, 1);
+            return dispatcher.metrics.lost(loss, &handover.group, 1);
         }
         let Some(permit) = permit.or_else(turn) else {
-            return dispatcher.metrics.dropped(handover.message.qos, 1);
+            return dispatcher.metrics.lost(loss, &handover.group, 1);
         };
         let dispatcher = Arc::clone(dispatcher);
         tokio::spawn(async move {

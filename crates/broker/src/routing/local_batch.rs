@@ -8,6 +8,7 @@ use mqtt_codec::QoS;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::observe::drops::Loss;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::mailbox::{Arrival, Batch, Follows, LiveMessage};
 use crate::routing::position::{Position, key_of};
@@ -119,9 +120,9 @@ impl LocalBatch {
                 continue;
             }
             if !mailbox.deliver(&batch, grant, &mut self.wakers) {
-                dispatcher
-                    .metrics
-                    .dropped(batch.qos.min(grant.qos), batch.messages.len());
+                let loss = Loss::no_room(batch.qos.min(grant.qos));
+                let count = batch.messages.len() as u64;
+                dispatcher.metrics.lost(loss, &mailbox.client, count);
             }
         }
     }

@@ -17,6 +17,7 @@ use super::partition::Outcome;
 use super::sending::{decode, delivery_of};
 use super::{Borrower, Borrowing, Loan};
 use crate::connection::{Client, Delivering, End};
+use crate::observe::drops::Loss;
 
 /// Time that an ending connection waits for a transfer, so that it can pass its messages on.
 const END_TIMEOUT: Duration = Duration::from_millis(500);
@@ -152,11 +153,9 @@ impl Borrowing {
         match tokio::time::timeout(END_TIMEOUT, commit).await {
             Ok(Ok((is_won, _))) => transfer.take_won(&is_won),
             _ => {
-                self.borrower
-                    .node
-                    .metrics
-                    .dropped_session_ended
-                    .increment(transfer.deliveries.len() as u64);
+                let Borrower { node, client, .. } = &*self.borrower;
+                let count = transfer.deliveries.len() as u64;
+                node.metrics.lost(Loss::SessionEnded, client, count);
                 Vec::new()
             }
         }

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::Delivering;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, OUT_MAX};
+use crate::observe::drops::Loss;
 use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, Event, Follows, LiveMessage};
 use crate::routing::position::{Position, key_of};
@@ -182,7 +183,7 @@ impl Delivering {
                 .memory
                 .has_room(bytes, QoS::AtMostOnce, client.handle.mailbox.caused_shortage())
         {
-            return client.node.metrics.dropped(QoS::AtMostOnce, 1);
+            return client.node.metrics.lost(Loss::Congested, client.id(), 1);
         }
         let after = if client.session.is_durable() {
             precedence

@@ -21,6 +21,7 @@ use mqtt_session::{Delivery, DeliveryOutcome, DeliveryRef};
 use crate::auth::client_access::Denied;
 use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
 use crate::node::Node;
+use crate::observe::drops::Loss;
 use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, DeliveryOptions, LiveMessage};
 
 use super::client::Failure;
@@ -298,7 +299,7 @@ impl Delivering {
         let payload = delivery.publication.payload_len();
         let size = delivery.publication.size();
         if qos == QoS::AtMostOnce && self.paced_until(client).is_some() {
-            client.node.metrics.dropped_rate_limited.increment(1);
+            client.node.metrics.lost(Loss::RateLimited, client.id(), 1);
             return false;
         }
         let waits = self.has_to_wait(client, qos);
@@ -309,7 +310,7 @@ impl Delivering {
                 .has_room(client.session.queued().1 + size, qos, mailbox.caused_shortage())
         {
             // The queue memory of the node is used up.
-            client.node.metrics.dropped_queue_full.increment(1);
+            client.node.metrics.lost(Loss::QueueFull, client.id(), 1);
             return false;
         }
         let outcome = if waits {
@@ -352,11 +353,11 @@ impl Delivering {
             }
             DeliveryOutcome::Queued => {}
             DeliveryOutcome::TooLarge => {
-                metrics.dropped_too_large.increment(1);
+                metrics.lost(Loss::TooLarge, client.id(), 1);
                 client.record_message(Failure::OversizedDelivery, topic);
             }
-            DeliveryOutcome::Expired => metrics.dropped_expired.increment(1),
-            DeliveryOutcome::QueueFull(dropped) => metrics.dropped_queue_full.increment(dropped as u64),
+            DeliveryOutcome::Expired => metrics.lost(Loss::Expired, client.id(), 1),
+            DeliveryOutcome::QueueFull(dropped) => metrics.lost(Loss::QueueFull, client.id(), dropped as u64),
         }
     }
 

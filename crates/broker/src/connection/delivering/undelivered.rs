@@ -9,6 +9,7 @@ use mqtt_session::Delivery;
 use super::Delivering;
 use crate::connection::Client;
 use crate::node::Node;
+use crate::observe::drops::Loss;
 use crate::routing::handover::{self, Handover};
 use crate::routing::mailbox::{Event, Waiting};
 
@@ -31,62 +32,50 @@ pub(crate) fn shed(client: &mut Client, [kept_qos_0, kept_acknowledged]: Waiting
         }
         false
     });
-    metrics.dropped(QoS::AtLeastOnce, taken - shared.len());
+    let mut lost_acknowledged = (taken - shared.len()) as u64;
+    let mut lost_qos_0 = 0;
     let events = mailbox.take_oldest([qos_0.saturating_sub(kept_qos_0), excess]);
     let mut shared = client.in_cluster_view(shared);
     for event in events {
         match event {
             Event::DeliverOne(delivery) if delivery.qos > QoS::AtMostOnce => shared.push(*delivery),
-            Event::DeliverOne(_) => metrics.dropped(QoS::AtMostOnce, 1),
+            Event::DeliverOne(_) => lost_qos_0 += 1,
             Event::Deliver { batch, grant } => {
-                let each = batch.messages.iter().map(|message| message.qos.min(grant.qos));
-                // A persistent session gets messages above QoS 0 from its replicated queue.
-                let lost = each.filter(|qos| *qos == QoS::AtMostOnce || !client.session.is_durable());
-                lost.for_each(|qos| metrics.dropped(qos, 1));
+                for message in &batch.messages {
+                    if message.qos.min(grant.qos) == QoS::AtMostOnce {
+                        lost_qos_0 += 1;
+                    } else if !client.session.is_durable() {
+                        // A persistent session gets these from its replicated queue.
+                        lost_acknowledged += 1;
+                    }
+                }
             }
             _ => {}
         }
     }
+    metrics.lost(Loss::Congested, client.id(), lost_qos_0);
+    metrics.lost(Loss::QueueFull, client.id(), lost_acknowledged);
     hand_over(&client.node, shared);
 }
 
 impl Delivering {
-    /// Takes the messages of shared subscriptions from a connection that ends, and counts the
-    /// others as dropped. [MQTT-4.8.2-5]
+    /// Takes the messages of shared subscriptions from a connection that ends. [MQTT-4.8.2-5]
+    /// The others are no loss: a persistent session keeps its queue, and a clean one wants no more.
     ///
-    /// `borrowed`: the number of messages in flight that go back to streams. `left_over`: the
-    /// mailbox's messages when the connection began to end.
+    /// `left_over`: the mailbox's messages when the connection began to end.
     pub(crate) fn take_undelivered(
         &self,
         client: &mut Client,
-        borrowed: usize,
         transferred: Vec<Delivery>,
         left_over: Vec<Event>,
     ) -> Vec<Delivery> {
-        client
-            .node
-            .metrics
-            .dropped_session_ended
-            .increment(self.held() as u64);
-        let waiting = client.session.in_flight()
-            + client.session.queued().0
-            + self.work.retained.len()
-            + transferred.len();
-        let waiting = waiting.saturating_sub(borrowed);
         let mut messages = client.session.take_shared();
         messages.extend(transferred);
         let mut messages = client.in_cluster_view(messages);
-        let mut lost = waiting.saturating_sub(messages.len());
         for event in left_over.into_iter().chain(client.handle.mailbox.drain()) {
-            match event {
-                Event::DeliverOne(delivery) => messages.push(*delivery),
-                Event::Deliver { batch, .. } => lost += batch.messages.len(),
-                _ => {}
+            if let Event::DeliverOne(delivery) = event {
+                messages.push(*delivery);
             }
-        }
-        // A persistent session's messages stay in its shard.
-        if !client.session.is_durable() {
-            client.node.metrics.dropped_session_ended.increment(lost as u64);
         }
         messages
     }

@@ -1,0 +1,276 @@
+//! Recent drops of this node, by reason and receiver. Operators see them as refusals of the kind
+//! `drop`, and in alarms.
+
+use std::borrow::Borrow;
+use std::cmp::Reverse;
+use std::hash::Hash;
+use std::time::Duration;
+
+use cluster::RefusalKind;
+use cluster::proto::Refusal;
+use foldhash::HashMap;
+use mqtt_codec::QoS;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::observe::refusals::beginning;
+
+/// Maximum number of clients, and of streams, that are kept for each reason.
+const RECEIVERS_MAX: usize = 1000;
+/// Time after its last drop in which alarms name a client.
+const NAMED_FOR: Duration = Duration::from_secs(300);
+
+/// The reason why a known receiver does not get a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Loss {
+    QueueFull,
+    Expired,
+    SessionEnded,
+    Declined,
+    TooLarge,
+    RateLimited,
+    Congested,
+    /// A timer has no receiver yet, so this one is recorded for its publisher.
+    Banned,
+}
+
+impl Loss {
+    /// All reasons, in the order of the variants.
+    pub(super) const ALL: [Self; 8] = [
+        Self::QueueFull,
+        Self::Expired,
+        Self::SessionEnded,
+        Self::Declined,
+        Self::TooLarge,
+        Self::RateLimited,
+        Self::Congested,
+        Self::Banned,
+    ];
+
+    /// The reason if a receiver has no room for a message of this QoS.
+    pub(crate) fn no_room(qos: QoS) -> Self {
+        if qos == QoS::AtMostOnce {
+            Self::Congested
+        } else {
+            Self::QueueFull
+        }
+    }
+
+    pub(crate) fn from_label(label: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|loss| loss.label() == label)
+    }
+
+    /// The value of the metric's label `reason`.
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::QueueFull => "queue_full",
+            Self::Expired => "expired",
+            Self::SessionEnded => "session_ended",
+            Self::Declined => "declined",
+            Self::TooLarge => "too_large",
+            Self::RateLimited => "rate_limited",
+            Self::Congested => "qos0_congested",
+            Self::Banned => "banned",
+        }
+    }
+
+    fn reason_and_advice(self) -> (&'static str, &'static str) {
+        match self {
+            Self::QueueFull => (
+                "the queue was full",
+                "raise the limits of [queues] or of the stream, or add workers",
+            ),
+            Self::Expired => (
+                "they expired before delivery",
+                "raise their Message Expiry Interval if they are still needed",
+            ),
+            Self::SessionEnded => (
+                "the session or group ended",
+                "raise the client's session expiry, and connect without a clean start",
+            ),
+            Self::Declined => (
+                "the receiver refused them, or may not read them",
+                "check the receiver's log and the access rules",
+            ),
+            Self::TooLarge => (
+                "they were too large for the receiver",
+                "raise the client's Maximum Packet Size",
+            ),
+            Self::RateLimited => (
+                "they exceeded the delivery rate",
+                "raise limits.deliver_messages_per_second_max or limits.deliver_bytes_per_second_max",
+            ),
+            Self::Congested => (
+                "the receiver reads too slowly",
+                "speed up the receiver, use QoS 1, or raise queues.live_bytes_max",
+            ),
+            Self::Banned => (
+                "their publisher was banned when the timers fell due",
+                "set the timers again after the ban if they are still needed",
+            ),
+        }
+    }
+
+    fn refusal(self, receiver: String, tally: Tally, now_ms: u64) -> Refusal {
+        let (reason, advice) = self.reason_and_advice();
+        let action = if self == Self::Banned {
+            "publish"
+        } else {
+            "deliver"
+        };
+        Refusal {
+            at_ms: now_ms.saturating_sub(tally.last.elapsed().as_millis() as u64),
+            count: tally.count,
+            action: action.to_owned(),
+            client: receiver,
+            kind: RefusalKind::Drop.as_str().to_owned(),
+            reason: format!("messages dropped: {reason} ({})", self.label()),
+            advice: advice.to_owned(),
+            ..Refusal::default()
+        }
+    }
+}
+
+/// The drops of one receiver for one reason.
+#[derive(Clone, Copy)]
+struct Tally {
+    count: u64,
+    last: Instant,
+}
+
+/// Tallies by receiver. When it is full, the half with the older drops is forgotten.
+#[derive(Default)]
+struct Tallies<K> {
+    young: HashMap<K, Tally>,
+    old: HashMap<K, Tally>,
+}
+
+impl<K: Hash + Eq + Clone> Tallies<K> {
+    /// Copies the key only if it is new.
+    fn add<Q>(&mut self, receiver: &Q, count: u64)
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ToOwned<Owned = K> + ?Sized,
+    {
+        let last = Instant::now();
+        if let Some(tally) = self.young.get_mut(receiver) {
+            tally.count += count;
+            tally.last = last;
+            return;
+        }
+        let (key, count) = match self.old.remove_entry(receiver) {
+            Some((key, tally)) => (key, tally.count + count),
+            None => (receiver.to_owned(), count),
+        };
+        if self.young.len() >= RECEIVERS_MAX / 2 {
+            std::mem::swap(&mut self.young, &mut self.old);
+            self.young.clear();
+        }
+        self.young.insert(key, Tally { count, last });
+    }
+
+    /// A copy in no particular order.
+    fn entries(&self) -> Vec<(K, Tally)> {
+        let all = self.young.iter().chain(&self.old);
+        all.map(|(key, tally)| (key.clone(), *tally)).collect()
+    }
+}
+
+/// The receivers that have lost messages. Each reason has its own tallies, so that a flood of one
+/// does not displace the others.
+#[derive(Default)]
+pub(crate) struct RecentDrops {
+    clients: [Mutex<Tallies<String>>; Loss::ALL.len()],
+    streams: [Mutex<Tallies<u64>>; Loss::ALL.len()],
+}
+
+impl RecentDrops {
+    /// Drops of QoS 0 come in floods and must not delay publishers, so they are left out while the
+    /// lock is taken.
+    pub(super) fn note_client(&self, loss: Loss, client: &str, count: u64) {
+        let tallies = &self.clients[loss as usize];
+        let locked = match loss {
+            Loss::Congested | Loss::RateLimited => tallies.try_lock(),
+            _ => Some(tallies.lock()),
+        };
+        if let Some(mut tallies) = locked {
+            tallies.add::<str>(beginning(client), count);
+        }
+    }
+
+    pub(super) fn note_stream(&self, loss: Loss, stream: u64, count: u64) {
+        self.streams[loss as usize].lock().add::<u64>(&stream, count);
+    }
+
+    /// Clients with a drop in the last five minutes, the largest count first. `reason` is the
+    /// metric's label.
+    pub(crate) fn receivers(&self, reason: &str, max: usize) -> Vec<String> {
+        let Some(loss) = Loss::from_label(reason) else {
+            return Vec::new();
+        };
+        let clients = self.clients[loss as usize].lock().entries();
+        let mut recent: Vec<_> = clients
+            .into_iter()
+            .filter(|(_, tally)| tally.last.elapsed() <= NAMED_FOR)
+            .map(|(client, tally)| (Reverse(tally.count), client))
+            .collect();
+        recent.sort_unstable();
+        recent.into_iter().take(max).map(|(_, client)| client).collect()
+    }
+
+    /// All drops, newest first.
+    pub(crate) fn refusals(&self, now_ms: u64, stream_name: impl Fn(u64) -> String) -> Vec<Refusal> {
+        let mut all = Vec::new();
+        for loss in Loss::ALL {
+            let mut receivers = self.clients[loss as usize].lock().entries();
+            let streams = self.streams[loss as usize].lock().entries();
+            receivers.extend(streams.into_iter().map(|(id, tally)| (stream_name(id), tally)));
+            for (receiver, tally) in receivers {
+                all.push(loss.refusal(receiver, tally, now_ms));
+            }
+        }
+        all.sort_by(|a, b| b.at_ms.cmp(&a.at_ms).then_with(|| a.client.cmp(&b.client)));
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_label_finds_its_own_place() {
+        for (place, loss) in Loss::ALL.into_iter().enumerate() {
+            assert_eq!(loss as usize, place);
+            assert_eq!(Loss::from_label(loss.label()), Some(loss));
+        }
+    }
+
+    #[test]
+    fn a_flood_is_bounded_and_leaves_other_reasons_and_frequent_receivers() {
+        let drops = RecentDrops::default();
+        drops.note_client(Loss::QueueFull, "rare", 1);
+        for number in 0..3000 {
+            drops.note_client(Loss::Expired, &number.to_string(), 1);
+            drops.note_client(Loss::Expired, "frequent", 2);
+        }
+        assert!(drops.receivers("expired", usize::MAX).len() <= RECEIVERS_MAX);
+        assert_eq!(drops.receivers("expired", 1), ["frequent"]);
+        assert_eq!(drops.receivers("queue_full", 3), ["rare"]);
+        let all = drops.refusals(0, |id| id.to_string());
+        assert_eq!(all.iter().map(|one| one.count).max(), Some(6000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn old_drops_and_streams_are_listed_but_not_named_in_alarms() {
+        let drops = RecentDrops::default();
+        drops.note_client(Loss::QueueFull, "old", 9);
+        tokio::time::advance(2 * NAMED_FOR).await;
+        drops.note_stream(Loss::QueueFull, 7, 1);
+        drops.note_client(Loss::QueueFull, "new", 1);
+        assert_eq!(drops.receivers("queue_full", 3), ["new"]);
+        let all = drops.refusals(700_000, |id| format!("s{id}"));
+        let listed: Vec<_> = all.iter().map(|one| (one.client.as_str(), one.at_ms)).collect();
+        assert_eq!(listed, [("new", 700_000), ("s7", 700_000), ("old", 100_000)]);
+    }
+}
