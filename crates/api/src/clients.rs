@@ -167,12 +167,54 @@ pub struct ClientDetail {
     /// that node did not respond.
     #[schema(required)]
     pub connection: Option<ConnectionView>,
+    /// The will. `None` if there is none, or the replica that answered has an older version.
+    #[serde(default)]
+    #[schema(required)]
+    pub will: Option<WillView>,
+    /// The certificate of a connected client.
+    #[serde(default)]
+    #[schema(required)]
+    pub certificate: Option<ClientCertificate>,
     /// Subscriptions.
     pub subscriptions: Vec<SubscriptionView>,
     /// The first queued or unacknowledged messages.
     pub queue: Vec<QueuedView>,
     /// Missing information, with the reason.
     pub notes: Vec<String>,
+}
+
+/// A will, without its payload.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct WillView {
+    /// Topic.
+    pub topic: String,
+    /// QoS.
+    pub qos: u8,
+    /// Whether the RETAIN flag is set.
+    pub retain: bool,
+    /// Will Delay Interval in seconds.
+    pub delay_s: u32,
+    /// Size of the payload.
+    pub bytes: u64,
+    /// Seconds until it is published. `None` while the client is connected.
+    #[schema(required)]
+    pub due_in_s: Option<u64>,
+}
+
+/// The names and the fingerprint of a client's certificate.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ClientCertificate {
+    /// Common names of the subject.
+    pub common_names: Vec<String>,
+    /// DNS names among the subject alternative names.
+    pub dns: Vec<String>,
+    /// Email addresses among them.
+    pub emails: Vec<String>,
+    /// URIs among them.
+    pub uris: Vec<String>,
+    /// SHA-256 fingerprint. `None` if a proxy has passed on only the name.
+    #[schema(required)]
+    pub fingerprint: Option<String>,
 }
 
 /// A connection of a client.
@@ -259,6 +301,21 @@ pub enum SessionAction {
     Keep,
     /// It is deleted.
     End,
+}
+
+/// Offline sessions to delete.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SessionIds {
+    /// Up to 1000 client ids.
+    pub client_ids: Vec<String>,
+}
+
+/// The result of deleting offline sessions.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct DeletedSessions {
+    /// Number of deleted sessions. The other clients are connected, or have no session.
+    pub deleted: usize,
 }
 
 /// A subscription to add to a session.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::builder::{NonEmptyStringValueParser, PossibleValue, PossibleValuesParser};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Subcommand};
 use cluster_proto::RefusalKind;
@@ -126,7 +126,7 @@ pub(crate) enum CtlAbout {
     },
     /// List, show, disconnect and retire clients. Includes offline ones with a persistent session.
     Clients(Noun<ClientFlags, ClientsCommand>),
-    /// List sessions. Back up and restore them, together with streams and groups.
+    /// List and delete sessions. Back up and restore them, together with streams and groups.
     Sessions(Noun<ClientFlags, SessionsCommand>),
     /// Back up all that the cluster stores in one private file: rules, bans, users, retained
     /// messages, sessions, streams, groups and timers. Needs a write token, if there are tokens.
@@ -147,8 +147,8 @@ pub(crate) enum CtlAbout {
     Bans(Noun<BanFlags, BansCommand>),
     /// Clear the cached answers of the login service on all nodes.
     ClearAuthCache,
-    /// Why was a client refused? Lists refused connections and packets, and connections that a node
-    /// closed, newest first, with the reason and what to do.
+    /// Why was a client refused? Lists refused connections and packets, dropped messages, and
+    /// connections that a node closed, newest first, with the reason and what to do.
     Refusals(Noun<RefusalFlags>),
     /// List subscriptions, including shared and non-persistent ones.
     Subscriptions(Noun<SubscriptionFlags>),
@@ -370,7 +370,8 @@ fn refusal_kinds() -> PossibleValuesParser {
 pub(crate) enum ClientsCommand {
     /// List clients, sorted by client id.
     List(ClientFlags),
-    /// Show one client: session, connection, subscriptions, and queued and in-flight messages.
+    /// Show one client: session, connection, will, certificate, subscriptions, and queued and
+    /// in-flight messages.
     Show {
         /// Client id.
         client: String,
@@ -432,10 +433,19 @@ pub(crate) enum RetainedCommand {
         /// Topic of the message.
         topic: String,
     },
-    /// Delete a retained message.
+    /// Delete a retained message, or all that match a filter. Subscribers are not told. Exit code
+    /// 3: some were not deleted.
+    #[command(group = clap::ArgGroup::new("selection").required(true))]
     Delete {
         /// Topic of the message.
-        topic: String,
+        #[arg(group = "selection", value_parser = NonEmptyStringValueParser::new())]
+        topic: Option<String>,
+        /// A topic filter.
+        #[arg(long, value_name = "FILTER", group = "selection", value_parser = NonEmptyStringValueParser::new())]
+        filter: Option<String>,
+        /// List the topics, and delete nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Back up retained messages as JSON lines.
     Backup {
@@ -461,6 +471,20 @@ pub(crate) enum RetainedCommand {
 pub(crate) enum SessionsCommand {
     /// List sessions. The same as `clients list`.
     List(ClientFlags),
+    /// Delete offline sessions with their queued messages, and publish their pending wills. Exit
+    /// code 3: some shards did not respond.
+    #[command(group = clap::ArgGroup::new("selection").required(true).multiple(true))]
+    Delete {
+        /// Only sessions whose client id starts with this text.
+        #[arg(long, value_name = "TEXT", group = "selection", value_parser = NonEmptyStringValueParser::new())]
+        prefix: Option<String>,
+        /// Only sessions that have been offline for at least this time, such as 30d.
+        #[arg(long, value_name = "TIME", group = "selection")]
+        offline_for: Option<TimeSpan>,
+        /// List the client ids, and delete nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Back up all persistent sessions, with their subscriptions and queued messages, as JSON
     /// lines. Includes streams, and the backlogs and dead letters of shared subscriptions.
     Backup {

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api::{Behind, Covers, LastDisconnect, NewSubscription, Retire, Retired};
+use api::{Behind, ClientCertificate, Covers, LastDisconnect, NewSubscription, Retire, Retired, WillView};
 use api::{ClientDetail, ClientQuery, ClientView, ConnectionView, QueuedView, RefusalQuery};
 use serde_json::Value;
 use terminal::{cell, facts, span, table};
@@ -195,7 +195,10 @@ fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
         json["refusals"] = refused.into();
         return ctl.write_json(&json);
     }
-    ctl.write(&facts(&client_facts(&detail.session, detail.connection.as_ref())))?;
+    let mut known = client_facts(&detail.session, detail.connection.as_ref());
+    known.extend(detail.will.as_ref().map(|will| ("will", will_text(will))));
+    known.extend(detail.certificate.into_iter().flat_map(certificate_facts));
+    ctl.write(&facts(&known))?;
     let rows = detail
         .subscriptions
         .iter()
@@ -258,6 +261,29 @@ fn client_facts(session: &ClientView, connection: Option<&ConnectionView>) -> Ve
         ]);
     }
     known
+}
+
+fn will_text(will: &WillView) -> String {
+    let mut text = format!("{}: QoS {}, {} bytes", will.topic, will.qos, will.bytes);
+    if will.retain {
+        text += ", retained";
+    }
+    if will.delay_s > 0 {
+        text += &format!(", delay {}", span(Some(will.delay_s)));
+    }
+    if will.due_in_s.is_some() {
+        text += &format!(", due in {}", span(will.due_in_s));
+    }
+    text
+}
+
+fn certificate_facts(certificate: ClientCertificate) -> [(&'static str, String); 3] {
+    let alternatives = [certificate.dns, certificate.emails, certificate.uris].concat();
+    [
+        ("certificate", cell(&certificate.common_names.join(", "))),
+        ("alternative names", cell(&alternatives.join(", "))),
+        ("fingerprint", cell(&certificate.fingerprint)),
+    ]
 }
 
 fn queue_row(message: &QueuedView) -> [String; 6] {

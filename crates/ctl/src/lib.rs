@@ -16,6 +16,7 @@ mod clients;
 mod cluster;
 mod connection;
 mod dead_letters;
+mod deletion;
 mod drain;
 mod endpoint;
 pub mod http;

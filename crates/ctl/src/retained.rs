@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use anyhow::Context;
 use api::{Encoding, RetainedQuery, RetainedView};
 use terminal::{cell, span};
 
@@ -9,7 +10,7 @@ use super::arguments::{Noun, RetainedCommand, RetainedFlags};
 use super::http::escaped;
 use super::list::fetch_all;
 use super::progress::Progress;
-use super::{Ctl, backup};
+use super::{Ctl, backup, deletion};
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) -> anyhow::Result<ExitCode> {
     let Some(command) = noun.command() else {
@@ -18,10 +19,22 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) ->
     match command {
         RetainedCommand::List(flags) => list(ctl, flags),
         RetainedCommand::Show { topic } => show(ctl, topic),
-        RetainedCommand::Delete { topic } => ctl.change(
+        RetainedCommand::Delete {
+            topic: Some(topic),
+            dry_run: false,
+            ..
+        } => ctl.change(
             "DELETE",
             &format!("/api/v1/retained/message?topic={}", escaped(topic)),
         ),
+        RetainedCommand::Delete {
+            topic,
+            filter,
+            dry_run,
+        } => {
+            let filter = filter.as_ref().or(topic.as_ref());
+            deletion::retained(ctl, filter.context("name a topic, or use --filter")?, *dry_run)
+        }
         RetainedCommand::Backup {
             filter,
             progress,

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use api::SessionLine;
+use config::TimeSpan;
 use serde_json::{Value, json};
 
 use super::Ctl;
@@ -21,7 +22,7 @@ use super::backup_streams::{self, StreamCount, StreamRestore, is_stream_line};
 use super::http::escaped;
 use super::progress::Progress;
 use super::publish::send;
-use super::{clients, items};
+use super::{clients, deletion, items};
 use terminal::plain;
 
 /// Version of the backup format. Version 1 repeats all payloads.
@@ -35,6 +36,14 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
     };
     match command {
         SessionsCommand::List(flags) => clients::list(ctl, flags),
+        SessionsCommand::Delete {
+            prefix,
+            offline_for,
+            dry_run,
+        } => {
+            let prefix = prefix.as_deref().unwrap_or_default();
+            deletion::sessions(ctl, prefix, offline_for.map(TimeSpan::get), *dry_run)
+        }
         SessionsCommand::Backup { progress, file } => {
             let mut lines = BackupOutput::open(file.as_deref())?;
             let written = write(ctl, &mut lines, Progress::new(progress.progress))?;

@@ -223,6 +223,9 @@ async fn client_certificates_work_with_tls_1_2() -> Result<()> {
             .await?;
         let payload = device.receive().await?.publication.payload();
         ensure!(payload.len() == 100_000, "{} bytes", payload.len());
+        let shown = harness::ctl(world.broker.admin_addr(), "clients show device-7", "")?;
+        let is_name = |line: &str| line.starts_with("certificate ") && line.ends_with(" device-7");
+        ensure!(shown.lines().any(is_name), "{shown}");
         device.disconnect().await?;
 
         let nobody = tls_config_of(&[version], &server.chain_path, None)?;

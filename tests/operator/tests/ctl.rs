@@ -369,3 +369,33 @@ fn token_flags_override_variables() {
         assert_eq!(output.status.code(), Some(expected), "{arguments:?}: {output:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_needs_a_selection_and_covers_all_pages() {
+    let broker = Broker::start(BrokerOptions::alone()).unwrap();
+    let topics = (0..1001)
+        .map(|number| format!("old/{number}"))
+        .chain(["other".to_owned()]);
+    let lines = topics.map(|topic| serde_json::json!({"topic": topic, "payload": "x"}).to_string() + "\n");
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("retained.jsonl").display().to_string();
+    std::fs::write(&file, lines.collect::<String>()).unwrap();
+    table(&broker, &["retained", "restore", &file]);
+
+    for wrong in [
+        &["retained", "delete"][..],
+        &["retained", "delete", "--filter", ""],
+        &["retained", "delete", "other", "--filter", "#"],
+        &["sessions", "delete"],
+        &["sessions", "delete", "--prefix", ""],
+    ] {
+        assert_eq!(code(&broker, wrong), 2, "{wrong:?}");
+    }
+    let listed = table(&broker, &["retained", "delete", "other", "--dry-run"]);
+    assert_eq!(listed, "other\n1 retained messages would be deleted\n");
+    let dry_run = ["retained", "delete", "--filter", "old/#", "--dry-run"];
+    assert_eq!(json(&broker, &dry_run)["matched"], 1001);
+    assert_eq!(json(&broker, &dry_run[..4])["deleted"], 1001);
+    assert_eq!(json(&broker, &dry_run[..4])["matched"], 0);
+    assert_eq!(table(&broker, &["retained", "show", "other"]), "x\n");
+}

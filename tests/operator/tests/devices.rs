@@ -1,4 +1,4 @@
-//! Sessions bound to users, last disconnects, rankings and retirement, on five nodes.
+//! Sessions bound to users, last disconnects, wills, rankings and deletion, on five nodes.
 //! Each shard lacks a replica on two of the nodes.
 
 use std::time::Duration;
@@ -67,6 +67,8 @@ async fn devices_are_protected_explained_ranked_and_retired_on_any_node() -> Res
     rankings_name_who_is_behind(&fleet).await?;
     retired_device_leaves_nothing(&fleet).await?;
     shared_user_is_not_retired_by_accident(&fleet).await?;
+    will_is_shown_by_every_node(&fleet).await?;
+    only_selected_offline_sessions_are_deleted(&fleet).await?;
     last_disconnect_has_its_reason(&mut fleet).await
 }
 
@@ -183,6 +185,55 @@ async fn shared_user_is_not_retired_by_accident(fleet: &Fleet) -> Result<()> {
             .session_present
     );
     ensure!(fleet.ctl("clients retire nobody").is_err());
+    Ok(())
+}
+
+async fn will_is_shown_by_every_node(fleet: &Fleet) -> Result<()> {
+    let will = Message::new("pumps/1", "offline").qos(1).retain();
+    let device = fleet.connect(1, "ida", session("pump").will(will)).await?;
+    for node in fleet.0.all() {
+        let is_shown = async || {
+            harness::ctl(fleet.0.admin_addr(node), "clients show pump", PASSWORD)
+                .is_ok_and(|shown| shown.contains("pumps/1: QoS 1, 7 bytes, retained\n"))
+        };
+        wait_for(is_shown, LIMIT).await?;
+    }
+    device.disconnect().await?;
+    fleet.shows("clients/pump", "/will", Value::Null).await
+}
+
+async fn only_selected_offline_sessions_are_deleted(fleet: &Fleet) -> Result<()> {
+    let mut connected = fleet.connect(0, "ida", session("old-3")).await?;
+    for client_id in ["gold-1", "old-1", "old-2"] {
+        fleet
+            .connect(1, "ida", session(client_id))
+            .await?
+            .disconnect()
+            .await?;
+    }
+    let prints = |line: &str, expected: &str| fleet.ctl(line).is_ok_and(|shown| shown.starts_with(expected));
+    let are_listed = async || {
+        prints("sessions delete --prefix gold- --dry-run", "gold-1\n1 sessions")
+            && prints(
+                "sessions delete --prefix old- --dry-run",
+                "old-1\nold-2\n2 sessions",
+            )
+    };
+    wait_for(are_listed, LIMIT).await?;
+    ensure!(prints("sessions delete --offline-for 1d", "0 of 0 sessions"));
+    ensure!(prints(
+        "sessions delete --prefix old- --offline-for 0s",
+        "2 of 2 sessions"
+    ));
+
+    let ids = json!({"client_ids": ["old-3", "nobody"]});
+    let answer = Api::at(fleet.0.admin_addr(3)).post("/api/v1/sessions/delete", &ids)?;
+    ensure!(answer["deleted"] == 0, "{answer}");
+    connected.ping().await?;
+    for (client_id, is_kept) in [("gold-1", true), ("old-1", false), ("old-2", false)] {
+        let device = fleet.connect(1, "ida", session(client_id)).await?;
+        ensure!(device.connack().session_present == is_kept, "{client_id}");
+    }
     Ok(())
 }
 

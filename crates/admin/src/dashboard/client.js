@@ -185,13 +185,14 @@ function unavailable(error) {
   );
 }
 
-function summary({ session, connection }) {
+function summary({ session, connection, will, certificate }) {
   const stored = facts({
     User: userLink(session.user),
     Persistent: session.persistent ? 'yes' : 'no, ends with the connection',
     Expires: !session.connected && expiry(session.expires_in_s),
     'Last disconnect': session.last_disconnect && lastDisconnect(session.last_disconnect),
     Queued: `${counted(session.queued_messages, 'message')} (${bytes(session.queued_bytes)})`,
+    Will: will && willSummary(will),
     Shard: session.shard,
     Epoch: mono(session.epoch),
   });
@@ -209,6 +210,7 @@ function summary({ session, connection }) {
         'Connected for': span(connection.connected_for_s),
         'In flight': whole(connection.in_flight),
       }),
+      ...(certificate && certificateFacts(certificate)),
       ...(connection?.traffic && trafficFacts(connection.traffic)),
     });
   return h(
@@ -223,6 +225,25 @@ function summary({ session, connection }) {
         : empty('Offline', 'Messages with QoS 1 and 2 are queued for this client.', 'clients'),
     ),
   );
+}
+
+function willSummary(will) {
+  const details = [
+    `QoS ${will.qos}`,
+    bytes(will.bytes),
+    will.retain && 'retained',
+    will.delay_s > 0 && `delay ${span(will.delay_s)}`,
+    will.due_in_s !== null && `due in ${span(will.due_in_s)}`,
+  ];
+  return [mono(will.topic), h('div', {}, hint(details.filter(Boolean).join(', ')))];
+}
+
+function certificateFacts({ common_names, dns, emails, uris, fingerprint }) {
+  return {
+    Certificate: common_names.join(', '),
+    'Alternative names': [...dns, ...emails, ...uris].join(', '),
+    Fingerprint: fingerprint && mono(fingerprint),
+  };
 }
 
 function trafficFacts(traffic) {

@@ -1,27 +1,30 @@
-//! API operations on clients: list them, show details, and disconnect one.
+//! API operations on clients: list them, show details, disconnect one, and delete offline sessions.
 
 use access::Cidr;
 use api::{Behind, BehindQuery, ClientTraffic, LastDisconnect, SlowSubscriber};
+use api::{ClientCertificate, DeletedSessions, SessionIds, WillView};
 use api::{ClientDetail, ClientView, ConnectionView, Page, QueuedView, SubscriptionView};
 use api::{ClientQuery, DisconnectQuery, SessionAction, limit_of};
 use axum::extract::Path;
 use axum::response::NoContent;
 use broker::operator::{Disconnected, Operator};
+use cluster::proto::{CertificateNames, WillFacts};
 use cluster::proto::{ClientsAt, ConnectionFacts, QueuedFacts, SessionFacts, SessionQuery, Subscription};
 use cluster::{ConnectionSummary, NodeId, ShardUnavailable};
 use futures_util::future::join_all;
+use tracing::info;
 use utoipa_axum::routes;
 
 use super::Routes;
 use crate::error::AdminError;
-use crate::http::{Done, Json, Query, Reply};
+use crate::http::{Done, Json, Query, Reply, check_count};
 use crate::node::{MemberNames, Node, ThisNode};
 
 /// Queued messages shown in the details of a client.
 const QUEUE_SHOWN: usize = 50;
 /// Subscriptions of a client that get a note because they are hardly meant.
 const DOUBTS_SHOWN: usize = 5;
-/// Sessions that a search by address reads at the same time.
+/// Sessions that one request reads or deletes at the same time.
 const LOOKUPS_AT_ONCE: usize = 64;
 
 pub(super) fn routes() -> Routes {
@@ -30,6 +33,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(behind))
         .routes(routes!(client))
         .routes(routes!(disconnect))
+        .routes(routes!(delete_sessions))
 }
 
 /// Clients with a connection or a session, sorted by client id.
@@ -113,9 +117,7 @@ async fn sessions_at(
     let mut items = Vec::new();
     for some in clients.chunks(LOOKUPS_AT_ONCE) {
         for session in join_all(some.iter().map(|client| ops.session(client, 0))).await {
-            let session = session.map_err(|ShardUnavailable(shard)| {
-                AdminError::Unavailable(format!("no node with a replica of shard {shard} responded"))
-            })?;
+            let session = session.map_err(silent_shard)?;
             items.extend(session.map(|session| session.facts));
         }
     }
@@ -160,7 +162,7 @@ async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behin
     }))
 }
 
-/// Details of one client: session, connection, subscriptions and queue.
+/// Details of one client: session, connection, will, certificate, subscriptions and queue.
 #[utoipa::path(
     get, path = "/api/v1/clients/{client}",
     params(("client" = String, Path, description = "Client id.")),
@@ -181,6 +183,10 @@ async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetai
     let node = connected_to(&session_facts);
     let connection_facts = match node {
         Some(node) => cluster.ops().connection(node, &client).await,
+        None => None,
+    };
+    let certificate = match connection_facts {
+        Some(_) => certificate_of(&operator, &session_facts).await,
         None => None,
     };
     let mut notes = match (node, &connection_facts) {
@@ -215,6 +221,8 @@ async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetai
         covers: this.covers_all(&operator),
         session: client_view(&operator, &names, session_facts, summary),
         connection,
+        will: session.will.map(|will| will_view(will, now_ms)),
+        certificate,
         subscriptions,
         queue,
         notes,
@@ -249,6 +257,52 @@ async fn disconnect(
         Ok(Disconnected::Unknown) => Err(unknown_client(&client)),
         Err(error) => Err(AdminError::Unavailable(error.to_string())),
     }
+}
+
+/// Deletes offline sessions with their queued messages, and publishes their pending wills.
+///
+/// Connected and unknown clients are skipped, so a failed request can be repeated.
+#[utoipa::path(
+    post, path = "/api/v1/sessions/delete",
+    request_body = SessionIds,
+    responses((status = 200, body = DeletedSessions)),
+)]
+async fn delete_sessions(this: ThisNode, Json(request): Json<SessionIds>) -> Reply<DeletedSessions> {
+    check_count(request.client_ids.len(), "client ids")?;
+    let operator = this.ready()?;
+    let mut client_ids = Vec::new();
+    let mut outcome = Ok(());
+    for some in request.client_ids.chunks(LOOKUPS_AT_ONCE) {
+        let results = join_all(some.iter().map(|client| delete_if_offline(&operator, client))).await;
+        for (client, result) in some.iter().zip(results) {
+            match result {
+                Ok(true) => client_ids.push(client),
+                Ok(false) => {}
+                Err(error) => outcome = Err(error),
+            }
+        }
+        if outcome.is_err() {
+            break;
+        }
+    }
+    let deleted = client_ids.len();
+    info!(target: "audit", event = "sessions deleted", deleted, client_ids = ?client_ids);
+    outcome.map(|()| Json(DeletedSessions { deleted }))
+}
+
+async fn delete_if_offline(operator: &Operator, client: &str) -> Result<bool, AdminError> {
+    let cluster = operator.cluster();
+    // While the cluster uses an older protocol, only this check protects a connected client.
+    let session = cluster.ops().session(client, 0).await.map_err(silent_shard)?;
+    if session.is_none_or(|session| session.facts.connected) {
+        return Ok(false);
+    }
+    let ended = cluster.sessions().end_offline_session(client).await;
+    ended.map_err(AdminError::unavailable)
+}
+
+fn silent_shard(ShardUnavailable(shard): ShardUnavailable) -> AdminError {
+    AdminError::Unavailable(format!("no node with a replica of shard {shard} responded"))
 }
 
 fn unknown_client(client: &str) -> AdminError {
@@ -314,6 +368,31 @@ fn connection_view(facts: ConnectionFacts) -> ConnectionView {
             last_packet_ago_s: traffic.last_packet_ago_s.unwrap_or(facts.connected_for_s),
             last_publish_ago_s: traffic.last_publish_ago_s,
         }),
+    }
+}
+
+/// Asks the node of a connected client for its certificate.
+async fn certificate_of(operator: &Operator, session: &SessionFacts) -> Option<ClientCertificate> {
+    let ops = operator.cluster().ops();
+    let mut authors = ops.authors(std::slice::from_ref(session)).await;
+    let names: CertificateNames = authors.remove(&session.client)?.certificate?;
+    Some(ClientCertificate {
+        common_names: names.common_name,
+        dns: names.dns,
+        emails: names.email,
+        uris: names.uri,
+        fingerprint: names.fingerprint,
+    })
+}
+
+fn will_view(will: WillFacts, now_ms: u64) -> WillView {
+    WillView {
+        topic: will.topic,
+        qos: will.qos as u8,
+        retain: will.retain,
+        delay_s: will.delay_s,
+        bytes: will.payload_bytes,
+        due_in_s: will.due_ms.map(|at| at.saturating_sub(now_ms) / 1000),
     }
 }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use cluster_proto::inspect::Question;
 use cluster_proto::{
     AskNumbers, AskToMove, ClientSubscription, Inspect, Inspected, Keepers, KeepersOf, NodeId, NodeNumbers,
-    QueuedFacts, SessionFacts, SessionOf, SessionQuery, ShardId, Subscription, SubscriptionQuery,
+    QueuedFacts, SessionFacts, SessionOf, SessionQuery, ShardId, Subscription, SubscriptionQuery, WillFacts,
     call_request, call_response,
 };
 use futures_util::future::join_all;
@@ -51,6 +51,8 @@ pub struct SessionDetails {
     pub subscriptions: Vec<Subscription>,
     /// The first pending messages.
     pub queue: Vec<QueuedFacts>,
+    /// The will. Replicas of older versions report none.
+    pub will: Option<WillFacts>,
 }
 
 /// Destinations of a filter's messages.
@@ -98,6 +100,7 @@ impl Ops {
             facts,
             subscriptions: subscriptions.filter_map(|one| one.subscription).collect(),
             queue,
+            will: found.will,
         }))
     }
 

@@ -257,9 +257,10 @@ async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
     let found = replica.machine.read(|state| {
         let view = state.session(&of.client)?;
         let (queue, _) = state.queue_from(&of.client, 0, clamp_items(of.queue_max), usize::MAX);
-        Some((view, state.subscriptions(&of.client), queue))
+        let will = state.will_facts(&of.client);
+        Some((view, state.subscriptions(&of.client), queue, will))
     });
-    let Some((view, subscriptions, queue)) = found else {
+    let Some((view, subscriptions, queue, will)) = found else {
         return Some(Inspected::default());
     };
     let queue = if queue.is_empty() {
@@ -277,6 +278,7 @@ async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
         sessions: vec![facts(&of.client, view)],
         subscriptions: subscriptions.collect(),
         queue,
+        will,
         ..Inspected::default()
     })
 }

@@ -1,0 +1,150 @@
+//! Deletes many retained messages or offline sessions, one page at a time.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use api::{ClientView, DeletedSessions, LIMIT_MAX, Page, RetainedView, SessionIds};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use terminal::{exit_code, plain};
+
+use super::http::escaped;
+use super::publish::send;
+use super::{Ctl, items, parse};
+
+/// Deletes the retained messages that match a filter. Subscribers are not told.
+pub(super) fn retained(ctl: &Ctl<'_>, filter: &str, dry_run: bool) -> anyhow::Result<ExitCode> {
+    let mut matched = 0;
+    let mut deleted = 0;
+    let list = format!("retained?filter={}", escaped(filter));
+    let is_complete = for_each_page(ctl, &list, |page: Vec<RetainedView>| {
+        let topics: Vec<String> = page.into_iter().map(|one| one.topic).collect();
+        matched += topics.len();
+        if dry_run {
+            return print_names(ctl, &topics);
+        }
+        deleted += delete_retained(ctl, &topics)?;
+        Ok(())
+    })?;
+    let text = if dry_run {
+        format!("{matched} retained messages would be deleted\n")
+    } else {
+        format!("{deleted} of {matched} retained messages deleted\n")
+    };
+    ctl.print(&json!({"matched": matched, "deleted": deleted}), &text)?;
+    Ok(exit_code(is_complete && (dry_run || deleted == matched)))
+}
+
+/// Returns the number of deleted messages, and prints the failures.
+fn delete_retained(ctl: &Ctl<'_>, topics: &[String]) -> anyhow::Result<usize> {
+    let empty: Vec<Value> = topics
+        .iter()
+        .map(|topic| json!({"topic": topic, "payload": ""}))
+        .collect();
+    let outcomes = send(ctl, "/api/v1/retained", &json!({ "messages": empty }))?;
+    let mut deleted = 0;
+    for outcome in items(&outcomes) {
+        if outcome["done"] == true {
+            deleted += 1;
+        } else {
+            let failure = format!("{}: {}", outcome["topic"], outcome["reason"]);
+            eprintln!("flotilla: {}", plain(&failure));
+        }
+    }
+    Ok(deleted)
+}
+
+/// Deletes the offline sessions that have both the prefix and the age.
+pub(super) fn sessions(
+    ctl: &Ctl<'_>,
+    prefix: &str,
+    offline_for: Option<Duration>,
+    dry_run: bool,
+) -> anyhow::Result<ExitCode> {
+    let mut matched = 0;
+    let mut deleted = 0;
+    let mut queued = 0;
+    let mut unknown_age = 0;
+    let list = format!("clients?connected=false&filter={}", escaped(prefix));
+    let is_complete = for_each_page(ctl, &list, |mut page: Vec<ClientView>| {
+        // The list's filter matches any part of a client id.
+        page.retain(|one| one.client_id.starts_with(prefix));
+        if let Some(age_min) = offline_for {
+            unknown_age += page.iter().filter(|one| age(one).is_none()).count();
+            page.retain(|one| age(one).is_some_and(|age| age >= age_min));
+        }
+        matched += page.len();
+        queued += page.iter().map(|one| one.queued_messages).sum::<u64>();
+        let client_ids: Vec<String> = page.into_iter().map(|one| one.client_id).collect();
+        if dry_run {
+            return print_names(ctl, &client_ids);
+        }
+        deleted += delete_sessions(ctl, client_ids)?;
+        Ok(())
+    })?;
+    if unknown_age > 0 {
+        eprintln!(
+            "{unknown_age} sessions skipped, since their age is unknown: select them by --prefix alone"
+        );
+    }
+    let text = if dry_run {
+        format!("{matched} sessions with {queued} queued messages would be deleted\n")
+    } else {
+        format!("{deleted} of {matched} sessions deleted\n")
+    };
+    let totals = json!({
+        "matched": matched, "deleted": deleted, "queued_messages": queued, "unknown_age": unknown_age,
+    });
+    ctl.print(&totals, &text)?;
+    Ok(exit_code(is_complete))
+}
+
+/// The time since the last disconnect. A restored session has none.
+fn age(session: &ClientView) -> Option<Duration> {
+    Some(Duration::from_secs(session.last_disconnect.as_ref()?.ago_s))
+}
+
+fn delete_sessions(ctl: &Ctl<'_>, client_ids: Vec<String>) -> anyhow::Result<usize> {
+    if client_ids.is_empty() {
+        return Ok(0);
+    }
+    let answer = ctl
+        .send("POST", "/api/v1/sessions/delete", &SessionIds { client_ids })
+        .context("not all sessions were deleted")?;
+    Ok(parse::<DeletedSessions>(&answer)?.deleted)
+}
+
+/// Passes each page that has items to `handle`. Returns whether all pages included all shards.
+fn for_each_page<T: DeserializeOwned>(
+    ctl: &Ctl<'_>,
+    list: &str,
+    mut handle: impl FnMut(Vec<T>) -> anyhow::Result<()>,
+) -> anyhow::Result<bool> {
+    let mut is_complete = true;
+    let mut next = Some(String::new());
+    while let Some(after) = next {
+        let path = format!("/api/v1/{list}&limit={LIMIT_MAX}&after={}", escaped(&after));
+        let page: Page<T> = ctl.get(&path)?;
+        is_complete &= page.covers.shards >= page.covers.of;
+        if !page.items.is_empty() {
+            handle(page.items)?;
+        }
+        next = page.next;
+    }
+    if !is_complete {
+        eprintln!("incomplete: some shards did not respond. Check `flotilla ctl cluster`, and repeat this");
+    }
+    Ok(is_complete)
+}
+
+/// Prints one name a line: on standard error if standard output is JSON.
+fn print_names(ctl: &Ctl<'_>, names: &[String]) -> anyhow::Result<()> {
+    let lines: String = names.iter().map(|name| plain(name) + "\n").collect();
+    if ctl.is_json() {
+        eprint!("{lines}");
+    } else {
+        ctl.write(&lines)?;
+    }
+    Ok(())
+}
