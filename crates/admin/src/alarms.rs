@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod comparison_tests;
+mod fleet;
 mod monitor;
 mod rules;
 mod series;
@@ -12,8 +13,9 @@ use api::{ClusterStatus, LeaveState, MemberState, MemberStatus};
 use cluster::proto::CertificateNotice;
 use cluster::{GroupLimit, Hold, SettingDifference};
 
+pub(crate) use fleet::Fleet;
 pub(crate) use monitor::Monitor;
-pub(crate) use rules::of_conditions;
+pub(crate) use rules::{clients_of, of_conditions};
 
 /// Returns the current alarms, the most severe first. They include those in `found`.
 pub(crate) fn of(

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::backlog::Backlogs;
 use self::sample::Sampler;
+use crate::alarms::Fleet;
 use crate::node::Node;
 use crate::routes::overview;
 
@@ -62,14 +63,19 @@ impl Recorder {
         );
     }
 
+    /// The number of connections in each sample.
+    fn connections(&self) -> Vec<u64> {
+        self.0.borrow().iter().map(|sample| sample.connections).collect()
+    }
+
     async fn take_samples(&self, node: &Node) {
         let mut sampler = Sampler::new(!self.0.borrow().is_empty());
+        let mut fleet = Fleet::default();
         // The collector's last census may be from before this node's start.
         let mut not_before = Instant::from_std(node.started);
         while let Ok(operator) = node.operator() {
             let census = operator.cluster().ops().periodic_census().await;
             let backlogs = Backlogs::in_census(&operator.cluster().streams().all(), &census);
-            drop(operator);
             let overview = overview::of_census(node, &census).ok();
             let overview = overview.filter(|overview| census.at >= not_before && !is_starting(overview));
             if let Some(overview) = overview {
@@ -80,9 +86,12 @@ impl Recorder {
                     ..sampler.sample(overview, census.at.into_std(), at_ms)
                 };
                 self.0.send_modify(|samples| add(samples, sample));
+                fleet.add(&census.members);
+                operator.report_missing_clients(fleet.missing(self.connections()));
                 // The same census may arrive twice, and a new collector has its own rhythm.
                 not_before = census.at + INTERVAL / 2;
             }
+            drop(operator);
             sleep_until(census.at + INTERVAL).await;
         }
     }

@@ -218,7 +218,11 @@ async fn run_upkeep(shared: Shared) {
         };
         let monitor = monitor.get_or_insert_with(|| alarms::Monitor::new(operator.node_name()));
         let text = shared.render();
-        operator.report_conditions(monitor.check(&text, shared.started.elapsed().as_secs()));
+        let mut conditions = monitor.check(&text, shared.started.elapsed().as_secs());
+        for condition in &mut conditions {
+            condition.clients = alarms::clients_of(condition, &operator);
+        }
+        operator.report_conditions(conditions);
     }
 }
 

@@ -20,7 +20,7 @@ const EQUIVALENTS: [(&str, &str); 8] = [
 ];
 
 /// Alerts about conditions that neither lose nor delay an accepted message.
-const WITHOUT_ALARM: [&str; 11] = [
+const WITHOUT_ALARM: [&str; 9] = [
     "FlotillaAbsent",
     "FlotillaFilesExhausted",
     "FlotillaVersionsDiffer",
@@ -28,10 +28,8 @@ const WITHOUT_ALARM: [&str; 11] = [
     "FlotillaConnectionsUneven",
     "FlotillaVolumeWillFill",
     // The page of refusals shows these, by client.
-    "FlotillaConnectionsLost",
     "FlotillaConnectsRejected",
     "FlotillaProxyHeadersRejected",
-    "FlotillaLoginsRefused",
     "FlotillaClientIdsCollide",
 ];
 

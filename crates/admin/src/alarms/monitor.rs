@@ -61,6 +61,7 @@ impl Monitor {
                     rule: rule.name.to_owned(),
                     subject,
                     value,
+                    clients: Vec::new(),
                 }));
             }
             met.sort_by_key(|condition| Reverse(condition.value));
@@ -189,6 +190,19 @@ mod tests {
     fn memory_is_short_from_overload_level_2() {
         let level = |at_s: u64| format!("flotilla_overload_level {}", at_s / 200);
         assert_eq!(firing(level), Some((400, 600)));
+    }
+
+    #[test]
+    fn an_alarm_names_a_few_clients_of_all_nodes_literally() {
+        let mut conditions = Vec::new();
+        for clients in [["{value}", "a"], ["a", "b"], ["c", "d"]] {
+            let mut met = Monitor::new(String::new()).check("flotilla_subscribers_stalled 2", 0);
+            met[0].clients = clients.map(str::to_owned).to_vec();
+            conditions.extend(met);
+        }
+        let alarms = of_conditions(conditions.iter());
+        assert!(alarms[0].title.ends_with(": 6"));
+        assert!(alarms[0].text.ends_with(" include: {value}, a, b."));
     }
 
     #[test]

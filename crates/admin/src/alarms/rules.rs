@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 
 use api::Severity::{Critical, Warning};
 use api::{Alarm, Severity};
+use broker::operator::Operator;
 use cluster::proto::AlarmCondition;
+
+/// Maximum number of clients that an alarm names.
+const CLIENTS_MAX: usize = 3;
 
 pub(super) struct Rule {
     pub(super) name: &'static str,
@@ -111,6 +115,39 @@ pub(super) const RULES: &[Rule] = &[
         ..POSITIVE
     },
     Rule {
+        name: "clients_missing",
+        alert: "FlotillaConnectionsLost",
+        metric: "flotilla_clients_missing",
+        subject: Subject::Cluster,
+        test: Test::AtLeast(10.0),
+        lasts_s: 60,
+        title: "{value} clients are missing",
+        text: "They have lost their connections, and have not returned. Check their network, the load \
+               balancer and `flotilla ctl refusals`.",
+        ..POSITIVE
+    },
+    Rule {
+        name: "clients_locked_out",
+        alert: "FlotillaLoginsRefused",
+        metric: "flotilla_clients_locked_out",
+        subject: Subject::Cluster,
+        test: Test::AtLeast(5.0),
+        lasts_s: 30,
+        title: "At least {value} known clients cannot log in",
+        text: "They were accepted before. `flotilla ctl refusals --kind login` shows the reasons.",
+        ..POSITIVE
+    },
+    Rule {
+        name: "subscribers_stalled",
+        alert: "FlotillaSubscribersStalled",
+        metric: "flotilla_subscribers_stalled",
+        subject: Subject::Cluster,
+        title: "Subscribers have stalled: {value}",
+        text: "They are connected, but have acknowledged no message for two minutes. Check whether \
+               their applications hang.",
+        ..POSITIVE
+    },
+    Rule {
         name: "messages_dropped",
         alert: "FlotillaMessagesDropped",
         metric: "flotilla_messages_dropped_total",
@@ -121,8 +158,8 @@ pub(super) const RULES: &[Rule] = &[
         subject: Subject::Label("reason"),
         test: Test::Events,
         title: "Messages are dropped: {subject}",
-        text: "{value} did not reach their receivers in the last five minutes. `flotilla ctl clients \
-               behind` and `flotilla ctl shares` show the longest queues and backlogs.",
+        text: "{value} did not reach their receivers in the last five minutes. `flotilla ctl refusals \
+               --kind drop` names the receivers.",
         ..POSITIVE
     },
     Rule {
@@ -143,8 +180,8 @@ pub(super) const RULES: &[Rule] = &[
         only: Some(("reason", "qos0_congested")),
         test: Test::Events,
         title: "{subject} drops QoS 0 messages for slow clients",
-        text: "It has dropped {value} in the last five minutes. `flotilla ctl clients behind` names the \
-               clients.",
+        text: "It has dropped {value} in the last five minutes. `flotilla ctl refusals --kind drop` names \
+               the receivers.",
         ..POSITIVE
     },
     Rule {
@@ -348,33 +385,46 @@ pub(super) const RULES: &[Rule] = &[
     },
 ];
 
+/// A few of the clients that a condition of this node affects.
+pub(crate) fn clients_of(condition: &AlarmCondition, operator: &Operator) -> Vec<String> {
+    match condition.rule.as_str() {
+        "messages_dropped" => operator.drop_receivers(&condition.subject, CLIENTS_MAX),
+        "slow_consumers" => operator.drop_receivers("qos0_congested", CLIENTS_MAX),
+        "subscribers_stalled" => operator.stalled_clients(),
+        _ => Vec::new(),
+    }
+}
+
 /// Joins the conditions that the nodes report: one alarm for each rule and subject.
 pub(crate) fn of_conditions<'a>(conditions: impl Iterator<Item = &'a AlarmCondition>) -> Vec<Alarm> {
-    let mut values = BTreeMap::<(usize, &str), u64>::new();
+    let mut values = BTreeMap::<(usize, &str), (u64, Vec<&str>)>::new();
     for condition in conditions {
         // A node with a later version may have more rules.
         let Some(index) = RULES.iter().position(|rule| rule.name == condition.rule) else {
             continue;
         };
-        let value = values.entry((index, &condition.subject)).or_default();
+        let (value, clients) = values.entry((index, &condition.subject)).or_default();
+        for client in &condition.clients {
+            if clients.len() < CLIENTS_MAX && !clients.contains(&client.as_str()) {
+                clients.push(client.as_str());
+            }
+        }
         match RULES[index].test {
             Test::Positive | Test::Events | Test::GrowsBy(_) => *value += condition.value,
             _ => *value = condition.value.max(*value),
         }
     }
-    let alarms = values.into_iter().map(|((index, subject), value)| {
+    let alarms = values.into_iter().map(|((index, subject), (value, clients))| {
         let rule = &RULES[index];
         let fill = |text: &str| {
             text.replace("{value}", &value.to_string())
                 .replace("{subject}", subject)
         };
-        super::alarm(
-            rule.severity,
-            rule.name,
-            rule.alert,
-            fill(rule.title),
-            fill(rule.text),
-        )
+        let mut text = fill(rule.text);
+        if !clients.is_empty() {
+            text = format!("{text} Affected clients include: {}.", clients.join(", "));
+        }
+        super::alarm(rule.severity, rule.name, rule.alert, fill(rule.title), text)
     });
     alarms.collect()
 }

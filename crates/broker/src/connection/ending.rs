@@ -31,6 +31,8 @@ const TAKEOVER_DRAIN_MAX: Duration = TAKEOVER_WAIT.saturating_sub(Duration::from
 const SILENCE: Duration = Duration::from_millis(300);
 /// Size of the buffer for discarded input.
 const DISCARD: usize = 4096;
+/// A shorter connection never counts as lost: many devices wake, publish and power off.
+const ESTABLISHED_MS: u64 = 60_000;
 
 /// Why a connection ended.
 #[derive(Debug)]
@@ -103,6 +105,17 @@ impl End {
             End::Left(packet) => packet.reason_code as u8 >= 0x80,
             end => matches!(end, End::Lost | End::KeepAlive | End::Protocol(_)),
         }
+    }
+
+    /// Whether an established connection has ended against the will of its client. Takeovers,
+    /// drains and shutdowns are intended.
+    fn is_loss(&self, lived_ms: u64, keep_alive_s: u16) -> bool {
+        let silent_ms = match self {
+            End::KeepAlive => u64::from(keep_alive_s) * 1500,
+            End::Lost | End::Protocol(_) | End::Revoked | End::LoginRequired | End::Expired => 0,
+            _ => return false,
+        };
+        lived_ms >= ESTABLISHED_MS + silent_ms
     }
 
     /// Whether messages that are still in progress are delivered before the connection closes.
@@ -326,6 +339,10 @@ impl<S: Stream> Connection<S> {
         let client = &mut self.client;
         client.begin_turn();
         client.node.metrics.closed(end.metric());
+        let lived_ms = client.node.clock.now_ms().saturating_sub(client.facts.since_ms);
+        if end.is_loss(lived_ms, client.facts.keep_alive) {
+            client.node.metrics.connections_lost.increment(1);
+        }
         self.publishing.count_abandoned(client);
         self.attachment.ending = (end.reason(), end.reason_code());
         if let End::Left(packet) = &end {
@@ -363,15 +380,13 @@ impl<S: Stream> Connection<S> {
     /// Settles the loans, and takes the messages that go to other members of their groups.
     async fn take_shared(&mut self, end: &End, left_over: Vec<Event>) -> Vec<Delivery> {
         let mut transferred = Vec::new();
-        let mut borrowed = 0;
         if let Some(borrowing) = self.attachment.subscriptions.borrowing_mut() {
             borrowing.take_acknowledged(&mut self.client.session);
             borrowing.has_failed = end.is_failure();
             transferred = borrowing.end_transfer().await;
-            borrowed = borrowing.in_flight();
         }
         self.delivering
-            .take_undelivered(&mut self.client, borrowed, transferred, left_over)
+            .take_undelivered(&mut self.client, transferred, left_over)
     }
 }
 
@@ -403,4 +418,20 @@ pub(super) async fn close<S: Stream>(stream: &mut S) {
     }
     let mut discarded = [0; DISCARD];
     while let Ok(Ok(1..)) = tokio::time::timeout(SILENCE, stream.read(&mut discarded)).await {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_wakes_and_restarts_are_no_losses() {
+        assert!(End::Lost.is_loss(60_000, 60));
+        assert!(End::KeepAlive.is_loss(150_000, 60));
+        assert!(!End::Lost.is_loss(5_000, 60));
+        assert!(!End::KeepAlive.is_loss(95_000, 60));
+        for close in [Close::ShuttingDown, Close::Moving, Close::TakenOver] {
+            assert!(!End::Closed(close).is_loss(150_000, 60));
+        }
+    }
 }

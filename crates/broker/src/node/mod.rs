@@ -31,6 +31,7 @@ use crate::net::certificates::Certificates;
 use crate::node::drain::Drain;
 use crate::node::sys_topics::SysTopics;
 use crate::observe::audit::Audit;
+use crate::observe::logins::Logins;
 use crate::observe::metrics::Metrics;
 use crate::routing::dispatcher::{Dispatcher, SharePolicy};
 use crate::routing::receipts::TrackedTopics;
@@ -70,6 +71,9 @@ pub(crate) struct Node {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) audit: Audit,
+    pub(crate) logins: Logins,
+    /// A few of the clients that have stopped acknowledging, for the alarm.
+    pub(crate) stalled_clients: Mutex<Vec<String>>,
     pub(crate) sys: SysTopics,
     pub(crate) drain: Drain,
     /// The node's name in presence events. `None`: they are off.
@@ -134,6 +138,8 @@ impl Node {
             overload,
             metrics,
             certificates: Arc::new(certificates),
+            logins: Logins::default(),
+            stalled_clients: Mutex::default(),
             sys: SysTopics::default(),
             wall_offset: WallOffset::default(),
             drain: Drain::default(),

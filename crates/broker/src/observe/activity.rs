@@ -6,7 +6,8 @@ use cluster::proto::ConnectionTraffic;
 
 use super::traffic::Flow;
 
-/// Only the connection's task writes it, so it needs no atomic additions.
+/// Only the connection's task writes it, so it needs no atomic additions. The last two fields
+/// belong to the one task that calls `check_progress`.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     received: Totals,
@@ -14,6 +15,12 @@ pub(crate) struct Activity {
     /// Seconds on the node's steady clock.
     last_packet_s: AtomicU32,
     last_publish_s: AtomicU32,
+    /// Messages sent with QoS 1 or 2. It wraps around.
+    sent_above_0: AtomicU32,
+    /// Those of them that were no longer in flight at `progress_s`.
+    finished: AtomicU32,
+    /// 0 before the first check.
+    progress_s: AtomicU32,
 }
 
 #[derive(Debug, Default)]
@@ -43,6 +50,25 @@ impl Activity {
         }
         self.received.add(received);
         self.sent.add(sent);
+        let before = self.sent_above_0.load(Relaxed);
+        self.sent_above_0
+            .store(before.wrapping_add(sent.messages[1] + sent.messages[2]), Relaxed);
+    }
+
+    /// Returns the time of the last check that found a new acknowledgement, or nothing in flight.
+    pub(crate) fn check_progress(&self, in_flight: u32, now_s: u32) -> u32 {
+        let finished = self.sent_above_0.load(Relaxed).wrapping_sub(in_flight);
+        let progress_s = self.progress_s.load(Relaxed);
+        if in_flight > 0 && progress_s > 0 && finished == self.finished.load(Relaxed) {
+            return progress_s;
+        }
+        self.finished.store(finished, Relaxed);
+        self.progress_s.store(now_s, Relaxed);
+        now_s
+    }
+
+    pub(crate) fn last_packet_s(&self) -> u32 {
+        self.last_packet_s.load(Relaxed)
     }
 
     pub(crate) fn traffic(&self, steady_ms: u64) -> ConnectionTraffic {

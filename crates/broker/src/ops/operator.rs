@@ -176,6 +176,21 @@ impl Operator {
         *self.node.audit.conditions.lock() = conditions;
     }
 
+    /// Sets the gauge of the clients that the whole cluster has lost.
+    pub fn report_missing_clients(&self, count: u64) {
+        self.node.metrics.clients_missing.set(count as f64);
+    }
+
+    /// The clients for which this node has recently dropped the most messages for this reason.
+    pub fn drop_receivers(&self, reason: &str, max: usize) -> Vec<String> {
+        self.node.metrics.drops.receivers(reason, max)
+    }
+
+    /// A few of this node's clients that have stopped acknowledging.
+    pub fn stalled_clients(&self) -> Vec<String> {
+        self.node.stalled_clients.lock().clone()
+    }
+
     /// Counters of this node.
     pub fn numbers(&self) -> NodeNumbers {
         numbers(&self.node)
@@ -262,6 +277,7 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
     let Sums { received, sent } = node.metrics.traffic.sums();
     NodeNumbers {
         connections: node.registry.len() as u64,
+        connections_lost: Some(node.metrics.connections_lost.total()),
         messages_received: received.messages(),
         messages_sent: sent.messages(),
         bytes_received: received.bytes(),

@@ -154,10 +154,16 @@ pub(crate) async fn gauges(node: Arc<Node>) {
         metrics.retained_bytes.set(totals.retained_bytes as f64);
         metrics.timers.set(totals.timers as f64);
         metrics.pending_receipts.set(totals.pending_receipts as f64);
-        metrics.inflight_messages.set(node.registry.in_flight() as f64);
         metrics.queued_messages.set(totals.queued_messages as f64);
         metrics.queued_bytes.set(totals.queued_bytes as f64);
         let near = node.cluster.shards().queues_near_limit();
         metrics.queues_near_limit.set(near as f64);
+        let now_s = node.steady_ms() / 1000;
+        let deliveries = node.registry.check_deliveries(now_s as u32);
+        metrics.inflight_messages.set(deliveries.in_flight as f64);
+        metrics.subscribers_stalled.set(deliveries.stalled as f64);
+        *node.stalled_clients.lock() = deliveries.first_stalled.iter().map(ToString::to_string).collect();
+        let locked_out = node.logins.locked_out(node.registry.len(), now_s);
+        metrics.clients_locked_out.set(locked_out as f64);
     }
 }

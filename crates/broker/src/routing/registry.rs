@@ -20,6 +20,13 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::observe::activity::Activity;
 use crate::routing::mailbox::{Close, Mailbox, Successor};
 
+/// Seconds without an acknowledgement, after which a subscriber may count as stalled.
+const STALLED_S: u32 = 120;
+/// The load from which even a silent subscriber counts as stalled.
+const STALLED_IN_FLIGHT: u32 = 10;
+const STALLED_WAITING_BYTES: u64 = 64 * 1024;
+const STALLED_NAMES_MAX: usize = 3;
+
 /// A connection that has its client id.
 #[derive(Clone, Debug)]
 pub(crate) struct Connected {
@@ -29,6 +36,32 @@ pub(crate) struct Connected {
     pub(crate) ended: Ended,
     /// Details for operators.
     pub(crate) facts: Arc<ConnectionInfo>,
+}
+
+impl Connected {
+    /// Whether the client has stopped acknowledging. A silent one with few messages may be a
+    /// suspended app, and is left to its keep alive.
+    fn check_stall(&self, in_flight: u32, now_s: u32) -> bool {
+        let progress_s = self.facts.activity.check_progress(in_flight, now_s);
+        if now_s < progress_s + STALLED_S {
+            return false;
+        }
+        let is_awake = self.facts.activity.last_packet_s() > progress_s + STALLED_S / 2;
+        is_awake
+            || self.facts.keep_alive == 0
+            || in_flight >= STALLED_IN_FLIGHT
+            || self.mailbox.waiting().0.iter().sum::<u64>() >= STALLED_WAITING_BYTES
+    }
+}
+
+/// The unacknowledged deliveries of all connections.
+#[derive(Default)]
+pub(crate) struct DeliveryTotals {
+    pub(crate) in_flight: u64,
+    /// The number of clients that have stopped acknowledging.
+    pub(crate) stalled: u64,
+    /// The lowest of their client ids.
+    pub(crate) first_stalled: BTreeSet<ByteString>,
 }
 
 /// Details of a connection for operators.
@@ -220,11 +253,21 @@ impl Registry {
         self.for_each(|connected| connected.mailbox.recheck());
     }
 
-    /// Number of unacknowledged deliveries of all connections.
-    pub(crate) fn in_flight(&self) -> u64 {
-        let mut sum = 0;
-        self.for_each(|connected| sum += u64::from(connected.facts.in_flight.load(Relaxed)));
-        sum
+    /// Counts unacknowledged deliveries and stalled subscribers. One task calls it periodically.
+    pub(crate) fn check_deliveries(&self, now_s: u32) -> DeliveryTotals {
+        let mut totals = DeliveryTotals::default();
+        self.for_each(|connected| {
+            let in_flight = connected.facts.in_flight.load(Relaxed);
+            totals.in_flight += u64::from(in_flight);
+            if connected.check_stall(in_flight, now_s) {
+                totals.stalled += 1;
+                totals.first_stalled.insert(connected.mailbox.client.clone());
+                if totals.first_stalled.len() > STALLED_NAMES_MAX {
+                    totals.first_stalled.pop_last();
+                }
+            }
+        });
+        totals
     }
 
     /// The connections for which the most bytes wait, the slowest first.
@@ -278,6 +321,7 @@ mod tests {
 
     use super::*;
     use crate::limits::queue_memory::HeldMemory;
+    use crate::observe::traffic::Flow;
 
     fn connected(epoch: Epoch) -> Connected {
         Connected {
@@ -300,6 +344,40 @@ mod tests {
                 activity: Activity::default(),
             }),
         }
+    }
+
+    /// Seconds until a subscriber is stalled. Between two checks, it sends `bytes`, and `replaced`
+    /// of its messages in flight are acknowledged and replaced.
+    fn stalls_after(in_flight: u32, bytes: u64, replaced: u32) -> Option<u32> {
+        let registry = Registry::default();
+        let client = connected(Epoch(1));
+        assert!(registry.enter(registry.claim("c".into()), client.clone()));
+        client.facts.in_flight.store(in_flight, Relaxed);
+        let received = Flow {
+            bytes,
+            ..Flow::default()
+        };
+        let sent = Flow {
+            messages: [1, replaced, 0],
+            ..Flow::default()
+        };
+        (0..600_u32).step_by(5).find(|after_s| {
+            let now_s = 1000 + *after_s;
+            client
+                .facts
+                .activity
+                .add(&received, &sent, u64::from(now_s) * 1000);
+            registry.check_deliveries(now_s).stalled == 1
+        })
+    }
+
+    #[test]
+    fn only_a_subscriber_that_hangs_is_stalled() {
+        assert_eq!(stalls_after(1, 2, 0), Some(STALLED_S), "it only pings");
+        assert_eq!(stalls_after(20, 0, 0), Some(STALLED_S), "a frozen worker");
+        assert_eq!(stalls_after(20, 4, 1), None, "a slow worker");
+        assert_eq!(stalls_after(3, 0, 0), None, "a suspended app");
+        assert_eq!(stalls_after(0, 2, 0), None, "an idle device");
     }
 
     #[test]

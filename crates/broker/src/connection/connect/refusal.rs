@@ -123,8 +123,31 @@ impl<S: Stream> PendingConnection<'_, S> {
                 client_id = ?&**client_id, user = ?&**user, address = %self.origin.peer,
                 listener = %self.origin.listener, left_out);
         }
+        // A storm of logins passes by itself.
+        if why == Rejected::Credentials
+            && error.reason_code != ReasonCode::ServerBusy
+            && self.is_known_and_offline()
+        {
+            self.node
+                .logins
+                .refused(client_id, user, self.node.steady_ms() / 1000);
+        }
         let cause = self.private_cause.clone();
         self.record(cause.unwrap_or_else(|| Cause::connack(why, error)), sent);
+    }
+
+    /// Whether the CONNECT names a client that has logged in before, and is not connected. Stored
+    /// sessions tell that after a restart, too.
+    fn is_known_and_offline(&self) -> bool {
+        let (client_id, user) = &self.unverified;
+        let session = self.node.cluster.sessions().session_info(client_id);
+        if session.as_ref().is_some_and(|session| session.connected)
+            || self.node.registry.get(client_id).is_some()
+        {
+            return false;
+        }
+        let has_session = !user.is_empty() && session.is_some_and(|session| session.user == **user);
+        has_session || self.node.logins.knows(client_id, user)
     }
 
     fn record(&self, cause: Cause, reason_code: Option<ReasonCode>) {
