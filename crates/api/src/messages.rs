@@ -125,6 +125,11 @@ pub struct Message {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, maximum = 60000)]
     pub wait_ms: Option<u32>,
+    /// The client id of the only receiver to wait for. The others still get the message. Needs
+    /// `wait_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub wait_for: Option<String>,
 }
 
 /// One message, or a list under the key `messages`.

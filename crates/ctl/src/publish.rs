@@ -36,6 +36,9 @@ pub(crate) struct PublishFlags {
     /// message. Needs `mqtt.receipts`. Exit code 3: not all of them have, or there are none.
     #[arg(long = "wait", value_name = "TIME", value_parser = parse_wait_ms)]
     wait_ms: Option<u32>,
+    /// Wait only for the subscriber with this client id. The others still get the message.
+    #[arg(long, value_name = "CLIENT", requires = "wait_ms")]
+    wait_for: Option<String>,
 }
 
 fn parse_property(text: &str) -> anyhow::Result<(String, String)> {
@@ -74,6 +77,7 @@ pub(super) fn run(ctl: &Ctl<'_>, flags: &PublishFlags) -> anyhow::Result<ExitCod
         expires_in_s: flags.expires_in,
         user_properties: flags.user_property.clone(),
         wait_ms: flags.wait_ms,
+        wait_for: flags.wait_for.clone(),
         ..Message::default()
     };
     let outcomes = send(ctl, "/api/v1/publish", &message)?;
@@ -83,7 +87,7 @@ pub(super) fn run(ctl: &Ctl<'_>, flags: &PublishFlags) -> anyhow::Result<ExitCod
     if ctl.is_json() {
         ctl.write_json(json)?;
     } else if outcome.done {
-        ctl.write(&describe(&outcome, has_waited))?;
+        ctl.write(&describe(&outcome, flags))?;
     } else {
         eprintln!(
             "flotilla: {}",
@@ -96,10 +100,12 @@ pub(super) fn run(ctl: &Ctl<'_>, flags: &PublishFlags) -> anyhow::Result<ExitCod
     Ok(exit_code(outcome.done && (is_delivered || !has_waited)))
 }
 
-fn describe(outcome: &Outcome, has_waited: bool) -> String {
+fn describe(outcome: &Outcome, flags: &PublishFlags) -> String {
     let mut text = match &outcome.receipts {
-        Some(receipts) => describe_receipts(receipts),
-        None if has_waited => "published, but the outcome is unknown: a shard did not answer\n".to_owned(),
+        Some(receipts) => describe_receipts(receipts, flags.wait_for.as_deref()),
+        None if flags.wait_ms.is_some() => {
+            "published, but the outcome is unknown: a shard did not answer\n".to_owned()
+        }
         None if outcome.matched || outcome.timer.is_some() => "done\n".to_owned(),
         None => "done, but no subscription matches the topic\n".to_owned(),
     };
@@ -108,9 +114,15 @@ fn describe(outcome: &Outcome, has_waited: bool) -> String {
     text
 }
 
-fn describe_receipts(receipts: &Receipts) -> String {
+fn describe_receipts(receipts: &Receipts, wait_for: Option<&str>) -> String {
     let mut text = match (receipts.delivered, receipts.dropped, receipts.waiting) {
-        (0, 0, 0) => "published, but no persistent session subscribes with QoS 1 or 2\n".to_owned(),
+        (0, 0, 0) => match wait_for {
+            Some(client) => format!(
+                "published, but {} has no persistent session that subscribes with QoS 1 or 2\n",
+                plain(client)
+            ),
+            None => "published, but no persistent session subscribes with QoS 1 or 2\n".to_owned(),
+        },
         (delivered, dropped, waiting) => {
             format!("{delivered} delivered, {dropped} dropped, {waiting} still waiting\n")
         }

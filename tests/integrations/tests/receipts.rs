@@ -20,12 +20,18 @@ async fn application(node: &Broker, filter: &str) -> Result<Client> {
     Ok(app)
 }
 
-/// The next message, which has to be this event about the commands of a device.
+/// The next message, which has to be this event about the commands of a device. An outcome may
+/// follow a `waiting`, which a slow device causes.
 async fn receipt(app: &mut Client, event: &str, device: &str) -> Result<Value> {
     let wanted = format!("$SYS/receipts/{event}/commands/{device}");
-    let (topic, payload, _) = next_message(app).await.with_context(|| wanted.clone())?;
-    ensure!(topic == wanted, "expected {wanted}, got {topic}: {payload}");
-    Ok(serde_json::from_str(&payload)?)
+    let waiting = format!("$SYS/receipts/waiting/commands/{device}");
+    loop {
+        let (topic, payload, _) = next_message(app).await.with_context(|| wanted.clone())?;
+        if topic == wanted {
+            return Ok(serde_json::from_str(&payload)?);
+        }
+        ensure!(topic == waiting, "expected {wanted}, got {topic}: {payload}");
+    }
 }
 
 async fn dropped(app: &mut Client, device: &str, reason: &str) -> Result<Value> {
@@ -101,8 +107,10 @@ async fn waiting_comes_once_for_each_absence_and_receipts_cause_no_receipts() ->
         for _ in 0..3 {
             door.receive().await?;
         }
-        receipt(&mut app, "delivered", "door").await?;
-        receipt(&mut app, "delivered", "door").await?;
+        for _ in 0..2 {
+            let (topic, ..) = next_message(&mut app).await?;
+            assert_eq!(topic, "$SYS/receipts/delivered/commands/door");
+        }
     }
     Ok(())
 }
@@ -193,7 +201,9 @@ async fn drops_at_delivery_name_their_reason() -> Result<()> {
     receipt(&mut app, "waiting", "door").await?;
     std::fs::write(&rules, format!("deny all commands/#\n{RULES}"))?;
     node.reload()?;
-    let is_denied = async || app.publish(command("nobody", "")).await.ok() == Some(ReasonCode::NotAuthorized);
+    // With RETAIN, it causes no receipt while it is still allowed.
+    let probe = command("nobody", "").retain();
+    let is_denied = async || app.publish(probe.clone()).await.ok() == Some(ReasonCode::NotAuthorized);
     wait_for(is_denied, LIMIT).await?;
     let mut door = resume(&node, "door").await?;
     dropped(&mut app, "door", "denied").await?;
@@ -208,7 +218,9 @@ async fn tenants_get_only_their_own_receipts_and_nobody_can_forge_one() -> Resul
     let config = "[mqtt]\nreceipts = ['+/commands/#', '$tenant/#']\ndelayed_messages = true";
     let node = node_with_tenants(files.path(), rules, config)?;
     let mut operator = log_in(&node, "operator", "operator").await?;
-    operator.subscribe("$tenant/+/$SYS/receipts/#", 1).await?;
+    operator
+        .subscribe("$tenant/+/$SYS/receipts/delivered/#", 1)
+        .await?;
     let mut tenants = Vec::new();
     for tenant in ["acme", "beta"] {
         let user = format!("{tenant}.app");
@@ -253,6 +265,84 @@ async fn tenants_get_only_their_own_receipts_and_nobody_can_forge_one() -> Resul
             topic,
             format!("$tenant/{tenant}/$SYS/receipts/delivered/commands/door")
         );
+    }
+    for (tenant, app, _) in &mut tenants {
+        app.publish(command("nobody", "open")).await?;
+        assert_eq!(dropped(app, "nobody", "no_subscribers").await?["tenant"], *tenant);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_command_that_nobody_can_get_is_dropped_as_unmatched() -> Result<()> {
+    let node = node(&format!("{TRACKED}delayed_messages = true"))?;
+    let mut app = application(&node, "$SYS/receipts/#").await?;
+    let mut clean = connect(node.mqtt_addr(), "clean").await?;
+    clean.subscribe("commands/clean", 1).await?;
+    clean.subscribe("$share/workers/commands/group", 1).await?;
+    for name in ["clean", "group"] {
+        app.publish(command(name, "open")).await?;
+        clean.receive().await?;
+    }
+    let mut door = resume(&node, "door").await?;
+    door.subscribe("commands/door", 0).await?;
+    app.publish(command("door", "open")).await?;
+    door.receive().await?;
+    app.publish(command("later", "open").retain()).await?;
+
+    for qos in [1, 2] {
+        let code = app.publish(command("nobody", "open").qos(qos)).await?;
+        assert_eq!(code, ReasonCode::NoMatchingSubscribers);
+        assert_eq!(
+            dropped(&mut app, "nobody", "no_subscribers").await?["receiver"],
+            ""
+        );
+    }
+    // These two pass through an outbox.
+    for topic in ["commands/nobody", "$delayed/1/commands/nobody"] {
+        door.publish(Message::new(topic, "open").qos(2)).await?;
+        dropped(&mut app, "nobody", "no_subscribers").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_suspended_app_causes_a_waiting_that_expires_with_its_command() -> Result<()> {
+    let node = node(TRACKED)?;
+    let mut app = application(&node, "$SYS/receipts/#").await?;
+    let mut phone = commanded_device(&node, "phone").await?;
+    app.publish(command("phone", "ring").expiry(600)).await?;
+    let mut received = None;
+    let has_come = async || {
+        received = app.receive().await.ok();
+        received.is_some()
+    };
+    wait_for(has_come, LIMIT).await?;
+    let waiting = received.context("no receipt")?.publication;
+    assert_eq!(waiting.topic().as_str(), "$SYS/receipts/waiting/commands/phone");
+    ensure!(matches!(waiting.message_expiry_interval(), Some(1..=600)));
+    phone.receive().await?;
+    let delivered = app.receive().await?.publication;
+    assert_eq!(delivered.message_expiry_interval(), None);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_queue_drops_no_acknowledged_command() -> Result<()> {
+    let node = node(&format!("{TRACKED}[queues]\nmessages_max = 5"))?;
+    let mut app = resume(&node, "app").await?;
+    app.subscribe("$SYS/receipts/#", 1).await?;
+    for (name, window) in [("door", 1), ("gate", 20)] {
+        let options = ConnectOptions::v5(name).persistent().receive_maximum(window);
+        let mut device = Client::connect(node.mqtt_addr(), options).await?;
+        device.subscribe(&format!("commands/{name}"), 1).await?;
+        for _ in 0..10 {
+            app.publish(command(name, "open")).await?;
+            device.receive().await?;
+        }
+        for _ in 0..10 {
+            receipt(&mut app, "delivered", name).await?;
+        }
     }
     Ok(())
 }

@@ -92,3 +92,44 @@ fn message_that_a_client_could_not_send_is_refused() -> Result<()> {
     ensure!(send(&broker, "publish", &legal)?.0 == 200);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_for_counts_only_the_named_receiver() -> Result<()> {
+    let broker = Broker::with_config("[mqtt]\nreceipts = ['commands/#']\n")?;
+    let admin = broker.admin_addr();
+    let options = ConnectOptions::v5("archiver").persistent();
+    let mut archiver = Client::connect(broker.mqtt_addr(), options).await?;
+    archiver.subscribe("commands/#", 1).await?;
+    let mut door = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("door").persistent()).await?;
+    door.subscribe("commands/door", 1).await?;
+    for (topic, client, wait, code, text) in [
+        ("commands/gate", "gate", "20s", 3, "gate has no persistent"),
+        ("commands/gate", "door", "20s", 3, "door has no persistent"),
+        (
+            "commands/door",
+            "door",
+            "500ms",
+            3,
+            "0 delivered, 0 dropped, 1 still",
+        ),
+        (
+            "commands/door",
+            "archiver",
+            "20s",
+            0,
+            "1 delivered, 0 dropped, 0 still",
+        ),
+    ] {
+        let mut command = harness::flotilla(admin)?;
+        command.args(["ctl", "publish", topic, "x", "--wait", wait, "--wait-for", client]);
+        let running = tokio::task::spawn_blocking(move || command.output());
+        archiver.receive().await?;
+        let output = running.await??;
+        ensure!(output.status.code() == Some(code), "{output:?}");
+        ensure!(operator::printed(&output).contains(text), "{output:?}");
+    }
+    let message = json!({"topic": "commands/door", "qos": 1, "wait_for": "door"});
+    let answer = Api::at(admin).ask("POST", "/api/v1/publish", Some(&message))?;
+    assert_eq!(answer.status, 400);
+    Ok(())
+}

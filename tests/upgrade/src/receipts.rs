@@ -101,7 +101,12 @@ pub(crate) async fn check(cluster: &Cluster, away: Away) -> Result<()> {
     for batch in BATCHES {
         for kind in [QUEUED, SENT, EXPIRING] {
             let name = format!("{batch}-{kind}");
-            let waiting = receipts.expect("waiting", &name).await?;
+            // A `waiting` expires with its command, unless version 0.3.0 has written it.
+            let may_have_expired = kind == EXPIRING && matches!(away, Away::Unknown | Away::TwoHours);
+            let waiting_topic = format!("$SYS/receipts/waiting/{}", topic(&name));
+            if !may_have_expired {
+                receipts.expect("waiting", &name).await?;
+            }
             let mut device = Client::connect(cluster.mqtt_addr(0), kept(&name)).await?;
             let last = match (kind, away) {
                 (EXPIRING, Away::Unknown) => continue,
@@ -111,10 +116,15 @@ pub(crate) async fn check(cluster: &Cluster, away: Away) -> Result<()> {
                     dropped
                 }
                 _ => {
+                    let waiting = &receipts.by_topic[&waiting_topic];
                     receive_command(&mut device, &waiting["id"], kind == SENT).await?;
                     receipts.expect("delivered", &name).await?
                 }
             };
+            if !receipts.by_topic.contains_key(&waiting_topic) {
+                continue;
+            }
+            let waiting = receipts.expect("waiting", &name).await?;
             ensure!(last["id"] == waiting["id"], "{last} follows {waiting}");
             let events = receipts
                 .by_topic

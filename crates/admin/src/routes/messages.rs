@@ -302,6 +302,9 @@ fn new_messages(messages: Vec<Message>) -> Result<Vec<NewMessage>, AdminError> {
 
 fn new_message(message: Message) -> Result<NewMessage, AdminError> {
     let wrong = |what: &str| AdminError::Invalid(format!("`{}`: {what}", message.topic));
+    if message.wait_for.is_some() && message.wait_ms.is_none() {
+        return Err(wrong("`wait_for` needs `wait_ms`"));
+    }
     let content = decode_content(&message.payload, message.encoding, message.properties.as_deref());
     let (payload, wire) = content.map_err(wrong)?;
     let properties_wire = message.properties.is_some().then_some(wire);
@@ -339,6 +342,7 @@ fn new_message(message: Message) -> Result<NewMessage, AdminError> {
         properties_wire,
         token_name: None,
         wait: message.wait_ms.map(|ms| Duration::from_millis(ms.into())),
+        wait_for: message.wait_for,
     })
 }
 

@@ -1,4 +1,5 @@
-//! Receipts as messages: `$SYS/receipts/EVENT/TOPIC`, in the topic space of the receiver.
+//! Receipts as messages: `$SYS/receipts/EVENT/TOPIC`, in the topic space of the receiver. Without a
+//! receiver, the topic decides the space.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -23,6 +24,9 @@ const TOPIC_BYTES_MAX: usize = 65_000;
 pub(super) fn publication(node: &Node, receipt: &Receipt, stored: &Publication) -> Publication {
     let (space, client) = match receipt.client.split_once('/') {
         Some((tenant, client)) if node.tenants().is_on() => (TopicSpace::new(tenant).ok(), client),
+        None if receipt.client.is_empty() && node.tenants().is_on() => {
+            (TopicSpace::containing(&stored.topic), "")
+        }
         _ => (None, &*receipt.client),
     };
     let mut topic = stored.topic.as_str();
@@ -44,7 +48,8 @@ pub(super) fn publication(node: &Node, receipt: &Receipt, stored: &Publication) 
         "ts": receipt.at_ms,
     });
     add_properties(&mut fields, stored);
-    if receipt.kind == ReceiptKind::Waiting && node.config.mqtt.receipts_waiting_payload {
+    let is_waiting = receipt.kind == ReceiptKind::Waiting;
+    if is_waiting && node.config.mqtt.receipts_waiting_payload {
         add_bytes(
             &mut fields,
             "payload",
@@ -61,6 +66,8 @@ pub(super) fn publication(node: &Node, receipt: &Receipt, stored: &Publication) 
         },
         payload: fields.to_string().into(),
         qos: 1,
+        // No device should be woken for a command that has expired.
+        expires_at_ms: if is_waiting { stored.expires_at_ms } else { 0 },
         publisher: receipt.client.to_string(),
         ..Publication::default()
     }
@@ -77,6 +84,7 @@ fn words(kind: ReceiptKind) -> (&'static str, Option<&'static str>) {
         ReceiptKind::Denied => "denied",
         ReceiptKind::TooLarge => "too_large",
         ReceiptKind::Refused => "refused",
+        ReceiptKind::NoSubscribers => "no_subscribers",
     };
     ("dropped", Some(reason))
 }

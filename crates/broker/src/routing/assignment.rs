@@ -1,33 +1,35 @@
-//! Assignment of an outbox's QoS 2 messages to members of shared subscriptions. The choice is
-//! committed before a message is sent, so that a repetition on any node reaches the same member.
+//! Assignment of an outbox's QoS 2 messages to members of shared subscriptions, and of its tracked
+//! messages to their only destination. The choice is committed before a message is sent, so that a
+//! repetition on any node goes the same way.
 
-use cluster::proto::{Assignment, Assignments, shard_command::Command, shard_response::Response};
+use cluster::proto::{Assignment, Assignments, Tracking, shard_command::Command, shard_response::Response};
 use cluster::{OutboxMessage, ProposeError, ShardId, fault};
 
 use crate::routing::backlog::GroupRoute;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::handover;
+use crate::routing::lookup::look_up;
 use crate::routing::message::from_stored;
+use crate::routing::receipts::{only_destination, reports_unmatched};
 use crate::routing::share::MemberRoute;
 
-/// Commits the members for these messages, and keeps them for `Publisher`.
+/// Commits the choices for these messages, and keeps them for `Publisher`.
 pub(crate) async fn assign(
     dispatcher: &Dispatcher,
     shard: ShardId,
     messages: &[OutboxMessage],
 ) -> Result<(), ProposeError> {
     fault!(dispatcher.cluster.faults(), chooses_again => return Ok(()));
+    let mut assignments = choose_destinations(dispatcher, messages).await?;
     let has_groups =
         dispatcher.router.groups() > 0 || messages.iter().any(|message| message.share().is_some());
-    if !has_groups {
-        return Ok(());
+    if has_groups {
+        for message in messages {
+            if message.publication.qos == 2 && message.publication.timer.is_none() {
+                assignments.extend(choose(dispatcher, shard, message));
+            }
+        }
     }
-    let messages = messages
-        .iter()
-        .filter(|message| message.publication.qos == 2 && message.publication.timer.is_none());
-    let assignments: Vec<Assignment> = messages
-        .flat_map(|message| choose(dispatcher, shard, message))
-        .collect();
     if assignments.is_empty() {
         return Ok(());
     }
@@ -43,6 +45,42 @@ pub(crate) async fn assign(
         .outbox_dedup
         .assign(shard, assignments.into_iter().chain(earlier.assignments));
     Ok(())
+}
+
+/// Names the only destination of each tracked message, or states that it has no single one.
+async fn choose_destinations(
+    dispatcher: &Dispatcher,
+    messages: &[OutboxMessage],
+) -> Result<Vec<Assignment>, ProposeError> {
+    if dispatcher.tracked.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut tracked = Vec::new();
+    let mut topics = Vec::new();
+    for outboxed in messages {
+        if outboxed.share().is_none()
+            && outboxed.publication.timer.is_none()
+            && let Some(message) = from_stored(&outboxed.publication)
+            && dispatcher.tracked.tracking(&message) != Tracking::None
+            && reports_unmatched(dispatcher, &message)
+        {
+            topics.push(message.publication.topic().clone());
+            tracked.push((outboxed.number, message));
+        }
+    }
+    let routes = look_up(dispatcher, topics).await;
+    let mut assignments = Vec::new();
+    for (number, message) in tracked {
+        let route = routes
+            .get(message.publication.topic())
+            .ok_or(ProposeError::Busy)?;
+        assignments.push(Assignment {
+            number,
+            shard: only_destination(dispatcher, &message, &route).map(u32::from),
+            ..Assignment::default()
+        });
+    }
+    Ok(assignments)
 }
 
 /// Chooses a member of each shared subscription that gets a message.

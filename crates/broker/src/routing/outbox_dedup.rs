@@ -54,7 +54,8 @@ pub(crate) struct OutboxDedup {
     /// Messages in progress that a member of a shared subscription has. No shard keeps the session
     /// of these members.
     shared: Mutex<HashSet<ShareKey>>,
-    /// The committed members for messages in progress.
+    /// The committed members for messages in progress. An empty group stands for the only
+    /// destination of a tracked message.
     assigned: Mutex<HashMap<ShareKey, Assignment>>,
 }
 

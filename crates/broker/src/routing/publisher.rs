@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use cluster::proto::{self, ShardCommand, shard_command::Command};
+use cluster::proto::{self, ShardCommand, Tracking, shard_command::Command};
 use cluster::{NodeId, ShardId, fault};
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
@@ -22,6 +22,7 @@ use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
 use crate::routing::proposal::Proposal;
+use crate::routing::receipts::{only_destination, reports_unmatched};
 use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
 use crate::routing::share::{MemberRoute, ShareGroup};
@@ -185,6 +186,17 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         if message.timer.is_some() {
             return self.set_timer(dispatcher, PendingRoute::new(message, ticket, source));
         }
+        let tracking = dispatcher.tracked.tracking(&message);
+        if tracking != Tracking::None
+            && let Some(shard) = reporting_shard(dispatcher, &message, &route, source)
+        {
+            let mut pending = PendingRoute::new(message, ticket, source);
+            self.queue_in(dispatcher, &mut pending, shard, tracking, true);
+            return Routed {
+                destinations: 1,
+                matched: !route.is_empty(),
+            };
+        }
         if route.is_empty() {
             return Routed {
                 destinations: 0,
@@ -193,14 +205,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
         let mut pending = PendingRoute::new(message, ticket, source);
         let above_0 = pending.message.qos > QoS::AtMostOnce;
-        if above_0 && !route.shards.is_empty() {
-            let tracking = dispatcher.tracked.tracking(&pending.message).into();
+        if above_0 {
             for shard in &route.shards {
-                let append = cluster::command(Command::Append(proto::Append {
-                    tracking,
-                    ..self.append(&pending)
-                }));
-                self.propose(&mut pending, *shard, |_| Some(append));
+                self.queue_in(dispatcher, &mut pending, *shard, tracking, false);
             }
         }
         for node in route.nodes.iter().filter(|node| !(above_0 && node.qos_0_only)) {
@@ -260,7 +267,25 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             })
     }
 
-    fn append(&self, pending: &PendingRoute<T>) -> proto::Append {
+    /// Adds a message for the queues of all matching sessions in a shard.
+    fn queue_in(
+        &mut self,
+        dispatcher: &Dispatcher,
+        pending: &mut PendingRoute<T>,
+        shard: ShardId,
+        tracking: Tracking,
+        is_only_destination: bool,
+    ) {
+        let append = cluster::command(Command::Append(proto::Append {
+            tracking: tracking.into(),
+            times_waiting: tracking != Tracking::None && dispatcher.cluster.shards().has_command_outcomes(),
+            is_only_destination,
+            ..self.append(dispatcher, pending)
+        }));
+        self.propose(pending, shard, |_| Some(append));
+    }
+
+    fn append(&self, dispatcher: &Dispatcher, pending: &PendingRoute<T>) -> proto::Append {
         let stored = to_stored(&pending.message, &self.client);
         proto::Append {
             publication: Some(self.local.position().stamp(stored)),
@@ -268,6 +293,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             source_number: pending
                 .source
                 .map_or(0, |source| cluster::source_number(source.number)),
+            allows_window: dispatcher.cluster.shards().has_command_outcomes(),
             ..proto::Append::default()
         }
     }
@@ -434,7 +460,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             source_floor: pending
                 .source
                 .map(|source| dispatcher.cluster.shards().source_floor(source.number)),
-            ..self.append(pending)
+            ..self.append(dispatcher, pending)
         };
         let handover = self.handover(pending, group, Some(client));
         self.propose(pending, shard, |_| {
@@ -569,13 +595,51 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     }
 }
 
+/// The only destination of a tracked message. An outbox repeats its first decision, so that a
+/// message cannot be both delivered and dropped.
+fn reporting_shard(
+    dispatcher: &Dispatcher,
+    message: &LiveMessage,
+    route: &Route,
+    source: Option<OutboxId>,
+) -> Option<ShardId> {
+    match source {
+        Some(source) => ShardId::decode(dispatcher.outbox_dedup.assigned(source, &Arc::default())?.shard?),
+        None if reports_unmatched(dispatcher, message) => only_destination(dispatcher, message, route),
+        None => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use mqtt_codec::Publication;
 
     use super::*;
-    use crate::testing::{grant, node, received, subscribe};
+    use crate::routing::message::from_stored;
+    use crate::testing::{grant, message, node, received, subscribe};
+
+    #[tokio::test]
+    async fn an_outbox_repeats_its_first_destination_after_the_route_has_changed() {
+        let (_files, node) = node().await;
+        let dispatcher = &node.dispatcher;
+        let command = from_stored(&message("app", "door", "open", 1).publication.unwrap()).unwrap();
+        let shard = ShardId(0);
+        for (number, first) in [(1, None), (2, Some(ShardId(1)))] {
+            let assignment = proto::Assignment {
+                number,
+                shard: first.map(u32::from),
+                ..proto::Assignment::default()
+            };
+            dispatcher.outbox_dedup.assign(shard, std::iter::once(assignment));
+            for shards in [vec![], vec![shard], vec![shard, ShardId(1)]] {
+                let mut route = dispatcher.router.route_here("door");
+                route.shards = shards;
+                let source = Some(OutboxId { shard, number });
+                assert_eq!(reporting_shard(dispatcher, &command, &route, source), first);
+            }
+        }
+    }
 
     /// Read buffers are shared by many connections. A cached topic would pin a whole one.
     #[tokio::test]

@@ -1,11 +1,15 @@
-//! Selects the messages that have receipts, and reads their ids.
+//! Selects the messages that have receipts, reads their ids, and finds the shard that reports a
+//! message without a receiver.
 
+use cluster::ShardId;
 use cluster::proto::Tracking;
 use config::Mqtt;
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicFilter;
 
+use crate::routing::dispatcher::Dispatcher;
 use crate::routing::mailbox::LiveMessage;
+use crate::routing::router::{Route, Subscriber};
 
 /// The user property with a message's id. As a property, the id follows the message everywhere.
 pub(crate) const ID_PROPERTY: &str = "receipt-id";
@@ -26,6 +30,17 @@ impl TrackedTopics {
             Tracking::Outcome
         };
         Self { filters, tracking }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.filters.is_empty()
+    }
+
+    /// Whether a filter covers a tracked one, or is covered by it.
+    pub(crate) fn concerns(&self, filter: &TopicFilter) -> bool {
+        self.filters
+            .iter()
+            .any(|tracked| tracked.covers(filter) || filter.covers(tracked))
     }
 
     /// Whether a message has receipts. The broker's own events never have any.
@@ -54,4 +69,38 @@ pub(crate) fn id_of(publication: &Publication) -> Option<String> {
     pairs
         .find(|(name, _)| name == ID_PROPERTY)
         .map(|(_, id)| id.to_string())
+}
+
+/// Whether a tracked message is reported as dropped if no subscription matches. A retained one is
+/// not, since it still reaches the next subscriber.
+pub(crate) fn reports_unmatched(dispatcher: &Dispatcher, message: &LiveMessage) -> bool {
+    !message.retain && dispatcher.cluster.shards().has_command_outcomes()
+}
+
+/// The shard that can tell on its own whether a message above QoS 0 has a receiver. The route cannot,
+/// since it outlives its subscriptions. `None`: the message has further destinations.
+pub(crate) fn only_destination(
+    dispatcher: &Dispatcher,
+    message: &LiveMessage,
+    route: &Route,
+) -> Option<ShardId> {
+    let goes_elsewhere = !route.groups.is_empty()
+        || !route.streams.is_empty()
+        || route.nodes.iter().any(|node| !node.qos_0_only)
+        || route.subscribers.iter().any(receives_directly);
+    if goes_elsewhere {
+        return None;
+    }
+    let topic = message.publication.topic().as_str();
+    match route.shards[..] {
+        [] => Some(dispatcher.cluster.shards().shard_of_topic(topic)),
+        [shard] => Some(shard),
+        _ => None,
+    }
+}
+
+/// Whether a subscriber may get a message above QoS 0 without its shard.
+fn receives_directly(subscriber: &Subscriber) -> bool {
+    let lowest = subscriber.own_grant.as_ref().unwrap_or(&subscriber.grant);
+    !subscriber.persistent || lowest.qos == QoS::AtMostOnce
 }

@@ -14,8 +14,8 @@ use crate::routing::message::{from_stored, qos_of};
 /// Messages and bytes fetched from the replicated queue at once.
 const FETCH_MESSAGES: usize = 256;
 const FETCH_BYTES: usize = 512 * 1024;
-/// Finished deliveries that may wait.
-const ACKNOWLEDGE_COUNT: u64 = 1000;
+/// The most finished deliveries that may wait.
+const FINISHED_MAX: usize = 1000;
 
 impl Delivering {
     pub(crate) fn queue_grew(&mut self) {
@@ -184,7 +184,7 @@ impl Delivering {
             .work
             .acknowledge_at
             .get_or_insert(next_commit_ms(client.steady));
-        if client.steady >= at || client.session.finished_count() >= ACKNOWLEDGE_COUNT {
+        if client.steady >= at || has_many_finished(client) {
             self.acknowledge_finished(client);
         }
     }
@@ -195,8 +195,7 @@ impl Delivering {
             return;
         }
         self.work.acknowledge_at = None;
-        let are_many = client.session.finished_count() >= ACKNOWLEDGE_COUNT;
-        let role = if are_many {
+        let role = if has_many_finished(client) {
             RoundRole::Skips
         } else {
             RoundRole::Joins
@@ -220,6 +219,13 @@ impl Delivering {
         let handle = &client.handle;
         handle.shards().propose_soon_as(handle.shard, command, role);
     }
+}
+
+/// Whether finished deliveries have to be stored at once. They take up room in the queue until then.
+fn has_many_finished(client: &Client) -> bool {
+    let messages_max = client.node.live().session.queue_messages_max;
+    let room = messages_max.saturating_add(client.session.send_quota());
+    client.session.finished_count() >= (room / 2).clamp(1, FINISHED_MAX) as u64
 }
 
 fn outcome_of(end: DeliveryEnd) -> ReceiptKind {

@@ -20,7 +20,7 @@ use crate::routing::mailbox::{Event, Mailbox};
 use crate::routing::proposal::AckTracker;
 use crate::routing::publisher::Outgoing;
 
-/// A publish that waits for several destinations.
+/// A publish that waits for several destinations, or for a shard to report that it has no receiver.
 pub(super) struct PartialAck {
     packet_id: PacketId,
     missing: usize,
@@ -30,11 +30,12 @@ pub(super) struct PartialAck {
 }
 
 impl PartialAck {
-    pub(super) fn new(packet_id: PacketId, missing: usize) -> Self {
+    /// `code` is the answer unless a destination fails.
+    pub(super) fn new(packet_id: PacketId, missing: usize, code: ReasonCode) -> Self {
         Self {
             packet_id,
             missing,
-            worst: ReasonCode::Success,
+            worst: code,
             has_room: false,
         }
     }

@@ -382,17 +382,20 @@ impl Publishing {
                 .order
                 .note_for_group(message.publication.topic(), message.qos);
         let routed = publisher.publish(dispatcher, (message, route), ticket, None);
-        if !routed.matched {
+        let code = if routed.matched {
+            ReasonCode::Success
+        } else {
             client.node.metrics.no_subscribers.increment(1);
-        }
+            ReasonCode::NoMatchingSubscribers
+        };
         if routed.destinations > 0 {
             self.charge_stored(client, size * routed.destinations);
         }
         match (routed.destinations, packet_id) {
-            (1, _) | (_, None) => {}
-            (0, _) if routed.matched => acknowledge(client, packet_id, ReasonCode::Success),
-            (0, _) => acknowledge(client, packet_id, ReasonCode::NoMatchingSubscribers),
-            (missing, Some(packet_id)) => self.work.parts.push(PartialAck::new(packet_id, missing)),
+            (_, None) => {}
+            (1, _) if routed.matched => {}
+            (0, _) => acknowledge(client, packet_id, code),
+            (missing, Some(packet_id)) => self.work.parts.push(PartialAck::new(packet_id, missing, code)),
         }
     }
 

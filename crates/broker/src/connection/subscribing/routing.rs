@@ -168,6 +168,10 @@ impl RoutedSubscription {
         if self.filter.share().is_none() {
             router.unsubscribe(filter, handle.mailbox.id);
             cluster.routes().unwant(name, self.from_shard);
+            // A lingering route would count as a receiver, and commands would get no receipt.
+            if !self.from_shard && handle.node.dispatcher.tracked.concerns(filter) {
+                cluster.routes().end_lingering(name);
+            }
             return;
         }
         // A newer connection of the client keeps the membership.

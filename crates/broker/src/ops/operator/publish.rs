@@ -51,6 +51,8 @@ pub struct NewMessage {
     pub token_name: Option<String>,
     /// The longest time to wait for its receipts.
     pub wait: Option<Duration>,
+    /// The client id of the only receiver to wait for. `None`: all of them.
+    pub wait_for: Option<String>,
 }
 
 /// The way in which messages come.
@@ -93,8 +95,11 @@ impl Operator {
     /// Waits for receipts where the messages ask for that.
     pub async fn publish(&self, messages: Vec<NewMessage>) -> Vec<Published> {
         let began = tokio::time::Instant::now();
-        let waits: Vec<_> = messages.iter().map(|message| message.wait).collect();
-        if waits.iter().any(Option::is_some)
+        let waits: Vec<_> = messages
+            .iter()
+            .map(|message| (message.wait, message.wait_for.clone()))
+            .collect();
+        if waits.iter().any(|(wait, _)| wait.is_some())
             && let Err(error) = self.subscribe_to_receipts().await
         {
             let failed = Published {
@@ -107,7 +112,7 @@ impl Operator {
         }
         let (live, outcomes) = self.validate(Source::Api, messages).await;
         let mut pending = Vec::new();
-        for (message, wait) in live.iter().map(Option::as_ref).zip(waits) {
+        for (message, (wait, receiver)) in live.iter().map(Option::as_ref).zip(waits) {
             let tracked = message.filter(|message| self.node.dispatcher.tracked.covers(message));
             let id = tracked.and_then(|message| id_of(&message.publication));
             let timer = message
@@ -115,13 +120,20 @@ impl Operator {
                 .map(|timer| timer.id.clone());
             let waiter = match (tracked, &id, wait) {
                 (Some(message), Some(id), Some(wait)) => Some((
-                    self.waiter(id.clone(), message.publication.topic().clone()),
+                    self.waiter(id.clone(), message.publication.topic().clone(), receiver),
                     began + wait,
                 )),
                 _ => None,
             };
             pending.push((id, timer, waiter));
         }
+        let mut lookups = Vec::new();
+        for (_, _, waiter) in &mut pending {
+            if let Some((waiter, _)) = waiter {
+                lookups.push(self.look_up_receiver(waiter));
+            }
+        }
+        join_all(lookups).await;
         let outcomes = self.send_all(PUBLISHER, live, outcomes).await;
         let results = outcomes
             .into_iter()

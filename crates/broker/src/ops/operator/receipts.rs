@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::proto::{Keepers, Subscription};
 use foldhash::HashMap;
 use futures_util::future::join_all;
-use mqtt_topic::TopicName;
+use mqtt_topic::{SubscriptionFilter, TopicName};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
@@ -55,9 +56,17 @@ struct ReceiptFields {
     state: ReceiverState,
 }
 
+/// The counting side of a `Waiter`.
+#[derive(Clone)]
+struct TallySender {
+    /// The only receiver that counts.
+    receiver: Option<String>,
+    tally: watch::Sender<ReceiptTally>,
+}
+
 #[derive(Default)]
 pub(super) struct Waiters {
-    by_id: Mutex<HashMap<String, watch::Sender<ReceiptTally>>>,
+    by_id: Mutex<HashMap<String, TallySender>>,
     /// The time of the last request. `None`: there is no subscription.
     used_at: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -73,18 +82,26 @@ impl Waiters {
         else {
             return;
         };
-        let Some(tally) = self.by_id.lock().get(&id).cloned() else {
+        // A message that no subscription matches has a receipt, but no receiver.
+        if receiver.is_empty() {
+            return;
+        }
+        let Some(sender) = self.by_id.lock().get(&id).cloned() else {
             return;
         };
-        tally.send_modify(|tally| {
+        let prefix = tenant.map(|tenant| tenant + "/").unwrap_or_default();
+        let receiver = prefix + &receiver;
+        if sender.receiver.is_some_and(|named| named != receiver) {
+            return;
+        }
+        sender.tally.send_modify(|tally| {
             match state.event.as_str() {
                 "delivered" => tally.delivered += 1,
                 "dropped" => tally.dropped += 1,
                 _ => return,
             }
             if tally.receivers.len() < LISTED_MAX {
-                let prefix = tenant.map(|tenant| tenant + "/").unwrap_or_default();
-                tally.receivers.insert(prefix + &receiver, state);
+                tally.receivers.insert(receiver, state);
             }
         });
     }
@@ -114,6 +131,10 @@ pub(super) struct Waiter {
     waiters: Arc<Waiters>,
     id: String,
     topic: TopicName,
+    /// The only receiver that counts.
+    receiver: Option<String>,
+    /// Whether the session of `receiver` queues the message. `None`: its shard has not answered.
+    is_subscribed: Option<bool>,
     tally: watch::Receiver<ReceiptTally>,
 }
 
@@ -137,20 +158,45 @@ impl Operator {
     }
 
     /// Begins to collect the receipts of a message that is about to be published.
-    pub(super) fn waiter(&self, id: String, topic: TopicName) -> Waiter {
+    pub(super) fn waiter(&self, id: String, topic: TopicName, receiver: Option<String>) -> Waiter {
         let (sender, tally) = watch::channel(ReceiptTally::default());
+        let sender = TallySender {
+            receiver: receiver.clone(),
+            tally: sender,
+        };
         self.receipts.by_id.lock().insert(id.clone(), sender);
         Waiter {
             waiters: Arc::clone(&self.receipts),
             id,
             topic,
+            receiver,
+            is_subscribed: None,
             tally,
         }
     }
 
-    /// Waits until a published message has an outcome for every receiver, or until the deadline.
-    /// `None`: its receivers are not known, because a shard does not answer.
-    pub(super) async fn await_receipts(&self, mut waiter: Waiter, deadline: Instant) -> Option<ReceiptTally> {
+    /// Finds out whether a named receiver subscribes. This precedes the publish, since a session may
+    /// end right after its acknowledgement.
+    pub(super) async fn look_up_receiver(&self, waiter: &mut Waiter) {
+        let Some(receiver) = &waiter.receiver else { return };
+        let Ok(session) = self.node.cluster.ops().session(receiver, 0).await else {
+            return;
+        };
+        let subscriptions = session.map(|session| session.subscriptions).unwrap_or_default();
+        waiter.is_subscribed = Some(subscriptions.iter().any(|one| has_receipts(one, &waiter.topic)));
+    }
+
+    /// The sessions whose outcomes are awaited, by shard. `None`: a shard does not answer.
+    async fn awaited_sessions(&self, waiter: &Waiter) -> Option<Vec<Keepers>> {
+        if let Some(receiver) = &waiter.receiver {
+            if !waiter.is_subscribed? {
+                return Some(Vec::new());
+            }
+            return Some(vec![Keepers {
+                count: 1,
+                first: vec![receiver.clone()],
+            }]);
+        }
         let topic = &waiter.topic;
         let route = look_up(&self.node.dispatcher, vec![topic.clone()])
             .await
@@ -160,7 +206,13 @@ impl Operator {
             .shards
             .iter()
             .map(|shard| ops.keepers(*shard, topic.as_str(), LISTED_MAX));
-        let keepers: Vec<_> = join_all(shards).await.into_iter().collect::<Option<_>>()?;
+        join_all(shards).await.into_iter().collect()
+    }
+
+    /// Waits until a published message has an outcome for every receiver, or until the deadline.
+    /// `None`: its receivers are not known, because a shard does not answer.
+    pub(super) async fn await_receipts(&self, mut waiter: Waiter, deadline: Instant) -> Option<ReceiptTally> {
+        let keepers = self.awaited_sessions(&waiter).await?;
         let expected: u64 = keepers.iter().map(|keepers| keepers.count).sum();
         // Receivers without an outcome count as waiting at the deadline, and when the node stops.
         let complete = waiter
@@ -178,5 +230,13 @@ impl Operator {
             }
         }
         Some(tally)
+    }
+}
+
+/// Whether a stored subscription causes receipts for a tracked topic.
+fn has_receipts(subscription: &Subscription, topic: &TopicName) -> bool {
+    match SubscriptionFilter::parse(subscription.filter.as_str().into()) {
+        Ok(SubscriptionFilter::Plain(filter)) => subscription.qos > 0 && filter.matches(topic),
+        _ => false,
     }
 }
