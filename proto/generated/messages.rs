@@ -1489,6 +1489,15 @@ pub struct Append {
     /// Since protocol 5.
     #[prost(enumeration = "Tracking", tag = "9")]
     pub tracking: i32,
+    /// A connected session may exceed its limit of messages by its window. Since protocol 6.
+    #[prost(bool, tag = "10")]
+    pub allows_window: bool,
+    /// The `waiting` receipts of the receivers also depend on time. Since protocol 6.
+    #[prost(bool, tag = "11")]
+    pub times_waiting: bool,
+    /// Without a receiver here, a tracked message is reported as dropped. Since protocol 6.
+    #[prost(bool, tag = "12")]
+    pub is_only_destination: bool,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
@@ -1611,7 +1620,8 @@ pub struct Assignment {
     /// The message's number in the outbox.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// The complete `$share/name/filter`.
+    /// The complete `$share/name/filter`. Empty: `shard` is the only destination of a tracked message,
+    /// or is absent if the message has other destinations.
     #[prost(string, tag = "2")]
     pub share_filter: ::prost::alloc::string::String,
     /// Empty: the message goes to the group's stream.
@@ -1651,6 +1661,9 @@ pub struct EndSession {
     /// Limit as in Connect.
     #[prost(uint32, tag = "2")]
     pub release_max: u32,
+    /// Rejected as SESSION_EXISTS, without a change, if the client is connected. Since protocol 6.
+    #[prost(bool, tag = "3")]
+    pub only_if_offline: bool,
 }
 /// Restores a session from a backup, without a connection. Rejected as SESSION_EXISTS if the session
 /// exists, unless this backup restored it and no client has connected since. The answer is
@@ -1952,6 +1965,8 @@ pub enum ReceiptKind {
     Denied = 5,
     TooLarge = 6,
     Refused = 7,
+    /// The receipt has no client. Since protocol 6.
+    NoSubscribers = 8,
 }
 impl ReceiptKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1968,6 +1983,7 @@ impl ReceiptKind {
             Self::Denied => "RECEIPT_KIND_DENIED",
             Self::TooLarge => "RECEIPT_KIND_TOO_LARGE",
             Self::Refused => "RECEIPT_KIND_REFUSED",
+            Self::NoSubscribers => "RECEIPT_KIND_NO_SUBSCRIBERS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1981,6 +1997,7 @@ impl ReceiptKind {
             "RECEIPT_KIND_DENIED" => Some(Self::Denied),
             "RECEIPT_KIND_TOO_LARGE" => Some(Self::TooLarge),
             "RECEIPT_KIND_REFUSED" => Some(Self::Refused),
+            "RECEIPT_KIND_NO_SUBSCRIBERS" => Some(Self::NoSubscribers),
             _ => None,
         }
     }
@@ -2372,6 +2389,26 @@ pub struct Inspected {
     pub reason_code: ::core::option::Option<u32>,
     #[prost(message, optional, boxed, tag = "18")]
     pub timers: ::core::option::Option<::prost::alloc::boxed::Box<TimerPage>>,
+    /// For a query of one session. Version 0.3.0 leaves it out.
+    #[prost(message, optional, tag = "19")]
+    pub will: ::core::option::Option<WillFacts>,
+}
+/// A session's will, without its payload.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WillFacts {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub qos: u32,
+    #[prost(bool, tag = "3")]
+    pub retain: bool,
+    #[prost(uint32, tag = "4")]
+    pub delay_s: u32,
+    #[prost(uint64, tag = "5")]
+    pub payload_bytes: u64,
+    /// The cluster's time at which it is published. Absent: the client is connected.
+    #[prost(uint64, optional, tag = "6")]
+    pub due_ms: ::core::option::Option<u64>,
 }
 /// Asks a node to count in those of these shards of which it has a complete replica.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3488,6 +3525,9 @@ pub struct NodeNumbers {
     /// The most severe ones. Since protocol 5.
     #[prost(message, repeated, tag = "16")]
     pub conditions: ::prost::alloc::vec::Vec<AlarmCondition>,
+    /// Established connections that ended against the client's will. Version 0.3.0 leaves it out.
+    #[prost(uint64, optional, tag = "17")]
+    pub connections_lost: ::core::option::Option<u64>,
 }
 /// A rule of the alarms that the metrics of a node meet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3499,6 +3539,9 @@ pub struct AlarmCondition {
     pub subject: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub value: u64,
+    /// Some of the affected clients.
+    #[prost(string, repeated, tag = "4")]
+    pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Asks the collecting node for the numbers of all members and shards. Since protocol 4.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4606,6 +4649,23 @@ pub struct QueueRecord {
     pub retained: ::prost::alloc::vec::Vec<RetainedCursor>,
     #[prost(message, repeated, tag = "8")]
     pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
+    /// Since protocol 6.
+    #[prost(message, optional, tag = "9")]
+    pub waiting: ::core::option::Option<WaitingRecord>,
+}
+/// The timing of a session's `waiting` receipts, while it has tracked deliveries.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitingRecord {
+    /// The end of the quiet period after the last receipt.
+    #[prost(uint64, tag = "1")]
+    pub quiet_until_ms: u64,
+    /// The time by which a connected client should have acknowledged the deliveries `first..before`.
+    #[prost(uint64, optional, tag = "2")]
+    pub due_ms: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "3")]
+    pub first: u64,
+    #[prost(uint64, tag = "4")]
+    pub before: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InboundRecord {

@@ -16,8 +16,8 @@ pub use meta::{MetaEffect, MetaState, SettingDifference};
 pub use offsets::Offsets;
 pub use placement::shard_of;
 pub use shard::{
-    ApplyContext, Block, DeadLetters, DropReason, Effect, EndReason, EntryKind, MessageCopy, MessageId,
-    OutboxBody, OutboxItem, OwnedSession, Partition, PendingTimer, QueueItem, REFERENCE_BYTES, Receipt,
-    SessionCopy, SessionView, ShardState, Slice, StreamDrop, Surplus, is_other_user, source_number,
+    ApplyContext, Block, DeadLetters, DropReason, DropReceiver, Effect, EndReason, EntryKind, MessageCopy,
+    MessageId, OutboxBody, OutboxItem, OwnedSession, Partition, PendingTimer, QueueItem, REFERENCE_BYTES,
+    Receipt, SessionCopy, SessionView, ShardState, Slice, StreamDrop, Surplus, is_other_user, source_number,
 };
 pub use spread::{copies, spread, spread_around};

@@ -17,6 +17,11 @@ pub const DEAD_LETTER_BLOCKS: u32 = 6;
 pub const INTEGRATION_REKEYING: u32 = 6;
 /// Members declare the machines that they run on.
 pub const MACHINES: u32 = 6;
+/// Queues have room for a client's window, `waiting` depends on time, and unmatched commands get a
+/// receipt.
+pub const COMMAND_OUTCOMES: u32 = 6;
+/// A session is ended only if its client is not connected.
+pub const OFFLINE_DELETION: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -298,6 +298,7 @@ fn restoring_to_a_full_queue_drops_the_restored_message() {
     }
     let dropped = Effect::Dropped {
         reason: DropReason::QueueFull,
+        receiver: cluster_state::DropReceiver::Client("c".into()),
         count: 1,
     };
     assert_eq!(shard.effects, [dropped]);

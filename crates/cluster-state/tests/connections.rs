@@ -160,6 +160,7 @@ fn commands_for_a_client_without_a_session_are_rejected() {
     let end = Command::EndSession(EndSession {
         client: "nobody".into(),
         release_max: 0,
+        only_if_offline: false,
     });
     assert_eq!(reason(&shard.apply(end)), Some(Reason::NoSession));
     assert_eq!(
@@ -472,6 +473,7 @@ fn an_operator_can_end_a_session_in_any_state() {
     shard.apply(Command::EndSession(EndSession {
         client: "c".into(),
         release_max: 0,
+        only_if_offline: false,
     }));
     assert!(shard.has(lost(epoch)) && shard.has(ended(EndReason::Requested)));
     assert_eq!(shard.outbox(), ["bye"]);
@@ -658,4 +660,20 @@ fn discarded_will_is_never_published() {
         shard.tick_after_s(10);
         assert!(shard.outbox().is_empty());
     }
+}
+
+#[test]
+fn deletion_of_offline_sessions_spares_a_connected_one() {
+    let mut shard = Shard::new();
+    let epoch = shard.connect("c").epoch;
+    let end = Command::EndSession(EndSession {
+        client: "c".into(),
+        release_max: 0,
+        only_if_offline: true,
+    });
+    assert_eq!(reason(&shard.apply(end.clone())), Some(Reason::SessionExists));
+    assert!(shard.effects.is_empty());
+    shard.disconnect("c", epoch);
+    shard.apply(end);
+    assert!(shard.has(ended(EndReason::Requested)));
 }

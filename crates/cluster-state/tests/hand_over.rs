@@ -199,7 +199,8 @@ fn an_expired_session_hands_over_shared_messages_and_drops_the_rest() {
         effect,
         Effect::Dropped {
             reason: DropReason::SessionEnded,
-            count: 1
+            count: 1,
+            ..
         }
     )));
 }

@@ -152,7 +152,7 @@ fn append() -> impl Strategy<Value = Command> {
         prop::option::weighted(0.98, publication()),
         only,
         source,
-        any::<bool>(),
+        any::<[bool; 4]>(),
         0..3i32,
     )
         .prop_map(
@@ -160,11 +160,14 @@ fn append() -> impl Strategy<Value = Command> {
                 publication,
                 (only_client, share_filter),
                 (source_shard, source_number),
-                retained,
+                [retained, allows_window, times_waiting, is_only_destination],
                 tracking,
             )| {
                 Command::Append(Append {
                     is_borrowed: false,
+                    allows_window,
+                    times_waiting,
+                    is_only_destination,
                     // Only plain subscriptions have receipts.
                     tracking: if only_client.is_empty() { tracking } else { 0 },
                     publication,
@@ -385,8 +388,9 @@ fn command() -> impl Strategy<Value = Command> {
             })
         ),
         2 => (0..3u32).prop_map(|release_max| Command::Tick(Tick { release_max })),
-        1 => (client(), 0..3u32)
-            .prop_map(|(client, release_max)| Command::EndSession(EndSession { client, release_max })),
+        1 => (client(), 0..3u32, any::<bool>()).prop_map(|(client, release_max, only_if_offline)| {
+            Command::EndSession(EndSession { client, release_max, only_if_offline })
+        }),
         1 => client().prop_map(|client| Command::DiscardWill(cluster_proto::DiscardWill { client })),
         1 => (1..3u64, 0..3u64, prop::collection::vec(filter(), 0..2))
             .prop_map(|(node, incarnation, hand_over)| Command::NodeDown(NodeDown { node, incarnation, hand_over, is_recorded: node == 1 })),

@@ -244,7 +244,11 @@ fn ending_a_session_in_parts_equals_ending_it_at_once() {
         |release_max| Command::Tick(Tick { release_max }),
         |release_max| {
             let client = "large".into();
-            Command::EndSession(EndSession { client, release_max })
+            Command::EndSession(EndSession {
+                client,
+                release_max,
+                only_if_offline: false,
+            })
         },
         |release_max| {
             Command::Connect(Connect {

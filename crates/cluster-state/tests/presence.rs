@@ -47,6 +47,7 @@ fn every_kind_of_end_has_one_event_with_its_reason() {
         shard.apply(Command::EndSession(EndSession {
             client: client.into(),
             release_max: 0,
+            only_if_offline: false,
         }));
     }
     shard.apply(Command::NodeDown(NodeDown {

@@ -7,10 +7,15 @@ use cluster_proto::shard_response::Response;
 use cluster_proto::{
     Append, Connect, Inbound, OutboxDone, Publication, Receive, Release, Subscription, rejected::Reason,
 };
-use cluster_state::{DropReason, Effect};
+use cluster_state::{DropReason, DropReceiver, Effect};
 
 fn dropped(reason: DropReason, count: u64) -> impl Fn(&Effect) -> bool {
-    move |effect| *effect == Effect::Dropped { reason, count }
+    let expected = Effect::Dropped {
+        reason,
+        receiver: DropReceiver::Client("c".into()),
+        count,
+    };
+    move |effect| *effect == expected
 }
 
 #[test]

@@ -138,6 +138,7 @@ fn a_session_that_ends_at_once_or_in_parts_reports_each_message() {
         shard.apply(Command::EndSession(EndSession {
             client: "c".into(),
             release_max,
+            only_if_offline: false,
         }));
         shard.tick_after_s(1);
         assert_eq!(
@@ -180,4 +181,130 @@ fn waiting_for_each_message_is_not_repeated_in_the_next_absence() {
     let epoch = shard.connect("c").epoch;
     shard.disconnect("c", epoch);
     assert_eq!(shard.drain_outbox(), ["c 0 Waiting"]);
+}
+
+/// A tracked message with the flags of protocol 6.
+fn command(payload: &str) -> Append {
+    Append {
+        publication: Some(message("t", payload, 1)),
+        tracking: Tracking::Outcome.into(),
+        allows_window: true,
+        times_waiting: true,
+        is_only_destination: true,
+        ..Append::default()
+    }
+}
+
+/// The receipts after some seconds and a restart.
+fn receipts_after_s(shard: &mut Shard, seconds: u64) -> Vec<String> {
+    shard.tick_after_s(seconds);
+    shard.drain_outbox()
+}
+
+#[test]
+fn an_unacknowledged_command_causes_waiting_once_for_each_connection() {
+    let (mut shard, epoch) = subscribed(persistent("c"));
+    shard.append_with(command("0"));
+    assert!(receipts_after_s(&mut shard, 4).is_empty());
+    shard.append_with(command("1"));
+    shard.acknowledge("c", epoch, 0, 0);
+    assert_eq!(receipts_after_s(&mut shard, 1), ["c 0 Delivered"]);
+    assert_eq!(receipts_after_s(&mut shard, 5), ["c 1 Waiting"]);
+    assert_eq!(shard.state.next_deadline_ms(), None);
+    shard.disconnect("c", epoch);
+    assert!(receipts_after_s(&mut shard, 1).is_empty());
+    shard.connect("c");
+    assert_eq!(receipts_after_s(&mut shard, 5), ["c 1 Waiting"]);
+}
+
+#[test]
+fn a_command_causes_waiting_again_if_none_was_pending() {
+    let (mut shard, epoch) = subscribed(persistent("c"));
+    for sequence in 0..2 {
+        shard.append_with(command("late"));
+        assert_eq!(receipts_after_s(&mut shard, 5), ["c late Waiting"]);
+        shard.acknowledge("c", epoch, sequence, sequence);
+        shard.drain_outbox();
+    }
+    shard.append_with(command("prompt"));
+    shard.acknowledge("c", epoch, 2, 2);
+    assert_eq!(shard.state.next_deadline_ms(), None);
+}
+
+#[test]
+fn the_quiet_period_ends_after_three_minutes_or_with_its_command() {
+    for (lifetime_s, quiet_s) in [(3600, 180), (30, 30)] {
+        let (mut shard, epoch) = subscribed(persistent("c"));
+        let publication = Some(Publication {
+            expires_at_ms: shard.now_ms + lifetime_s * 1000,
+            ..message("t", "0", 1)
+        });
+        shard.append_with(Append {
+            publication,
+            ..command("0")
+        });
+        shard.disconnect("c", epoch);
+        assert_eq!(receipts_after_s(&mut shard, quiet_s - 1), ["c 0 Waiting"]);
+        shard.append_with(command("1"));
+        assert!(receipts_after_s(&mut shard, 1).is_empty());
+        shard.append_with(command("2"));
+        assert_eq!(shard.drain_outbox(), ["c 2 Waiting"]);
+    }
+}
+
+#[test]
+fn a_full_queue_keeps_the_window_in_addition_to_its_limit() {
+    for (drop_oldest, kept) in [(true, ["0", "1", "4"]), (false, ["0", "1", "2"])] {
+        let (mut shard, epoch) = subscribed(Connect {
+            queue_messages_max: 1,
+            window: 2,
+            drop_oldest,
+            ..persistent("c")
+        });
+        let dropped = ["0", "1", "2", "3"].map(|payload| shard.append_with(command(payload)).1);
+        assert_eq!(dropped, [0, 0, 0, 1]);
+        shard.apply(Command::Disconnect(Disconnect {
+            sent_before: Some(2),
+            ..disconnect("c", epoch)
+        }));
+        assert_eq!(shard.append_with(command("4")).1, 1);
+        assert_eq!(shard.payloads("c"), kept);
+    }
+}
+
+#[test]
+fn the_window_does_not_extend_the_limit_of_bytes() {
+    for (drop_oldest, kept) in [(true, ["1", "2"]), (false, ["0", "1"])] {
+        let (mut shard, _) = subscribed(Connect {
+            queue_bytes_max: 4,
+            window: 10,
+            drop_oldest,
+            ..persistent("c")
+        });
+        for payload in ["0", "1", "2"] {
+            shard.append_with(command(payload));
+        }
+        assert_eq!(shard.payloads("c"), kept);
+    }
+}
+
+#[test]
+fn an_unmatched_command_is_reported_once_by_its_only_destination() {
+    let mut shard = Shard::new();
+    for _ in 0..2 {
+        let repeated = Append {
+            source_shard: Some(1),
+            source_number: 1,
+            ..command("0")
+        };
+        assert_eq!(shard.append_with(repeated), (0, 0));
+    }
+    shard.append_with(Append {
+        is_only_destination: false,
+        ..command("elsewhere")
+    });
+    shard.subscriber("c", "t", 0);
+    shard.append_with(command("matched"));
+    assert_eq!(shard.drain_outbox(), [" 0 NoSubscribers"]);
+    assert!(shard.bodies.is_empty());
 }

@@ -41,7 +41,8 @@ pub use cluster_state::meta::{GroupLimit, GroupRoom, STREAMS_MAX, declaration_pr
 pub use cluster_state::placement::{key_of, rank};
 pub use cluster_state::protocol::LATEST as PROTOCOL;
 pub use cluster_state::{
-    Offsets, REFERENCE_BYTES, Receipt, SettingDifference, is_other_user, shard_of, source_number,
+    DropReceiver, Offsets, REFERENCE_BYTES, Receipt, SettingDifference, is_other_user, shard_of,
+    source_number,
 };
 pub use health::symptom_name;
 pub use membership::{Hold, is_surplus_pod};

@@ -24,10 +24,10 @@ mod retained_questions;
 mod slot;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cluster_proto::ShardId;
-use cluster_state::shard_of;
+use cluster_state::{protocol, shard_of};
 use storage::{GroupId, GroupLog, RaftLog};
 
 use crate::base::{NodeQueues, StartError, fault, simulation_env, storage_failed};
@@ -67,6 +67,7 @@ pub struct Shards {
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
+    has_command_outcomes: AtomicBool,
 }
 
 impl Shards {
@@ -90,7 +91,20 @@ impl Shards {
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),
+            has_command_outcomes: AtomicBool::new(false),
         }
+    }
+
+    /// Whether an `Append` may have the flags of protocol 6. Once true, it takes no lock.
+    pub fn has_command_outcomes(&self) -> bool {
+        if self.has_command_outcomes.load(Ordering::Relaxed) {
+            return true;
+        }
+        let is_used = self.meta.uses_protocol(protocol::COMMAND_OUTCOMES);
+        if is_used {
+            self.has_command_outcomes.store(true, Ordering::Relaxed);
+        }
+        is_used
     }
 
     /// The number of shards.

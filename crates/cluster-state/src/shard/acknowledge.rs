@@ -53,6 +53,7 @@ impl ShardState {
             {
                 session.queue.set_tracking(sequence, Tracking::None);
                 self.report(context, id, delivery.message(), ReceiptKind::Delivered, effects);
+                self.settle_waiting(id);
             }
         }
         self.sessions.queue_changed(id);

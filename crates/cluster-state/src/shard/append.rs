@@ -11,7 +11,7 @@ use cluster_proto::{
 use super::deadlines::Due;
 use super::messages::{is_past, size_of};
 use super::queue::DeliveryOptions;
-use super::session::{Options, QueueLimits, SessionId};
+use super::session::{Options, SessionId};
 use super::sources::SourceCommand;
 use super::tick::sweep_after;
 use super::{ApplyContext, DropReason, Effect, ShardState, answer, record};
@@ -72,9 +72,18 @@ impl ShardState {
             share: (!all && !command.retained).then_some(command.share_filter.as_str()),
             retained: command.retained,
             is_borrowed: command.is_borrowed,
+            allows_window: command.allows_window,
+            times_waiting: command.times_waiting,
             tracking,
         };
-        let counts = self.deliver(context, publication, &matches, selection, effects);
+        let counts = if command.is_only_destination && tracking != Tracking::None && matches.is_empty() {
+            let id = context.message();
+            self.messages.insert(id, publication, 0, effects);
+            self.add_receipt(context, Arc::default(), id, ReceiptKind::NoSubscribers, effects);
+            AppendCounts::default()
+        } else {
+            self.deliver(context, publication, &matches, selection, effects)
+        };
         self.matches = matches;
         appended(counts)
     }
@@ -117,7 +126,6 @@ impl ShardState {
     ) -> AppendCounts {
         let id = context.message();
         let mut counts = AppendCounts::default();
-        let mut expired = 0;
         // The sessions with a tracked delivery, and its sequence number or its outcome.
         let mut tracked = Vec::new();
         for of_session in matches.chunk_by(|one, other| one.session == other.session) {
@@ -130,8 +138,10 @@ impl ShardState {
             if qos == 0 {
                 continue;
             }
+            let session = of_session[0].session;
+            let dropped_before = counts.dropped;
             let queued = if is_past(publication.expires_at_ms, context.now_ms) {
-                expired += 1;
+                self.count_dropped(session, DropReason::Expired, 1, effects);
                 Err(ReceiptKind::Expired)
             } else {
                 self.enqueue(
@@ -145,8 +155,10 @@ impl ShardState {
                 )
                 .ok_or(ReceiptKind::QueueFull)
             };
+            let dropped = counts.dropped - dropped_before;
+            self.count_dropped(session, DropReason::QueueFull, dropped.into(), effects);
             if selection.tracking != Tracking::None {
-                tracked.push((of_session[0].session, queued));
+                tracked.push((session, queued));
             }
         }
         if counts.sessions > 0 || !tracked.is_empty() {
@@ -158,18 +170,6 @@ impl ShardState {
                 Ok(sequence) => self.report_waiting(context, session, sequence, effects),
                 Err(outcome) => self.report(context, session, id, outcome, effects),
             }
-        }
-        if expired > 0 {
-            effects.push(Effect::Dropped {
-                reason: DropReason::Expired,
-                count: expired,
-            });
-        }
-        if counts.dropped > 0 {
-            effects.push(Effect::Dropped {
-                reason: DropReason::QueueFull,
-                count: counts.dropped.into(),
-            });
         }
         counts
     }
@@ -191,7 +191,7 @@ impl ShardState {
     ) -> Option<u64> {
         let id = of_session.first()?.session;
         let size = size_of(publication);
-        if !selection.is_borrowed && !self.make_room(context, id, size, counts, effects) {
+        if !selection.is_borrowed && !self.make_room(context, id, size, selection, counts, effects) {
             counts.dropped += 1;
             return None;
         }
@@ -216,6 +216,9 @@ impl ShardState {
                 node: session.owner.node,
                 epoch: session.owner.epoch,
             });
+        }
+        if selection.times_waiting && selection.tracking != Tracking::None {
+            self.time_waiting(context, id, sequence);
         }
         counts.sessions += 1;
         self.queued(id, publication.expires_at_ms, size);
@@ -253,25 +256,30 @@ impl ShardState {
         context: &ApplyContext,
         id: SessionId,
         size: u64,
+        selection: Selection<'_>,
         counts: &mut AppendCounts,
         effects: &mut Vec<Effect>,
     ) -> bool {
+        let Some(session) = self.sessions.get(id) else {
+            return false;
+        };
+        let window = if selection.allows_window {
+            session.window
+        } else {
+            0
+        };
+        let limits = session.limits_with_window(window);
         loop {
             let Some(session) = self.sessions.get(id) else {
                 return false;
             };
-            let QueueLimits {
-                bytes_max,
-                drop_oldest,
-                ..
-            } = session.limits;
-            if session.has_room(1, size) {
+            if limits.has_room(&session.queue, 1, size) {
                 return true;
             }
-            if !drop_oldest || (bytes_max != 0 && size > bytes_max) {
+            if !limits.drop_oldest || (limits.bytes_max != 0 && size > limits.bytes_max) {
                 return false;
             }
-            let Some((sequence, delivery)) = session.queue.droppable(session.connected) else {
+            let Some((sequence, delivery)) = session.queue.droppable(session.connected, window) else {
                 return false;
             };
             self.finish(
@@ -294,6 +302,8 @@ struct Selection<'a> {
     share: Option<&'a str>,
     retained: bool,
     is_borrowed: bool,
+    allows_window: bool,
+    times_waiting: bool,
     tracking: Tracking,
 }
 

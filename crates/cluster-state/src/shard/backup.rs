@@ -206,7 +206,9 @@ impl ShardState {
                 self.report(context, id, message, outcome, effects);
                 self.messages.release(message, effects);
             }
-            return not_restored(outcome, effects);
+            let dropped = u32::from(!is_expired);
+            self.count_dropped(id, DropReason::QueueFull, dropped.into(), effects);
+            return appended(0, dropped);
         }
         let share = Some(command.share_filter.as_str()).filter(|share| !share.is_empty());
         let delivery = DeliveryOptions {
@@ -255,17 +257,6 @@ fn backup_owner(backup: u64, epoch: u64) -> Owner {
         incarnation: backup,
         epoch,
     }
-}
-
-fn not_restored(outcome: ReceiptKind, effects: &mut Vec<Effect>) -> ShardResponse {
-    if outcome == ReceiptKind::Expired {
-        return appended(0, 0);
-    }
-    effects.push(Effect::Dropped {
-        reason: DropReason::QueueFull,
-        count: 1,
-    });
-    appended(0, 1)
 }
 
 fn appended(sessions: u32, dropped: u32) -> ShardResponse {

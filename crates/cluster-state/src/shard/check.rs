@@ -87,6 +87,14 @@ impl ShardState {
                 !session.connected || deadlines.iter().all(|(at_ms, _)| at_ms.is_none()),
                 || format!("{client} is connected but has a deadline"),
             )?;
+            let waiting_ms = session.waiting_due_ms();
+            expected.extend(waiting_ms.map(|at_ms| (at_ms, Due::Waiting, Arc::clone(client))));
+            require(session.connected || waiting_ms.is_none(), || {
+                format!("{client} is disconnected but has a deadline for acknowledgements")
+            })?;
+            require(session.waiting.is_none() || session.queue.has_tracked(), || {
+                format!("{client} has a record for `waiting`, but no tracked delivery")
+            })?;
             require(will_due_ms.is_none() || session.will.is_some(), || {
                 format!("{client} has a deadline for a will, but no will")
             })?;

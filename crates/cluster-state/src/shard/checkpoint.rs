@@ -270,6 +270,8 @@ impl ShardState {
             last_ms: record.swept_at_ms,
         };
         self.deadlines.set(session.sweep.due_ms, Due::Sweep, client);
+        session.waiting = record.waiting.map(Box::new);
+        self.deadlines.set(session.waiting_due_ms(), Due::Waiting, client);
         for cursor in record.retained {
             session.set_cursor(cursor);
         }

@@ -91,6 +91,7 @@ impl ShardState {
         self.sessions
             .replace_will(id, command.will.map(|will| with_epoch(will, owner.epoch)));
         self.sessions.session_changed(id);
+        self.await_acknowledgements(context, id, 0);
         if let Some(event) = event {
             self.report_presence(event, effects);
         }
@@ -203,6 +204,9 @@ impl ShardState {
             .cancel(session.expires_at_ms.take(), Due::Expiry, client);
         self.deadlines
             .cancel(session.sweep.due_ms.take(), Due::Sweep, client);
+        if let Some(waiting) = &mut session.waiting {
+            self.deadlines.cancel(waiting.due_ms.take(), Due::Waiting, client);
+        }
         if session.connected {
             session.connected = false;
             session.queue.connection_lost(sent_before);
@@ -306,6 +310,9 @@ impl ShardState {
         let Some(id) = self.sessions.find(&command.client) else {
             return answer::rejected(Reason::NoSession);
         };
+        if command.only_if_offline && self.sessions.get(id).is_some_and(|session| session.connected) {
+            return answer::rejected(Reason::SessionExists);
+        }
         let previous = self.report_lost_owner(&command.client, effects);
         self.report_departure(context, id, DisconnectReason::Administrative.into(), effects);
         let reason = EndReason::Requested;
@@ -413,6 +420,7 @@ impl ShardState {
         if let Some(delivery) = session.queue.remove(sequence, size) {
             if delivery.is_tracked() {
                 self.report(context, id, message, outcome, effects);
+                self.settle_waiting(id);
             }
             self.totals.queued_messages -= 1;
             self.totals.queued_bytes -= size;

@@ -14,6 +14,8 @@ pub(crate) enum Due {
     Sweep,
     /// A retained message expires. The deadline's name is its topic.
     Retained,
+    /// A connected client may have left tracked deliveries unacknowledged.
+    Waiting,
 }
 
 #[derive(Default, Debug)]

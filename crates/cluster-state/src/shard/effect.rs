@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use cluster_proto::{Publication, ShareMember, SizeLimit};
 
-use super::MessageId;
+use super::session::SessionId;
+use super::{MessageId, ShardState};
 
 /// An action or notification that results from a command.
 #[derive(Clone, PartialEq, Debug)]
@@ -89,6 +90,8 @@ pub enum Effect {
     Dropped {
         /// The reason.
         reason: DropReason,
+        /// The receiver that has lost them.
+        receiver: DropReceiver,
         /// Number of dropped deliveries.
         count: u64,
     },
@@ -101,6 +104,37 @@ pub enum Effect {
         /// Number of messages.
         count: u64,
     },
+}
+
+/// The receiver of dropped deliveries.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum DropReceiver {
+    /// The session with this client id.
+    Client(Arc<str>),
+    /// The group that reads the stream with this id.
+    Stream(u64),
+}
+
+impl ShardState {
+    /// Adds the effect for deliveries that a session has lost, if there are any.
+    pub(super) fn count_dropped(
+        &self,
+        id: SessionId,
+        reason: DropReason,
+        count: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        if count > 0
+            && let Some((client, _)) = self.sessions.entry(id)
+        {
+            let receiver = DropReceiver::Client(Arc::clone(client));
+            effects.push(Effect::Dropped {
+                reason,
+                receiver,
+                count,
+            });
+        }
+    }
 }
 
 /// The reason why a stream or a group has lost messages.

@@ -54,8 +54,12 @@ impl ShardState {
         }
         self.release_subscriptions(context, id, usize::MAX, effects);
         self.hand_over(id, 0..u64::MAX, |_| true, effects);
-        let tracked = self.sessions.get(id).map(|session| session.queue.tracked_from(0));
-        for (_, delivery) in tracked.unwrap_or_default() {
+        let Some(session) = self.sessions.get(id) else {
+            return;
+        };
+        self.count_dropped(id, DropReason::SessionEnded, session.queue.len(), effects);
+        let tracked: Vec<_> = session.queue.tracked_in(0..u64::MAX).collect();
+        for (_, delivery) in tracked {
             self.report(
                 context,
                 id,
@@ -73,7 +77,6 @@ impl ShardState {
         for message in session.queue.messages().chain(session.inbound.values().copied()) {
             self.messages.release(message, effects);
         }
-        report_dropped(session.queue.len(), effects);
         // Publish the will after `hand_over`. Both add to the outbox, whose order must be the same
         // on all replicas, including those that run an older version.
         if let Some(will) = session.will {
@@ -147,15 +150,7 @@ impl ShardState {
                 effects,
             );
         }
-        report_dropped(queued - self.totals.queued_messages, effects);
-    }
-}
-
-fn report_dropped(count: u64, effects: &mut Vec<Effect>) {
-    if count > 0 {
-        effects.push(Effect::Dropped {
-            reason: DropReason::SessionEnded,
-            count,
-        });
+        let dropped = queued - self.totals.queued_messages;
+        self.count_dropped(id, DropReason::SessionEnded, dropped, effects);
     }
 }

@@ -40,6 +40,7 @@ mod surplus;
 mod tick;
 mod timers;
 mod view;
+mod waiting;
 mod will;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +51,7 @@ use mqtt_topic::FilterTree;
 
 pub use backup::{MessageCopy, SessionCopy};
 pub use connect::is_other_user;
-pub use effect::{DropReason, Effect, EndReason, StreamDrop};
+pub use effect::{DropReason, DropReceiver, Effect, EndReason, StreamDrop};
 pub use messages::MessageId;
 pub use origins::EntryKind;
 pub use outbox::{OutboxBody, OutboxItem};

@@ -18,7 +18,7 @@ pub use blocks::Block;
 pub use dead_letters::DeadLetters;
 
 use super::messages::{MessageId, Messages, size_of};
-use super::{Effect, ShardState, StreamDrop};
+use super::{DropReceiver, Effect, ShardState, StreamDrop};
 use crate::Offsets;
 use crate::encoding::Changes;
 
@@ -201,7 +201,11 @@ impl Partition {
             count,
         });
         if let Some(reason) = reason.of_delivery() {
-            store.effects.push(Effect::Dropped { reason, count });
+            store.effects.push(Effect::Dropped {
+                reason,
+                receiver: DropReceiver::Stream(stream),
+                count,
+            });
         }
     }
 }

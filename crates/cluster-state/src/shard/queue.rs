@@ -182,12 +182,16 @@ impl Queue {
         self.changed(sequence);
     }
 
-    /// The deliveries with receipts from a number on. A queue without any is not searched.
-    pub(crate) fn tracked_from(&self, sequence: u64) -> Vec<(u64, Delivery)> {
-        self.from(sequence)
+    pub(crate) fn has_tracked(&self) -> bool {
+        self.tracked > 0
+    }
+
+    /// The deliveries with receipts in a range. A queue without any is not searched.
+    pub(crate) fn tracked_in(&self, sequences: Range<u64>) -> impl Iterator<Item = (u64, Delivery)> {
+        self.from(sequences.start)
+            .take_while(move |(sequence, _)| *sequence < sequences.end)
             .filter(|(_, delivery)| delivery.is_tracked())
             .take(self.tracked)
-            .collect()
     }
 
     /// Removes a delivery whose message has this size.
@@ -384,14 +388,14 @@ impl Queue {
 
     /// The first delivery that may be dropped to make room. Deliveries that may have been sent are
     /// kept: a QoS 2 packet id must not be reused half-way. While the client is connected, any QoS
-    /// 2 delivery may have been sent.
-    pub(crate) fn droppable(&self, connected: bool) -> Option<(u64, Delivery)> {
+    /// 2 delivery may have been sent, and the first `window` deliveries go only if there are no others.
+    pub(crate) fn droppable(&self, connected: bool, window: u32) -> Option<(u64, Delivery)> {
         const CHECKED_MAX: usize = 256;
-        let mut rest = self.from(self.sent_before);
-        if connected {
-            rest.take(CHECKED_MAX).find(|(_, delivery)| delivery.qos() == 1)
-        } else {
-            rest.next()
+        if !connected {
+            return self.from(self.sent_before).next();
         }
+        let behind_window = self.deliveries.sequence_at(window as usize).unwrap_or(0);
+        let rest = self.from(self.sent_before.max(behind_window));
+        rest.take(CHECKED_MAX).find(|(_, delivery)| delivery.qos() == 1)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cluster_proto::{ReceiptKind, ReceiptRecord, Tracking};
+use cluster_proto::{ReceiptKind, ReceiptRecord};
 
 use super::session::SessionId;
 use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState};
@@ -13,7 +13,7 @@ use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState};
 pub struct Receipt {
     /// The message.
     pub message: MessageId,
-    /// The client id of the receiver.
+    /// The client id of the receiver. Empty if no subscription has matched.
     pub client: Arc<str>,
     /// The event.
     pub kind: ReceiptKind,
@@ -51,12 +51,24 @@ impl ShardState {
         kind: ReceiptKind,
         effects: &mut Vec<Effect>,
     ) {
-        let Some((client, _)) = self.sessions.entry(id) else {
-            return;
-        };
+        if let Some((client, _)) = self.sessions.entry(id) {
+            let client = Arc::clone(client);
+            self.add_receipt(context, client, message, kind, effects);
+        }
+    }
+
+    /// Records an event about a stored message.
+    pub(super) fn add_receipt(
+        &mut self,
+        context: &ApplyContext,
+        client: Arc<str>,
+        message: MessageId,
+        kind: ReceiptKind,
+        effects: &mut Vec<Effect>,
+    ) {
         let receipt = Receipt {
             message,
-            client: Arc::clone(client),
+            client,
             kind,
             at_ms: context.now_ms,
         };
@@ -71,37 +83,6 @@ impl ShardState {
             && let Some(receipt) = self.deferred.take_done(u64::MAX)
         {
             self.put_in_outbox(receipt, "", effects);
-        }
-    }
-
-    /// Reports the tracked deliveries from a sequence number on, if their client is away. Also
-    /// schedules their expiry, so that it is reported in time.
-    pub(super) fn report_waiting(
-        &mut self,
-        context: &ApplyContext,
-        id: SessionId,
-        from: u64,
-        effects: &mut Vec<Effect>,
-    ) {
-        let Some(session) = self.sessions.get(id).filter(|session| !session.connected) else {
-            return;
-        };
-        for (sequence, delivery) in session.queue.tracked_from(from) {
-            let Some(stored) = self.messages.get(delivery.message()).copied() else {
-                continue;
-            };
-            self.schedule_sweep(id, stored.expires_at_ms);
-            let Some((_, session)) = self.sessions.get_mut(id) else {
-                return;
-            };
-            let is_news = !session.is_absence_reported || delivery.tracking() == Tracking::OutcomeAndWaiting;
-            if is_news && !stored.is_expired(context.now_ms) {
-                session.is_absence_reported = true;
-                // A client that comes and goes must not repeat an event for each of its messages.
-                session.queue.set_tracking(sequence, Tracking::Outcome);
-                self.sessions.session_changed(id);
-                self.report(context, id, delivery.message(), ReceiptKind::Waiting, effects);
-            }
         }
     }
 }

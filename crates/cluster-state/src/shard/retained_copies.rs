@@ -39,8 +39,7 @@ impl ShardState {
         let ids = [subscription_id];
         for (copy, (message, stored)) in command.copies.iter().zip(messages) {
             if stored.is_expired(context.now_ms) {
-                let reason = DropReason::Expired;
-                effects.push(Effect::Dropped { reason, count: 1 });
+                self.count_dropped(id, DropReason::Expired, 1, effects);
                 continue;
             }
             let delivery = DeliveryOptions {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster_proto::{
     InboundRecord, LastDisconnect, Owner, Presence, QueueRecord, RetainedPosition, SessionRecord,
-    StreamPosition, Subscription, Will,
+    StreamPosition, Subscription, WaitingRecord, Will,
 };
 use prost::Message;
 
@@ -67,6 +67,13 @@ pub(crate) struct QueueLimits {
     pub(crate) drop_oldest: bool,
 }
 
+impl QueueLimits {
+    pub(crate) fn has_room(&self, queue: &Queue, messages: u64, bytes: u64) -> bool {
+        let fits = |has: u64, more: u64, max: u64| max == 0 || has.saturating_add(more) <= max;
+        fits(queue.len(), messages, self.messages_max) && fits(queue.bytes(), bytes, self.bytes_max)
+    }
+}
+
 /// Schedule of the search for expired messages in the queue of a disconnected session.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Sweep {
@@ -89,8 +96,10 @@ pub(crate) struct StoredSession {
     pub(crate) last_disconnect: Option<LastDisconnect>,
     /// Set while a connection with events owns the session.
     pub(crate) presence: Option<Box<Presence>>,
-    /// The client is away, and a `waiting` receipt has said so.
+    /// The client is away or does not acknowledge, and a `waiting` receipt has said so.
     pub(crate) is_absence_reported: bool,
+    /// Set from an append with `times_waiting` until no tracked delivery is left.
+    pub(crate) waiting: Option<Box<WaitingRecord>>,
     pub(crate) limits: QueueLimits,
     /// Whether `Sessions::near_limit` counts this session.
     pub(crate) is_counted_near_limit: bool,
@@ -126,9 +135,27 @@ impl StoredSession {
 
     /// Whether the queue has room for so many messages with this size in total.
     pub(crate) fn has_room(&self, messages: u64, bytes: u64) -> bool {
-        let fits = |has: u64, more: u64, max: u64| max == 0 || has.saturating_add(more) <= max;
-        fits(self.queue.len(), messages, self.limits.messages_max)
-            && fits(self.queue.bytes(), bytes, self.limits.bytes_max)
+        self.limits.has_room(&self.queue, messages, bytes)
+    }
+
+    /// The limits with room for `window` deliveries in flight. After a disconnect, the queue keeps
+    /// the part of that room which it uses.
+    pub(crate) fn limits_with_window(&self, window: u32) -> QueueLimits {
+        let mut limits = self.limits;
+        if limits.messages_max != 0 {
+            let extended = limits.messages_max.saturating_add(window.into());
+            limits.messages_max = if self.connected {
+                extended
+            } else {
+                self.queue.len().clamp(limits.messages_max, extended)
+            };
+        }
+        limits
+    }
+
+    /// The time by which the connected client should have acknowledged tracked deliveries.
+    pub(crate) fn waiting_due_ms(&self) -> Option<u64> {
+        self.waiting.as_ref()?.due_ms
     }
 
     /// Whether the queue is more than 80 % full, by messages or bytes.
@@ -193,6 +220,7 @@ impl StoredSession {
             subscription_ids: self.queue.encode_sets(),
             retained: self.cursors(),
             streams: self.positions(),
+            waiting: self.waiting.as_deref().copied(),
         }
         .encode_to_vec()
     }

@@ -25,6 +25,13 @@ fn work_of(due: Due, session: Option<&StoredSession>) -> usize {
     match (due, session) {
         (Due::Expiry, Some(session)) => 1 + session.subscriptions.len() + session.queue.len() as usize,
         (Due::Sweep, Some(session)) => 1 + (session.queue.len() / MESSAGES_PER_SESSION) as usize,
+        (Due::Waiting, Some(session)) => {
+            let awaited = session
+                .waiting
+                .as_ref()
+                .map_or(0, |waiting| waiting.before.saturating_sub(waiting.first));
+            1 + (awaited.min(session.queue.len()) / MESSAGES_PER_SESSION) as usize
+        }
         _ => 1,
     }
 }
@@ -102,6 +109,7 @@ impl ShardState {
                     }
                 }
                 Due::Sweep => self.sweep(context, id, effects),
+                Due::Waiting => self.waiting_due(context, id, effects),
                 Due::Retained => {}
             }
         }
@@ -142,12 +150,7 @@ impl ShardState {
         for (sequence, message) in &expired {
             self.finish(context, id, *sequence, *message, ReceiptKind::Expired, effects);
         }
-        if !expired.is_empty() {
-            effects.push(Effect::Dropped {
-                reason: DropReason::Expired,
-                count: expired.len() as u64,
-            });
-        }
+        self.count_dropped(id, DropReason::Expired, expired.len() as u64, effects);
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return;
         };

@@ -1,9 +1,10 @@
 //! The will of a session. It is rarely read, so it is kept encoded, in a third of the memory.
 
 use bytes::Bytes;
-use cluster_proto::Will;
+use cluster_proto::{Will, WillFacts};
 use prost::Message;
 
+use super::ShardState;
 use super::messages::size_of;
 
 #[derive(Debug)]
@@ -40,5 +41,24 @@ impl StoredWill {
             publication.payload = self.payload.clone();
         }
         will
+    }
+}
+
+impl ShardState {
+    /// The will of a session, without its payload.
+    pub fn will_facts(&self, client: &str) -> Option<WillFacts> {
+        let session = self.sessions.get(self.sessions.find(client)?)?;
+        let will = session.will.as_ref()?.decode();
+        let publication = will.publication?;
+        // The end of the session cuts the delay short.
+        let ends_at_ms = session.expires_at_ms.unwrap_or(u64::MAX);
+        Some(WillFacts {
+            topic: publication.topic,
+            qos: publication.qos,
+            retain: publication.retain,
+            delay_s: will.delay_s,
+            payload_bytes: publication.payload.len() as u64,
+            due_ms: session.will_due_ms.map(|due_ms| due_ms.min(ends_at_ms)),
+        })
     }
 }

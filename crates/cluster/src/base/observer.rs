@@ -6,6 +6,7 @@ use cluster_proto::{
     NodeId, NodeNumbers, PollTrace, RefusalQuery, RetainedAnswer, RetainedMessage, ShardId, ShareMember,
     SlowSubscriber, SubscriptionQuery, TracedEvents,
 };
+use cluster_state::DropReceiver;
 use tokio::sync::oneshot;
 
 use super::ending::Ended;
@@ -78,8 +79,8 @@ pub trait Observer: Send + Sync + 'static {
     fn owner_lost(&self, client: &str, epoch: Epoch);
     /// A session was deleted.
     fn session_ended(&self, client: &str, reason: &'static str);
-    /// Messages were dropped, with the name of a `DropReason`.
-    fn dropped(&self, reason: &'static str, count: u64);
+    /// Messages for a receiver were dropped, with the name of a `DropReason`.
+    fn dropped(&self, reason: &'static str, receiver: &DropReceiver, count: u64);
     /// Messages from another node's publishers for connections on this node, in order. They are
     /// acknowledged when this returns.
     fn forwarded(&self, from: NodeId, messages: Vec<ForwardMessage>);

@@ -27,7 +27,7 @@ impl Observer for Nobody {
     fn share_member(&self, _: &str, _: &ShareMember, _: bool) {}
     fn owner_lost(&self, _: &str, _: Epoch) {}
     fn session_ended(&self, _: &str, _: &'static str) {}
-    fn dropped(&self, _: &'static str, _: u64) {}
+    fn dropped(&self, _: &'static str, _: &cluster_state::DropReceiver, _: u64) {}
     fn forwarded(&self, _: NodeId, _: Vec<ForwardMessage>) {}
     fn kick(&self, _: &str, _: Epoch, _: crate::KickedBy) -> Option<crate::Kicked> {
         None

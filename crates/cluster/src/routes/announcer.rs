@@ -249,6 +249,17 @@ impl Announcer {
         });
     }
 
+    /// Removes the route of a filter without delay, unless it has subscribers.
+    pub(crate) fn end_lingering(&self, filter: &str) {
+        let mut state = self.state.lock();
+        if !state.is_active || state.wanted.contains_key(filter) {
+            return;
+        }
+        state.changed.insert(filter.to_owned());
+        drop(state);
+        self.changed.notify_one();
+    }
+
     fn count(&self, filter: &str, change: impl FnOnce(&mut SubscriberCounts)) {
         let mut state = self.state.lock();
         let before = state.wanted.get(filter).copied().unwrap_or_default();

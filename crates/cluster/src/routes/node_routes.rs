@@ -30,6 +30,11 @@ impl Routes {
         self.announcer.unwant(filter, durable);
     }
 
+    /// Removes a route without the usual delay, if `unwant` has removed its last subscriber.
+    pub fn end_lingering(&self, filter: &str) {
+        self.announcer.end_lingering(filter);
+    }
+
     /// Announces a client that is connected here as a member of a shared subscription. `filter` is
     /// the whole `$share/…`.
     pub fn join_share(&self, filter: &str, member: ShareMember) {

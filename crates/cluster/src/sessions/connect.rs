@@ -5,6 +5,7 @@ use cluster_proto::{
     Connect, DiscardWill, EndSession, Owner, ShardId, ShardResponse, shard_command::Command,
     shard_response::Response,
 };
+use cluster_state::protocol;
 
 use super::Sessions;
 use crate::base::{ProposeError, fault};
@@ -64,14 +65,33 @@ impl Sessions {
     /// The shard has no leader with a quorum, or this node is stopping. The session may still end
     /// later.
     pub async fn end_session(&self, client: &str) -> Result<(), ProposeError> {
+        self.request_end(client, false).await.map(drop)
+    }
+
+    /// Ends a session unless its client is connected. Returns whether it has ended one. Before
+    /// protocol 6 it also ends a connected session, so the caller must check first.
+    ///
+    /// # Errors
+    /// As for [`Self::end_session`].
+    pub async fn end_offline_session(&self, client: &str) -> Result<bool, ProposeError> {
+        let only_if_offline = self.meta.uses_protocol(protocol::OFFLINE_DELETION);
+        self.request_end(client, only_if_offline).await
+    }
+
+    async fn request_end(&self, client: &str, only_if_offline: bool) -> Result<bool, ProposeError> {
         let shard = self.shards.shard_of_client(client);
-        let end = |release_max, _| {
+        // The first part ends a large session. A tick may release the rest before the next part.
+        let mut has_ended = false;
+        let end = |release_max, is_ending| {
+            has_ended = is_ending;
             Command::EndSession(EndSession {
                 client: client.to_owned(),
                 release_max,
+                only_if_offline,
             })
         };
-        self.request_in_parts(shard, &mut None, end).await.map(drop)
+        let answer = self.request_in_parts(shard, &mut None, end).await?;
+        Ok(has_ended || matches!(answer.response, Some(Response::Done(_))))
     }
 
     /// Proposes a command repeatedly until the session that it ends has nothing left. Every part

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use cluster_proto::{ShardCommand, shard_command::Command, shard_response::Response};
-use cluster_state::{Slice, Surplus};
+use cluster_state::{DropReason, DropReceiver, Slice, Surplus};
 use tokio::sync::oneshot;
 
 use super::Shards;
 use super::machine::Shard;
 use super::slot::Slot;
+use crate::base::Observer;
 use crate::raft::RaftGroup;
 
 /// Sessions and deliveries handled at once. The shard may apply other entries between two slices.
@@ -38,14 +39,14 @@ impl Shards {
             if let Some(group) =
                 group.filter(|group| group.machine.read(|state| state.index_bytes()) > kept_bytes)
             {
-                gone += shorten(slot, &group, thousandths).await;
+                gone += shorten(slot, &group, thousandths, &*self.local.observer).await;
             }
         }
         gone
     }
 }
 
-async fn shorten(slot: &Slot, group: &RaftGroup<Shard>, thousandths: u64) -> u64 {
+async fn shorten(slot: &Slot, group: &RaftGroup<Shard>, thousandths: u64, observer: &dyn Observer) -> u64 {
     let mut lengths = Vec::new();
     let mut behind = Some(Arc::from(""));
     while let Some(client) = behind {
@@ -60,7 +61,7 @@ async fn shorten(slot: &Slot, group: &RaftGroup<Shard>, thousandths: u64) -> u64
     while let Some(client) = behind {
         let surplus = group.machine.read(|state| state.surplus(&client, length, SLICE));
         behind = surplus.behind.clone();
-        match give_up(slot, surplus).await {
+        match give_up(slot, surplus, observer).await {
             Some(count) => gone += count,
             // The shard is busy or has another leader. The next call starts over.
             None => break,
@@ -83,9 +84,9 @@ fn length_without(mut lengths: Vec<u64>, surplus: u64) -> u64 {
     0
 }
 
-async fn give_up(slot: &Slot, surplus: Surplus) -> Option<u64> {
-    let commands = surplus.commands.into_iter().map(|command| ShardCommand {
-        command: Some(Command::Acknowledge(command)),
+async fn give_up(slot: &Slot, surplus: Surplus, observer: &dyn Observer) -> Option<u64> {
+    let commands = surplus.commands.iter().map(|command| ShardCommand {
+        command: Some(Command::Acknowledge(command.clone())),
     });
     let (answer, answered) = oneshot::channel();
     let done = Box::new(move |responses| {
@@ -94,9 +95,15 @@ async fn give_up(slot: &Slot, surplus: Surplus) -> Option<u64> {
     });
     slot.proposer.propose(commands.collect(), done);
     let responses = answered.await.ok()?.ok()?;
-    let done = responses.iter().zip(surplus.deliveries);
-    let done = done.filter(|(response, _)| matches!(response.response, Some(Response::Done(_))));
-    Some(done.map(|(_, count)| count).sum())
+    let mut gone = 0;
+    for ((response, command), count) in responses.iter().zip(&surplus.commands).zip(&surplus.deliveries) {
+        if matches!(response.response, Some(Response::Done(_))) {
+            let receiver = DropReceiver::Client(command.client.as_str().into());
+            observer.dropped(DropReason::QueueFull.as_str(), &receiver, *count);
+            gone += *count;
+        }
+    }
+    Some(gone)
 }
 
 #[cfg(test)]

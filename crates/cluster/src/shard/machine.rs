@@ -520,9 +520,11 @@ impl Shard {
                 observer.share_member(&filter, &member, added);
             }
             // Every replica applies the drop, and one counts it.
-            Effect::Dropped { reason, count } if self.node.far.leads(self.id) => {
-                observer.dropped(reason.as_str(), count)
-            }
+            Effect::Dropped {
+                reason,
+                receiver,
+                count,
+            } if self.node.far.leads(self.id) => observer.dropped(reason.as_str(), &receiver, count),
             Effect::StreamDropped {
                 stream,
                 reason,

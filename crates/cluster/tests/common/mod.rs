@@ -57,7 +57,7 @@ impl Observer for Notes {
         self.owners_lost.fetch_add(1, Ordering::Relaxed);
     }
     fn session_ended(&self, _: &str, _: &'static str) {}
-    fn dropped(&self, _: &'static str, _: u64) {}
+    fn dropped(&self, _: &'static str, _: &cluster::DropReceiver, _: u64) {}
     fn forwarded(&self, _: NodeId, messages: Vec<ForwardMessage>) {
         self.forwarded.lock().extend(messages);
     }

@@ -382,8 +382,8 @@ impl Observer for Deaf {
     fn session_ended(&self, client: &str, reason: &'static str) {
         self.0.session_ended(client, reason);
     }
-    fn dropped(&self, reason: &'static str, count: u64) {
-        self.0.dropped(reason, count);
+    fn dropped(&self, reason: &'static str, receiver: &cluster::DropReceiver, count: u64) {
+        self.0.dropped(reason, receiver, count);
     }
     fn forwarded(&self, from: NodeId, messages: Vec<ForwardMessage>) {
         self.0.forwarded(from, messages);
