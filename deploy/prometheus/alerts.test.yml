@@ -441,22 +441,20 @@ tests:
           - labels: '{alertname="FlotillaConnectionsUneven"}'
             value: 1
 
-  - name: clients that lose their connections, and clients that leave
+  - name: half of the fleet is lost
     interval: 1m
     input_series:
       - series: up{job="flotilla",instance="a"}
-        values: 1x40
+        values: 1x14
       - series: flotilla_connections{job="flotilla",instance="a"}
-        values: 1000x40
-      - series: flotilla_connections_closed_total{job="flotilla",instance="a",reason="io_error"}
-        values: 0x15 0+100x25
-      - series: flotilla_connections_closed_total{job="flotilla",instance="a",reason="client_disconnect"}
-        values: 0+900x40
+        values: 1000x4 500x9
+      - series: flotilla_clients_missing{job="flotilla",instance="a"}
+        values: 0x4 500x9
     promql_expr_test:
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 15m
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
-        eval_time: 35m
+        eval_time: 9m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
         exp_samples:
           - labels: '{alertname="FlotillaConnectionsLost"}'
             value: 1
@@ -466,7 +464,7 @@ tests:
     input_series:
       - series: up{job="flotilla",instance="a"}
         values: 1x40
-      - series: flotilla_connects_rejected_total{job="flotilla",instance="a",reason="credentials"}
+      - series: flotilla_connects_rejected_total{job="flotilla",instance="a",reason="connections"}
         values: 0+40x40
       - series: flotilla_connects_rejected_total{job="flotilla",instance="a",reason="timeout"}
         values: 0+20x40
@@ -722,25 +720,77 @@ tests:
           - labels: '{alertname="FlotillaNodeDown"}'
             value: 1
 
-  - name: somebody guesses passwords
+  - name: a scanner wakes nobody, but known clients that are locked out do
     interval: 1m
     input_series:
       - series: up{job="flotilla",instance="a"}
         values: 1x40
       - series: flotilla_logins_total{job="flotilla",instance="a",result="accepted"}
-        values: 0+60x40
+        values: 0+6x40
       - series: flotilla_logins_total{job="flotilla",instance="a",result="refused"}
-        values: 0+6x15 90+300x25
-      - series: flotilla_logins_total{job="flotilla",instance="a",result="backed_off"}
-        values: 0x40
+        values: 0+300x40
+      - series: flotilla_connections_opened_total{job="flotilla",instance="a"}
+        values: 0+6x40
+      - series: flotilla_connects_rejected_total{job="flotilla",instance="a",reason="credentials"}
+        values: 0+300x40
+      - series: flotilla_clients_locked_out{job="flotilla",instance="a"}
+        values: 0x20 60x20
     promql_expr_test:
-      - expr: ALERTS
-        eval_time: 14m
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
-        eval_time: 35m
+        eval_time: 20m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 24m
         exp_samples:
           - labels: '{alertname="FlotillaLoginsRefused"}'
             value: 1
+
+  - name: a subscriber hangs
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x40
+      - series: flotilla_subscribers_stalled{job="flotilla",instance="a"}
+        values: 0x5 1x35
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="FlotillaSubscribersStalled"}'
+            value: 1
+
+  - name: one large loss fires, and ends by itself
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x40
+      - series: flotilla_messages_dropped_total{job="flotilla",instance="a",reason="session_ended"}
+        values: 0x5 5000x35
+      - series: flotilla_messages_dropped_total{job="flotilla",instance="a",reason="peer_congested"}
+        values: 0x5 5000x35
+      - series: flotilla_messages_dropped_total{job="flotilla",instance="a",reason="qos0_congested"}
+        values: 0x5 5000x35
+      - series: flotilla_auth_http_topics_total{job="flotilla",instance="a",result="unavailable"}
+        values: 0x5 5000x35
+      - series: flotilla_access_denied_total{job="flotilla",instance="a",action="publish"}
+        values: 0x5 5000x35
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - labels: '{alertname="FlotillaMessagesDropped"}'
+            value: 1
+          - labels: '{alertname="FlotillaForwardingCongested"}'
+            value: 1
+          - labels: '{alertname="FlotillaSlowConsumers"}'
+            value: 1
+          - labels: '{alertname="FlotillaTopicChecksFail"}'
+            value: 1
+          - labels: '{alertname="FlotillaMessagesDenied"}'
+            value: 1
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
 
   - name: acknowledgements that take seconds
     interval: 1m

@@ -231,13 +231,13 @@ groups:
           description: For ten minutes, less than half of the messages that nodes sent to each other were received.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaForwardingStalled.md'
       - alert: FlotillaForwardingCongested
-        expr: rate(flotilla_messages_dropped_total{job="flotilla",reason="peer_congested"}[5m]) > 0
-        for: 10m
+        expr: increase(flotilla_messages_dropped_total{job="flotilla",reason="peer_congested"}[15m]) > 0
+        for: 1m
         labels:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} drops QoS 0 messages for a slow node
-          description: "{{ $value | humanize }} messages per second are lost between nodes."
+          description: "{{ $value | humanize }} messages were lost between nodes in 15 minutes."
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaForwardingCongested.md'
       - alert: FlotillaSubscriptionsUnanswered
         expr: increase(flotilla_subscribe_announcements_total{job="flotilla",outcome="failed"}[10m]) > 0
@@ -264,23 +264,26 @@ groups:
   - name: flotilla-clients
     rules:
       - alert: FlotillaConnectionsLost
+        # A fleet that was just as small a day ago follows a schedule.
         expr: |
-          sum by (namespace, release) (rate(flotilla_connections_closed_total{job="flotilla",reason=~"io_error|keepalive_timeout|limit_exceeded|protocol_error|unavailable"}[5m])) * 300
-            > 0.2 * sum by (namespace, release) (flotilla_connections{job="flotilla"})
-          and sum by (namespace, release) (flotilla_connections{job="flotilla"}) > 50
-        for: 10m
+          max by (namespace, release) (flotilla_clients_missing{job="flotilla"}) >= 10
+          unless sum by (namespace, release) (flotilla_connections{job="flotilla"})
+            <= 1.3 * sum by (namespace, release) (flotilla_connections{job="flotilla"} offset 1d)
+            >= 0.7 * sum by (namespace, release) (flotilla_connections{job="flotilla"} offset 1d)
+        for: 5m
         labels:
           severity: warning
         annotations:
-          summary: More than a fifth of the clients lose their connection within five minutes
-          description: The connections end by errors or timeouts, or because a node cannot serve them.
+          summary: '{{ $value | printf "%.0f" }} clients are missing'
+          description: A large share of the fleet has lost its connections, and has not returned.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaConnectionsLost.md'
       - alert: FlotillaConnectsRejected
+        # Leaves out the reasons that a scanner or a restart causes.
         expr: |
-          sum by (namespace, release) (rate(flotilla_connects_rejected_total{job="flotilla"}[5m]))
-            > 0.2 * (sum by (namespace, release) (rate(flotilla_connects_rejected_total{job="flotilla"}[5m]))
+          sum by (namespace, release) (rate(flotilla_connects_rejected_total{job="flotilla",reason=~"overload|connections|connections_per_user|connections_per_tenant|unavailable|sessions|sessions_per_tenant|disk|will"}[5m]))
+            > 0.2 * (sum by (namespace, release) (rate(flotilla_connects_rejected_total{job="flotilla",reason=~"overload|connections|connections_per_user|connections_per_tenant|unavailable|sessions|sessions_per_tenant|disk|will"}[5m]))
               + sum by (namespace, release) (rate(flotilla_connections_opened_total{job="flotilla"}[5m])))
-          and sum by (namespace, release) (rate(flotilla_connects_rejected_total{job="flotilla"}[5m])) > 0.1
+          and sum by (namespace, release) (rate(flotilla_connects_rejected_total{job="flotilla",reason=~"overload|connections|connections_per_user|connections_per_tenant|unavailable|sessions|sessions_per_tenant|disk|will"}[5m])) > 0.1
         for: 10m
         labels:
           severity: warning
@@ -298,20 +301,26 @@ groups:
           description: The load balancer and the listener have different PROXY protocol settings.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaProxyHeadersRejected.md'
       - alert: FlotillaLoginsRefused
-        expr: |
-          sum by (namespace, release) (rate(flotilla_logins_total{job="flotilla",result=~"refused|backed_off"}[5m]))
-            > sum by (namespace, release) (rate(flotilla_logins_total{job="flotilla",result="accepted"}[5m]))
-          and sum by (namespace, release) (rate(flotilla_logins_total{job="flotilla",result=~"refused|backed_off"}[5m])) > 1
-        for: 10m
+        expr: max by (namespace, release) (flotilla_clients_locked_out{job="flotilla"}) >= 5
+        for: 2m
         labels:
           severity: warning
         annotations:
-          summary: More logins fail than succeed
-          description: Somebody guesses passwords, or credentials were changed on one side only.
+          summary: 'At least {{ $value | printf "%.0f" }} known clients cannot log in'
+          description: Their credentials were changed or have expired, or the login service fails.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaLoginsRefused.md'
+      - alert: FlotillaSubscribersStalled
+        expr: sum by (namespace, release) (flotilla_subscribers_stalled{job="flotilla"}) > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value | printf "%.0f" }} subscribers have stalled'
+          description: They are connected, but acknowledge no messages. `flotilla ctl overview` names some.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSubscribersStalled.md'
       - alert: FlotillaTopicChecksFail
-        expr: increase(flotilla_auth_http_topics_total{job="flotilla",result="unavailable"}[5m]) > 0
-        for: 6m
+        expr: increase(flotilla_auth_http_topics_total{job="flotilla",result="unavailable"}[15m]) > 0
+        for: 1m
         labels:
           severity: warning
         annotations:
@@ -319,7 +328,9 @@ groups:
           description: Messages and subscriptions without a cached answer are refused.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaTopicChecksFail.md'
       - alert: FlotillaMessagesDenied
-        expr: sum by (namespace, release, action) (increase(flotilla_access_denied_total{job="flotilla",action=~"publish|resume"}[5m])) > 0
+        expr: |
+          sum by (namespace, release, action) (increase(flotilla_access_denied_total{job="flotilla",action=~"publish|resume"}[5m])) > 0
+          or sum by (namespace, release, action) (increase(flotilla_access_denied_total{job="flotilla",action=~"publish|resume"}[30m])) > 100
         for: 10m
         labels:
           severity: warning
@@ -353,22 +364,22 @@ groups:
   - name: flotilla-messages
     rules:
       - alert: FlotillaMessagesDropped
-        expr: sum by (namespace, release, reason) (rate(flotilla_messages_dropped_total{job="flotilla",reason=~"queue_full|too_large|session_ended|declined|rate_limited"}[5m])) > 0
-        for: 10m
+        expr: sum by (namespace, release, reason) (increase(flotilla_messages_dropped_total{job="flotilla",reason=~"queue_full|too_large|session_ended|declined|rate_limited"}[15m])) > 0
+        for: 1m
         labels:
           severity: warning
         annotations:
           summary: "Messages are lost: {{ $labels.reason }}"
-          description: "{{ $value | humanize }} messages per second do not reach their receivers."
+          description: "{{ $value | humanize }} messages did not reach their receivers in 15 minutes. `flotilla ctl refusals --kind drop` names the receivers."
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaMessagesDropped.md'
       - alert: FlotillaSlowConsumers
-        expr: sum by (namespace, release, instance) (rate(flotilla_messages_dropped_total{job="flotilla",reason="qos0_congested"}[5m])) > 10
-        for: 10m
+        expr: sum by (namespace, release, instance) (increase(flotilla_messages_dropped_total{job="flotilla",reason="qos0_congested"}[15m])) > 3000
+        for: 1m
         labels:
           severity: warning
         annotations:
           summary: Clients of {{ $labels.instance }} are too slow for their subscriptions
-          description: "{{ $value | humanize }} QoS 0 messages per second are dropped for them."
+          description: "{{ $value | humanize }} QoS 0 messages were dropped for them in 15 minutes."
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSlowConsumers.md'
       - alert: FlotillaBacklogGrows
         expr: |

@@ -22,6 +22,7 @@ fn promtool_accepts_the_rules_and_every_alert_fires_when_it_should() -> Result<(
     for arguments in [
         ["check", "rules", ALERTS],
         ["test", "rules", "deploy/prometheus/alerts.test.yml"],
+        ["test", "rules", "deploy/prometheus/daily.test.yml"],
     ] {
         let said = run(&promtool, arguments)?;
         ensure!(said.success, "{}{}", said.out, said.err);
