@@ -1489,7 +1489,8 @@ pub struct Append {
     /// Since protocol 5.
     #[prost(enumeration = "Tracking", tag = "9")]
     pub tracking: i32,
-    /// A connected session may exceed its limit of messages by its window. Since protocol 6.
+    /// A connected session may exceed its limit of messages by its window, and receipts are ordered by
+    /// client id. Since protocol 6.
     #[prost(bool, tag = "10")]
     pub allows_window: bool,
     /// The `waiting` receipts of the receivers also depend on time. Since protocol 6.

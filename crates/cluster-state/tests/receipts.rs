@@ -308,3 +308,35 @@ fn an_unmatched_command_is_reported_once_by_its_only_destination() {
     assert_eq!(shard.drain_outbox(), [" 0 NoSubscribers"]);
     assert!(shard.bodies.is_empty());
 }
+
+#[test]
+fn a_restarted_replica_gives_receipts_the_same_numbers() {
+    let digests = [false, true].map(|restarts| {
+        let mut shard = Shard::new();
+        for client in ["d", "c"] {
+            let connect = Connect {
+                queue_messages_max: 1,
+                drop_oldest: true,
+                ..persistent(client)
+            };
+            let epoch = shard.connect_with(connect).epoch;
+            shard.subscribe(client, epoch, subscription("t", 1));
+            shard.disconnect(client, epoch);
+        }
+        if restarts {
+            shard.restart();
+        }
+        shard.append_with(command("0"));
+        shard.append_with(Append {
+            tracking: Tracking::None.into(),
+            times_waiting: false,
+            ..command("untracked")
+        });
+        assert_eq!(
+            shard.outbox(),
+            ["c 0 Waiting", "d 0 Waiting", "c 0 QueueFull", "d 0 QueueFull"]
+        );
+        shard.state.digest()
+    });
+    assert_eq!(digests[0], digests[1]);
+}

@@ -82,13 +82,18 @@ impl ShardState {
             self.add_receipt(context, Arc::default(), id, ReceiptKind::NoSubscribers, effects);
             AppendCounts::default()
         } else {
-            self.deliver(context, publication, &matches, selection, effects)
+            // The flag marks protocol 6. An untracked message has receipts too, for those it displaces.
+            self.held_receipts = command.allows_window.then(Vec::new);
+            let counts = self.deliver(context, publication, &matches, selection, effects);
+            self.release_receipts(effects);
+            counts
         };
         self.matches = matches;
         appended(counts)
     }
 
-    /// Finds the plain subscriptions that match a message, grouped by session.
+    /// Finds the plain subscriptions that match a message, grouped by session. The order of the
+    /// sessions differs between replicas.
     fn find_matches(&self, publication: &Publication, matches: &mut Vec<Match>) {
         self.filters.for_each_match(&publication.topic, |subscribers| {
             matches.extend(subscribers.iter().map(|(session, options)| Match {

@@ -113,6 +113,8 @@ pub struct ShardState {
     outbox: Outbox,
     /// Receipts that wait for room in the outbox.
     deferred: Outbox,
+    /// The receipts of the current append, until they are sorted. `None` between commands.
+    held_receipts: Option<Vec<Receipt>>,
     timers: Timers,
     partitions: Partitions,
     retained: Retained,

@@ -73,6 +73,23 @@ impl ShardState {
             at_ms: context.now_ms,
         };
         self.messages.add_reference(message);
+        match &mut self.held_receipts {
+            Some(held) => held.push(receipt),
+            None => self.queue_receipt(receipt, effects),
+        }
+    }
+
+    /// Queues the held receipts by client id, so that all replicas give them the same numbers. Those
+    /// of one client keep their order.
+    pub(super) fn release_receipts(&mut self, effects: &mut Vec<Effect>) {
+        let mut held = self.held_receipts.take().unwrap_or_default();
+        held.sort_by(|one, other| one.client.cmp(&other.client));
+        for receipt in held {
+            self.queue_receipt(receipt, effects);
+        }
+    }
+
+    fn queue_receipt(&mut self, receipt: Receipt, effects: &mut Vec<Effect>) {
         self.deferred.push(OutboxBody::Receipt(Box::new(receipt)), "");
         self.forward_receipts(effects);
     }
