@@ -1,6 +1,7 @@
 //! Operator tasks on running nodes. One module for each interface or task.
 
 mod admin_address;
+mod alarms;
 mod api;
 mod commands;
 mod configured_streams;

@@ -25,7 +25,7 @@ const COLUMNS = [
   [
     'Client',
     (one) => [
-      one.client_id ? clientLink(one.client_id) : h('span', { class: 'faint' }, 'no client id'),
+      one.client_id ? receiver(one) : h('span', { class: 'faint' }, 'no client id'),
       line(hint(joined(one.user, one.address))),
     ],
     'text name',
@@ -91,6 +91,11 @@ export function refusals(page, query) {
     ]),
     list.element,
   );
+}
+
+/// Groups and streams also lose messages, but have no client page.
+function receiver({ kind, client_id }) {
+  return kind === 'drop' && client_id.startsWith('$') ? mono(client_id) : clientLink(client_id);
 }
 
 function circumstances({ action, topic, reason_code, listener, node }) {

@@ -265,11 +265,15 @@ async fn disconnect(
 #[utoipa::path(
     post, path = "/api/v1/sessions/delete",
     request_body = SessionIds,
-    responses((status = 200, body = DeletedSessions)),
+    responses((status = 200, body = DeletedSessions), (status = 409)),
 )]
 async fn delete_sessions(this: ThisNode, Json(request): Json<SessionIds>) -> Reply<DeletedSessions> {
     check_count(request.client_ids.len(), "client ids")?;
     let operator = this.ready()?;
+    if !operator.cluster().sessions().can_end_offline_sessions() {
+        let reason = "deleting offline sessions needs a newer cluster protocol: complete the upgrade first";
+        return Err(AdminError::Conflict(reason.to_owned()));
+    }
     let mut client_ids = Vec::new();
     let mut outcome = Ok(());
     for some in request.client_ids.chunks(LOOKUPS_AT_ONCE) {
@@ -292,7 +296,7 @@ async fn delete_sessions(this: ThisNode, Json(request): Json<SessionIds>) -> Rep
 
 async fn delete_if_offline(operator: &Operator, client: &str) -> Result<bool, AdminError> {
     let cluster = operator.cluster();
-    // While the cluster uses an older protocol, only this check protects a connected client.
+    // Unknown and connected clients need no log entry. The shard checks again.
     let session = cluster.ops().session(client, 0).await.map_err(silent_shard)?;
     if session.is_none_or(|session| session.facts.connected) {
         return Ok(false);

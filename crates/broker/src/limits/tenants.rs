@@ -371,6 +371,15 @@ impl Tenants {
         }
     }
 
+    /// The id in the cluster's view that a refused client has asked for. It creates no tenant.
+    pub(crate) fn claimed_client_id(&self, claimed: Principal) -> String {
+        let name = self.name_of(&claimed).ok().flatten();
+        match name.and_then(|name| TopicSpace::new(&name).ok()) {
+            Some(space) => space.to_global_text(&claimed.client_id),
+            None => claimed.client_id,
+        }
+    }
+
     /// Whether a client id in the cluster's view belongs to a tenant's client.
     pub(crate) fn is_of_a_tenant(&self, client: &str) -> bool {
         self.is_on() && client.contains('/')

@@ -200,8 +200,10 @@ impl Observer for NodeObserver {
         };
         let streams = node.cluster.streams().all();
         let stream_name = |id: u64| match streams.iter().find(|stream| stream.id == id) {
-            Some(stream) => stream.name.clone(),
-            None => format!("stream {id}"),
+            // The backlog of a group has the name of its subscription.
+            Some(stream) if stream.name.starts_with('$') => stream.name.clone(),
+            Some(stream) => format!("$stream/{}", stream.name),
+            None => format!("$stream/{id} (deleted)"),
         };
         let drops = self.metrics.drops.refusals(node.clock.now_ms(), stream_name);
         let mut page = node.audit.refusals.newest(query);

@@ -68,14 +68,18 @@ impl Sessions {
         self.request_end(client, false).await.map(drop)
     }
 
+    /// Whether all nodes understand [`Self::end_offline_session`].
+    pub fn can_end_offline_sessions(&self) -> bool {
+        self.meta.uses_protocol(protocol::OFFLINE_DELETION)
+    }
+
     /// Ends a session unless its client is connected. Returns whether it has ended one. Before
-    /// protocol 6 it also ends a connected session, so the caller must check first.
+    /// protocol 6 it ends none.
     ///
     /// # Errors
     /// As for [`Self::end_session`].
     pub async fn end_offline_session(&self, client: &str) -> Result<bool, ProposeError> {
-        let only_if_offline = self.meta.uses_protocol(protocol::OFFLINE_DELETION);
-        self.request_end(client, only_if_offline).await
+        Ok(self.can_end_offline_sessions() && self.request_end(client, true).await?)
     }
 
     async fn request_end(&self, client: &str, only_if_offline: bool) -> Result<bool, ProposeError> {

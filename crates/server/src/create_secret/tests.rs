@@ -13,7 +13,7 @@ use super::*;
 const DOMAIN: &str = "nodes.mqtt.svc.cluster.local";
 
 struct Received {
-    /// In lower case.
+    /// The request line and headers, in lower case.
     head: String,
     body: Value,
 }

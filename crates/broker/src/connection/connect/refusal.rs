@@ -1,5 +1,6 @@
 //! Refusal of a connection: the client's answer, and the records for operators.
 
+use access::Principal;
 use mqtt_codec::{ConnAck, Packet, ProtocolVersion, ReasonCode, encoded_len};
 use mqtt_session::ProtocolError;
 use tracing::{debug, info};
@@ -140,9 +141,15 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// sessions tell that after a restart, too.
     fn is_known_and_offline(&self) -> bool {
         let (client_id, user) = &self.unverified;
-        let session = self.node.cluster.sessions().session_info(client_id);
+        let claimed = Principal {
+            user: Some(user.to_string()),
+            certificate: self.origin.certificate.clone(),
+            ..Principal::anonymous(client_id.to_string(), self.origin.peer.ip())
+        };
+        let client = self.node.tenants().claimed_client_id(claimed);
+        let session = self.node.cluster.sessions().session_info(&client);
         if session.as_ref().is_some_and(|session| session.connected)
-            || self.node.registry.get(client_id).is_some()
+            || self.node.registry.get(&client).is_some()
         {
             return false;
         }
