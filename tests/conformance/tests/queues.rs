@@ -78,9 +78,8 @@ async fn all_retained_messages_pass_the_small_queue_of_a_persistent_session() ->
     Ok(())
 }
 
-#[tokio::test]
-async fn a_clean_session_that_leaves_has_lost_nothing() -> Result<()> {
-    let broker = with_config("")?;
+/// A clean session with one message in flight, and four that wait.
+async fn clean_session_with_backlog(broker: &Broker) -> Result<Client> {
     let options = ConnectOptions::v5("c").receive_maximum(1);
     let mut client = Client::connect(broker.mqtt_addr(), options).await?;
     client.subscribe("t", 1).await?;
@@ -91,7 +90,22 @@ async fn a_clean_session_that_leaves_has_lost_nothing() -> Result<()> {
             .await?;
     }
     client.expect_publish().await?;
-    client.disconnect().await?;
+    Ok(client)
+}
+
+#[tokio::test]
+async fn messages_dropped_with_a_session_in_memory_are_counted() -> Result<()> {
+    let broker = with_config("")?;
+    let mut client = clean_session_with_backlog(&broker).await?;
+    // The reserved packet type makes the broker end the connection.
+    client.send_raw(&[0, 0]).await?;
+    expect_dropped(&broker, "session_ended", 5).await
+}
+
+#[tokio::test]
+async fn a_clean_session_that_leaves_has_lost_nothing() -> Result<()> {
+    let broker = with_config("")?;
+    clean_session_with_backlog(&broker).await?.disconnect().await?;
     let closed = "flotilla_connections_closed_total{reason=\"client_disconnect\"}";
     let is_closed = async || broker.metric(closed).is_ok_and(|count| count >= 1.0);
     wait_for(is_closed, Duration::from_secs(20)).await?;

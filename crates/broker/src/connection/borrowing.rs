@@ -155,6 +155,11 @@ impl Borrowing {
         self.catalog = None;
     }
 
+    /// Number of unacknowledged messages.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
     /// The next time at which something is due, on the node's steady clock.
     pub(super) fn deadline(&self) -> Option<u64> {
         let memberships = self.memberships.iter().filter_map(Membership::deadline);

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
 use crate::limits::rate_limit_carryover::Carryover;
+use crate::observe::drops::Loss;
 use crate::routing::mailbox::{Close, Event};
 
 use super::delivering::hand_over;
@@ -116,6 +117,11 @@ impl End {
             _ => return false,
         };
         lived_ms >= ESTABLISHED_MS + silent_ms
+    }
+
+    /// Whether the client has left by itself, and so wants no more messages.
+    fn is_by_client(&self) -> bool {
+        matches!(self, End::Left(_) | End::Lost | End::Closed(Close::TakenOver))
     }
 
     /// Whether messages that are still in progress are delivered before the connection closes.
@@ -378,15 +384,27 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Settles the loans, and takes the messages that go to other members of their groups.
+    /// A clean session's other messages count as dropped if the broker ends the connection.
     async fn take_shared(&mut self, end: &End, left_over: Vec<Event>) -> Vec<Delivery> {
+        let mut borrowed = 0;
         let mut transferred = Vec::new();
         if let Some(borrowing) = self.attachment.subscriptions.borrowing_mut() {
             borrowing.take_acknowledged(&mut self.client.session);
             borrowing.has_failed = end.is_failure();
             transferred = borrowing.end_transfer().await;
+            borrowed = borrowing.in_flight();
         }
-        self.delivering
-            .take_undelivered(&mut self.client, transferred, left_over)
+        let client = &mut self.client;
+        let (shared, discarded) = self
+            .delivering
+            .take_undelivered(client, borrowed, transferred, left_over);
+        if !end.is_by_client() {
+            client
+                .node
+                .metrics
+                .lost(Loss::SessionEnded, client.id(), discarded as u64);
+        }
+        shared
     }
 }
 

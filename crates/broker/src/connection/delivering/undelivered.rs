@@ -60,24 +60,34 @@ pub(crate) fn shed(client: &mut Client, [kept_qos_0, kept_acknowledged]: Waiting
 
 impl Delivering {
     /// Takes the messages of shared subscriptions from a connection that ends. [MQTT-4.8.2-5]
-    /// The others are no loss: a persistent session keeps its queue, and a clean one wants no more.
+    /// Also returns the number of other messages that end with the session.
     ///
-    /// `left_over`: the mailbox's messages when the connection began to end.
+    /// `borrowed`: the number of messages in flight that go back to streams. `left_over`: the
+    /// mailbox's messages when the connection began to end.
     pub(crate) fn take_undelivered(
         &self,
         client: &mut Client,
+        borrowed: usize,
         transferred: Vec<Delivery>,
         left_over: Vec<Event>,
-    ) -> Vec<Delivery> {
+    ) -> (Vec<Delivery>, usize) {
+        let waiting = client.session.in_flight()
+            + client.session.queued().0
+            + self.work.retained.len()
+            + transferred.len();
         let mut messages = client.session.take_shared();
         messages.extend(transferred);
         let mut messages = client.in_cluster_view(messages);
+        let mut discarded = self.held() + waiting.saturating_sub(borrowed + messages.len());
         for event in left_over.into_iter().chain(client.handle.mailbox.drain()) {
-            if let Event::DeliverOne(delivery) = event {
-                messages.push(*delivery);
+            match event {
+                Event::DeliverOne(delivery) => messages.push(*delivery),
+                Event::Deliver { batch, .. } => discarded += batch.messages.len(),
+                _ => {}
             }
         }
-        messages
+        // A persistent session's messages stay in its shard.
+        (messages, if client.session.is_durable() { 0 } else { discarded })
     }
 }
 
