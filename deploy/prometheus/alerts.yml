@@ -301,7 +301,7 @@ groups:
           description: The load balancer and the listener have different PROXY protocol settings.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaProxyHeadersRejected.md'
       - alert: FlotillaLoginsRefused
-        expr: max by (namespace, release) (flotilla_clients_locked_out{job="flotilla"}) >= 5
+        expr: max by (namespace, release) (flotilla_clients_locked_out{job="flotilla"}) >= 3
         for: 2m
         labels:
           severity: warning

@@ -18,16 +18,24 @@ const MISSING_PERCENT_MIN: u64 = 40;
 pub(crate) struct Fleet {
     /// The last reported count of each member.
     totals: BTreeMap<NodeId, u64>,
+    /// The connections of each member that answered the previous census.
+    connections: BTreeMap<NodeId, u64>,
     /// The losses since the previous census, oldest first.
     lost: VecDeque<u64>,
 }
 
 impl Fleet {
-    /// Adds a periodic census. A member that is new, silent or restarted adds no losses.
+    /// Adds a periodic census. A member that falls silent has lost the connections it last reported.
     pub(crate) fn add(&mut self, members: &[(NodeId, Option<NodeNumbers>)]) {
         let previous = std::mem::take(&mut self.totals);
+        let connected = std::mem::take(&mut self.connections);
         let mut lost = 0;
         for (node, numbers) in members {
+            if let Some(numbers) = numbers {
+                self.connections.insert(*node, numbers.connections);
+            } else {
+                lost += connected.get(node).copied().unwrap_or(0);
+            }
             let before = previous.get(node).copied();
             let reported = numbers.as_ref().and_then(|numbers| numbers.connections_lost);
             if let Some(total) = reported.or(before) {
@@ -108,6 +116,23 @@ mod tests {
             ]
         };
         assert_eq!(missing(&[0, 100, 200].map(cycle).concat()), [0; 9]);
+    }
+
+    #[test]
+    fn clients_of_a_silent_node_are_missing_unless_they_move() {
+        let mut fleet = Fleet::default();
+        let numbers = NodeNumbers {
+            connections: 50,
+            ..NodeNumbers::default()
+        };
+        for numbers in [Some(numbers), None, None] {
+            fleet.add(&[(NodeId(1), numbers)]);
+        }
+        for (present, expected) in [(50, 50), (0, 50), (95, 0)] {
+            let mut history = vec![100; HISTORY_MIN];
+            history.push(present);
+            assert_eq!(fleet.missing(history), expected);
+        }
     }
 
     #[test]

@@ -131,7 +131,8 @@ pub(super) const RULES: &[Rule] = &[
         alert: "FlotillaLoginsRefused",
         metric: "flotilla_clients_locked_out",
         subject: Subject::Cluster,
-        test: Test::AtLeast(5.0),
+        // On one node: a sum would count a broken device once for each node that it tries.
+        test: Test::AtLeast(3.0),
         lasts_s: 30,
         title: "At least {value} known clients cannot log in",
         text: "They were accepted before. `flotilla ctl refusals --kind login` shows the reasons.",
