@@ -309,7 +309,7 @@ impl Verdict {
 }
 
 /// Whether any topic matches both filters.
-pub(super) fn overlaps(one: &str, other: &str) -> bool {
+pub fn overlaps(one: &str, other: &str) -> bool {
     // Leading wildcards do not match topics that begin with `$`. [MQTT-4.7.2-1]
     let is_wild = |filter: &str| filter.starts_with(['+', '#']);
     if (one.starts_with('$') && is_wild(other)) || (other.starts_with('$') && is_wild(one)) {

@@ -36,11 +36,11 @@ impl TrackedTopics {
         self.filters.is_empty()
     }
 
-    /// Whether a filter covers a tracked one, or is covered by it.
+    /// Whether a filter matches any tracked topic.
     pub(crate) fn concerns(&self, filter: &TopicFilter) -> bool {
         self.filters
             .iter()
-            .any(|tracked| tracked.covers(filter) || filter.covers(tracked))
+            .any(|tracked| access::rules::overlaps(tracked.as_str(), filter.as_str()))
     }
 
     /// Whether a message has receipts. The broker's own events never have any.
