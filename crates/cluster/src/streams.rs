@@ -62,6 +62,7 @@ pub struct Streams {
     lenders: lender::Lenders,
     elections: election::Elections,
     samples: facts::Samples,
+    names: drops::StreamNames,
 }
 
 impl Streams {
@@ -79,6 +80,7 @@ impl Streams {
             lenders: lender::Lenders::default(),
             elections: election::Elections::default(),
             samples: facts::Samples::default(),
+            names: drops::StreamNames::default(),
         }
     }
 
@@ -95,6 +97,11 @@ impl Streams {
     /// All streams and groups, ordered by name.
     pub fn all(&self) -> Vec<Arc<Stream>> {
         self.meta.read(|state| state.streams().iter().cloned().collect())
+    }
+
+    /// The name of a stream or group that has lost messages on this node, even after its deletion.
+    pub fn name_after_drop(&self, id: u64) -> Option<String> {
+        self.names.get(id)
     }
 
     /// The room for further groups, in this node's copy.

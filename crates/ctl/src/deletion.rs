@@ -88,6 +88,9 @@ pub(super) fn sessions(
             "{unknown_age} sessions skipped, since their age is unknown: select them by --prefix alone"
         );
     }
+    if dry_run && matched > 0 {
+        eprintln!("not counted: an undeclared group loses its backlog if its last worker is deleted");
+    }
     let text = if dry_run {
         format!("{matched} sessions with {queued} queued messages would be deleted\n")
     } else {

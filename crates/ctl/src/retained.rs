@@ -20,6 +20,11 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) ->
         RetainedCommand::List(flags) => list(ctl, flags),
         RetainedCommand::Show { topic } => show(ctl, topic),
         RetainedCommand::Delete {
+            topic: Some(topic), ..
+        } if topic.contains(['+', '#']) => {
+            anyhow::bail!("a topic has no wildcards: use --filter to delete all matching messages")
+        }
+        RetainedCommand::Delete {
             topic: Some(topic),
             dry_run: false,
             ..

@@ -53,7 +53,8 @@ export function clientPage(page, id) {
     if (!answers) return;
     const [client, refusals, bans] = answers;
     const { session, connection, error } = client;
-    const address = connection?.address.replace(/^\[|\]?:\d+$/g, '') ?? refusals[0]?.address;
+    const refusedAt = refusals.find((one) => one.address)?.address;
+    const address = connection?.address.replace(/^\[|\]?:\d+$/g, '') ?? refusedAt;
     identity = { client: id, user: session?.user, address };
     const ban = bans.find(({ kind, value }) => kind === 'client' && value === id);
     const content = [

@@ -12,6 +12,7 @@ use cluster::proto::Publication;
 use mqtt_codec::MessageProperties;
 use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tracing::info;
 use utoipa_axum::routes;
 
 use super::saved::{decode_content, properties_text};
@@ -111,7 +112,8 @@ async fn delete_retained(this: ThisNode, Query(OneTopic { topic }): Query<OneTop
         topic,
         ..Message::default()
     };
-    let outcomes = this.ready()?.retain(new_messages(vec![nothing])?).await;
+    let operator = this.ready()?;
+    let outcomes = retain_and_audit(&operator, vec![nothing]).await?;
     match outcomes.into_iter().next() {
         Some(operator::Outcome::Done(_)) => Ok(NoContent),
         Some(operator::Outcome::Refused(reason)) => Err(AdminError::Invalid(reason)),
@@ -216,12 +218,34 @@ async fn retain(this: ThisNode, Json(messages): Json<Messages>) -> Result<Respon
     }
     let operator = this.ready()?;
     let topics = topics_of(&messages);
-    let outcomes = operator.retain(new_messages(messages)?).await;
+    let outcomes = retain_and_audit(&operator, messages).await?;
     let outcomes = topics
         .into_iter()
         .zip(outcomes)
         .map(|(topic, outcome)| outcome_of(topic, outcome));
     Ok(outcome_response(outcomes.collect()))
+}
+
+/// Sets or deletes retained messages, and writes the deletions to the audit log.
+async fn retain_and_audit(
+    operator: &Operator,
+    messages: Vec<Message>,
+) -> Result<Vec<operator::Outcome>, AdminError> {
+    let deletions: Vec<Option<String>> = messages
+        .iter()
+        .map(|message| message.payload.is_empty().then(|| message.topic.clone()))
+        .collect();
+    let outcomes = operator.retain(new_messages(messages)?).await;
+    let mut topics: Vec<String> = Vec::new();
+    for (topic, outcome) in deletions.into_iter().zip(&outcomes) {
+        if matches!(outcome, operator::Outcome::Done(_)) {
+            topics.extend(topic);
+        }
+    }
+    if !topics.is_empty() {
+        info!(target: "audit", event = "retained messages deleted", deleted = topics.len(), topics = ?topics);
+    }
+    Ok(outcomes)
 }
 
 /// Streams messages as they are published: server-sent events, each with a `Watched` in JSON. If

@@ -86,7 +86,7 @@ impl Loss {
             ),
             Self::SessionEnded => (
                 "the session or group ended",
-                "raise the client's session expiry, and connect without a clean start",
+                "unless it was deleted, raise the session expiry, avoid clean starts, or declare the group",
             ),
             Self::Declined => (
                 "the receiver refused them, or may not read them",
@@ -125,7 +125,7 @@ impl Loss {
             client: receiver,
             kind: RefusalKind::Drop.as_str().to_owned(),
             reason: format!("messages dropped: {reason} ({})", self.label()),
-            advice: advice.to_owned(),
+            advice: format!("{advice} ({})", self.label()),
             ..Refusal::default()
         }
     }

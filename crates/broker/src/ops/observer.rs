@@ -199,10 +199,14 @@ impl Observer for NodeObserver {
             return RefusalPage::default();
         };
         let streams = node.cluster.streams().all();
-        let stream_name = |id: u64| match streams.iter().find(|stream| stream.id == id) {
+        let name_of = |id: u64| match streams.iter().find(|stream| stream.id == id) {
+            Some(stream) => Some(stream.name.clone()),
+            None => node.cluster.streams().name_after_drop(id),
+        };
+        let stream_name = |id: u64| match name_of(id) {
             // The backlog of a group has the name of its subscription.
-            Some(stream) if stream.name.starts_with('$') => stream.name.clone(),
-            Some(stream) => format!("$stream/{}", stream.name),
+            Some(name) if name.starts_with('$') => name,
+            Some(name) => format!("$stream/{name}"),
             None => format!("$stream/{id} (deleted)"),
         };
         let drops = self.metrics.drops.refusals(node.clock.now_ms(), stream_name);

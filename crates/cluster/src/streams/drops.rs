@@ -8,6 +8,7 @@ use std::time::Duration;
 use cluster_proto::{SizeLimit, Stream};
 use cluster_state::StreamDrop;
 use metrics::{Counter, counter, describe_counter};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -20,6 +21,26 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const UNLOGGED_MAX: usize = 10_000;
 /// A deleted stream's name is kept this long, since its shards drop its messages afterwards.
 const NAME_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of names that are kept after a drop.
+const NAMES_MAX: usize = 1000;
+
+/// The names of streams that have lost messages, by id. The oldest streams are forgotten first.
+#[derive(Default)]
+pub(super) struct StreamNames(Mutex<BTreeMap<u64, String>>);
+
+impl StreamNames {
+    pub(super) fn get(&self, id: u64) -> Option<String> {
+        self.0.lock().get(&id).cloned()
+    }
+
+    fn note(&self, id: u64, name: &str) {
+        let mut names = self.0.lock();
+        if names.len() >= NAMES_MAX && !names.contains_key(&id) {
+            names.pop_first();
+        }
+        names.insert(id, name.to_owned());
+    }
+}
 
 /// The drops that were not logged yet.
 pub(super) struct Drops {
@@ -50,7 +71,7 @@ impl Drops {
     }
 
     /// Counts the drops since the last call, and logs those that are due.
-    pub(super) fn report(&mut self, streams: &[Arc<Stream>], shards: &Shards) {
+    pub(super) fn report(&mut self, streams: &[Arc<Stream>], shards: &Shards, names: &StreamNames) {
         let now = Instant::now();
         self.streams.retain(|_, (_, seen)| now - *seen < NAME_TIMEOUT);
         for stream in streams {
@@ -63,6 +84,7 @@ impl Drops {
             counter_of(reason).increment(count);
             let known = self.streams.get(&stream);
             let name = known.map_or_else(|| stream.to_string(), |(known, _)| known.name.clone());
+            names.note(stream, &name);
             if self.unlogged.len() < UNLOGGED_MAX {
                 *self.unlogged.entry((name, reason)).or_default() += count;
             }
@@ -124,4 +146,20 @@ fn counter_of(reason: StreamDrop) -> Counter {
         _ => "backlog",
     };
     counter!("flotilla_stream_drops_total", "limit" => limit_of(reason), "messages" => messages)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_bounded_and_the_latest_is_kept() {
+        let names = StreamNames::default();
+        for id in 1..3000 {
+            names.note(id, "other");
+        }
+        names.note(0, "$share/g/a");
+        assert_eq!(names.get(0).as_deref(), Some("$share/g/a"));
+        assert_eq!(names.0.lock().len(), NAMES_MAX);
+    }
 }

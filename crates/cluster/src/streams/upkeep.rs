@@ -29,7 +29,7 @@ impl Streams {
         loop {
             let generation = self.generation();
             let streams = self.all();
-            drops.report(&streams, &self.shards);
+            drops.report(&streams, &self.shards, &self.names);
             let commands = self
                 .shards
                 .slots

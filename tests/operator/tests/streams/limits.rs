@@ -64,6 +64,11 @@ async fn drops_are_counted_and_logged_with_the_stream_and_the_limit() {
     let counted = r#"flotilla_stream_drops_total{limit="queues.disk_bytes_max",messages="backlog"} 3"#;
     let is_counted = async || broker.admin_get("/metrics").unwrap().contains(counted);
     wait_for(is_counted, LIMIT).await.unwrap();
+
+    let _worker = subscriber(broker.mqtt_addr(), "worker", GROUP).await;
+    let names_group = async || ctl(&broker, "refusals --client worker").contains(GROUP);
+    wait_for(names_group, LIMIT).await.unwrap();
+    assert!(!ctl(&broker, "refusals --client device").contains(GROUP));
 }
 
 #[tokio::test]

@@ -1,12 +1,18 @@
 //! Recent refusals of all nodes.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{NodeId, Refusal, RefusalQuery};
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use super::super::Ops;
+use super::REQUEST_TIMEOUT;
+
+/// Maximum number of groups whose drops are listed with one client.
+const GROUPS_MAX: usize = 32;
 
 /// The refusals of all nodes that match a query.
 #[derive(Debug, Default)]
@@ -20,9 +26,27 @@ pub struct ClusterRefusals {
 }
 
 impl Ops {
-    /// Searches the recent refusals of all nodes.
+    /// Searches the recent refusals of all nodes. Those of one client include the drops of its groups.
     pub async fn refusals(&self, query: &RefusalQuery) -> ClusterRefusals {
-        let (answers, silent) = self.ask_nodes(&Question::Refusals(query.clone())).await;
+        let mut questions = vec![Question::Refusals(query.clone())];
+        if let Some(client) = &query.client {
+            // The client's own refusals are needed even if its shard is unavailable.
+            let groups = timeout(2 * REQUEST_TIMEOUT, self.groups_of_client(client)).await;
+            for group in groups.unwrap_or_default().into_iter().take(GROUPS_MAX) {
+                questions.push(Question::Refusals(RefusalQuery {
+                    client: Some(group),
+                    ..query.clone()
+                }));
+            }
+        }
+        let mut answers = Vec::new();
+        let mut silent = Vec::new();
+        for (answered, unanswered) in join_all(questions.iter().map(|one| self.ask_nodes(one))).await {
+            answers.extend(answered);
+            silent.extend(unanswered);
+        }
+        silent.sort_unstable();
+        silent.dedup();
         let mut found = ClusterRefusals {
             silent,
             ..ClusterRefusals::default()
@@ -38,5 +62,21 @@ impl Ops {
         found.items.sort_by_key(|(_, one)| Reverse(one.at_ms));
         found.items.truncate(query.limit as usize);
         found
+    }
+
+    /// The shared subscriptions of a client's session and connection.
+    async fn groups_of_client(&self, client: &str) -> BTreeSet<String> {
+        let Ok(Some(session)) = self.session(client, 0).await else {
+            return BTreeSet::new();
+        };
+        let mut subscriptions = session.subscriptions;
+        if session.facts.connected
+            && let Some(owner) = session.facts.owner
+            && let Some(connection) = self.connection(owner.node_id(), client).await
+        {
+            subscriptions.extend(connection.subscriptions);
+        }
+        let filters = subscriptions.into_iter().map(|one| one.filter);
+        filters.filter(|filter| filter.starts_with("$share/")).collect()
     }
 }
