@@ -246,10 +246,44 @@ fn the_quiet_period_ends_after_three_minutes_or_with_its_command() {
         shard.disconnect("c", epoch);
         assert_eq!(receipts_after_s(&mut shard, quiet_s - 1), ["c 0 Waiting"]);
         shard.append_with(command("1"));
-        assert!(receipts_after_s(&mut shard, 1).is_empty());
+        assert!(shard.drain_outbox().is_empty());
+        assert_eq!(receipts_after_s(&mut shard, 1), ["c 1 Waiting"]);
+        assert!(receipts_after_s(&mut shard, 180).is_empty());
         shard.append_with(command("2"));
         assert_eq!(shard.drain_outbox(), ["c 2 Waiting"]);
     }
+}
+
+#[test]
+fn a_missed_deadline_reports_the_command_that_expires_last() {
+    let (mut shard, _) = subscribed(persistent("c"));
+    for (payload, lifetime_ms) in [("0", 4000), ("1", 8000), ("2", 9000)] {
+        let publication = Some(Publication {
+            expires_at_ms: shard.now_ms + lifetime_ms,
+            ..message("t", payload, 1)
+        });
+        shard.append_with(Append {
+            publication,
+            ..command(payload)
+        });
+    }
+    assert_eq!(receipts_after_s(&mut shard, 5), ["c 2 Waiting"]);
+    assert_eq!(shard.state.next_deadline_ms(), None);
+}
+
+#[test]
+fn a_command_takes_over_the_deadline_of_the_one_that_it_displaces() {
+    let (mut shard, _) = subscribed(Connect {
+        queue_messages_max: 2,
+        window: 1,
+        drop_oldest: true,
+        ..persistent("c")
+    });
+    shard.append(message("t", "untracked", 1));
+    for payload in ["0", "1", "2"] {
+        shard.append_with(command(payload));
+    }
+    assert_eq!(receipts_after_s(&mut shard, 5), ["c 0 QueueFull", "c 1 Waiting"]);
 }
 
 #[test]

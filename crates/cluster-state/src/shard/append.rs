@@ -196,6 +196,7 @@ impl ShardState {
     ) -> Option<u64> {
         let id = of_session.first()?.session;
         let size = size_of(publication);
+        let dropped_before = counts.dropped;
         if !selection.is_borrowed && !self.make_room(context, id, size, selection, counts, effects) {
             counts.dropped += 1;
             return None;
@@ -223,7 +224,7 @@ impl ShardState {
             });
         }
         if selection.times_waiting && selection.tracking != Tracking::None {
-            self.time_waiting(context, id, sequence);
+            self.time_waiting(context, id, sequence, counts.dropped > dropped_before);
         }
         counts.sessions += 1;
         self.queued(id, publication.expires_at_ms, size);

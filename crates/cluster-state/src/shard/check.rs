@@ -89,9 +89,6 @@ impl ShardState {
             )?;
             let waiting_ms = session.waiting_due_ms();
             expected.extend(waiting_ms.map(|at_ms| (at_ms, Due::Waiting, Arc::clone(client))));
-            require(session.connected || waiting_ms.is_none(), || {
-                format!("{client} is disconnected but has a deadline for acknowledgements")
-            })?;
             require(session.waiting.is_none() || session.queue.has_tracked(), || {
                 format!("{client} has a record for `waiting`, but no tracked delivery")
             })?;

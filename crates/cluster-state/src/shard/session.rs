@@ -153,7 +153,7 @@ impl StoredSession {
         limits
     }
 
-    /// The time by which the connected client should have acknowledged tracked deliveries.
+    /// The time at which unacknowledged tracked deliveries are reported.
     pub(crate) fn waiting_due_ms(&self) -> Option<u64> {
         self.waiting.as_ref()?.due_ms
     }

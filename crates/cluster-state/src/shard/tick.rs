@@ -24,13 +24,8 @@ pub(super) fn sweep_after(session: &StoredSession, expires_at_ms: u64) -> u64 {
 fn work_of(due: Due, session: Option<&StoredSession>) -> usize {
     match (due, session) {
         (Due::Expiry, Some(session)) => 1 + session.subscriptions.len() + session.queue.len() as usize,
-        (Due::Sweep, Some(session)) => 1 + (session.queue.len() / MESSAGES_PER_SESSION) as usize,
-        (Due::Waiting, Some(session)) => {
-            let awaited = session
-                .waiting
-                .as_ref()
-                .map_or(0, |waiting| waiting.before.saturating_sub(waiting.first));
-            1 + (awaited.min(session.queue.len()) / MESSAGES_PER_SESSION) as usize
+        (Due::Sweep | Due::Waiting, Some(session)) => {
+            1 + (session.queue.len() / MESSAGES_PER_SESSION) as usize
         }
         _ => 1,
     }

@@ -3,7 +3,7 @@
 //! Time matters only for a session with a `WaitingRecord`, which entries before protocol 6 never
 //! create. All replicas must use the same times, so they are part of the protocol.
 
-use std::ops::Range;
+use std::cmp::Reverse;
 
 use cluster_proto::{ReceiptKind, Tracking};
 
@@ -14,14 +14,24 @@ use super::{ApplyContext, Effect, ShardState};
 /// Time for a connected client to acknowledge. A session has one deadline at a time, so a delivery
 /// may get up to twice as long.
 const UNACKNOWLEDGED_MS: u64 = 5_000;
-/// Time after a receipt in which further deliveries cause none.
+/// Time after a receipt in which the next one is postponed.
 const QUIET_MS: u64 = 180_000;
 
 impl ShardState {
     /// Makes a session's receipts depend on time, after a tracked delivery was queued.
-    pub(super) fn time_waiting(&mut self, context: &ApplyContext, id: SessionId, sequence: u64) {
+    /// A delivery that has displaced another one takes over its deadline.
+    pub(super) fn time_waiting(
+        &mut self,
+        context: &ApplyContext,
+        id: SessionId,
+        sequence: u64,
+        has_displaced: bool,
+    ) {
         if let Some((_, session)) = self.sessions.get_mut(id) {
-            session.waiting.get_or_insert_default();
+            let waiting = session.waiting.get_or_insert_default();
+            if has_displaced {
+                waiting.before = sequence + 1;
+            }
         }
         self.await_acknowledgements(context, id, sequence);
     }
@@ -51,7 +61,7 @@ impl ShardState {
         }
     }
 
-    /// Reports the deliveries that have missed their deadline, and sets one for those behind them.
+    /// Reports a client that is away or has missed its deadline. Otherwise sets the next deadline.
     pub(super) fn waiting_due(&mut self, context: &ApplyContext, id: SessionId, effects: &mut Vec<Effect>) {
         let Some((_, session)) = self.sessions.get_mut(id) else {
             return;
@@ -60,11 +70,13 @@ impl ShardState {
             return;
         };
         waiting.due_ms = None;
-        let overdue = waiting.first..waiting.before;
-        let next = session.queue.tracked_in(overdue.end..u64::MAX).next();
-        self.report_waiting_in(context, id, overdue, effects);
-        if let Some((sequence, _)) = next {
-            self.await_acknowledgements(context, id, sequence);
+        let oldest = session.queue.tracked_in(waiting.first..u64::MAX).next();
+        if let Some((sequence, _)) = oldest {
+            if sequence < waiting.before || !session.connected {
+                self.report_pending(context, id, sequence, effects);
+            } else {
+                self.await_acknowledgements(context, id, sequence);
+            }
         }
         self.sessions.queue_changed(id);
     }
@@ -78,23 +90,32 @@ impl ShardState {
         effects: &mut Vec<Effect>,
     ) {
         if self.sessions.get(id).is_some_and(|session| !session.connected) {
-            self.report_waiting_in(context, id, from..u64::MAX, effects);
+            self.report_pending(context, id, from, effects);
         }
     }
 
-    /// Reports the tracked deliveries in a range. Also schedules their expiry, so that it is
-    /// reported in time.
-    fn report_waiting_in(
+    /// Reports the tracked deliveries from a sequence number on. Also schedules their expiry, so that
+    /// it is reported in time.
+    fn report_pending(
         &mut self,
         context: &ApplyContext,
         id: SessionId,
-        sequences: Range<u64>,
+        from: u64,
         effects: &mut Vec<Effect>,
     ) {
         let Some(session) = self.sessions.get(id) else {
             return;
         };
-        let tracked: Vec<_> = session.queue.tracked_in(sequences).collect();
+        let mut tracked: Vec<_> = session.queue.tracked_in(from..u64::MAX).collect();
+        if session.waiting.is_some() {
+            // One receipt stands for all of them, so it names the one that expires last.
+            tracked.sort_by_key(|(_, delivery)| {
+                let stored = self.messages.get(delivery.message());
+                let shared = stored.filter(|_| delivery.tracking() == Tracking::Outcome);
+                Reverse(shared.map(|stored| (stored.expires_at_ms == 0, stored.expires_at_ms)))
+            });
+        }
+        let (mut is_reported, mut is_silenced) = (false, false);
         for (sequence, delivery) in tracked {
             let Some(stored) = self.messages.get(delivery.message()).copied() else {
                 continue;
@@ -107,6 +128,7 @@ impl ShardState {
             let is_quiet = session.is_absence_reported
                 && waiting.is_none_or(|waiting| context.now_ms < waiting.quiet_until_ms);
             let is_news = !is_quiet || delivery.tracking() == Tracking::OutcomeAndWaiting;
+            is_silenced |= !is_news;
             if !is_news || stored.is_expired(context.now_ms) {
                 continue;
             }
@@ -118,6 +140,28 @@ impl ShardState {
             session.queue.set_tracking(sequence, Tracking::Outcome);
             self.sessions.session_changed(id);
             self.report(context, id, delivery.message(), ReceiptKind::Waiting, effects);
+            is_reported = true;
+        }
+        if is_reported || is_silenced {
+            self.postpone_unreported(id, is_reported);
+        }
+    }
+
+    /// Moves `first` behind the deliveries that a receipt stands for. If there was no receipt, they are
+    /// due at the end of the quiet period.
+    fn postpone_unreported(&mut self, id: SessionId, is_reported: bool) {
+        if let Some((client, session)) = self.sessions.get_mut(id)
+            && let Some(waiting) = &mut session.waiting
+            && waiting.due_ms.is_none()
+        {
+            waiting.before = session.queue.next_sequence();
+            if is_reported {
+                waiting.first = waiting.before;
+            } else if waiting.first < waiting.before {
+                waiting.due_ms = Some(waiting.quiet_until_ms);
+                self.deadlines.set(waiting.due_ms, Due::Waiting, client);
+            }
+            self.sessions.queue_changed(id);
         }
     }
 }
