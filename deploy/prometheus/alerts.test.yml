@@ -744,6 +744,50 @@ tests:
           - labels: '{alertname="FlotillaLoginsRefused"}'
             value: 1
 
+  - name: a restart locks fleets out, but a scanner beside a sleeping fleet wakes nobody
+    interval: 1m
+    input_series:
+      - series: process_start_time_seconds{job="flotilla",release="steady"}
+        values: 0x50 3030x15
+      - series: flotilla_connections{job="flotilla",release="steady"}
+        values: 30x50 0x15
+      - series: flotilla_logins_total{job="flotilla",release="steady",result="accepted"}
+        values: 30x50 0x15
+      - series: flotilla_logins_total{job="flotilla",release="steady",result="refused"}
+        values: 0x50 0+30x15
+      - series: process_start_time_seconds{job="flotilla",release="brief"}
+        values: 0x50 3030x15
+      - series: flotilla_connections{job="flotilla",release="brief"}
+        values: 0x66
+      - series: flotilla_logins_total{job="flotilla",release="brief",result="accepted"}
+        values: 0+60x50 0x15
+      - series: flotilla_logins_total{job="flotilla",release="brief",result="refused"}
+        values: 0x50 0+60x15
+      - series: process_start_time_seconds{job="flotilla",release="asleep"}
+        values: 0x50 3030x15
+      - series: flotilla_connections{job="flotilla",release="asleep"}
+        values: 0x20 30x3 0x41
+      - series: flotilla_logins_total{job="flotilla",release="asleep",result="accepted"}
+        values: 0x20 30x29 0x15
+      - series: flotilla_logins_total{job="flotilla",release="asleep",result="refused"}
+        values: 0+300x50 0+300x15
+      - series: process_start_time_seconds{job="flotilla",release="back"}
+        values: 0x50 3030x15
+      - series: flotilla_connections{job="flotilla",release="back"}
+        values: 30x50 0 30x14
+      - series: flotilla_logins_total{job="flotilla",release="back",result="accepted"}
+        values: 30x50 0 30x14
+      - series: flotilla_logins_total{job="flotilla",release="back",result="refused"}
+        values: 0x50 0+300x15
+    promql_expr_test:
+      - expr: count by (release) (count_over_time(ALERTS{alertname="FlotillaLoginsRefused",alertstate="firing"}[1h]))
+        eval_time: 62m
+        exp_samples:
+          - labels: '{release="steady"}'
+            value: 1
+          - labels: '{release="brief"}'
+            value: 1
+
   - name: a subscriber hangs
     interval: 1m
     input_series:

@@ -70,7 +70,7 @@ impl Recorder {
 
     async fn take_samples(&self, node: &Node) {
         let mut sampler = Sampler::new(!self.0.borrow().is_empty());
-        let mut fleet = Fleet::default();
+        let mut fleet = Fleet::after_start(&self.connections());
         // The collector's last census may be from before this node's start.
         let mut not_before = Instant::from_std(node.started);
         while let Ok(operator) = node.operator() {

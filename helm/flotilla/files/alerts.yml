@@ -301,12 +301,28 @@ groups:
           description: The load balancer and the listener have different PROXY protocol settings.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaProxyHeadersRejected.md'
       - alert: FlotillaLoginsRefused
-        expr: max by (namespace, release) (flotilla_clients_locked_out{job="flotilla"}) >= 3
+        # A restart forgets clients. The second part covers that: nearly all logins fail, and the usual
+        # connections or a steady flow of logins are gone.
+        expr: |
+          max by (namespace, release) (flotilla_clients_locked_out{job="flotilla"}) >= 3
+          or (
+            sum by (namespace, release) (rate(flotilla_logins_total{job="flotilla",result=~"refused|backed_off|unavailable"}[5m]))
+              > 10 * sum by (namespace, release) (rate(flotilla_logins_total{job="flotilla",result="accepted"}[5m]))
+            and time() - max by (namespace, release) (process_start_time_seconds{job="flotilla"}) < 3 * 3600
+            and (
+              sum by (namespace, release) (flotilla_connections{job="flotilla"})
+                < 0.5 * (quantile_over_time(0.5, sum by (namespace, release) (flotilla_connections{job="flotilla"})[6h:1m]) >= 3)
+              unless sum by (namespace, release) (flotilla_connections{job="flotilla"})
+                >= 0.7 * sum by (namespace, release) (flotilla_connections{job="flotilla"} offset 1d)
+              or sum by (namespace, release) (rate(flotilla_logins_total{job="flotilla",result="accepted"}[5m]))
+                < 0.1 * min_over_time(sum by (namespace, release) (rate(flotilla_logins_total{job="flotilla",result="accepted"}[5m]))[1h:5m] offset 30m)
+            )
+          )
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: 'At least {{ $value | printf "%.0f" }} known clients cannot log in'
+          summary: Known clients cannot log in
           description: Their credentials were changed or have expired, or the login service fails.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaLoginsRefused.md'
       - alert: FlotillaSubscribersStalled

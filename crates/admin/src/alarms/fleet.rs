@@ -20,20 +20,38 @@ pub(crate) struct Fleet {
     totals: BTreeMap<NodeId, u64>,
     /// The connections of each member that answered the previous census.
     connections: BTreeMap<NodeId, u64>,
+    /// The last reported uptime of the same members.
+    uptimes_s: BTreeMap<NodeId, u64>,
     /// The losses since the previous census, oldest first.
     lost: VecDeque<u64>,
 }
 
 impl Fleet {
-    /// Adds a periodic census. A member that falls silent has lost the connections it last reported.
+    /// Begins with the samples from before this node's start, oldest first. The connections of their
+    /// last minute count as lost, since no other node may have seen the stop.
+    pub(crate) fn after_start(connections: &[u64]) -> Self {
+        let last_minute = connections.iter().rev().take(SAMPLES_PER_MINUTE);
+        let lost = last_minute.copied().max().unwrap_or(0);
+        Self {
+            lost: VecDeque::from([lost]),
+            ..Self::default()
+        }
+    }
+
+    /// Adds a periodic census. A member that falls silent or restarts has lost the connections it
+    /// last reported.
     pub(crate) fn add(&mut self, members: &[(NodeId, Option<NodeNumbers>)]) {
         let previous = std::mem::take(&mut self.totals);
         let connected = std::mem::take(&mut self.connections);
+        let uptimes_s = std::mem::take(&mut self.uptimes_s);
         let mut lost = 0;
         for (node, numbers) in members {
             if let Some(numbers) = numbers {
                 self.connections.insert(*node, numbers.connections);
-            } else {
+                self.uptimes_s.insert(*node, numbers.uptime_s);
+            }
+            let uptime_s = uptimes_s.get(node).copied().unwrap_or(0);
+            if numbers.as_ref().is_none_or(|numbers| numbers.uptime_s < uptime_s) {
                 lost += connected.get(node).copied().unwrap_or(0);
             }
             let before = previous.get(node).copied();
@@ -136,7 +154,27 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_loses_no_clients() {
+    fn clients_of_a_restarted_node_are_missing_unless_they_return() {
+        let mut on_peer = Fleet::default();
+        for (uptime_s, connections) in [(600, 30), (2, 0)] {
+            let numbers = NodeNumbers {
+                connections,
+                uptime_s,
+                ..NodeNumbers::default()
+            };
+            on_peer.add(&[(NodeId(1), Some(numbers))]);
+        }
+        for fleet in [on_peer, Fleet::after_start(&[50, 20])] {
+            for (present, expected) in [(20, 30), (50, 0)] {
+                let mut history = vec![50; HISTORY_MIN];
+                history.push(present);
+                assert_eq!(fleet.missing(history), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_counter_that_starts_again_adds_no_losses() {
         let phases = [(10, 100, Some(900)), (1, 0, None), (1, 0, Some(0))];
         assert_eq!(missing(&phases), [0; 3]);
     }

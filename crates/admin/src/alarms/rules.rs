@@ -131,7 +131,7 @@ pub(super) const RULES: &[Rule] = &[
         alert: "FlotillaLoginsRefused",
         metric: "flotilla_clients_locked_out",
         subject: Subject::Cluster,
-        // On one node: a sum would count a broken device once for each node that it tries.
+        // The threshold applies to each node. A sum would count a device once for each node that it tries.
         test: Test::AtLeast(3.0),
         lasts_s: 30,
         title: "At least {value} known clients cannot log in",

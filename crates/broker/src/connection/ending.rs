@@ -108,12 +108,17 @@ impl End {
         }
     }
 
-    /// Whether an established connection has ended against the will of its client. Takeovers,
-    /// drains and shutdowns are intended.
+    /// Whether an established connection has ended against the will of its client. A takeover
+    /// is no loss, because the client is still connected.
     fn is_loss(&self, lived_ms: u64, keep_alive_s: u16) -> bool {
         let silent_ms = match self {
             End::KeepAlive => u64::from(keep_alive_s) * 1500,
-            End::Lost | End::Protocol(_) | End::Revoked | End::LoginRequired | End::Expired => 0,
+            End::Lost
+            | End::Protocol(_)
+            | End::Revoked
+            | End::LoginRequired
+            | End::Expired
+            | End::Closed(Close::ShuttingDown | Close::Moving) => 0,
             _ => return false,
         };
         lived_ms >= ESTABLISHED_MS + silent_ms
@@ -443,13 +448,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_wakes_and_restarts_are_no_losses() {
+    fn short_wakes_and_takeovers_are_no_losses() {
         assert!(End::Lost.is_loss(60_000, 60));
         assert!(End::KeepAlive.is_loss(150_000, 60));
         assert!(!End::Lost.is_loss(5_000, 60));
         assert!(!End::KeepAlive.is_loss(95_000, 60));
-        for close in [Close::ShuttingDown, Close::Moving, Close::TakenOver] {
-            assert!(!End::Closed(close).is_loss(150_000, 60));
+        assert!(!End::Closed(Close::TakenOver).is_loss(150_000, 60));
+        for close in [Close::ShuttingDown, Close::Moving] {
+            assert!(End::Closed(close).is_loss(150_000, 60));
         }
     }
 }

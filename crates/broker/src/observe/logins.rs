@@ -2,6 +2,7 @@
 //! clients instead of attempts, so guessing passwords does not raise the alarm.
 
 use std::hash::BuildHasher;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use foldhash::quality::FixedState;
@@ -12,7 +13,8 @@ const SLOTS: usize = 16_384;
 const SECOND: u64 = 0xFFFF_FFFF;
 const IS_REFUSED: u64 = 1 << 32;
 const IS_USED: u64 = 1 << 33;
-const FINGERPRINT: u64 = !(SECOND | IS_REFUSED);
+const HAS_VARYING_ID: u64 = 1 << 34;
+const FINGERPRINT: u64 = !(SECOND | IS_REFUSED | HAS_VARYING_ID);
 
 /// Seconds for which a client counts as accepted, as refused, and as a part of the fleet.
 const ACCEPTED_S: u64 = 60;
@@ -23,7 +25,10 @@ const LOCKED_OUT_PERCENT_MIN: usize = 2;
 
 /// Times are seconds on the node's steady clock.
 pub(crate) struct Logins {
+    /// Logins by client id and user.
     slots: Box<[AtomicU64]>,
+    /// The same logins by user and address, for clients without a fixed id.
+    origins: Box<[AtomicU64]>,
     /// The time from which no client counts as refused, so that no scan is needed.
     refused_until_s: AtomicU64,
 }
@@ -32,6 +37,7 @@ impl Default for Logins {
     fn default() -> Self {
         Self {
             slots: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
+            origins: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
             refused_until_s: AtomicU64::new(0),
         }
     }
@@ -44,13 +50,28 @@ impl Logins {
         (&self.slots[hash as usize % SLOTS], (hash & FINGERPRINT) | IS_USED)
     }
 
+    /// The slot of a user at an address, and its fingerprint.
+    fn origin(&self, user: &str, address: IpAddr) -> (&AtomicU64, u64) {
+        let hash = FixedState::default().hash_one((user, address));
+        (
+            &self.origins[hash as usize % SLOTS],
+            (hash & FINGERPRINT) | IS_USED,
+        )
+    }
+
     /// Whether this client id has logged in with this user name before.
     pub(crate) fn knows(&self, client: &str, user: &str) -> bool {
         let (slot, fingerprint) = self.slot(client, user);
         !client.is_empty() && slot.load(Relaxed) & FINGERPRINT == fingerprint
     }
 
-    pub(crate) fn accepted(&self, client: &str, user: &str, now_s: u64) {
+    pub(crate) fn accepted(&self, client: &str, user: &str, address: IpAddr, now_s: u64) {
+        let (origin, mut bits) = self.origin(user, address);
+        let has_returned = origin.load(Relaxed) & FINGERPRINT == bits;
+        if client.is_empty() || (has_returned && !self.knows(client, user)) {
+            bits |= HAS_VARYING_ID;
+        }
+        origin.store(bits | now_s, Relaxed);
         let (slot, fingerprint) = self.slot(client, user);
         slot.store(fingerprint | now_s, Relaxed);
     }
@@ -62,33 +83,52 @@ impl Logins {
         self.refused_until_s.store(now_s + REFUSED_S, Relaxed);
     }
 
+    /// Records the refusal of an unknown client id, if its user logs in from there with varying ids.
+    pub(crate) fn refused_at(&self, user: &str, address: IpAddr, now_s: u64) {
+        let (origin, fingerprint) = self.origin(user, address);
+        let known = fingerprint | HAS_VARYING_ID;
+        if !user.is_empty() && origin.load(Relaxed) & (FINGERPRINT | HAS_VARYING_ID) == known {
+            origin.store(known | IS_REFUSED | now_s, Relaxed);
+            self.refused_until_s.store(now_s + REFUSED_S, Relaxed);
+        }
+    }
+
     /// The number of refused clients, while most logins of known clients fail. Otherwise 0.
     pub(crate) fn locked_out(&self, connections: usize, now_s: u64) -> usize {
         if now_s >= self.refused_until_s.load(Relaxed) {
             return 0;
         }
-        let mut accepted = 0;
-        let mut refused = 0;
-        let mut seen = 0;
-        let slots = self.slots.iter().map(|slot| slot.load(Relaxed));
-        for slot in slots.filter(|slot| *slot != 0) {
-            let age_s = now_s.saturating_sub(slot & SECOND);
-            seen += usize::from(age_s < FLEET_S);
-            if slot & IS_REFUSED == 0 {
-                accepted += usize::from(age_s < ACCEPTED_S);
-            } else {
-                refused += usize::from(age_s < REFUSED_S);
-            }
-        }
-        let fleet = connections.min(SLOTS).max(seen);
-        let is_lock_out = refused > 2 * accepted && refused * 100 >= fleet * LOCKED_OUT_PERCENT_MIN;
-        if is_lock_out { refused } else { 0 }
+        let by_id = count_locked_out(&self.slots, connections, now_s);
+        by_id.max(count_locked_out(&self.origins, connections, now_s))
     }
+}
+
+fn count_locked_out(slots: &[AtomicU64], connections: usize, now_s: u64) -> usize {
+    let mut accepted = 0;
+    let mut refused = 0;
+    let mut seen = 0;
+    let slots = slots.iter().map(|slot| slot.load(Relaxed));
+    for slot in slots.filter(|slot| *slot != 0) {
+        let age_s = now_s.saturating_sub(slot & SECOND);
+        seen += usize::from(age_s < FLEET_S);
+        if slot & IS_REFUSED == 0 {
+            accepted += usize::from(age_s < ACCEPTED_S);
+        } else {
+            refused += usize::from(age_s < REFUSED_S);
+        }
+    }
+    let fleet = connections.min(SLOTS).max(seen);
+    let is_lock_out = refused > 2 * accepted && refused * 100 >= fleet * LOCKED_OUT_PERCENT_MIN;
+    if is_lock_out { refused } else { 0 }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
+
+    const HOME: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     fn meters(count: u32) -> impl Iterator<Item = String> {
         (0..count).map(|number| format!("meter-{number}"))
@@ -96,7 +136,7 @@ mod tests {
 
     fn fleet(count: u32) -> Logins {
         let logins = Logins::default();
-        meters(count).for_each(|id| logins.accepted(&id, "user", 0));
+        meters(count).for_each(|id| logins.accepted(&id, "user", HOME, 0));
         logins
     }
 
@@ -108,7 +148,7 @@ mod tests {
         }
         assert!((55..=60).contains(&logins.locked_out(0, 10)));
         assert_eq!(logins.locked_out(0, 10 + REFUSED_S), 0);
-        meters(30).for_each(|id| logins.accepted(&id, "user", 20));
+        meters(30).for_each(|id| logins.accepted(&id, "user", HOME, 20));
         assert_eq!(logins.locked_out(30, 20), 0);
     }
 
@@ -118,8 +158,23 @@ mod tests {
         assert!(logins.knows("meter-999", "user"));
         assert!(!meters(1000).any(|id| logins.knows(&format!("scan-{id}"), "user")));
         assert!(!meters(1000).any(|id| logins.knows(&id, "admin")));
-        logins.accepted("", "user", 0);
+        logins.accepted("", "user", HOME, 0);
         assert!(!logins.knows("", "user"));
+    }
+
+    #[test]
+    fn only_a_client_with_varying_ids_is_known_by_user_and_address() {
+        for (ids, expected) in [(["", ""], 1), (["a", "b"], 1), (["a", "a"], 0)] {
+            let logins = Logins::default();
+            for id in ids {
+                logins.accepted(id, "user", HOME, 0);
+            }
+            logins.refused_at("user", IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 100);
+            logins.refused_at("admin", HOME, 100);
+            assert_eq!(logins.locked_out(0, 100), 0);
+            logins.refused_at("user", HOME, 100);
+            assert_eq!(logins.locked_out(0, 100), expected, "{ids:?}");
+        }
     }
 
     #[test]

@@ -159,7 +159,10 @@ pub(crate) async fn gauges(node: Arc<Node>) {
         let near = node.cluster.shards().queues_near_limit();
         metrics.queues_near_limit.set(near as f64);
         let now_s = node.steady_ms() / 1000;
-        let deliveries = node.registry.check_deliveries(now_s as u32);
+        let deliveries = node.registry.check_deliveries(now_s as u32, |client| {
+            let session = node.cluster.sessions().session_info(client);
+            session.map_or(0, |session| session.queued_bytes)
+        });
         metrics.inflight_messages.set(deliveries.in_flight as f64);
         metrics.subscribers_stalled.set(deliveries.stalled as f64);
         *node.stalled_clients.lock() = deliveries.first_stalled.iter().map(ToString::to_string).collect();

@@ -39,18 +39,15 @@ pub(crate) struct Connected {
 }
 
 impl Connected {
-    /// Whether the client has stopped acknowledging. A silent one with few messages may be a
-    /// suspended app, and is left to its keep alive.
-    fn check_stall(&self, in_flight: u32, now_s: u32) -> bool {
-        let progress_s = self.facts.activity.check_progress(in_flight, now_s);
-        if now_s < progress_s + STALLED_S {
-            return false;
-        }
+    /// Whether a client that has acknowledged nothing since `progress_s` hangs. A silent one with few
+    /// messages may be a suspended app, and is left to its keep alive.
+    fn is_stalled(&self, progress_s: u32, stored_bytes: impl Fn(&str) -> u64) -> bool {
         let is_awake = self.facts.activity.last_packet_s() > progress_s + STALLED_S / 2;
         is_awake
             || self.facts.keep_alive == 0
-            || in_flight >= STALLED_IN_FLIGHT
+            || self.facts.in_flight.load(Relaxed) >= STALLED_IN_FLIGHT
             || self.mailbox.waiting().0.iter().sum::<u64>() >= STALLED_WAITING_BYTES
+            || stored_bytes(&self.mailbox.client) >= STALLED_WAITING_BYTES
     }
 }
 
@@ -254,19 +251,28 @@ impl Registry {
     }
 
     /// Counts unacknowledged deliveries and stalled subscribers. One task calls it periodically.
-    pub(crate) fn check_deliveries(&self, now_s: u32) -> DeliveryTotals {
+    /// `stored_bytes` returns the size of a client's stored queue.
+    pub(crate) fn check_deliveries(&self, now_s: u32, stored_bytes: impl Fn(&str) -> u64) -> DeliveryTotals {
+        let mut overdue = Vec::new();
         let mut totals = DeliveryTotals::default();
         self.for_each(|connected| {
             let in_flight = connected.facts.in_flight.load(Relaxed);
             totals.in_flight += u64::from(in_flight);
-            if connected.check_stall(in_flight, now_s) {
+            let progress_s = connected.facts.activity.check_progress(in_flight, now_s);
+            if now_s >= progress_s + STALLED_S {
+                overdue.push((connected.clone(), progress_s));
+            }
+        });
+        // Reading a stored queue locks its shard, so the registry must be unlocked by now.
+        for (connected, progress_s) in overdue {
+            if connected.is_stalled(progress_s, &stored_bytes) {
                 totals.stalled += 1;
                 totals.first_stalled.insert(connected.mailbox.client.clone());
                 if totals.first_stalled.len() > STALLED_NAMES_MAX {
                     totals.first_stalled.pop_last();
                 }
             }
-        });
+        }
         totals
     }
 
@@ -367,7 +373,7 @@ mod tests {
                 .facts
                 .activity
                 .add(&received, &sent, u64::from(now_s) * 1000);
-            registry.check_deliveries(now_s).stalled == 1
+            registry.check_deliveries(now_s, |_| 0).stalled == 1
         })
     }
 
@@ -378,6 +384,17 @@ mod tests {
         assert_eq!(stalls_after(20, 4, 1), None, "a slow worker");
         assert_eq!(stalls_after(3, 0, 0), None, "a suspended app");
         assert_eq!(stalls_after(0, 2, 0), None, "an idle device");
+    }
+
+    #[test]
+    fn a_silent_subscriber_with_a_large_stored_queue_is_stalled() {
+        let registry = Registry::default();
+        let client = connected(Epoch(1));
+        client.facts.in_flight.store(5, Relaxed);
+        assert!(registry.enter(registry.claim("c".into()), client));
+        assert_eq!(registry.check_deliveries(1000, |_| 1_000_000).stalled, 0);
+        assert_eq!(registry.check_deliveries(2000, |_| 500).stalled, 0);
+        assert_eq!(registry.check_deliveries(2000, |_| 1_000_000).stalled, 1);
     }
 
     #[test]

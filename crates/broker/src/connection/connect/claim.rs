@@ -258,7 +258,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         let origin = &self.origin;
         node.metrics.opened(origin.transport);
         let (sent_id, sent_user) = &self.unverified;
-        node.logins.accepted(sent_id, sent_user, node.steady_ms() / 1000);
+        node.logins
+            .accepted(sent_id, sent_user, origin.peer.ip(), node.steady_ms() / 1000);
         if let Some(user) = access.user() {
             info!(target: "audit", event = "login", by = access.admission.by, client_id = ?&**client, ?user,
                 address = %origin.peer, listener = %origin.listener);

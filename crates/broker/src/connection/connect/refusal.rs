@@ -125,13 +125,13 @@ impl<S: Stream> PendingConnection<'_, S> {
                 listener = %self.origin.listener, left_out);
         }
         // A storm of logins passes by itself.
-        if why == Rejected::Credentials
-            && error.reason_code != ReasonCode::ServerBusy
-            && self.is_known_and_offline()
-        {
-            self.node
-                .logins
-                .refused(client_id, user, self.node.steady_ms() / 1000);
+        if why == Rejected::Credentials && error.reason_code != ReasonCode::ServerBusy {
+            let now_s = self.node.steady_ms() / 1000;
+            if self.is_known_and_offline() {
+                self.node.logins.refused(client_id, user, now_s);
+            } else {
+                self.node.logins.refused_at(user, self.origin.peer.ip(), now_s);
+            }
         }
         let cause = self.private_cause.clone();
         self.record(cause.unwrap_or_else(|| Cause::connack(why, error)), sent);
