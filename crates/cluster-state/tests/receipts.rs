@@ -307,6 +307,26 @@ fn a_full_queue_keeps_the_window_in_addition_to_its_limit() {
 }
 
 #[test]
+fn unacknowledged_commands_of_an_absent_client_leave_room_for_new_ones() {
+    for (drop_oldest, kept) in [(true, ["0", "2"]), (false, ["0", "1"])] {
+        let (mut shard, epoch) = subscribed(Connect {
+            queue_messages_max: 1,
+            window: 50,
+            drop_oldest,
+            ..persistent("c")
+        });
+        shard.append_with(command("0"));
+        shard.apply(Command::Disconnect(Disconnect {
+            sent_before: Some(1),
+            ..disconnect("c", epoch)
+        }));
+        let dropped = ["1", "2"].map(|payload| shard.append_with(command(payload)).1);
+        assert_eq!(dropped, [0, 1]);
+        assert_eq!(shard.payloads("c"), kept);
+    }
+}
+
+#[test]
 fn the_window_does_not_extend_the_limit_of_bytes() {
     for (drop_oldest, kept) in [(true, ["1", "2"]), (false, ["0", "1"])] {
         let (mut shard, _) = subscribed(Connect {

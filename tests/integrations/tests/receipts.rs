@@ -201,7 +201,7 @@ async fn drops_at_delivery_name_their_reason() -> Result<()> {
     receipt(&mut app, "waiting", "door").await?;
     std::fs::write(&rules, format!("deny all commands/#\n{RULES}"))?;
     node.reload()?;
-    // With RETAIN, it causes no receipt while it is still allowed.
+    // A retained command causes no receipt while it is still allowed.
     let probe = command("nobody", "").retain();
     let is_denied = async || app.publish(probe.clone()).await.ok() == Some(ReasonCode::NotAuthorized);
     wait_for(is_denied, LIMIT).await?;

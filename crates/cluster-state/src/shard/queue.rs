@@ -78,6 +78,14 @@ impl Queue {
         self.deliveries.first().unwrap_or(self.next_sequence)
     }
 
+    /// The number of deliveries that may have been sent, up to `max`.
+    pub(crate) fn count_sent(&self, max: u32) -> u64 {
+        let sent = self
+            .sequences()
+            .take_while(|sequence| *sequence < self.sent_before);
+        sent.take(max as usize).count() as u64
+    }
+
     /// Updates `sent_before` when the connection closes. Without an argument, any delivery may have
     /// been sent.
     pub(crate) fn connection_lost(&mut self, sent_before: Option<u64>) {

@@ -138,16 +138,18 @@ impl StoredSession {
         self.limits.has_room(&self.queue, messages, bytes)
     }
 
-    /// The limits with room for `window` deliveries in flight. After a disconnect, the queue keeps
-    /// the part of that room which it uses.
+    /// The limits for one more delivery, with room for `window` in flight. After a disconnect, the queue
+    /// keeps the part of that room which it uses. Sent deliveries cannot be dropped, so they must
+    /// not take the room of new ones.
     pub(crate) fn limits_with_window(&self, window: u32) -> QueueLimits {
         let mut limits = self.limits;
-        if limits.messages_max != 0 {
+        if limits.messages_max != 0 && self.queue.len() >= limits.messages_max {
             let extended = limits.messages_max.saturating_add(window.into());
             limits.messages_max = if self.connected {
                 extended
             } else {
-                self.queue.len().clamp(limits.messages_max, extended)
+                let with_sent = limits.messages_max.saturating_add(self.queue.count_sent(window));
+                self.queue.len().clamp(with_sent, extended)
             };
         }
         limits
