@@ -14,7 +14,7 @@ pub(crate) enum Due {
     Sweep,
     /// A retained message expires. The deadline's name is its topic.
     Retained,
-    /// A connected client may have left tracked deliveries unacknowledged.
+    /// A `waiting` receipt may be due: acknowledgements are late, or the quiet period ends.
     Waiting,
 }
 

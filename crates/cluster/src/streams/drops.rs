@@ -84,7 +84,9 @@ impl Drops {
             counter_of(reason).increment(count);
             let known = self.streams.get(&stream);
             let name = known.map_or_else(|| stream.to_string(), |(known, _)| known.name.clone());
-            names.note(stream, &name);
+            if known.is_some() {
+                names.note(stream, &name);
+            }
             if self.unlogged.len() < UNLOGGED_MAX {
                 *self.unlogged.entry((name, reason)).or_default() += count;
             }
