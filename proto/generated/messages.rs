@@ -1496,7 +1496,7 @@ pub struct Append {
     /// The `waiting` receipts of the receivers also depend on time. Since protocol 6.
     #[prost(bool, tag = "11")]
     pub times_waiting: bool,
-    /// Without a receiver here, a tracked message is reported as dropped. Since protocol 6.
+    /// A tracked message without a receiver here is reported as dropped. Since protocol 6.
     #[prost(bool, tag = "12")]
     pub is_only_destination: bool,
 }
@@ -2390,7 +2390,7 @@ pub struct Inspected {
     pub reason_code: ::core::option::Option<u32>,
     #[prost(message, optional, boxed, tag = "18")]
     pub timers: ::core::option::Option<::prost::alloc::boxed::Box<TimerPage>>,
-    /// For a query of one session. Version 0.3.0 leaves it out.
+    /// Set for a query of one session. Version 0.3.0 leaves it out.
     #[prost(message, optional, tag = "19")]
     pub will: ::core::option::Option<WillFacts>,
 }
@@ -4660,7 +4660,7 @@ pub struct WaitingRecord {
     /// The end of the quiet period after the last receipt.
     #[prost(uint64, tag = "1")]
     pub quiet_until_ms: u64,
-    /// The time by which a connected client should have acknowledged the deliveries `first..before`.
+    /// The time at which the deliveries `first..before` are reported, if they are still unacknowledged.
     #[prost(uint64, optional, tag = "2")]
     pub due_ms: ::core::option::Option<u64>,
     #[prost(uint64, tag = "3")]

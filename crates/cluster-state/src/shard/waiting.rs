@@ -115,7 +115,8 @@ impl ShardState {
                 Reverse(shared.map(|stored| (stored.expires_at_ms == 0, stored.expires_at_ms)))
             });
         }
-        let (mut is_reported, mut is_silenced) = (false, false);
+        let mut is_reported = false;
+        let mut is_silenced = false;
         for (sequence, delivery) in tracked {
             let Some(stored) = self.messages.get(delivery.message()).copied() else {
                 continue;
