@@ -56,7 +56,7 @@ async fn groups_keep_qos_0_unless_switched_when_nodes_are_upgraded_one_by_one() 
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
-async fn machines_count_once_the_last_node_is_upgraded() -> Result<()> {
+async fn machines_count_after_nodes_are_upgraded_one_by_one() -> Result<()> {
     let old = old_program()?;
     let mut cluster = Cluster::prepare(ClusterOptions {
         env: vec![("FLOTILLA_MACHINE".to_owned(), "host-x".to_owned())],
