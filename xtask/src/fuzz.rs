@@ -15,7 +15,7 @@ use crate::flags;
 use crate::step::{self, cargo};
 
 /// Fuzz targets. Each is a file in `fuzz/targets` with seeds in `fuzz/seeds`.
-const TARGETS: [&str; 9] = [
+const TARGETS: [&str; 10] = [
     "codec",
     "split",
     "filters",
@@ -25,6 +25,7 @@ const TARGETS: [&str; 9] = [
     "websocket",
     "peers",
     "access",
+    "mosquitto_db",
 ];
 
 /// The flags of cargo-fuzz without the address sanitizer, which would find nothing: the workspace
@@ -39,7 +40,7 @@ const INSTRUMENTATION: [&str; 6] = [
 ];
 
 /// Instrumented crates besides the targets: those that decode data or process decoded data.
-const INSTRUMENTED: [&str; 8] = [
+const INSTRUMENTED: [&str; 9] = [
     "mqtt_topic",
     "mqtt_codec",
     "mqtt_session",
@@ -47,6 +48,7 @@ const INSTRUMENTED: [&str; 8] = [
     "cluster_proto",
     "cluster_state",
     "broker",
+    "import",
     "flotilla_server",
 ];
 

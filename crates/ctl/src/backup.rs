@@ -3,6 +3,7 @@
 mod access;
 mod archive;
 mod directory;
+pub(super) mod imported;
 mod once;
 pub(super) mod retained;
 mod timers;

@@ -58,6 +58,7 @@ use terminal::{EXIT_NOT_FOUND, EXIT_NOT_PERMITTED, Output, exit_code};
 
 pub use arguments::CtlArguments;
 use arguments::{ClusterCommand, ConfigCommand, CtlAbout};
+pub use backup::imported::write_backup;
 pub use endpoint::{Endpoint, TlsFlags};
 use http::Request;
 pub use migration::store_access;

@@ -125,9 +125,32 @@ pub(super) fn write(
     Ok(parts)
 }
 
+/// Writes a backup of the sessions of another broker.
+pub(super) fn write_imported(
+    source: &Value,
+    sessions: impl Iterator<Item = SessionLine>,
+    lines: &mut BackupOutput<'_>,
+) -> anyhow::Result<()> {
+    lines.write_line(&json!({ "flotilla_sessions": head_for(source, VERSION_WITHOUT_STREAMS)? }))?;
+    let mut count = Count::default();
+    let mut written = Written::default();
+    for line in sessions {
+        let mut line = json!(line);
+        written.shorten(&mut line);
+        lines.write_line(&line)?;
+        count.add(line["session"].is_object());
+    }
+    lines.write_line(&json!({ "end": count.to_json() }))
+}
+
 /// The content of the first line.
 pub(super) fn head(ctl: &Ctl<'_>, version: u64) -> anyhow::Result<Value> {
     let status: Value = ctl.get("/api/v1/cluster")?;
+    head_for(&status["cluster_id"], version)
+}
+
+/// Like `head`, without a request to a node.
+pub(super) fn head_for(cluster_id: &Value, version: u64) -> anyhow::Result<Value> {
     #[allow(clippy::disallowed_methods, reason = "the time only labels the backup")]
     let taken_ms = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)?
@@ -137,7 +160,7 @@ pub(super) fn head(ctl: &Ctl<'_>, version: u64) -> anyhow::Result<Value> {
     Ok(json!({
         "version": version,
         "backup": format!("{backup:016x}"),
-        "cluster_id": status["cluster_id"],
+        "cluster_id": cluster_id,
         "taken_at_s": taken_ms / 1000,
     }))
 }

@@ -18,14 +18,14 @@ use crate::progress::Progress;
 const BATCH: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 
-#[derive(Serialize, Deserialize)]
-struct SavedRules {
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct SavedRules {
     /// `None`: the cluster has no rules. An empty list allows nothing.
     rules: Option<Vec<String>>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct SavedLogin {
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct SavedLogin {
     /// Whether a user has ever had a password.
     login_required: bool,
 }
