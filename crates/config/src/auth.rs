@@ -8,7 +8,8 @@ use access::{Certificate, ClientIdRule, NameSource};
 use super::auth_http::check_url;
 use super::section::{Problem, Section};
 use super::{
-    AuthHttp, AuthMethod, CertificateName, ClientIds, JwtAlgorithm, Listener, TimeSpan, WideSubscriptions,
+    AuthHttp, AuthMethod, CertificateName, ClientIds, DeniedWill, DenyAction, JwtAlgorithm, Listener,
+    TimeSpan, WideSubscriptions,
 };
 
 section! {
@@ -79,6 +80,12 @@ section! {
         /// client that may read some topics. `deny` refuses it. `filter` accepts it if the rules
         /// allow a part of it, and delivers only the allowed messages, as Mosquitto does.
         wide_subscriptions: WideSubscriptions = WideSubscriptions::Deny;
+        /// Handling of a client whose PUBLISH or SUBSCRIBE is denied. `ignore` keeps it connected.
+        /// `disconnect` closes its connection with 0x87 (not authorized).
+        deny_action: DenyAction = DenyAction::Ignore;
+        /// Handling of a client whose will is denied. `refuse` refuses the client. `drop` accepts it
+        /// without the will, as Mosquitto and EMQX do.
+        denied_will: DeniedWill = DeniedWill::Refuse;
         /// Threads that verify passwords. Further logins wait. 0: one for each core, up to one for
         /// each 256 MiB of the memory budget, and at least two.
         hashing_threads: u16 = 0, 0 => 256;

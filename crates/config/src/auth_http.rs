@@ -41,7 +41,8 @@ section! {
         topic_body: Option<String> = None;
         /// Whether a topic is allowed if the service answers `ignore`.
         allow_ignored_topics: bool = false;
-        /// For `emqx4`: URL that is asked after a login whether the client is a superuser.
+        /// For `emqx4` and the `go-auth` presets: URL that is asked after a login whether the client
+        /// is a superuser.
         superuser_url: Option<String> = None;
         /// Fields of that request, like `body`.
         superuser_body: Option<String> = None;
@@ -117,7 +118,7 @@ impl AuthHttp {
                 problems,
             );
         }
-        let is_emqx_4 = self.preset == ServicePreset::Emqx4 && self.url.is_some();
+        let has_superusers = self.preset == ServicePreset::Emqx4 || self.preset.is_go_auth();
         for (key, is_useless, needs) in [
             ("body", self.body.is_some() && self.url.is_none(), "`url`"),
             (
@@ -132,8 +133,8 @@ impl AuthHttp {
             ),
             (
                 "superuser_url",
-                self.superuser_url.is_some() && !is_emqx_4,
-                "`url` and the preset `emqx4`",
+                self.superuser_url.is_some() && !(has_superusers && self.url.is_some()),
+                "`url` and the preset `emqx4`, or one of the `go-auth` presets",
             ),
         ] {
             if is_useless {

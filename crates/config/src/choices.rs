@@ -206,6 +206,26 @@ choice! {
 }
 
 choice! {
+    /// Handling of a client whose PUBLISH or SUBSCRIBE is denied.
+    pub enum DenyAction {
+        /// The client stays connected.
+        Ignore = "ignore",
+        /// The connection is closed.
+        Disconnect = "disconnect",
+    }
+}
+
+choice! {
+    /// Handling of a client whose will is denied.
+    pub enum DeniedWill {
+        /// The client is refused.
+        Refuse = "refuse",
+        /// The client is accepted without its will.
+        Drop = "drop",
+    }
+}
+
+choice! {
     /// Signature algorithm of a JSON Web Token.
     pub enum JwtAlgorithm {
         /// HMAC with SHA-256.
@@ -297,6 +317,19 @@ choice! {
         Emqx5 = "emqx5",
         /// The webhooks of VerneMQ.
         Vernemq = "vernemq",
+        /// The HTTP back end of mosquitto-go-auth, with the response mode `status`.
+        GoAuth = "go-auth",
+        /// The same with the response mode `json`.
+        GoAuthJson = "go-auth-json",
+        /// The same with the response mode `text`.
+        GoAuthText = "go-auth-text",
+    }
+}
+
+impl ServicePreset {
+    /// Whether the service was written for mosquitto-go-auth, in any response mode.
+    pub const fn is_go_auth(self) -> bool {
+        matches!(self, Self::GoAuth | Self::GoAuthJson | Self::GoAuthText)
     }
 }
 
@@ -381,6 +414,9 @@ impl From<ServicePreset> for access::http_auth::Dialect {
             ServicePreset::Emqx4 => Self::Emqx4,
             ServicePreset::Emqx5 => Self::Emqx5,
             ServicePreset::Vernemq => Self::Vernemq,
+            ServicePreset::GoAuth => Self::GoAuth,
+            ServicePreset::GoAuthJson => Self::GoAuthJson,
+            ServicePreset::GoAuthText => Self::GoAuthText,
         }
     }
 }

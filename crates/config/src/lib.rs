@@ -32,9 +32,9 @@ pub use auth::{Access, Auth};
 pub use auth_http::AuthHttp;
 pub use choices::{
     AckLevel, AuthMethod, BodyFormat, BridgeVersion, CertificateName, ClientCertificate, ClientIds,
-    Compression, IntegrationKind, JwtAlgorithm, LogFormat, OnConflict, OrderBy, Protocol, ProxyProtocol,
-    SaslMechanism, ServiceMethod, ServicePreset, SharedStrategy, StreamKey, TenantSource, WhenFull,
-    WideSubscriptions, WithoutTenant,
+    Compression, DeniedWill, DenyAction, IntegrationKind, JwtAlgorithm, LogFormat, OnConflict, OrderBy,
+    Protocol, ProxyProtocol, SaslMechanism, ServiceMethod, ServicePreset, SharedStrategy, StreamKey,
+    TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
 };
 pub use cluster::{Cluster, ClusterTls, DOWN_MARGIN, PEER_PORT};
 pub use integrations::Integration;
