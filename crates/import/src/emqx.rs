@@ -5,6 +5,7 @@ mod acl;
 mod authentication;
 mod authorization;
 mod auto_subscribe;
+mod denials;
 mod erlang;
 mod hashes;
 mod headers;
@@ -23,6 +24,7 @@ mod service;
 mod settings;
 mod topic_service;
 mod users;
+mod variables;
 mod version_4;
 
 use std::path::Path;
@@ -35,7 +37,9 @@ use authorization::Authorization;
 use hashes::Algorithm;
 use installation::Installation;
 use listeners::Listener;
+pub(crate) use object::SYSTEM_CAS;
 use users::Users;
+use variables::Variables;
 
 /// The files to import. Each one is optional.
 #[derive(Debug, Default)]
@@ -43,6 +47,9 @@ pub(super) struct Files<'a> {
     pub(super) conf: Option<&'a Path>,
     pub(super) users: Option<&'a Path>,
     pub(super) acl: Option<&'a Path>,
+    /// A file of `EMQX_…` variables, which override those of `environment`.
+    pub(super) env_file: Option<&'a Path>,
+    pub(super) environment: &'a [(String, String)],
 }
 
 /// Converts the files.
@@ -55,12 +62,16 @@ pub(super) fn import(
     check: Check,
 ) -> anyhow::Result<(Output, Findings)> {
     let (mut output, mut findings) = (Output::new("files of EMQX"), Findings::default());
+    let variables = Variables::read(files.environment, files.env_file, &mut findings)?;
     let users = match files.conf {
         Some(conf) => {
-            let node = Installation::read(conf, check, &mut findings)?;
+            let node = Installation::read(conf, &variables, check, &mut findings)?;
             with_configuration(&node, files, destination, &mut output, &mut findings)?
         }
-        None => without_configuration(files, &mut output, &mut findings)?,
+        None => {
+            variables.report_without_configuration(&mut findings);
+            without_configuration(files, &mut output, &mut findings)?
+        }
     };
     if files.users.is_some() || !users.list.is_empty() {
         output.users = Some(users.list);
@@ -83,6 +94,7 @@ fn with_configuration(
     auto_subscribe::convert(node, output, findings);
     integrations::convert(node, output, findings);
     let (checked, unchecked) = split_by_rules(node, listeners, output, findings);
+    denials::convert(node, &checked, output, findings);
     let mut authorization = Authorization::read(Some(node), &checked, files.acl, findings)?;
     topic_service::convert(
         node,
@@ -151,6 +163,7 @@ fn split_by_rules<'a>(
     let (checked, mut unchecked): (Vec<_>, Vec<_>) = listeners.into_iter().partition(has_rules);
     for listener in &mut unchecked {
         listener.mqtt("acl_nomatch");
+        listener.mqtt("acl_deny_action");
         let file = output.add_file(
             "rules-unchecked",
             "allow all #\nallow subscribe $SYS/#\n".to_owned(),

@@ -89,7 +89,10 @@ impl Authentication {
             users.read(export, &Algorithm::Unknown, findings)?;
             methods.add("password", findings);
         }
-        let is_stated = node.is_complete || settings.first("authentication").is_some();
+        // A change to one authenticator does not show which others the dashboard has added.
+        let is_stated = node.is_complete
+            || settings.is_list("authentication")
+            || settings.first("authentication.mechanism").is_some();
         let is_absent = is_stated && chain.is_empty() && export.is_none();
         Ok(Self {
             users,

@@ -8,6 +8,7 @@ use super::super::Check;
 use super::super::findings::{Findings, SourceLine};
 use super::hocon::{self, Statement};
 use super::settings::{LIST, Setting, Settings};
+use super::variables::{Overrides, Variables};
 use super::{keys, version_4};
 
 /// Maximum depth of includes. Ends a cycle.
@@ -35,8 +36,13 @@ pub(super) struct Folders {
 }
 
 impl Installation {
-    /// Reads `emqx.conf` or `cluster.hocon`, and the files that belong to it.
-    pub(super) fn read(conf: &Path, check: Check, findings: &mut Findings) -> anyhow::Result<Self> {
+    /// Reads `emqx.conf` or `cluster.hocon`, and the files that belong to it. Variables override them.
+    pub(super) fn read(
+        conf: &Path,
+        variables: &Variables,
+        check: Check,
+        findings: &mut Findings,
+    ) -> anyhow::Result<Self> {
         let text = text_file::read(conf)?;
         let absolute = std::path::absolute(conf)?;
         let folder = absolute.parent().unwrap_or(Path::new("/"));
@@ -53,18 +59,24 @@ impl Installation {
             missing_includes: Vec::new(),
             check,
         };
+        let overrides = variables.overrides(node.is_version_4, findings);
         if node.is_version_4 {
-            version_4::read(&mut node, conf, findings)?;
+            version_4::read(&mut node, conf, &overrides, findings)?;
         } else {
-            node.read_layers(conf, findings)?;
+            node.read_layers(conf, &overrides, findings)?;
         }
-        let text = "`EMQX_…` environment variables override these files, and bans are in the database \
-                    of EMQX: neither is imported";
+        findings.note(&node.main, "", variables.summary());
+        let text = "bans are in the database of EMQX, and are not imported";
         findings.note(&node.main, "", text);
         Ok(node)
     }
 
-    fn read_layers(&mut self, conf: &Path, findings: &mut Findings) -> anyhow::Result<()> {
+    fn read_layers(
+        &mut self,
+        conf: &Path,
+        overrides: &Overrides,
+        findings: &mut Findings,
+    ) -> anyhow::Result<()> {
         let in_etc = |name: &str| Some(self.folders.etc.join(name)).filter(|path| path.exists());
         let base = in_etc("base.hocon");
         let named = Some(conf.to_owned());
@@ -78,9 +90,10 @@ impl Installation {
             self.read_hocon(main, "", 0)?;
             self.missing_includes.clear();
         }
+        overrides.apply(&mut self.settings);
         let layers = match self.data_file("configs/cluster-override.conf") {
             // Nodes that began with EMQX 5.0 keep this file, and read neither of the other two.
-            Some(overrides) => vec![main, Some(overrides)],
+            Some(changes) => vec![main, Some(changes)],
             None => vec![
                 base,
                 dashboard.or_else(|| self.data_file("configs/cluster.hocon")),
@@ -94,6 +107,7 @@ impl Installation {
                 findings.note(&SourceLine::new(path, 0), "", "read as well");
             }
         }
+        overrides.apply(&mut self.settings);
         if !self.is_complete {
             let text = "`data/configs/cluster.hocon` was not found, so changes made in the dashboard \
                         are not imported: if there is one, put it next to this file";

@@ -79,12 +79,7 @@ const GROUPS: &[UnsupportedKeys] = &[
                loaded.emqx_mod_presence flapping_detect_policy flapping_detect.window_time \
                flapping_detect.max_count flapping_detect.ban_time delayed.max_delayed_messages \
                psk_authentication.init_file psk_authentication.separator psk_authentication.chunk_size",
-        text: "not converted: see the table in `docs/first-steps/migrating.md` for the differences",
-    },
-    UnsupportedKeys {
-        severity: Note,
-        keys: "authorization.deny_action mqtt.acl_deny_action",
-        text: "a denied operation is refused, and its client stays connected",
+        text: "not converted: see the table in `docs/reference/import.md` for the differences",
     },
     UnsupportedKeys {
         severity: Note,

@@ -11,7 +11,7 @@ use crate::findings::{Findings, SourceLine};
 const TUNING: &str = "connect_timeout request_timeout pool pool_size pool_type enable_pipelining \
     max_inactive max_retries retry_interval resource_opts ssl description tags created_at last_modified_at";
 /// The CA certificates of Debian and Flotilla's image, of Red Hat, and of macOS.
-const SYSTEM_CAS: [&str; 3] = [
+pub(crate) const SYSTEM_CAS: [&str; 3] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/cert.pem",

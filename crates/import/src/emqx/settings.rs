@@ -11,9 +11,9 @@ use super::super::findings::{Findings, SourceLine};
 /// The value of a list's own path. Its items are numbered from 1, as in EMQX.
 pub(super) const LIST: &str = "[]";
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Setting {
-    /// The key as the file has it. It differs from the path in EMQX 4.
+    /// The key as it was written. It differs from the path for variables, and in EMQX 4.
     pub(super) key: String,
     pub(super) value: String,
     pub(super) place: SourceLine,
@@ -96,6 +96,11 @@ impl Settings {
         names.sort_by_key(|name| (name.parse::<u64>().ok(), *name));
         names.dedup();
         names.iter().map(|name| format!("{path}.{name}")).collect()
+    }
+
+    /// Whether a whole list was set at a path, and not only single items.
+    pub(super) fn is_list(&self, path: &str) -> bool {
+        self.0.get(path).is_some_and(|list| list.value == LIST)
     }
 
     /// Whether any object has a list of this name with objects in it.

@@ -5,6 +5,7 @@ mod integrations;
 mod logins;
 mod passwords;
 mod rules;
+mod variables;
 
 use access::Principal;
 use access::password::PasswordFile;
@@ -29,8 +30,8 @@ struct Imported {
     worst: Option<Severity>,
 }
 
-/// Imports `etc/emqx.conf` among further files. The file `users` is passed as `--users`. By
-/// default, `etc/acl.conf` allows everything.
+/// Imports `etc/emqx.conf` among further files. The file `users` is passed as `--users`, and
+/// `env` as `--env-file`. By default, `etc/acl.conf` allows everything.
 fn try_import(conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
     let home = tempfile::tempdir()?;
     let defaults = [("etc/emqx.conf", conf), ("etc/acl.conf", "{allow, all}.")];
@@ -41,11 +42,13 @@ fn try_import(conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
     }
     certs::test_files::write_certificates(&home.path().join("etc"));
     let (conf, users) = (home.path().join("etc/emqx.conf"), home.path().join("users"));
+    let env_file = home.path().join("env");
     let (mut output, mut findings) = import(
         &Files {
             conf: Some(&conf),
             users: users.exists().then_some(&users),
-            acl: None,
+            env_file: env_file.exists().then_some(&env_file),
+            ..Files::default()
         },
         Destination::Folder,
         CHECK,

@@ -10,6 +10,7 @@ use super::erlang::{self, Term};
 use super::installation::{INCLUDES_MAX, Installation};
 use super::object::Object;
 use super::settings::Setting;
+use super::variables::Overrides;
 
 /// The setting for the plugin that authenticates with the database of EMQX.
 pub(super) const DATABASE_PLUGIN: &str = "loaded.emqx_auth_mnesia";
@@ -41,9 +42,16 @@ pub(super) fn is_its_format(text: &str) -> bool {
 }
 
 /// Reads the file, the lists of plugins and modules, and the files of the plugins for logins.
-/// A loaded plugin or module becomes the setting `loaded.NAME`.
-pub(super) fn read(node: &mut Installation, conf: &Path, findings: &mut Findings) -> anyhow::Result<()> {
+/// A loaded plugin or module becomes the setting `loaded.NAME`. The overrides apply after each
+/// step, since they also decide which files the next step reads.
+pub(super) fn read(
+    node: &mut Installation,
+    conf: &Path,
+    overrides: &Overrides,
+    findings: &mut Findings,
+) -> anyhow::Result<()> {
     read_file(node, conf, 0)?;
+    overrides.apply(&mut node.settings);
     match list_file(node, "plugins") {
         Some(path) => {
             node.is_complete = true;
@@ -61,6 +69,7 @@ pub(super) fn read(node: &mut Installation, conf: &Path, findings: &mut Findings
         node.settings.set(ACL_MODULE, unlisted);
         read_list(node, &path, findings)?;
     }
+    overrides.apply(&mut node.settings);
     let folder = node
         .settings
         .value("plugins.etc_dir")
@@ -73,6 +82,9 @@ pub(super) fn read(node: &mut Installation, conf: &Path, findings: &mut Findings
             findings.note(&SourceLine::new(&path, 0), "", "read as well");
         }
     }
+    overrides.apply(&mut node.settings);
+    node.settings.dismiss("plugins.etc_dir");
+    node.settings.dismiss("plugins.loaded_file");
     Ok(())
 }
 
@@ -144,13 +156,15 @@ fn without_comment(line: &str) -> &str {
 }
 
 /// The path of a key in EMQX 5. Keys that exist only in version 4 keep their names.
-fn path_of(key: &str) -> String {
+pub(super) fn path_of(key: &str) -> String {
     let parts: Vec<&str> = key.split('.').collect();
     match &parts[..] {
         ["listener", kind, name, rest @ ..] => format!("listeners.{kind}.{name}.{}", in_listener(rest)),
         ["zone", name, rest @ ..] => format!("zones.{name}.mqtt.{}", rest.join(".")),
         // Zones can override these, like the keys below `mqtt`.
         ["allow_anonymous" | "acl_nomatch" | "acl_deny_action"] => format!("mqtt.{key}"),
+        // The short name of its variable.
+        ["max_packet_size"] => "mqtt.max_packet_size".to_owned(),
         ["broker", "sys_interval"] => "sys_topics.sys_msg_interval".to_owned(),
         // `module.rewrite = on` has settings below it.
         ["module", name] => format!("loaded.emqx_mod_{name}"),

@@ -1,6 +1,6 @@
 //! Files, listeners, limits and other keys.
 
-use config::AuthMethod;
+use config::{AuthMethod, DeniedWill, DenyAction};
 
 use super::*;
 
@@ -258,6 +258,30 @@ fn version_4_keeps_its_zones_users_and_rules() {
     version_4(&[("data/loaded_plugins", "{emqx_auth_mysql, true}.")]).reports("error", "emqx_auth_mysql");
     version_4(&[plugins, ("users", &export.replace("[]", "[{}]"))]).reports("error", "acl_mnesia");
     version_4(&[plugins, ("users", &export.replace("username", "clientid"))]).reports("error", "anna");
+}
+
+#[test]
+fn denials_have_the_same_consequences_as_before() {
+    for (conf, action) in [
+        ("", DenyAction::Ignore),
+        ("authorization.deny_action = ignore", DenyAction::Ignore),
+        ("authorization.deny_action = disconnect", DenyAction::Disconnect),
+    ] {
+        let auth = imported(conf, &[USERS]).clean().config().auth;
+        assert_eq!((auth.deny_action, auth.denied_will), (action, DeniedWill::Drop));
+    }
+    imported("authorization.deny_action = kick", &[USERS]).reports("error", "deny_action");
+}
+
+#[test]
+fn a_zone_that_disconnects_counts_for_all() {
+    let conf = "listener.tcp.a = 1883\nlistener.tcp.a.zone = a\nzone.a.acl_deny_action = disconnect\n\
+                listener.tcp.b = 1884\nlistener.tcp.b.zone = b\nzone.b.acl_deny_action = ignore\n";
+    let files = [USERS, ("data/loaded_plugins", "")];
+    let mut result = imported(conf, &files);
+    result.reports("warning", "zone.a.acl_deny_action");
+    assert_eq!(result.config().auth.deny_action, DenyAction::Disconnect);
+    imported(&format!("{conf}zone.b.enable_acl = off"), &files).clean();
 }
 
 #[test]
