@@ -227,8 +227,8 @@ fn a_second_outcome_is_caught() {
 
 #[test]
 fn a_timer_that_fires_twice_is_caught() {
-    catches("has fired twice", commands, &[Trouble; 2], |options| {
-        options.faults.repeats_outboxes = true
+    catches("has fired twice", commands, &[], |options| {
+        options.faults.repeats_timers = true
     });
 }
 

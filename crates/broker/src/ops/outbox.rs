@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use access::Principal;
 use cluster::proto::{OutboxDone, shard_command::Command};
-use cluster::{OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RefusalKind, ShardId};
+use cluster::{OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RefusalKind, ShardId, fault};
 use foldhash::{HashSet, HashSetExt};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -105,6 +105,7 @@ async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<
             return Ok(());
         }
         assign(&node.dispatcher, shard, &messages).await?;
+        fault!(node.cluster.faults(), repeats_timers => repeat_timers(node, shard, &lane, &messages).await);
         send_batch(node, shard, &lane, messages).await?;
         if node.stopping.is_cancelled() {
             return Ok(());
@@ -149,6 +150,17 @@ async fn send_batch(
         node.dispatcher.outbox_dedup.done(shard, up_to);
     }
     Ok(())
+}
+
+/// Fault injection: sends a copy of each due timer without its number.
+async fn repeat_timers(node: &Node, shard: ShardId, lane: &Arc<str>, messages: &[OutboxMessage]) {
+    let copies = messages
+        .iter()
+        .filter(|message| matches!(message.kind, OutboxKind::Fired(_)))
+        .filter_map(|message| published(node, shard, message.clone(), false))
+        .map(|copy| PublishedMessage { source: None, ..copy })
+        .collect();
+    distribute::publish(&node.dispatcher, lane, copies).await;
 }
 
 /// Turns an event into its message, and gives a will its time.

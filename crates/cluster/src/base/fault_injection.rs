@@ -179,6 +179,8 @@ flags! {
     forgets_tracking,
     /// A message that an outbox sends again is queued again, also a receipt or a due timer.
     repeats_outboxes,
+    /// Every due timer is also sent without its number, so no destination recognizes it.
+    repeats_timers,
     /// Timers are due after half of their delay.
     halves_delays,
     /// A timer does not replace or cancel the one with its key.
