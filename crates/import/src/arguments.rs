@@ -13,14 +13,29 @@ pub struct ImportArguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportFrom {
-    /// Convert a mosquitto.conf and the files that it includes. Password files are copied; ACL
-    /// files and certificates stay where they are. The data of the dynamic security plugin is
-    /// converted to users and rules. Exit code 2: some settings could not be converted, or nothing
-    /// was written; the output lists the lines concerned.
+    /// Convert a mosquitto.conf and the files that it includes, or a mosquitto.db. Password files are
+    /// copied; ACL files and certificates stay where they are. The data of the dynamic security plugin
+    /// is converted to users and rules. Exit code 2: something could not be converted, or nothing was
+    /// written; the output lists the lines concerned.
+    #[command(group = clap::ArgGroup::new("files").required(true).multiple(true))]
     Mosquitto {
         /// The mosquitto.conf.
-        #[arg(long, value_name = "FILE")]
-        conf: PathBuf,
+        #[arg(long, value_name = "FILE", group = "files")]
+        conf: Option<PathBuf>,
+        /// The mosquitto.db of a stopped Mosquitto 1.6 to 2.1. Its sessions, queues and retained
+        /// messages are written to `backup.jsonl`, for `flotilla ctl restore`.
+        #[arg(
+            long,
+            value_name = "FILE",
+            group = "files",
+            requires = "out",
+            conflicts_with = "to_cluster"
+        )]
+        db: Option<PathBuf>,
+        /// Import unfinished QoS 2 exchanges, which are otherwise an error. A message arrives twice
+        /// if its publisher had not received the PUBREC.
+        #[arg(long, requires = "db")]
+        unfinished_qos2: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -39,6 +54,10 @@ pub(crate) enum ImportFrom {
         /// The acl.conf.
         #[arg(long, value_name = "FILE", group = "files")]
         acl: Option<PathBuf>,
+        /// File with the broker's `EMQX_` variables, as `NAME=value` lines. They override those
+        /// of the environment, which are always read.
+        #[arg(long, value_name = "FILE", requires = "conf")]
+        env_file: Option<PathBuf>,
         #[command(flatten)]
         target: Target,
     },
@@ -47,8 +66,8 @@ pub(crate) enum ImportFrom {
 /// The place of the result.
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// Output directory for `flotilla.toml`, `users` and `rules`, created if it does not exist.
-    /// Default: standard output.
+    /// Output directory for `flotilla.toml`, `users`, `rules` and `backup.jsonl`, created if it does
+    /// not exist. Default: standard output.
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
     /// Store users and rules in a running cluster instead of files. The value is the address or URL

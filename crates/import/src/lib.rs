@@ -1,5 +1,5 @@
-//! `flotilla import`: converts the configuration of another broker, and lists what cannot be
-//! converted.
+//! `flotilla import`: converts the configuration and the sessions of another broker, and lists what
+//! cannot be converted.
 
 // These printing macros escape control characters, and replace those of `std`.
 #[macro_use]
@@ -9,8 +9,10 @@ mod arguments;
 mod emqx;
 mod findings;
 mod mosquitto;
+pub mod mosquitto_db;
 mod output;
 mod rules_text;
+mod sessions;
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -22,14 +24,25 @@ use text_file::{NewFileMode, StagedFile};
 
 pub use arguments::ImportArguments;
 use arguments::{ImportFrom, Target};
-use findings::{Severity, with_causes};
+use findings::{Findings, Severity, with_causes};
 use output::{Destination, Output};
+use sessions::Backup;
 
 /// File name of the configuration in the output directory.
 const CONFIGURATION: &str = "flotilla.toml";
+/// File name of the sessions and retained messages in the output directory.
+const BACKUP: &str = "backup.jsonl";
 
 /// Validates the text of a configuration file like `flotilla start`.
 pub type Check = fn(&Path, &str) -> anyhow::Result<config::Config>;
+
+/// The result of an import, before it is written.
+#[derive(Default)]
+struct Imported<'a> {
+    output: Option<Output>,
+    backup: Option<Backup<'a>>,
+    findings: Findings,
+}
 
 /// Runs the command.
 pub fn run(arguments: &ImportArguments, check: Check) -> anyhow::Result<ExitCode> {
@@ -39,45 +52,115 @@ pub fn run(arguments: &ImportArguments, check: Check) -> anyhow::Result<ExitCode
         (None, Some(_)) => Destination::Folder,
         (None, None) => Destination::Configuration,
     };
-    let imported = match &arguments.from {
-        ImportFrom::Mosquitto { conf, .. } => mosquitto::import(conf, destination),
-        ImportFrom::Emqx { conf, users, acl, .. } => emqx::import(
-            &emqx::Files {
-                conf: conf.as_deref(),
-                users: users.as_deref(),
-                acl: acl.as_deref(),
-            },
-            destination,
-            check,
-        ),
-    };
-    let (mut output, mut findings) = match imported {
+    let mut db_bytes = Vec::new();
+    let mut imported = match convert(&arguments.from, destination, check, &mut db_bytes) {
         Ok(imported) => imported,
         Err(error) => {
             eprintln!("flotilla: {}", with_causes(&error));
             return Ok(ExitCode::from(EXIT_WRONG_CONFIGURATION));
         }
     };
-    output.place_access(destination, &mut findings);
-    eprint!("{findings}");
-    if findings.worst() == Some(Severity::Error) {
+    eprint!("{}", imported.findings);
+    if imported.findings.worst() == Some(Severity::Error) {
         eprintln!(
-            "nothing was written: correct the lines marked `error`, in a copy of the file if the \
-             old broker is still in use"
+            "nothing was written: see the lines marked `error`. If the old broker is still in use, \
+             change only a copy of its configuration"
         );
         return Ok(ExitCode::from(EXIT_WRONG_CONFIGURATION));
     }
-    write(&mut output, target, check)?;
-    if findings.worst() == Some(Severity::Warning) {
-        eprintln!("exit code 2: the new configuration lacks the settings marked `warning`");
+    write(&mut imported, target, check)?;
+    if imported.findings.worst() == Some(Severity::Warning) {
+        eprintln!("exit code 2: the result was written, but check the lines marked `warning`");
         return Ok(ExitCode::from(EXIT_WRONG_CONFIGURATION));
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Reads and converts the files. A database is read into `db_bytes`, which the result borrows.
+fn convert<'a>(
+    from: &ImportFrom,
+    destination: Destination,
+    check: Check,
+    db_bytes: &'a mut Vec<u8>,
+) -> anyhow::Result<Imported<'a>> {
+    let configuration = match from {
+        ImportFrom::Mosquitto { conf: None, .. } => None,
+        ImportFrom::Mosquitto { conf: Some(conf), .. } => Some(mosquitto::import(conf, destination)?),
+        ImportFrom::Emqx {
+            conf,
+            users,
+            acl,
+            env_file,
+            ..
+        } => {
+            let environment = emqx_variables();
+            let files = emqx::Files {
+                conf: conf.as_deref(),
+                users: users.as_deref(),
+                acl: acl.as_deref(),
+                env_file: env_file.as_deref(),
+                environment: &environment,
+            };
+            Some(emqx::import(&files, destination, check)?)
+        }
+    };
+    let mut imported = Imported::default();
+    if let Some((mut output, findings)) = configuration {
+        imported.findings = findings;
+        output.place_access(destination, &mut imported.findings);
+        imported.output = Some(output);
+    }
+    if let ImportFrom::Mosquitto {
+        db: Some(db),
+        unfinished_qos2,
+        ..
+    } = from
+    {
+        *db_bytes = std::fs::read(db).with_context(|| db.display().to_string())?;
+        let backup = Backup::read(db, db_bytes, *unfinished_qos2, &mut imported.findings)?;
+        imported.backup = Some(backup);
+    }
+    Ok(imported)
+}
+
+/// The variables of this process that EMQX would read.
+fn emqx_variables() -> Vec<(String, String)> {
+    // `vars` would panic on any variable that is not UTF-8.
+    std::env::vars_os()
+        .map(|(name, value)| (name.display().to_string(), value.display().to_string()))
+        .filter(|(name, _)| name.starts_with("EMQX_"))
+        .collect()
+}
+
+/// Writes all files, or none if one of them exists already.
+fn write(imported: &mut Imported<'_>, target: &Target, check: Check) -> anyhow::Result<()> {
+    // `--db` requires `--out`.
+    let backup = imported.backup.as_ref().zip(target.out.as_deref());
+    if let Some((_, folder)) = backup {
+        ensure_absent(&folder.join(BACKUP))?;
+    }
+    if let Some(output) = &mut imported.output {
+        write_configuration(output, target, check)?;
+    }
+    if let Some((backup, folder)) = backup {
+        std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
+        backup.write(&folder.join(BACKUP))?;
+    }
+    Ok(())
+}
+
+fn ensure_absent(path: &Path) -> anyhow::Result<()> {
+    ensure!(
+        path.symlink_metadata().is_err(),
+        "{} exists already: move it, or choose another directory",
+        path.display()
+    );
+    Ok(())
+}
+
 /// Writes the configuration and its other files to a folder, or the configuration alone to standard
 /// output. Then validates it like `flotilla start`.
-fn write(output: &mut Output, target: &Target, check: Check) -> anyhow::Result<()> {
+fn write_configuration(output: &mut Output, target: &Target, check: Check) -> anyhow::Result<()> {
     let Some(folder) = &target.out else {
         ensure!(
             output.files.is_empty(),
@@ -99,12 +182,7 @@ fn write(output: &mut Output, target: &Target, check: Check) -> anyhow::Result<(
             .chain([configuration])
     };
     for (name, _) in files() {
-        let path = folder.join(name);
-        ensure!(
-            path.symlink_metadata().is_err(),
-            "{} exists already: move it, or choose another directory",
-            path.display()
-        );
+        ensure_absent(&folder.join(name))?;
     }
     std::fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
     // All files are staged first, so that a full disk leaves none of them.

@@ -35,7 +35,7 @@ pub(crate) enum Command {
     Certs(CertsArguments),
     /// Add, change or remove a user in a password file. The password is read from standard input.
     Passwd(PasswdArguments),
-    /// Convert the configuration of another broker, and list the settings that could not be
+    /// Convert the configuration and the sessions of another broker, and list what could not be
     /// converted.
     Import(ImportArguments),
     /// Disaster recovery: form a new cluster from the data of the surviving nodes after a

@@ -2,6 +2,7 @@
 
 mod configuration_files;
 mod failed_backups;
+mod imported_sessions;
 mod restore_once;
 
 use std::io::{BufRead, BufReader};

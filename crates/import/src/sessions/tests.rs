@@ -1,0 +1,265 @@
+//! Tests of the conversion from a database to the lines of a backup.
+
+use std::path::Path;
+
+use api::{Encoding, SavedMessage, SavedSession, SavedSubscription, SessionLine};
+use serde_json::{Value, json};
+
+use super::{Backup, lines};
+use crate::findings::{Findings, Severity, SourceLine};
+use crate::mosquitto_db::{Client, Database, Delivery, Message, Stage};
+
+const NOW_S: u64 = 1000;
+
+#[derive(Default)]
+struct Converted {
+    sessions: Vec<SavedSession>,
+    queued: Vec<SavedMessage>,
+    retained: Vec<Value>,
+    findings: Findings,
+}
+
+fn convert(database: Database<'_>, allows_unfinished: bool) -> Converted {
+    let mut result = Converted::default();
+    let mut backup = Backup {
+        database,
+        now_s: NOW_S,
+    };
+    let place = SourceLine::new(Path::new("mosquitto.db"), 0);
+    backup.convert(allows_unfinished, &place, &mut result.findings);
+    result.retained = lines::retained(&backup.database, NOW_S).collect();
+    for line in lines::sessions(&backup.database, NOW_S) {
+        match line {
+            SessionLine::Session(session) => result.sessions.push(session),
+            SessionLine::Message(message) => result.queued.push(message),
+        }
+    }
+    result
+}
+
+/// A database whose messages are numbered from 0.
+fn database<'a>(messages: Vec<Message<'a>>, clients: Vec<(&'a str, Client<'a>)>) -> Database<'a> {
+    Database {
+        is_from_shutdown: true,
+        messages: (0..).zip(messages).collect(),
+        clients: clients.into_iter().collect(),
+        retained: Vec::new(),
+    }
+}
+
+fn message(topic: &str) -> Message<'_> {
+    Message {
+        topic,
+        payload: b"x",
+        publisher: "publisher",
+        qos: 2,
+        ..Message::default()
+    }
+}
+
+fn client<'a>(queue: Vec<Delivery>) -> Client<'a> {
+    Client {
+        expiry_s: 60,
+        queue,
+        ..Client::default()
+    }
+}
+
+fn subscriber<'a>(filters: &[(&str, u8)]) -> Client<'a> {
+    let mut client = client(Vec::new());
+    for &(filter, qos) in filters {
+        client.subscriptions.push(SavedSubscription {
+            filter: filter.to_owned(),
+            qos,
+            ..SavedSubscription::default()
+        });
+    }
+    client
+}
+
+fn delivery(message: u64, packet_id: u16, qos: u8, stage: Stage) -> Delivery {
+    Delivery {
+        message,
+        packet_id,
+        qos,
+        stage,
+        ..Delivery::default()
+    }
+}
+
+#[test]
+fn deliveries_keep_their_order_packet_ids_and_stages() {
+    let queue = vec![
+        delivery(0, 65_533, 2, Stage::Received),
+        delivery(0, 65_535, 2, Stage::Sent),
+        delivery(0, 1, 1, Stage::Sent),
+        delivery(0, 5, 2, Stage::Queued),
+        delivery(0, 0, 1, Stage::Queued),
+    ];
+    let result = convert(database(vec![message("a")], vec![("c", client(queue))]), true);
+    let sequences: Vec<_> = result.queued.iter().map(|one| one.sequence).collect();
+    assert_eq!(sequences, [65_532, 65_534, 65_535, 65_539, 65_540]);
+    let received: Vec<_> = result.queued.iter().map(|one| one.received).collect();
+    assert_eq!(received, [true, false, false, false, false]);
+    assert_eq!(result.sessions[0].sent_before, 65_536);
+    assert_eq!(result.sessions[0].next_sequence, 65_541);
+}
+
+#[test]
+fn unfinished_exchanges_are_an_error_that_names_every_client() {
+    let names: Vec<_> = (0..20).map(|number| format!("device-{number}")).collect();
+    let mut publisher = client(Vec::new());
+    publisher.unreleased = vec![0];
+    let sleeper = client(vec![
+        delivery(0, 1, 1, Stage::Sent),
+        delivery(0, 2, 2, Stage::Queued),
+    ]);
+    let mut clients = vec![("publisher", publisher), ("sleeper", sleeper)];
+    for name in &names {
+        clients.push((name.as_str(), client(vec![delivery(0, 1, 2, Stage::Sent)])));
+    }
+    let database = database(vec![message("a")], clients);
+    for (is_allowed, severity) in [(false, Severity::Error), (true, Severity::Note)] {
+        let findings = convert(database.clone(), is_allowed).findings;
+        assert_eq!(findings.worst(), Some(severity));
+        let text = findings.to_string();
+        assert!(
+            names.iter().all(|name| text.contains(&format!("`{name}`"))),
+            "{text}"
+        );
+        assert!(
+            text.contains("`publisher`") && !text.contains("sleeper"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn unreleased_messages_reach_each_matching_session_once_and_in_order() {
+    let mut publisher = subscriber(&[("#", 2)]);
+    publisher.subscriptions[0].no_local = true;
+    publisher.unreleased = vec![1, 0];
+    let mut device = subscriber(&[("a/1", 2), ("a/+", 1)]);
+    device.subscriptions[0].retain_as_published = true;
+    device.subscriptions[1].subscription_id = 7;
+    let other = subscriber(&[("b", 2), ("a/1", 0)]);
+    let clients = vec![("publisher", publisher), ("device", device), ("other", other)];
+    let messages = ["a/1", "a/2"].map(|topic| Message {
+        retain: true,
+        ..message(topic)
+    });
+    let result = convert(database(messages.to_vec(), clients), true);
+    let queued: Vec<_> = result
+        .queued
+        .iter()
+        .map(|one| (one.client_id.as_str(), one.topic.as_str(), one.qos, one.retain))
+        .collect();
+    assert_eq!(queued, [("device", "a/1", 2, true), ("device", "a/2", 1, false)]);
+    assert!(result.queued.iter().all(|one| one.subscription_ids == [7]));
+    assert_eq!(result.sessions[0].sent_before, 0);
+}
+
+#[test]
+fn unreleased_messages_of_an_ended_session_replace_and_delete_retained_ones() {
+    let mut messages = ["a", "b", "a", "b"].map(|topic| Message {
+        retain: true,
+        ..message(topic)
+    });
+    messages[2].payload = b"new";
+    messages[3].payload = b"";
+    let publisher = Client {
+        unreleased: vec![2, 3],
+        ..Client::default()
+    };
+    let mut database = database(messages.to_vec(), vec![("publisher", publisher)]);
+    database.retained = vec![0, 1];
+    let result = convert(database, true);
+    assert!(result.sessions.is_empty());
+    assert_eq!(result.retained.len(), 1);
+    assert_eq!(result.retained[0]["payload"], "new");
+}
+
+#[test]
+fn sessions_keep_their_remaining_lifetime() {
+    let times = [
+        ("away", Some(NOW_S + 9)),
+        ("connected", None),
+        ("expired", Some(NOW_S)),
+    ];
+    let clients = times.map(|(id, expires_at_s)| {
+        (
+            id,
+            Client {
+                expires_at_s,
+                ..client(Vec::new())
+            },
+        )
+    });
+    let result = convert(database(Vec::new(), clients.to_vec()), false);
+    let lifetimes: Vec<_> = result.sessions.iter().map(|one| one.expires_in_s).collect();
+    assert_eq!(lifetimes, [9, 60]);
+}
+
+#[test]
+fn messages_keep_their_content_and_those_left_out_are_counted() {
+    let mut messages = vec![message("expired"), message("$SYS/broker/uptime"), message("a")];
+    messages[0].expires_at_s = Some(NOW_S - 1);
+    messages[2].expires_at_s = Some(NOW_S + 5);
+    messages[2].payload = b"\xff";
+    messages[2].properties = b"\x01\x00";
+    let queue = vec![
+        delivery(0, 1, 2, Stage::Received),
+        delivery(0, 2, 1, Stage::Queued),
+        delivery(1, 3, 1, Stage::Queued),
+        delivery(2, 0, 0, Stage::Queued),
+        delivery(2, 4, 1, Stage::Queued),
+    ];
+    let mut database = database(messages, vec![("c", client(queue))]);
+    database.retained = vec![0, 1, 2];
+    let result = convert(database, true);
+    let queued: Vec<_> = result
+        .queued
+        .iter()
+        .map(|one| {
+            (
+                one.sequence,
+                one.expires_in_s,
+                one.encoding,
+                one.properties.as_deref(),
+            )
+        })
+        .collect();
+    assert_eq!(
+        queued,
+        [
+            (0, Some(0), Encoding::Utf8, None),
+            (3, Some(5), Encoding::Base64, Some("AQA="))
+        ]
+    );
+    let retained = json!({
+        "topic": "a", "payload": "/w==", "encoding": "base64", "qos": 2,
+        "properties": "AQA=", "expires_in_s": 5,
+    });
+    assert_eq!(result.retained, [retained]);
+    assert!(result.findings.to_string().contains("note: 5 messages"));
+}
+
+#[test]
+fn invalid_names_bridges_and_stale_files_are_warnings() {
+    let mut bridge = subscriber(&[("b", 1), ("a/#/b", 1), ("a", 1)]);
+    bridge.queue.push(delivery(0, 1, 1, Stage::Queued));
+    let mut database = database(vec![message("a/+")], vec![("local.far", bridge)]);
+    database.is_from_shutdown = false;
+    let result = convert(database, false);
+    let filters: Vec<_> = result.sessions[0]
+        .subscriptions
+        .iter()
+        .map(|one| one.filter.as_str())
+        .collect();
+    assert_eq!(filters, ["a", "b"]);
+    assert!(result.queued.is_empty());
+    let text = result.findings.to_string();
+    for start in ["`a/#/b`", "`a/+`", "`local.far`", "Mosquitto saved"] {
+        assert!(text.contains(&format!("warning: {start}")), "{text}");
+    }
+}
