@@ -121,7 +121,10 @@ async fn sessions_at(
             items.extend(session.map(|session| session.facts));
         }
     }
-    items.retain(|facts| query.selects(&facts.client, &facts.user, connected_to(facts).map(|node| node.0)));
+    items.retain(|facts| {
+        let user = cluster::searched_user(&facts.user, query.user.as_deref());
+        query.selects(&facts.client, &user, connected_to(facts).map(|node| node.0))
+    });
     let names = MemberNames::of(&operator);
     Ok(Page {
         notes: names.silence_notes(silent, "its clients"),
@@ -338,7 +341,7 @@ fn client_view(
         node: node.map(|node| names.get(node)),
         node_id: node.map(|node| node.to_string()),
         epoch: facts.owner.unwrap_or_default().epoch.to_string(),
-        user: facts.user,
+        user: cluster::shown_user(&facts.user).into_owned(),
         persistent: facts.expiry_s > 0,
         subscriptions: facts.subscriptions + u64::from(non_persistent),
         queued_messages: facts.queued_messages,

@@ -28,7 +28,7 @@ async fn refusals(this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Re
     let limit = limit_of(query.limit);
     let asked = proto::RefusalQuery {
         client: query.client,
-        user: query.user,
+        user: query.user.map(|user| cluster::shown_user(&user).into_owned()),
         address: query.address,
         kind: query
             .kind
@@ -78,7 +78,7 @@ fn view(refused: Refusal, node: String, now_ms: u64) -> RefusalView {
         count: refused.count,
         action: refused.action,
         client_id: refused.client,
-        user: refused.user,
+        user: cluster::shown_user(&refused.user).into_owned(),
         address: refused.address,
         topic: known(refused.topic),
         kind: refused.kind,

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use access::Cidr;
 use cluster::proto::{Ban, BanKind};
-use cluster::{Clock, Cluster};
+use cluster::{Clock, Cluster, shown_user};
 
 /// Describes the ban in force for this address, user or client id, for operators. The client id
 /// includes the tenant.
@@ -25,6 +25,7 @@ pub(crate) fn find(
         addresses
             .find_map(|address| bans.get(BanKind::Address, &address, now_ms))
             .or_else(|| bans.get(BanKind::User, user?, now_ms))
+            .or_else(|| bans.get(BanKind::User, &shown_user(user?), now_ms))
             .or_else(|| bans.get(BanKind::Client, client?, now_ms))
             .map(describe)
     })

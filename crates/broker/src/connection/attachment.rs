@@ -80,7 +80,7 @@ impl Attachment {
 
     /// Records the client's DISCONNECT. [MQTT-3.14.4-3]
     pub(super) fn left(&mut self, packet: &mqtt_codec::Disconnect) {
-        self.publish_will = packet.reason_code != ReasonCode::Success;
+        self.publish_will &= packet.reason_code != ReasonCode::Success;
         let maximum = self.handle.node.live().session.session_expiry_max;
         self.new_expiry = packet
             .session_expiry_interval

@@ -183,7 +183,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             tenant,
         );
         let will = match connect.will.take() {
-            Some(will) => Some(Box::pin(self.check_will(&will, &handshake, &access, &client)).await?),
+            Some(will) => Box::pin(self.check_will(&will, &handshake, &access, &client)).await?,
             None => None,
         };
         let slots = self.take_slots(&access, &client, handshake.version)?;

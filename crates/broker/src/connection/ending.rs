@@ -49,6 +49,8 @@ pub(super) enum End {
     Undecided,
     /// The current users or rules no longer admit the client, or one of its subscriptions.
     Revoked,
+    /// A PUBLISH or SUBSCRIBE was denied, and `auth.deny_action` is `disconnect`.
+    Denied,
     /// The client is anonymous, and the cluster has stored its first password.
     LoginRequired,
     /// A new ban applies to the client. The text describes it for operators.
@@ -76,7 +78,7 @@ impl End {
             End::Closed(Close::Moving) => Reason::Moved,
             End::Closed(Close::Fenced) => Reason::Fenced,
             End::Unavailable | End::Undecided => Reason::Unavailable,
-            End::Revoked | End::LoginRequired => Reason::AccessRevoked,
+            End::Revoked | End::Denied | End::LoginRequired => Reason::AccessRevoked,
             End::Banned(_) => Reason::Banned,
             End::Expired => Reason::CredentialsExpired,
         }
@@ -116,6 +118,7 @@ impl End {
             End::Lost
             | End::Protocol(_)
             | End::Revoked
+            | End::Denied
             | End::LoginRequired
             | End::Expired
             | End::Closed(Close::ShuttingDown | Close::Moving) => 0,

@@ -41,6 +41,11 @@ impl Operation {
             .is_some_and(|own| matches!(own.running, Some(Requester::Configuration)))
     }
 
+    /// Whether the running SUBSCRIBE or UNSUBSCRIBE is not the client's own.
+    pub(super) fn is_on_behalf(&self) -> bool {
+        self.on_behalf.as_ref().is_some_and(|own| own.running.is_some())
+    }
+
     pub(super) fn queue_change(&mut self, change: OperatorChange) {
         let waiting = &mut self.on_behalf.get_or_insert_default().waiting;
         if waiting.len() < WAITING_MAX {

@@ -123,8 +123,8 @@ impl Audit {
         let client_id = client.client_id_in_cluster_view();
         let topic = client.in_cluster_view(topic);
         let principal = &client.admission.principal;
-        let user = client.user().unwrap_or_default();
         if let Some(left_out) = self.denials.line() {
+            let user = cluster::shown_user(client.user().unwrap_or_default());
             info!(target: "audit", event = "denied", action = what.as_str(), ?topic, ?client_id, ?user,
                 address = %principal.address, left_out);
         }

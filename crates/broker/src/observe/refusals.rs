@@ -152,7 +152,7 @@ fn to_proto(refused: Refused, count: u64, at_ms: u64) -> Refusal {
         count,
         action: refused.action.to_owned(),
         client: shortened(refused.client_id),
-        user: shortened(refused.user),
+        user: beginning(&cluster::shown_user(&refused.user)).to_owned(),
         address: refused.address,
         topic: shortened(refused.topic),
         reason_code: refused.reason_code.map(|code| code as u32),

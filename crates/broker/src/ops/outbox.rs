@@ -230,7 +230,7 @@ fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     };
     if !is_allowed {
         node.metrics.denied(Denied::Will);
-        let user = principal.user.unwrap_or_default();
+        let user = cluster::shown_user(principal.user.as_deref().unwrap_or_default()).into_owned();
         // Without a stored principal, the client's address is not known.
         let address = Some(principal.address.to_canonical()).filter(|address| !address.is_unspecified());
         let address = address.map(|address| address.to_string());

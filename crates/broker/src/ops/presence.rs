@@ -12,9 +12,10 @@ const LEVEL_BYTES_MAX: usize = 32_000;
 /// in groups and integrations.
 pub(crate) fn publication(event: &PresenceEvent) -> Publication {
     let connection = event.connection.clone().unwrap_or_default();
+    let user = cluster::shown_user(&event.user);
     let mut fields = json!({
         "clientid": event.client,
-        "username": if event.user.is_empty() { "undefined" } else { &event.user },
+        "username": if user.is_empty() { "undefined" } else { &*user },
         "ipaddress": connection.address,
         "sockport": connection.port,
         "proto_name": if connection.version == 3 { "MQIsdp" } else { "MQTT" },

@@ -61,10 +61,10 @@ pub(crate) fn from_stored(stored: &proto::Publication) -> Option<LiveMessage> {
     })
 }
 
-/// The login of a client with this user name.
+/// The login of a client with this user name, as integrations show it.
 pub(crate) fn login_of(user: &str) -> Arc<proto::Login> {
     Arc::new(proto::Login {
-        user: user.to_owned(),
+        user: cluster::shown_user(user).into_owned(),
         is_bridge: false,
     })
 }

@@ -44,10 +44,16 @@ impl SenderProperties {
             Sender::Client(principal) => (Some(&*principal.client_id), principal.user.as_deref(), None),
             Sender::Via(via) => (None, None, Some(via)),
         };
+        let user = user.map(cluster::shown_user);
         let time = self.clock.now_ms().to_string();
         replace(
             publication,
-            &[(CLIENT, client), (USER, user), (VIA, via), (TIME, Some(&time))],
+            &[
+                (CLIENT, client),
+                (USER, user.as_deref()),
+                (VIA, via),
+                (TIME, Some(&time)),
+            ],
         );
     }
 

@@ -240,8 +240,9 @@ fn rights_change(
     let describe = |all: Vec<Topics>| all.iter().map(describe).collect();
     let [loses_publish, loses_subscribe] = lost_topics(before, after, ENTRIES_MAX, is_late).map(describe);
     let [gains_publish, gains_subscribe] = lost_topics(after, before, ENTRIES_MAX, is_late).map(describe);
+    let user = principal.user.as_deref().map(cluster::shown_user);
     RightsChange {
-        user: principal.user.clone(),
+        user: user.map(String::from),
         loses_publish,
         loses_subscribe,
         gains_publish,

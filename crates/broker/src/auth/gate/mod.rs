@@ -455,8 +455,9 @@ impl GateState {
                 ..
             } = login;
             let reason = refusal.cause.as_ref().map(|cause| &*cause.reason);
+            let user = cluster::shown_user(user.unwrap_or_default());
             info!(target: "audit", event = "login refused", result = outcome.as_str(), reason_code = ?refusal.reason_code,
-                ?client_id, user = ?user.unwrap_or_default(), %address, %listener, reason, left_out);
+                ?client_id, ?user, %address, %listener, reason, left_out);
         }
     }
 }

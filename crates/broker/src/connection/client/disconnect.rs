@@ -62,6 +62,8 @@ impl Client {
                 self.audit("access revoked");
                 ReasonCode::NotAuthorized
             }
+            // The denial is in the audit log already.
+            End::Denied => ReasonCode::NotAuthorized,
             // DISCONNECT has no reason code for a ban.
             End::Banned(_) => {
                 self.audit("banned");
@@ -107,7 +109,8 @@ impl Client {
     /// suppressed log lines.
     fn audit_with(&self, event: &'static str, next: Option<SocketAddr>, left_out: u64) {
         let client_id = &**self.id();
-        info!(target: "audit", event, ?client_id, user = ?self.access.user().unwrap_or_default(), address = %self.origin.peer,
+        let user = cluster::shown_user(self.access.user().unwrap_or_default());
+        info!(target: "audit", event, ?client_id, ?user, address = %self.origin.peer,
             next = next.map(tracing::field::display), left_out);
     }
 }

@@ -8,7 +8,7 @@ use mqtt_codec::{Limit, ReasonCode};
 use mqtt_session::{ProtocolError, SubscribeRequest};
 
 use crate::limits::refusal::Rejected;
-use crate::observe::cause::{CHECK_CLUSTER, Cause, LOGIN_REQUIRED};
+use crate::observe::cause::{CHECK_CLUSTER, CHECK_RULES, Cause, LOGIN_REQUIRED};
 use crate::observe::refusals::Refused;
 use crate::routing::mailbox::Close;
 
@@ -141,6 +141,11 @@ impl Client {
             End::Revoked => Cause::rejected(
                 Rejected::Credentials,
                 "the client's credentials were changed, removed or revoked",
+            ),
+            End::Denied => Cause::new(
+                Kind::Rule,
+                "a message or subscription was denied, and auth.deny_action is disconnect",
+                CHECK_RULES,
             ),
             End::LoginRequired => Cause::new(
                 Kind::Login,

@@ -260,7 +260,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let (sent_id, sent_user) = &self.unverified;
         node.logins
             .accepted(sent_id, sent_user, origin.peer.ip(), node.steady_ms() / 1000);
-        if let Some(user) = access.user() {
+        if let Some(user) = access.user().map(cluster::shown_user) {
             info!(target: "audit", event = "login", by = access.admission.by, client_id = ?&**client, ?user,
                 address = %origin.peer, listener = %origin.listener);
         }
@@ -438,7 +438,8 @@ impl<S: Stream> PendingConnection<'_, S> {
     ) {
         if let Some(left_out) = self.node.audit.takeovers[0].line() {
             let name = previous_node.map(|node| self.node.cluster.ops().member_name(node));
-            info!(target: "audit", event = "takeover", client_id = ?client, user = ?access.user().unwrap_or_default(),
+            let user = cluster::shown_user(access.user().unwrap_or_default());
+            info!(target: "audit", event = "takeover", client_id = ?client, ?user,
                 address = %self.origin.peer, previous = previous.map(tracing::field::display),
                 previous_node = previous_node.map(tracing::field::display), previous_node_name = name, left_out);
         }

@@ -121,7 +121,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             && let Some(left_out) = self.node.audit.connect_refusals(why).line()
         {
             info!(target: "audit", event = "connect refused", reason = why.as_str(), reason_code = ?error.reason_code,
-                client_id = ?&**client_id, user = ?&**user, address = %self.origin.peer,
+                client_id = ?&**client_id, user = ?cluster::shown_user(user), address = %self.origin.peer,
                 listener = %self.origin.listener, left_out);
         }
         // A storm of logins passes by itself.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use admission::Priority;
 use cluster::proto;
+use config::DeniedWill;
 use mqtt_codec::{ProtocolVersion, ReasonCode, Will};
 use mqtt_session::Handshake;
 use mqtt_topic::TopicName;
@@ -33,14 +34,14 @@ pub(super) struct CheckedWill {
 }
 
 impl<S: Stream> PendingConnection<'_, S> {
-    /// `client` is the client id in the cluster's view.
+    /// `client` is the client id in the cluster's view. `None`: the will is denied and dropped.
     pub(super) async fn check_will(
         &mut self,
         will: &Will,
         handshake: &Handshake,
         access: &ClientAccess,
         client: &str,
-    ) -> Result<Box<CheckedWill>, Refusal> {
+    ) -> Result<Option<Box<CheckedWill>>, Refusal> {
         let origin = self.origin.clone();
         self.unless_gone(pin!(check(self.node, &origin, will, handshake, access, client)))
             .await?
@@ -54,14 +55,16 @@ async fn check(
     handshake: &Handshake,
     access: &ClientAccess,
     client: &str,
-) -> Result<Box<CheckedWill>, Refusal> {
+) -> Result<Option<Box<CheckedWill>>, Refusal> {
     let version = handshake.version;
     let refuse = |code, detail| Refusal::new(Rejected::Will, version, code, detail);
     let mut will = will.clone();
     let timer = node
         .take_timer(client, &mut will.publication)
         .map_err(|reason| refuse(ReasonCode::TopicNameInvalid, reason))?;
-    authorize(node, origin, &will, access, version).await?;
+    if !authorize(node, origin, &will, access, version).await? {
+        return Ok(None);
+    }
     let local_topic = will.publication.topic().clone();
     if let Some(tenant) = &access.tenant {
         let entered = tenant.enter(will.publication, node.topic_bounds(), &mut None);
@@ -105,20 +108,21 @@ async fn check(
         // Also without rules: the first one may be added before the will is published.
         author: author::of_will(&will, access).map(Box::new),
     };
-    Ok(Box::new(CheckedWill {
+    Ok(Some(Box::new(CheckedWill {
         local_topic,
         topic: will.publication.topic().clone(),
         stored,
-    }))
+    })))
 }
 
+/// Ok(false): the client connects without its will.
 async fn authorize(
     node: &Arc<Node>,
     origin: &Origin,
     will: &Will,
     access: &ClientAccess,
     version: ProtocolVersion,
-) -> Result<(), Refusal> {
+) -> Result<bool, Refusal> {
     let topic = will.publication.topic();
     let is_allowed = match access.may_publish_as(topic, will.qos, will.retain, 0) {
         Some(is_allowed) => is_allowed,
@@ -137,9 +141,12 @@ async fn authorize(
         }
     };
     if is_allowed {
-        return Ok(());
+        return Ok(true);
     }
     node.audit.denied(access, Denied::Will, topic.as_str());
+    if node.config.auth.denied_will == DeniedWill::Drop {
+        return Ok(false);
+    }
     Err(Refusal::new(
         Rejected::Will,
         version,

@@ -2,6 +2,7 @@
 //! packets wait for its answer, so the client's messages stay in order.
 
 use admission::Priority;
+use config::DenyAction;
 use futures_util::future::BoxFuture;
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
@@ -48,7 +49,7 @@ impl Publishing {
             .may_publish_as(topic, publish.qos, publish.retain, client.steady)
         {
             Some(true) => return self.accept(client, operation, publish),
-            Some(false) => deny(client, &publish),
+            Some(false) => return deny(client, &publish),
             None => ask(client, operation, publish),
         }
         Ok(())
@@ -79,8 +80,7 @@ impl Publishing {
         if answer.is_allowed {
             return self.accept(client, operation, publish);
         }
-        deny(client, &publish);
-        Ok(())
+        deny(client, &publish)
     }
 }
 
@@ -144,9 +144,13 @@ fn refuse_timer(client: &mut Client, publish: &NewPublish, reason: &'static str)
 }
 
 #[cold]
-fn deny(client: &mut Client, publish: &NewPublish) {
+fn deny(client: &mut Client, publish: &NewPublish) -> Result<(), End> {
     let topic = publish.publication.topic().as_str();
     client.node.audit.denied(&client.access, Denied::Publish, topic);
+    if client.node.config.auth.deny_action == DenyAction::Disconnect {
+        return Err(End::Denied);
+    }
     // MQTT 3.1.1 has no reason code for this. [MQTT-3.3.5-2]
     acknowledge(client, publish.packet_id, ReasonCode::NotAuthorized);
+    Ok(())
 }

@@ -5,6 +5,7 @@ mod reauthentication;
 
 use access::rules::Permissions;
 use bytestring::ByteString;
+use config::DeniedWill;
 use mqtt_topic::TopicName;
 
 use super::{Attachment, Client, Delivering, End};
@@ -111,10 +112,16 @@ impl AccessHandler<'_> {
             client.access.tenant.clone(),
         );
         client.access.grants = grants;
-        let will_topic = self.state.will_topic.as_ref();
-        if will_topic.is_some_and(|topic| !client.access.may_publish(topic)) {
+        let will_topic = &mut self.state.will_topic;
+        if let Some(topic) = will_topic.take_if(|topic| !client.access.may_publish(topic)) {
             self.attachment.suppress_will();
-            return Err(End::Revoked);
+            if client.node.config.auth.denied_will == DeniedWill::Refuse {
+                return Err(End::Revoked);
+            }
+            client
+                .node
+                .audit
+                .denied(&client.access, Denied::Will, topic.as_str());
         }
         let subscriptions = &mut self.attachment.subscriptions;
         let review = subscriptions.review(&client.access)?;

@@ -148,6 +148,8 @@ pub(super) enum Step {
     Asked(SubscribeRequest, Option<Vec<(Wanted, bool)>>),
     /// The first filters of a SUBSCRIBE are checked.
     Checking(SubscribeCheck),
+    /// A denied filter of a SUBSCRIBE ends the connection. None of its filters is stored.
+    Denied,
     /// The session's shard has stored a SUBSCRIBE; `None`: it has not.
     Subscribe(SubscribeRequest, Option<proto::Subscribed>),
     /// The first filters of a SUBSCRIBE are in the router.
@@ -177,6 +179,7 @@ impl SubscribeHandler<'_> {
         match step {
             Step::Asked(request, decided) => self.subscribe_decided(request, decided)?,
             Step::Checking(check) => self.check_filters(check),
+            Step::Denied => return Err(End::Denied),
             Step::Subscribe(request, result) => self.subscribe_stored(request, result),
             Step::Stored(stored) => self.enter_stored(*stored),
             Step::Announced(entering, told) => self.subscribe_announced(entering, told),

@@ -3,6 +3,7 @@
 
 use admission::Priority;
 use cluster::{LogIndex, ProposeError, Unannounced, proto};
+use config::DenyAction;
 use futures_util::FutureExt;
 use mqtt_codec::{Limit, PacketId, ProtocolVersion, QoS, ReasonCode, RetainHandling};
 use mqtt_session::{SubscribeRequest, Subscription};
@@ -205,7 +206,22 @@ impl SubscribeHandler<'_> {
         if check.count < check.request.entries.len() {
             return self.yield_turn(Step::Checking(check));
         }
+        if self.ends_connection(&check.request) {
+            self.delivering.take_first_page(Vec::new());
+            return self.yield_turn(Step::Denied);
+        }
         self.store(check.request);
+    }
+
+    /// Whether a denied filter ends the connection. Only the client's own do: a configured one
+    /// would lock it out.
+    fn ends_connection(&self, request: &SubscribeRequest) -> bool {
+        self.client.node.config.auth.deny_action == DenyAction::Disconnect
+            && !self.operation.is_on_behalf()
+            && request
+                .entries
+                .iter()
+                .any(|entry| matches!(entry, Err(ReasonCode::NotAuthorized)))
     }
 
     fn store(&mut self, request: SubscribeRequest) {

@@ -10,7 +10,7 @@ use cluster_proto::{
 use cluster_state::SessionView;
 
 use super::super::Ops;
-use crate::base::{Observer, simulation_env};
+use crate::base::{Observer, searched_user, simulation_env};
 use crate::local::failed;
 use crate::shard::Slot;
 
@@ -220,7 +220,8 @@ async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
     let mut found = Inspected::default();
     let mut room = PageBudget::new(query.limit);
     let add = |client: &str, view: SessionView| {
-        if query.selects(client, &view.user, view.connected.then_some(view.owner.node)) {
+        let user = searched_user(&view.user, query.user.as_deref());
+        if query.selects(client, &user, view.connected.then_some(view.owner.node)) {
             room.take(client.len() + view.user.len() + 64);
             found.sessions.push(facts(client, view));
         }
