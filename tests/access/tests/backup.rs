@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::{Result, ensure};
 use harness::{ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
+use serde_json::{Value, json};
 
 use crate::common::*;
 
@@ -140,5 +141,32 @@ fn a_backup_through_an_old_node_says_what_is_missing() -> Result<()> {
         error.contains("written to") && error.contains("begin with `$` are missing"),
         "{error}"
     );
+    Ok(())
+}
+
+#[test]
+fn a_restored_session_does_not_outlive_the_limit() -> Result<()> {
+    let new = world_alone(&[], "[limits]\nsession_expiry_max = '1h'\n")?;
+    let lines = [
+        json!({"flotilla_sessions": {"version": 2, "backup": "00ff"}}),
+        json!({"session": {
+            "client_id": "sleeper", "session_expiry_s": u32::MAX, "expires_in_s": u32::MAX,
+            "next_sequence": 0, "sent_before": 0, "subscriptions": [],
+        }}),
+        json!({"end": {"sessions": 1, "messages": 0}}),
+    ];
+    ctl(
+        &new,
+        "sessions restore",
+        &lines.map(|line| format!("{line}\n")).concat(),
+    )?;
+    let backup = ctl(&new, "sessions backup", "")?;
+    let line: Value = serde_json::from_str(backup.lines().nth(1).unwrap_or_default())?;
+    for field in ["session_expiry_s", "expires_in_s"] {
+        ensure!(
+            matches!(line["session"][field].as_u64(), Some(1..=3600)),
+            "{line}"
+        );
+    }
     Ok(())
 }

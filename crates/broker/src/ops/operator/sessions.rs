@@ -177,12 +177,17 @@ impl Operator {
             SubscriptionFilter::parse(filter.into()).map_err(|error| format!("`{filter}`: {error}"))?;
         }
         let live = self.node.live();
-        let queues = &live.session;
+        let limits = &live.session;
+        if limits.session_expiry_max == 0 {
+            return Err("this cluster keeps no sessions: raise limits.session_expiry_max".to_owned());
+        }
         Ok(RestoreSession {
             backup,
-            queue_messages_max: queues.queue_messages_max as u64,
-            queue_bytes_max: queues.queue_bytes_max as u64,
-            drop_oldest: queues.drop_oldest,
+            session_expiry_s: session.session_expiry_s.min(limits.session_expiry_max),
+            expires_in_s: session.expires_in_s.min(limits.session_expiry_max),
+            queue_messages_max: limits.queue_messages_max as u64,
+            queue_bytes_max: limits.queue_bytes_max as u64,
+            drop_oldest: limits.drop_oldest,
             ..session
         })
     }
