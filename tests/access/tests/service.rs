@@ -1,6 +1,7 @@
 //! An HTTPS service that authenticates clients, and one that publishes token keys.
 
 mod emqx;
+mod go_auth;
 mod hiccups;
 mod mock;
 mod topics;

@@ -18,6 +18,12 @@ pub enum Dialect {
     Emqx5,
     /// `ok`, `next` or an error, with modifiers.
     Vernemq,
+    /// mosquitto-go-auth in its response mode `status`: any 2xx allows.
+    GoAuth,
+    /// mosquitto-go-auth in its response mode `json`: the member `ok` decides.
+    GoAuthJson,
+    /// mosquitto-go-auth in its response mode `text`: only the body `ok` allows.
+    GoAuthText,
 }
 
 impl Dialect {
@@ -35,6 +41,10 @@ impl Dialect {
             (Self::Emqx5, 200) => emqx_5(body, received),
             (Self::Emqx5, 204) => Ok(AuthResponse::Allow(Box::default())),
             (Self::Vernemq, 200) => vernemq(&json_members(body)?, asked),
+            (Self::GoAuth, 200..300) => go_auth_status(body),
+            (Self::GoAuthJson, 200..300) => go_auth_json(&json_members(body)?),
+            (Self::GoAuthText, 200..300) if body == b"ok" => Ok(AuthResponse::Allow(Box::default())),
+            (Self::GoAuthText, 200..300) => Ok(AuthResponse::Deny),
             _ => AuthResponse::parse(status, body, received),
         }
     }
@@ -57,11 +67,40 @@ fn unsupported(name: &str) -> AuthResponse {
     AuthResponse::Refuse(format!("the modifier `{name}` is not supported"))
 }
 
+/// Whether the member `ok` has this value. Go ignores the case of its name.
+fn has_ok(members: &Map<String, Value>, expected: bool) -> bool {
+    members
+        .iter()
+        .any(|(name, value)| name.eq_ignore_ascii_case("ok") && value.as_bool() == Some(expected))
+}
+
+/// The plugin allows with any body. Here a denial in it counts, and so does the error page of a proxy.
+fn go_auth_status(body: &[u8]) -> Result<AuthResponse, ResponseError> {
+    if body.trim_ascii().starts_with(b"<") {
+        return Err(ResponseError::Invalid);
+    }
+    let members = json_members(body).unwrap_or_default();
+    if has_ok(&members, false) {
+        return Ok(AuthResponse::Deny);
+    }
+    allow(Box::default(), &members)
+}
+
+fn go_auth_json(members: &Map<String, Value>) -> Result<AuthResponse, ResponseError> {
+    if has_ok(members, false) || !has_ok(members, true) {
+        return Ok(AuthResponse::Deny);
+    }
+    allow(Box::default(), members)
+}
+
 /// EMQX 4 allows with any body. Here a denial in it counts, and so does the error page of a proxy.
 fn emqx_4(body: &[u8]) -> Result<AuthResponse, ResponseError> {
     let members = json_members(body).unwrap_or_default();
     if members.get("mountpoint").is_some_and(|value| value != "") {
         return Ok(unsupported("mountpoint"));
+    }
+    if has_ok(&members, false) {
+        return Ok(AuthResponse::Deny);
     }
     let result = members.get("result").and_then(Value::as_str);
     match result.map_or(body.trim_ascii(), str::as_bytes) {
@@ -160,7 +199,7 @@ fn is_same_subscription(entry: &Value, asked: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Dialect::{Emqx4, Emqx5, Flotilla, Vernemq};
+    use super::Dialect::{Emqx4, Emqx5, Flotilla, GoAuth, GoAuthJson, GoAuthText, Vernemq};
     use super::*;
 
     fn read(dialect: Dialect, status: u16, body: &str) -> &'static str {
@@ -213,6 +252,21 @@ mod tests {
             (Emqx4, 200, "<html>", "error"),
             (Emqx4, 204, "", "deny"),
             (Emqx4, 200, r#"{"mountpoint":"a/"}"#, "deny"),
+            (Emqx4, 200, r#"{"Ok":false}"#, "deny"),
+            (GoAuth, 204, "", "allow"),
+            (GoAuth, 200, r#"{"Ok":false}"#, "deny"),
+            (GoAuth, 200, "<html>", "error"),
+            (GoAuth, 401, "", "deny"),
+            (GoAuth, 500, "", "error"),
+            (GoAuthJson, 201, r#"{"Ok":true,"Error":""}"#, "allow"),
+            (GoAuthJson, 200, r#"{"OK":true,"ok":false}"#, "deny"),
+            (GoAuthJson, 200, r#"{"ok":"true"}"#, "deny"),
+            (GoAuthJson, 200, superuser, "deny"),
+            (GoAuthJson, 200, "ok", "error"),
+            (GoAuthJson, 403, r#"{"ok":true}"#, "deny"),
+            (GoAuthText, 200, "ok", "allow"),
+            (GoAuthText, 200, "not ok", "deny"),
+            (GoAuthText, 204, "", "deny"),
             (Vernemq, 200, r#"{"result":"next"}"#, "ignore"),
             (Vernemq, 200, r#"{"result":{"error":"no"}}"#, "deny"),
             (Vernemq, 200, superuser, "error"),

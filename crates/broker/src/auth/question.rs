@@ -41,6 +41,8 @@ pub struct Question {
     pub(crate) clean_start: bool,
     /// The topic or filter, as the client sees it.
     pub(crate) topic: String,
+    /// Whether it is about reading the messages of a filter. mosquitto-go-auth tells that from subscribing.
+    pub(crate) is_read: bool,
     pub(crate) qos: u8,
     pub(crate) retain: bool,
     pub(crate) payload: Bytes,
@@ -73,6 +75,7 @@ impl Question {
             password: None,
             clean_start: false,
             topic: String::new(),
+            is_read: false,
             qos: 0,
             retain: false,
             payload: Bytes::new(),
@@ -134,6 +137,7 @@ pub(crate) enum Field {
     Tenant,
     Claim(String),
     Access,
+    Acc,
     Topic,
     Qos,
     Retain,
@@ -160,6 +164,7 @@ const NAMED: &[(&str, Field)] = &[
     ("clean_start", Field::CleanStart),
     ("tenant", Field::Tenant),
     ("access", Field::Access),
+    ("acc", Field::Acc),
     ("topic", Field::Topic),
     ("qos", Field::Qos),
     ("retain", Field::Retain),
@@ -194,6 +199,7 @@ impl Field {
             Self::Tenant
             | Self::Claim(_)
             | Self::Access
+            | Self::Acc
             | Self::Topic
             | Self::Qos
             | Self::Retain
@@ -241,6 +247,8 @@ impl Values<Field> for Question {
             Field::Tenant => Value::borrowed(principal.tenant.as_deref()),
             Field::Claim(name) => Value::owned(principal.claims.get(name).map(|values| values.join(","))),
             Field::Access => literal(&if self.wish == Wish::Subscribe { 1 } else { 2 }),
+            Field::Acc if self.is_read => literal(&1),
+            Field::Acc => literal(&if self.wish == Wish::Subscribe { 4 } else { 2 }),
             Field::Topic => Value::borrowed(Some(&self.topic)),
             Field::Qos => literal(&self.qos),
             Field::Retain => literal(&self.retain),

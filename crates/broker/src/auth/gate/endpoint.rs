@@ -68,7 +68,7 @@ pub(super) fn read_all(settings: &AuthHttp) -> Result<Vec<Endpoint>, Mistake> {
 }
 
 fn default_body(preset: ServicePreset, wish: Wish) -> Option<&'static str> {
-    use ServicePreset::{Emqx4, Emqx5, Flotilla, Vernemq};
+    use ServicePreset::{Emqx4, Emqx5, Flotilla, GoAuth, GoAuthJson, GoAuthText, Vernemq};
     Some(match (preset, wish) {
         (Flotilla, Wish::Login) => return None,
         (Flotilla, _) => {
@@ -80,9 +80,15 @@ fn default_body(preset: ServicePreset, wish: Wish) -> Option<&'static str> {
         (Emqx4, _) => {
             "access=${access}&username=${user}&clientid=${client}&ipaddr=${address}&topic=${topic}&mountpoint="
         }
-        (Emqx5, Wish::Login) => r#"{"clientid":"${client}","username":"${user}","password":"${password}"}"#,
+        (Emqx5 | GoAuth | GoAuthJson | GoAuthText, Wish::Login) => {
+            r#"{"clientid":"${client}","username":"${user}","password":"${password}"}"#
+        }
         (Emqx5, _) => {
             r#"{"clientid":"${client}","username":"${user}","topic":"${topic}","action":"${action}"}"#
+        }
+        (GoAuth | GoAuthJson | GoAuthText, Wish::Superuser) => r#"{"username":"${user}"}"#,
+        (GoAuth | GoAuthJson | GoAuthText, _) => {
+            r#"{"clientid":"${client}","username":"${user}","topic":"${topic}","acc":${acc}}"#
         }
         (Vernemq, Wish::Publish) => {
             r#"{"client_id":${client},"username":${user},"mountpoint":"","properties":{},

@@ -250,8 +250,8 @@ impl GateState {
         }
     }
 
-    /// Asks the authentication service, if the client has sent any credentials. Services for other
-    /// brokers expect to be asked about every client.
+    /// Asks the authentication service, if the client has sent any credentials. Services for EMQX and
+    /// VerneMQ expect every client, and those for mosquitto-go-auth both a user name and a password.
     async fn by_service(
         &self,
         policy: &Policy,
@@ -264,6 +264,9 @@ impl GateState {
         let has_credentials = login.username.is_some() || login.password.is_some();
         if !has_credentials && login.certificate.is_none() && self.auth.http.preset == ServicePreset::Flotilla
         {
+            return Ok(Decision::NotMine);
+        }
+        if self.auth.http.preset.is_go_auth() && (login.username.is_none() || login.password.is_none()) {
             return Ok(Decision::NotMine);
         }
         let question = |wish, priority| Question {

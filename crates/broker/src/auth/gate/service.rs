@@ -225,7 +225,9 @@ impl Service {
         };
         let answer = dialect.read(status.as_u16(), response.body(), &question.unmodified(), received)?;
         // A wrong token or a proxy gives 400, 401 or 404. As a denial, that would lose messages.
-        let can_deny = dialect == Dialect::Emqx4 || [StatusCode::OK, StatusCode::FORBIDDEN].contains(&status);
+        let can_deny = dialect == Dialect::Emqx4
+            || self.settings.preset.is_go_auth()
+            || [StatusCode::OK, StatusCode::FORBIDDEN].contains(&status);
         if question.wish.is_about_topic() && matches!(answer, AuthResponse::Refuse(_)) && !can_deny {
             return Err(ResponseError::Status(status.as_u16()).into());
         }

@@ -3,15 +3,56 @@
 use std::time::Duration;
 
 use access::http_auth::AuthResponse;
+use admission::Priority;
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::{BackendVerdict, GateState};
-use crate::auth::question::{Question, TopicAnswer};
+use crate::auth::question::{Question, TopicAnswer, Wish};
 
 impl GateState {
     /// `None`: the service has not decided.
     pub(super) async fn ask_about_topic(&self, question: Question) -> Option<TopicAnswer> {
+        if self.auth.http.preset.is_go_auth() {
+            // Boxed, so that other presets do not carry its state.
+            return Box::pin(self.ask_like_go_auth(question)).await;
+        }
+        self.ask_once(question).await
+    }
+
+    /// Makes the checks that a service for mosquitto-go-auth relies on.
+    async fn ask_like_go_auth(&self, question: Question) -> Option<TopicAnswer> {
+        // Such services put names into filters, since Mosquitto keeps wildcards away from them.
+        let has_wildcard = |name: &str| name.contains(['+', '#']);
+        let principal = &question.principal;
+        if principal.user.as_deref().is_none_or(has_wildcard) || has_wildcard(&principal.client_id) {
+            self.metrics.topic_verdicts[BackendVerdict::Deny as usize].increment(1);
+            return Some(TopicAnswer {
+                is_allowed: false,
+                valid_until: Instant::now() + self.auth.http.deny_for.get(),
+            });
+        }
+        if question.wish != Wish::Subscribe {
+            return self.ask_once(question).await;
+        }
+        // A service may allow every subscription, and restrict only reading.
+        let about_reading = Question {
+            is_read: true,
+            priority: Priority::Begun,
+            ..question.clone()
+        };
+        let subscribing = self.ask_once(question).await?;
+        if !subscribing.is_allowed {
+            return Some(subscribing);
+        }
+        let reading = self.ask_once(about_reading).await?;
+        Some(TopicAnswer {
+            is_allowed: reading.is_allowed,
+            valid_until: reading.valid_until.min(subscribing.valid_until),
+        })
+    }
+
+    async fn ask_once(&self, question: Question) -> Option<TopicAnswer> {
         let policy = self.policy.load_full();
         let endpoint = policy.endpoint(question.wish)?;
         let client_id = question.principal.client_id.clone();
