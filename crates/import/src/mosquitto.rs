@@ -5,16 +5,16 @@ mod access;
 mod bridge;
 mod dynamic_security;
 mod files;
+mod go_auth;
 mod limits;
 mod line;
 mod listener;
 mod opening;
+mod paths;
 mod words;
 
 use std::path::Path;
 use std::sync::Arc;
-
-use anyhow::Context;
 
 use super::findings::{Findings, SourceLine, with_causes};
 use super::output::{Destination, Output};
@@ -69,6 +69,8 @@ pub(super) fn import(conf: &Path, destination: Destination) -> anyhow::Result<(O
     };
     import.file(conf, false)?;
     import.finish();
+    // mosquitto admits a client whose will the rules deny.
+    import.output.section("auth").set("denied_will", "drop");
     for bridge in import.bridges {
         bridge.finish(&mut import.output, &mut import.findings);
     }
@@ -160,30 +162,12 @@ impl Import {
             let text = "only allowed in the main file: mosquitto does not start with it either";
             return self.findings.error(&line.place, line.key, text);
         }
-        let folder = line.path(&self.main);
-        let read = configurations_in(&folder).with_context(|| folder.display().to_string());
+        let read = paths::included_files(line, &self.main, &mut self.findings);
         let read = read.and_then(|files| files.iter().try_for_each(|file| self.file(file, true)));
         if let Err(error) = read {
             self.findings.error(&line.place, line.key, with_causes(&error));
         }
     }
-}
-
-/// Lists the `*.conf` files of a folder, sorted by name: `a` before `B`, and `A` before `a`.
-fn configurations_in(folder: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "conf") {
-            files.push(path);
-        }
-    }
-    files.sort_by_key(|path| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let letters = name.bytes().map(|byte| (byte.to_ascii_uppercase(), byte));
-        letters.collect::<Vec<_>>()
-    });
-    Ok(files)
 }
 
 #[cfg(test)]

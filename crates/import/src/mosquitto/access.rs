@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use super::super::findings::SourceLine;
-use super::Import;
+use super::go_auth::GoAuth;
 use super::line::Line;
+use super::{Import, paths};
 
 /// Users and rules of one listener, or of all.
 #[derive(Debug, Default, Clone, PartialEq)]
@@ -16,6 +17,13 @@ pub(super) struct Security {
     pub(super) dynamic_security: Option<NamedFile>,
     /// The line that loads that plugin. Its options follow.
     pub(super) plugin: Option<SourceLine>,
+    pub(super) go_auth: Option<GoAuth>,
+}
+
+impl Security {
+    pub(super) fn checks_passwords(&self) -> bool {
+        self.password_file.is_some() || self.plugin.is_some() || self.go_auth.is_some()
+    }
 }
 
 /// A file with the line that names it.
@@ -52,7 +60,7 @@ impl Import {
             "password_file" | "acl_file" => {
                 let named = NamedFile {
                     place: line.place.clone(),
-                    path: line.path(&self.main),
+                    path: paths::access_file(line, &self.main)?,
                 };
                 let slot = match line.key {
                     "acl_file" => &mut security.acl_file,
@@ -80,14 +88,21 @@ impl Import {
             "plugin" | "auth_plugin" | "global_plugin" if is_plugin(line, "mosquitto_dynamic_security") => {
                 security.plugin = Some(line.place.clone());
             }
+            "plugin" | "auth_plugin" if is_go_auth(line) && security.go_auth.is_none() => {
+                security.go_auth = Some(GoAuth::begin(line));
+            }
             "plugin" | "auth_plugin" | "global_plugin" | "plugin_load" => self.plugin(line),
             "plugin_opt_config_file" | "auth_opt_config_file" if security.plugin.is_some() => {
                 security.dynamic_security = Some(NamedFile {
                     place: line.place.clone(),
-                    path: line.path(&self.main),
+                    path: paths::access_file(line, &self.main)?,
                 });
             }
-            key if key.starts_with("plugin_opt_") || key.starts_with("auth_opt_") => {}
+            key if key.starts_with("plugin_opt_") || key.starts_with("auth_opt_") => {
+                if let Some(go_auth) = &mut security.go_auth {
+                    go_auth.take(line);
+                }
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -110,7 +125,7 @@ impl Import {
         if is_plugin(line, "mosquitto_persist") {
             return;
         }
-        let text = "authentication plugins are not supported: use `auth.jwt_keys` or `[auth.http]` \
+        let text = "this plugin cannot be converted: use `auth.jwt_keys` or `[auth.http]` \
                     and access rules instead. To import the rest, remove this line from a copy of \
                     the file";
         self.findings.error(&line.place, line.key, text);
@@ -119,6 +134,13 @@ impl Import {
 
 /// Whether the name of the plugin's file begins like this. Its directories say nothing about it.
 fn is_plugin(line: &Line<'_>, name: &str) -> bool {
-    let file = line.text().rsplit(['/', '\\']).next().unwrap_or_default();
-    file.starts_with(name)
+    file_name(line).starts_with(name)
+}
+
+fn is_go_auth(line: &Line<'_>) -> bool {
+    file_name(line).replace('_', "-").contains("go-auth")
+}
+
+fn file_name<'a>(line: &Line<'a>) -> &'a str {
+    line.text().rsplit(['/', '\\']).next().unwrap_or_default()
 }

@@ -67,10 +67,7 @@ impl<'a> Line<'a> {
     /// 3. the last part of the path, next to the main file: the configuration may come from a
     ///    container with other paths
     pub(super) fn path(&self, main: &Path) -> PathBuf {
-        let folders = [&*self.place.file, main].map(|file| {
-            let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
-            file.parent().unwrap_or(Path::new("/")).to_owned()
-        });
+        let folders = [&*self.place.file, main].map(folder_of);
         let name = Path::new(self.text());
         let beside = name.file_name().map(|name| folders[1].join(name));
         let named =
@@ -79,6 +76,12 @@ impl<'a> Line<'a> {
         let found = possible.find(|path| path.exists());
         found.unwrap_or(&named[1][0]).clone()
     }
+}
+
+/// The absolute path of a file's folder.
+pub(super) fn folder_of(file: &Path) -> PathBuf {
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    file.parent().unwrap_or(Path::new("/")).to_owned()
 }
 
 fn before_comment(text: &str) -> &str {

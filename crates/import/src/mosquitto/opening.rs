@@ -7,7 +7,7 @@ use super::super::findings::{Findings, SourceLine, with_causes};
 use super::super::output::{Destination, Lines};
 use super::access::{NamedFile, Security};
 use super::listener::Listener;
-use super::{Import, dynamic_security, files};
+use super::{Import, dynamic_security, files, go_auth};
 
 /// A listener that can be converted.
 struct Convertible {
@@ -29,6 +29,8 @@ impl Import {
         self.password_files(&mut opened);
         self.acl_files(&mut opened);
         self.dynamic_security(&opened);
+        let securities: Vec<_> = opened.iter().map(|one| &one.security).collect();
+        go_auth::convert(&securities, &mut self.output, &mut self.findings);
         self.finish_limits(&opened.iter().map(|one| &one.listener).collect::<Vec<_>>());
         let all: Vec<&Listener> = opened.iter().map(|one| &one.listener).collect();
         for one in opened.iter().filter(|one| one.listener.gains_ipv4(&all)) {
@@ -91,15 +93,15 @@ impl Import {
         let uses_names = |one: &Convertible| one.listener.authenticates_by_certificate();
         let needs_both = |one: &Convertible| one.listener.demands_certificates() && !uses_names(one);
         let has_names = opened.iter().any(uses_names);
-        let has_others = opened
-            .iter()
-            .any(|one| one.security.password_file.is_some() || one.security.plugin.is_some());
+        let has_others = opened.iter().any(|one| one.security.checks_passwords());
+        let has_service = opened.iter().any(|one| one.security.go_auth.is_some());
+        let by_password = if has_service { "http" } else { "password" };
         if !has_names && opened.iter().any(needs_both) {
-            self.output.section("auth").set("order", vec!["password"]);
+            self.output.section("auth").set("order", vec![by_password]);
         }
         for one in opened.iter_mut().filter(|_| has_names) {
             if needs_both(one) {
-                one.own.set("auth_order", vec!["password"]);
+                one.own.set("auth_order", vec![by_password]);
             } else if uses_names(one) && has_others {
                 // Refuses certificates without a common name, even if the client sends a password.
                 one.own.set("auth_order", vec!["certificate"]);
@@ -253,18 +255,17 @@ impl Import {
 
 impl Convertible {
     /// Whether anonymous clients are admitted. mosquitto admits them by default if there is no
-    /// `listener`, since it only serves this machine then.
+    /// `listener`, since it only serves this machine then. mosquitto-go-auth refuses them.
     fn is_anonymous(&self) -> bool {
         let (listener, security) = (&self.listener, &self.security);
-        security.allow_anonymous.unwrap_or(!listener.has_address) && !listener.authenticates_by_certificate()
+        security.allow_anonymous.unwrap_or(!listener.has_address)
+            && !listener.authenticates_by_certificate()
+            && security.go_auth.is_none()
     }
 
     /// Whether clients can authenticate.
     fn has_users(&self) -> bool {
-        let security = &self.security;
-        security.password_file.is_some()
-            || security.plugin.is_some()
-            || self.listener.authenticates_by_certificate()
+        self.security.checks_passwords() || self.listener.authenticates_by_certificate()
     }
 
     fn lines(&self, findings: &mut Findings) -> Option<Lines> {

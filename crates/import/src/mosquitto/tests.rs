@@ -1,6 +1,8 @@
 //! Conversions of complete files.
 
 mod bridges;
+mod containers;
+mod login_service;
 
 use std::path::PathBuf;
 

@@ -115,7 +115,7 @@ pub(super) fn counterpart(line: &Line<'_>) -> Counterpart {
         "allow_zero_length_clientid" if is_on => Same,
         "queue_qos0_messages" | "check_retain_source" | "disable_client_cert_date_checks" if !is_on => Same,
         "persistence_location" | "persistence_file" => Other(
-            "the stored data of mosquitto is not imported; Flotilla stores its own data in `node.data_dir`",
+            "`--db` imports sessions and retained messages; Flotilla stores its data in `node.data_dir`",
         ),
         "user" => Other(
             "set the user when you start Flotilla: `User=` in the systemd unit, or `--user` of the container",
