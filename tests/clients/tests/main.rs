@@ -6,6 +6,7 @@ mod haproxy;
 mod ip_versions;
 mod manual;
 mod mosquitto;
+mod moving;
 mod mqttjs;
 mod node_red;
 mod paho;

@@ -29,6 +29,7 @@ pub use env::number_from_env;
 pub use front::{free_address, known_behind};
 pub use link::{Cut, Link};
 pub use memory::{resident, resident_peak};
+pub use mqtt_codec::{Packet, PacketId, QoS};
 pub use options::{ConnectOptions, Message};
 pub use process::{Process, flotilla, program};
 pub use users::{Scram, passwd};
