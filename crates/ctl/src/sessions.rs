@@ -361,6 +361,12 @@ impl<'a> Restoring<'a> {
                  lines that it has are restored"
             );
         }
+        if self.full > 0 {
+            eprintln!(
+                "flotilla: to restore whole queues, raise `queues.messages_max` and `queues.bytes_max`. \
+                 Before their clients connect, delete the sessions with full queues and restore again"
+            );
+        }
         let missing = self.full + self.failed + self.streams.results.failed.streams;
         Outcome {
             is_complete: is_complete && missing == 0,

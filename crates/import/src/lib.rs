@@ -113,11 +113,14 @@ fn convert<'a>(
     if let ImportFrom::Mosquitto {
         db: Some(db),
         unfinished_qos2,
+        target,
         ..
     } = from
     {
         *db_bytes = std::fs::read(db).with_context(|| db.display().to_string())?;
         let backup = Backup::read(db, db_bytes, *unfinished_qos2, &mut imported.findings)?;
+        let earlier = target.out.clone().unwrap_or_default().join(CONFIGURATION);
+        backup.make_room(db, imported.output.as_mut(), &earlier, &mut imported.findings);
         imported.backup = Some(backup);
     }
     Ok(imported)

@@ -1,6 +1,7 @@
 //! Converts the sessions and retained messages of a mosquitto.db to a backup for `ctl restore`.
 
 mod lines;
+mod room;
 #[cfg(test)]
 mod tests;
 mod unfinished;
@@ -13,6 +14,7 @@ use mqtt_topic::{SubscriptionFilter, TopicName};
 
 use crate::findings::{Findings, SourceLine};
 use crate::mosquitto_db::{self, Database, Stage};
+use crate::output::Output;
 
 /// The part of a database that a cluster can restore.
 #[derive(Debug)]
@@ -42,6 +44,23 @@ impl<'a> Backup<'a> {
         let mut backup = Self { database, now_s };
         backup.convert(allows_unfinished, &SourceLine::new(file, 0), findings);
         Ok(backup)
+    }
+
+    /// Makes room for the queues of `file` in `output`. Without one, checks the configuration that an
+    /// `earlier` import wrote, or else the defaults.
+    pub(super) fn make_room(
+        &self,
+        file: &Path,
+        mut output: Option<&mut Output>,
+        earlier: &Path,
+        findings: &mut Findings,
+    ) {
+        let configuration = match &mut output {
+            Some(output) => output.configuration(Path::new("")),
+            None => std::fs::read_to_string(earlier).unwrap_or_default(),
+        };
+        let place = SourceLine::new(file, 0);
+        room::make(&self.database, &configuration, output, &place, findings);
     }
 
     /// Writes the backup, and prints how to restore it.

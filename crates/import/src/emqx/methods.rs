@@ -78,10 +78,11 @@ impl Methods {
             )),
         };
         if let Err(problem) = converted {
-            source.warn(
-                format!("not converted, so its clients cannot log in: {problem}"),
-                findings,
-            );
+            let text = format!("not converted, so its clients cannot log in: {problem}");
+            match source.node.settings.variables_below(&source.path).first() {
+                Some(variable) => findings.error(&variable.place, &variable.key, text),
+                None => source.warn(text, findings),
+            }
             source.node.settings.dismiss(&source.path);
             // A token authenticator passes on every client whose password is not its token.
             if method != "jwt" {

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use super::super::findings::{Findings, SourceLine};
+use super::variables::PREFIX;
 
 /// The value of a list's own path. Its items are numbered from 1, as in EMQX.
 pub(super) const LIST: &str = "[]";
@@ -82,6 +83,12 @@ impl Settings {
         let below = self.below(path).map(|(_, setting)| setting);
         let all = self.0.get(path).into_iter().chain(below);
         all.min_by_key(|setting| setting.place.line)
+    }
+
+    /// The values below a path that variables have set.
+    pub(super) fn variables_below(&self, path: &str) -> Vec<&Setting> {
+        let below = self.below(path).map(|(_, setting)| setting);
+        below.filter(|setting| setting.key.starts_with(PREFIX)).collect()
     }
 
     /// The paths directly below a path: the items of a list in order, or the keys of an object.

@@ -10,7 +10,7 @@ use super::settings::{LIST, Setting, Settings};
 use super::{keys, version_4};
 use crate::findings::{Findings, SourceLine};
 
-const PREFIX: &str = "EMQX_";
+pub(super) const PREFIX: &str = "EMQX_";
 /// Parts of the names without `__` that can restrict clients.
 const RESTRICTING: [&str; 6] = ["AUTH", "ACL", "ANONYMOUS", "LOADED", "MODULE", "MAX_PACKET_SIZE"];
 /// Paths at which a text would erase the checks of the files. The same holds for their items.

@@ -47,8 +47,8 @@ impl Import {
             }
             "sys_interval" => output.seconds("mqtt", "sys_interval", line.number()?),
             "persistent_client_expiration" => {
-                self.limits.has_expiration = true;
                 let seconds = words::expiration_seconds(line.word())?;
+                self.limits.has_expiration = true;
                 output.seconds("limits", "session_expiry_max", seconds)
             }
             "log_type" => {
@@ -96,8 +96,8 @@ impl Import {
         }
     }
 
-    /// Converts the limits that mosquitto has per listener and this broker per node. Also notes
-    /// that sessions expire by default.
+    /// Converts the limits that mosquitto has per listener and this broker per node. Also keeps
+    /// sessions as long as mosquitto does by default.
     pub(super) fn finish_limits(&mut self, listeners: &[&Listener]) {
         let file = SourceLine::new(&self.main, 0);
         if let Some(qos_max) = listeners.iter().filter_map(|one| one.qos_max).min() {
@@ -116,8 +116,9 @@ impl Import {
             self.findings.note(&file, "max_connections", text);
         }
         if !self.limits.has_expiration {
-            let text = "sessions of offline clients expire after 7 days, and never in mosquitto: \
-                        see `limits.session_expiry_max`";
+            self.output.seconds("limits", "session_expiry_max", u64::MAX);
+            let text = "sessions of offline clients may stay for ever, as before: lower \
+                        `limits.session_expiry_max` to remove abandoned ones";
             self.findings.note(&file, "", text);
         }
     }

@@ -75,6 +75,12 @@ fn empty_file_serves_only_this_machine() {
 }
 
 #[test]
+fn sessions_without_an_expiration_get_the_longest_lifetime() {
+    let (config, _) = imported("persistence true\n");
+    assert_eq!(config.limits.session_expiry_max.as_secs_u32(), u32::MAX - 1);
+}
+
+#[test]
 fn typical_file_is_converted_completely() {
     let (config, findings) = imported(
         "persistence true\n\

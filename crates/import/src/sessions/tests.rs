@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::{Backup, lines};
 use crate::findings::{Findings, Severity, SourceLine};
 use crate::mosquitto_db::{Client, Database, Delivery, Message, Stage};
+use crate::output::Output;
 
 const NOW_S: u64 = 1000;
 
@@ -262,4 +263,31 @@ fn invalid_names_bridges_and_stale_files_are_warnings() {
     for start in ["`a/#/b`", "`a/+`", "`local.far`", "Mosquitto saved"] {
         assert!(text.contains(&format!("warning: {start}")), "{text}");
     }
+}
+
+#[test]
+fn long_queues_raise_new_limits_and_warn_of_earlier_ones() {
+    let queue = vec![delivery(0, 0, 1, Stage::Queued); 100];
+    let backup = Backup {
+        database: database(vec![message("a")], vec![("c", client(queue))]),
+        now_s: NOW_S,
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let (file, earlier) = (Path::new("mosquitto.db"), folder.path().join("flotilla.toml"));
+    for (limit, severity, words) in [
+        ("messages_max = 100", Severity::Note, "at least 100 "),
+        ("messages_max = 99", Severity::Warning, "messages_max = 200`"),
+        ("bytes_max = '1KiB'", Severity::Warning, "bytes_max = \"3400B"),
+    ] {
+        std::fs::write(&earlier, format!("[queues]\n{limit}\n")).unwrap();
+        let mut findings = Findings::default();
+        backup.make_room(file, None, &earlier, &mut findings);
+        assert_eq!(findings.worst(), Some(severity), "{findings}");
+        assert!(findings.to_string().contains(words), "{findings}");
+    }
+    let (mut output, mut findings) = (Output::new("a test"), Findings::default());
+    output.number("queues", "messages_max", 99);
+    backup.make_room(file, Some(&mut output), &earlier, &mut findings);
+    assert_eq!(findings.worst(), Some(Severity::Note));
+    assert_eq!(output.section("queues").get("messages_max"), Some("200"));
 }

@@ -65,6 +65,11 @@ fn the_file_of_variables_overrides_the_environment() {
 fn unclear_variables_are_errors_that_hide_their_values() {
     for (env, words) in [
         ("EMQX_FUTURE__LOCK=hunter2", "`EMQX_FUTURE__LOCK`"),
+        ("EMQX_AUTHENTICATION__1__MECHANISM=scram", "cannot log in"),
+        (
+            "EMQX_AUTHENTICATION=[{mechanism = password_based, backend = mysql, password = hunter2}]",
+            "cannot log in",
+        ),
         ("EMQX_MQTT={lock = hunter2}", "`EMQX_MQTT.lock`"),
         ("EMQX_ALLOW_ANONYMOUS=false", "`EMQX_ALLOW_ANONYMOUS`"),
         ("EMQX_AUTHENTICATION=\"[{secret = hunter2}]\"", "or a list"),

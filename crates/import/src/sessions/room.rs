@@ -1,0 +1,73 @@
+//! Compares the imported queues with the limits of the configuration. A restore leaves out the
+//! messages beyond them.
+
+use config::{ByteSize, Queues};
+use toml::{Table, Value};
+
+use crate::findings::{Findings, SourceLine};
+use crate::mosquitto_db::{Database, Delivery};
+use crate::output::Output;
+
+/// Size of a queue entry. `queues.bytes_max` limits their sum, too.
+const ENTRY_BYTES: u64 = 17;
+
+/// Raises the limits of `output` that are too low. Without one, warns of them. `configuration` is
+/// the text of the limits so far; a missing key has its default.
+pub(super) fn make(
+    database: &Database<'_>,
+    configuration: &str,
+    output: Option<&mut Output>,
+    place: &SourceLine,
+    findings: &mut Findings,
+) {
+    let (messages, bytes) = needed(database);
+    let (messages_max, bytes_max) = limits(configuration);
+    if messages <= messages_max && bytes <= bytes_max {
+        let text = format!(
+            "the restore needs at least {messages} as `queues.messages_max` and {bytes}B as \
+             `queues.bytes_max`, and shortens sessions to `limits.session_expiry_max`"
+        );
+        return findings.note(place, "", text);
+    }
+    // Twice the need, since more messages arrive before a device returns.
+    let (messages, bytes) = (messages_max.max(2 * messages), bytes_max.max(2 * bytes));
+    let size = ByteSize::from_bytes(bytes);
+    let keys = format!("`queues.messages_max = {messages}` and `queues.bytes_max = \"{size}\"`");
+    if let Some(output) = output {
+        output.number("queues", "messages_max", messages);
+        output.bytes("queues", "bytes_max", bytes);
+        findings.note(place, "", format!("{keys} are set, so that all queues fit"));
+    } else {
+        let text = format!("the restore would drop queued messages: first set {keys} on all nodes");
+        findings.warning(place, "", text);
+    }
+}
+
+/// The most messages, and the most bytes, in any queue.
+fn needed(database: &Database<'_>) -> (u64, u64) {
+    let size = |delivery: &Delivery| {
+        let message = &database.messages[&delivery.message];
+        (message.topic.len() + message.properties.len() + message.payload.len()) as u64
+    };
+    let (mut messages, mut bytes) = (0_u64, 0_u64);
+    for client in database.clients.values() {
+        messages = messages.max(client.queue.len() as u64);
+        bytes = bytes.max(client.queue.iter().map(size).sum());
+    }
+    (messages, bytes.max(messages * ENTRY_BYTES))
+}
+
+/// The limits of a queue, in messages and in bytes.
+fn limits(configuration: &str) -> (u64, u64) {
+    let table: Table = configuration.parse().unwrap_or_default();
+    let queues = table.get("queues");
+    let value = |key: &str| queues.and_then(|queues| queues.get(key));
+    let messages = value("messages_max").and_then(Value::as_integer);
+    let size = value("bytes_max").and_then(Value::as_str);
+    let size = size.and_then(|text| text.parse::<ByteSize>().ok());
+    let default = Queues::default();
+    (
+        messages.map_or(u64::from(default.messages_max), i64::unsigned_abs),
+        size.unwrap_or(default.bytes_max).get(),
+    )
+}
