@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message};
 use mqtt_codec::{PacketId, Publish, QoS};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
 /// Enough clients for every shard, including those without a replica on the asked node.
@@ -151,6 +151,42 @@ async fn a_message_for_many_sessions_is_saved_and_restored_once() -> Result<()> 
     ensure!((2..=4).contains(&copies), "{copies} copies in the log");
     for name in names {
         expect_text(&mut persistent(&found, 0, &name).await?, &image).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_routes_to_all_kinds_of_subscriptions_when_a_restore_ends() -> Result<()> {
+    let cluster = block_in_place(|| Cluster::start(ClusterOptions::default()))?;
+    let sessions = [("exact", "to/all"), ("wide", "to/#"), ("worker", "$share/g/to/+")];
+    let mut lines = vec![json!({"flotilla_sessions": {"version": 2, "backup": "00ff"}}).to_string()];
+    for (name, filter) in sessions {
+        let line = json!({"session": {
+            "client_id": name, "session_expiry_s": 3600, "expires_in_s": 3600,
+            "next_sequence": 0, "sent_before": 0, "subscriptions": [{"filter": filter, "qos": 1}],
+        }});
+        lines.push(line.to_string());
+    }
+    lines.push(json!({"end": {"sessions": 3, "messages": 0}}).to_string());
+    let file = backup_file(&cluster);
+    std::fs::write(&file, lines.join("\n"))?;
+    let mut senders = Vec::new();
+    for node in 0..3 {
+        let mut sender = client(&cluster, node, &format!("sender-{node}")).await?;
+        // The connection caches that the topic has no route.
+        publish(&mut sender, "to/all", "early", 1).await?;
+        senders.push(sender);
+    }
+    let restored = restore(&cluster, &file)?;
+    ensure!(restored.status.success(), "{restored:?}");
+    for sender in &mut senders {
+        publish(sender, "to/all", "new", 1).await?;
+    }
+    for (name, _) in sessions {
+        let mut device = persistent(&cluster, 0, name).await?;
+        for _ in &senders {
+            expect_text(&mut device, "new").await?;
+        }
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::routing::backlog::opening;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A backlog is deleted after this time without members. Members that a restore has added take a
+/// A backlog is deleted after this time without members. Members that only their shard knows take a
 /// few seconds to become known. Meanwhile the backlog gets no messages.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two warnings about groups without a backlog.

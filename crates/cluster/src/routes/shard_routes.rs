@@ -201,6 +201,30 @@ impl Routes {
         Ok(())
     }
 
+    /// Adds offline members to shared subscriptions, and waits until every live node knows them.
+    /// `version` is the index of the shard's entry that has stored them.
+    ///
+    /// # Errors
+    /// The meta group has no leader with a quorum.
+    pub async fn announce_members(
+        &self,
+        members: &[(String, ShareMember)],
+        version: LogIndex,
+    ) -> Result<(), ProposeError> {
+        if members.is_empty() || self.local.is_alone() {
+            return Ok(());
+        }
+        let mut index = LogIndex(0);
+        for part in members.chunks(CHANGES_MAX) {
+            let changes = part
+                .iter()
+                .map(|(filter, member)| share_route(filter, member.clone(), true, version))
+                .collect();
+            index = self.change_routes(changes).await?;
+        }
+        self.barrier.wait(&self.meta, &self.local.links, index).await
+    }
+
     async fn announce_shard(&self, routes: Unannounced) -> Result<(), ProposeError> {
         let index = self.add_shard_routes(&routes).await?;
         within(CHANGE_TIMEOUT, self.wait_until_used(&routes.filters, index)).await?;

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use cluster::proto::{
-    RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, Tracking, rejected::Reason,
-    session_part::Part, shard_command::Command, shard_response::Response,
+    RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, ShareMember, Tracking,
+    rejected::Reason, session_part::Part, shard_command::Command, shard_response::Response,
 };
 use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced};
 use foldhash::HashMap;
@@ -123,11 +123,16 @@ impl Operator {
                 .request_with_bodies(entry.shard, entry.commands.clone(), entry.bodies.clone());
         let responses = request.await?.into_iter();
         let mut unannounced = None;
-        let outcomes = responses
+        let outcomes: Vec<_> = responses
             .map(|response| outcome_of(response, entry.shard, &mut unannounced))
             .collect();
-        if unannounced.is_some() {
-            cluster.routes().announced(&[], unannounced).await?;
+        if let Some(routes) = unannounced {
+            let members = share_members(entry, &outcomes);
+            cluster
+                .routes()
+                .announce_members(&members, routes.version)
+                .await?;
+            cluster.routes().announced(&[], Some(routes)).await?;
         }
         Ok(outcomes)
     }
@@ -241,6 +246,32 @@ impl Operator {
             ..publication
         })
     }
+}
+
+/// The shared subscriptions of the sessions that an entry has restored, now or before.
+fn share_members(entry: &Entry, outcomes: &[Restored]) -> Vec<(String, ShareMember)> {
+    let mut members = Vec::new();
+    for (command, outcome) in entry.commands.iter().zip(outcomes) {
+        let (Some(Command::RestoreSession(session)), Restored::Done | Restored::Known) =
+            (&command.command, outcome)
+        else {
+            continue;
+        };
+        for subscription in &session.subscriptions {
+            let parsed = SubscriptionFilter::parse(subscription.filter.as_str().into());
+            if matches!(parsed, Ok(SubscriptionFilter::Shared { .. })) {
+                let member = ShareMember {
+                    client: session.client.clone(),
+                    qos: subscription.qos,
+                    shard: Some(u32::from(entry.shard)),
+                    no_local: subscription.no_local,
+                    ..ShareMember::default()
+                };
+                members.push((subscription.filter.clone(), member));
+            }
+        }
+    }
+    members
 }
 
 /// Marks the parts whose messages get a digest: large ones, and those that occur more than once.
