@@ -16,6 +16,9 @@ use crate::findings::{Findings, SourceLine};
 use crate::mosquitto_db::{self, Database, Stage};
 use crate::output::Output;
 
+/// Start of the default `local_clientid` of a Mosquitto bridge.
+const BRIDGE_PREFIX: &str = "local.";
+
 /// The part of a database that a cluster can restore.
 #[derive(Debug)]
 pub(super) struct Backup<'a> {
@@ -86,6 +89,7 @@ impl<'a> Backup<'a> {
         unfinished::report(&self.database, allows_unfinished, place, findings);
         // Before sessions are removed: an acknowledged message outlives the session of its publisher.
         unfinished::route(&mut self.database, self.now_s);
+        self.report_bridge_queues(place, findings);
         self.remove_ended_sessions(place, findings);
         self.check_sessions(place, findings);
         self.remove_unusable_messages(place, findings);
@@ -99,11 +103,30 @@ impl<'a> Backup<'a> {
         }
     }
 
+    /// Warns of messages that wait for a remote broker. Older versions of Mosquitto save the session of
+    /// a bridge without an expiry interval, and still resume it.
+    fn report_bridge_queues(&self, place: &SourceLine, findings: &mut Findings) {
+        for (id, client) in &self.database.clients {
+            let count = client.queue.len();
+            if count > 0 && (id.starts_with(BRIDGE_PREFIX) || client.expiry_s == 0) {
+                let text = format!(
+                    "{count} queued messages will not be forwarded if this is the session of a bridge: run \
+                     Mosquitto until the remote broker has them, stop it, and import again"
+                );
+                findings.warning(place, id, text);
+            }
+        }
+    }
+
     fn remove_ended_sessions(&mut self, place: &SourceLine, findings: &mut Findings) {
         self.database.clients.retain(|id, client| {
             let has_ended = client.expiry_s == 0 || is_past(client.expires_at_s, self.now_s);
             if has_ended {
-                findings.note(place, id, "the session has expired, and is left out");
+                findings.note(
+                    place,
+                    id,
+                    "left out: the session has expired, or has no expiry interval",
+                );
             }
             !has_ended
         });
@@ -113,7 +136,7 @@ impl<'a> Backup<'a> {
     /// session for one of them.
     fn check_sessions(&mut self, place: &SourceLine, findings: &mut Findings) {
         for (id, client) in &mut self.database.clients {
-            if id.starts_with("local.") {
+            if id.starts_with(BRIDGE_PREFIX) {
                 let text = "this looks like the session of a Mosquitto bridge, whose queue no client will \
                             fetch: after the restore, remove it with `flotilla ctl sessions delete`";
                 findings.warning(place, id, text);

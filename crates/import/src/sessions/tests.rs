@@ -291,3 +291,14 @@ fn long_queues_raise_new_limits_and_warn_of_earlier_ones() {
     assert_eq!(findings.worst(), Some(Severity::Note));
     assert_eq!(output.section("queues").get("messages_max"), Some("200"));
 }
+
+#[test]
+fn the_queue_of_a_bridge_is_a_warning_with_its_length() {
+    for (id, expiry_s) in [("local.edge", 0), ("local.edge", u32::MAX), ("renamed", 0)] {
+        let mut bridge = client(vec![delivery(0, 0, 1, Stage::Queued); 50]);
+        bridge.expiry_s = expiry_s;
+        let result = convert(database(vec![message("a")], vec![(id, bridge)]), false);
+        let text = result.findings.to_string();
+        assert!(text.contains(&format!("warning: `{id}`: 50 queued")), "{text}");
+    }
+}
