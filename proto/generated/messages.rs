@@ -1736,6 +1736,21 @@ pub struct RestoreMessage {
     /// Since protocol 5.
     #[prost(enumeration = "Tracking", tag = "11")]
     pub tracking: i32,
+    /// Replaces the limits of the session's queue. Since protocol 6.
+    #[prost(message, optional, tag = "12")]
+    pub limits: ::core::option::Option<RestoreLimits>,
+}
+/// The proposer's limits for a restored queue.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreLimits {
+    #[prost(uint64, tag = "1")]
+    pub messages_max: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes_max: u64,
+    /// Room beyond `messages_max`, for messages that were in flight. Until its client connects, the
+    /// session keeps the part of this room that the backup uses.
+    #[prost(uint32, tag = "3")]
+    pub window: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardResponse {

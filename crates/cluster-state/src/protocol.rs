@@ -22,6 +22,8 @@ pub const MACHINES: u32 = 6;
 pub const COMMAND_OUTCOMES: u32 = 6;
 /// A session is ended only if its client is not connected.
 pub const OFFLINE_DELETION: u32 = 6;
+/// A restored message brings the current limits of its queue.
+pub const RESTORE_LIMITS: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -4,8 +4,8 @@ use crate::common::{NEVER_S, Shard, message, persistent, reason, subscription};
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    Acknowledge, Append, Connect, Publication, Receive, RestoreMessage, RestoreSession, SequenceRange,
-    Subscription, rejected::Reason,
+    Acknowledge, Append, Connect, Publication, Receive, RestoreLimits, RestoreMessage, RestoreSession,
+    SequenceRange, Subscription, rejected::Reason,
 };
 use cluster_state::{DropReason, Effect};
 
@@ -74,6 +74,7 @@ fn backup(shard: &Shard) -> Vec<Command> {
             commands.push(Command::RestoreMessage(RestoreMessage {
                 digest: Default::default(),
                 tracking: 0,
+                limits: None,
                 backup: BACKUP,
                 client: behind.clone(),
                 sequence: copy.item.sequence,
@@ -303,6 +304,39 @@ fn restoring_to_a_full_queue_drops_the_restored_message() {
     };
     assert_eq!(shard.effects, [dropped]);
     assert_eq!(shard.payloads("c"), ["3", "4"]);
+}
+
+#[test]
+fn a_restore_has_room_for_a_window_and_follows_raised_limits() {
+    let mut shard = Shard::new();
+    // The limit, and the numbers of restored and of refused messages.
+    for (messages_max, expected) in [(2, (4, 2)), (2, (0, 2)), (4, (2, 0))] {
+        shard.apply(Command::RestoreSession(RestoreSession {
+            queue_messages_max: messages_max,
+            drop_oldest: true,
+            ..empty_session("c")
+        }));
+        let (mut restored, mut refused) = (0, 0);
+        for sequence in 0..6 {
+            let response = shard.apply(Command::RestoreMessage(RestoreMessage {
+                limits: Some(RestoreLimits {
+                    messages_max,
+                    bytes_max: 1 << 20,
+                    window: 2,
+                }),
+                ..saved("c", sequence, &sequence.to_string())
+            }));
+            let Response::Appended(appended) = response else {
+                panic!("{response:?}")
+            };
+            restored += appended.sessions;
+            refused += appended.dropped;
+        }
+        assert_eq!((restored, refused), expected);
+        shard.restart();
+    }
+    shard.append(message("a", "new", 1));
+    assert_eq!(shard.payloads("c"), ["1", "2", "3", "4", "5", "new"]);
 }
 
 #[test]

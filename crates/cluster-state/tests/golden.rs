@@ -309,6 +309,7 @@ fn restored() -> Shard {
             subscription_ids: vec![5, 6],
             share_filter: "$share/g/a".into(),
             received: sequence == 6,
+            limits: None,
         }));
     }
     shard

@@ -234,6 +234,11 @@ fn restore() -> impl Strategy<Value = Command> {
                 let is_named = sequence % 3 == 0;
                 let publication = publication.filter(|_| !is_named);
                 Command::RestoreMessage(RestoreMessage {
+                    limits: retain.then_some(cluster_proto::RestoreLimits {
+                        messages_max: 2,
+                        bytes_max: 0,
+                        window: 1,
+                    }),
                     tracking: i32::from(share_filter.is_empty() && !is_named && !received),
                     digest: if is_named {
                         digest(sequence as u8 / 3)

@@ -39,7 +39,7 @@ pub use cluster_proto as proto;
 pub use cluster_proto::{Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
 pub use cluster_state::meta::{GroupLimit, GroupRoom, STREAMS_MAX, declaration_problems};
 pub use cluster_state::placement::{key_of, rank};
-pub use cluster_state::protocol::LATEST as PROTOCOL;
+pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::{
     DropReceiver, Offsets, REFERENCE_BYTES, Receipt, SettingDifference, is_other_user, shard_of,
     source_number,

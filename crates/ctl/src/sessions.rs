@@ -364,7 +364,7 @@ impl<'a> Restoring<'a> {
         if self.full > 0 {
             eprintln!(
                 "flotilla: to restore whole queues, raise `queues.messages_max` and `queues.bytes_max`. \
-                 Before their clients connect, delete the sessions with full queues and restore again"
+                 Then restore again, before their clients connect"
             );
         }
         let missing = self.full + self.failed + self.streams.results.failed.streams;

@@ -62,6 +62,7 @@ impl<'a> Backup<'a> {
             Some(output) => output.configuration(Path::new("")),
             None => std::fs::read_to_string(earlier).unwrap_or_default(),
         };
+        let configuration: toml::Table = configuration.parse().unwrap_or_default();
         let place = SourceLine::new(file, 0);
         room::make(&self.database, &configuration, output, &place, findings);
     }

@@ -325,6 +325,7 @@ mod tests {
         let message = Part::Message(RestoreMessage {
             digest: Default::default(),
             tracking: 0,
+            limits: None,
             client: "c".to_owned(),
             sequence: 5,
             publication: Some(Publication {

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use cluster_proto::{
-    Appended, Owner, Publication, ReceiptKind, RestoreMessage, RestoreSession, ShardResponse, Subscription,
-    Tracking, rejected::Reason, shard_response::Response,
+    Appended, Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, ShardResponse,
+    Subscription, Tracking, rejected::Reason, shard_response::Response,
 };
 
 use super::connect::after;
@@ -185,6 +185,12 @@ impl ShardState {
             (None, None) => return answer::rejected(Reason::NoBody),
         };
         let message = known.unwrap_or(context.message());
+        let is_queued = self.has_delivery(id, command.sequence);
+        match command.limits {
+            Some(_) if is_queued => return appended(0, 0),
+            Some(limits) => self.set_restore_limits(id, limits),
+            None => {}
+        }
         let Some((_, session)) = self.sessions.get_mut(id) else {
             return answer::rejected(Reason::NoSession);
         };
@@ -192,10 +198,6 @@ impl ShardState {
         // matters.
         let is_expired = is_past(expires_at_ms, context.now_ms) && !command.received;
         if is_expired || !session.has_room(1, size) {
-            let is_queued = session
-                .queue
-                .first_in(command.sequence..=command.sequence)
-                .is_some();
             let outcome = if is_expired {
                 ReceiptKind::Expired
             } else {
@@ -210,11 +212,10 @@ impl ShardState {
             self.count_dropped(id, DropReason::QueueFull, dropped.into(), effects);
             return appended(0, dropped);
         }
-        let share = Some(command.share_filter.as_str()).filter(|share| !share.is_empty());
         let delivery = DeliveryOptions {
             qos: command.qos as u8,
             retain: command.retain,
-            share,
+            share: Some(command.share_filter.as_str()).filter(|share| !share.is_empty()),
             subscription_ids: &command.subscription_ids,
         };
         if !session
@@ -232,6 +233,22 @@ impl ShardState {
         self.refer_to(message, publication, effects);
         self.report_waiting(context, id, command.sequence, effects);
         appended(1, 0)
+    }
+
+    fn has_delivery(&self, id: SessionId, sequence: u64) -> bool {
+        let session = self.sessions.get(id);
+        session.is_some_and(|session| session.queue.first_in(sequence..=sequence).is_some())
+    }
+
+    /// Sets the limits for one more restored message, with as much of the window as it needs.
+    fn set_restore_limits(&mut self, id: SessionId, limits: RestoreLimits) {
+        let Some((_, session)) = self.sessions.get_mut(id) else {
+            return;
+        };
+        let extended = limits.messages_max.saturating_add(limits.window.into());
+        session.limits.messages_max = (session.queue.len() + 1).clamp(limits.messages_max, extended);
+        session.limits.bytes_max = limits.bytes_max;
+        self.sessions.session_changed(id);
     }
 
     /// Adds a reference to a message, and stores it if the command has brought it along.

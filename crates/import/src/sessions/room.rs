@@ -1,7 +1,7 @@
 //! Compares the imported queues with the limits of the configuration. A restore leaves out the
 //! messages beyond them.
 
-use config::{ByteSize, Queues};
+use config::{ByteSize, Limits, Queues};
 use toml::{Table, Value};
 
 use crate::findings::{Findings, SourceLine};
@@ -11,21 +11,27 @@ use crate::output::Output;
 /// Size of a queue entry. `queues.bytes_max` limits their sum, too.
 const ENTRY_BYTES: u64 = 17;
 
-/// Raises the limits of `output` that are too low. Without one, warns of them. `configuration` is
-/// the text of the limits so far; a missing key has its default.
+/// Raises the limits of `output` that are too low. Without one, warns of them. `configuration` has
+/// the limits so far; a missing key has its default.
 pub(super) fn make(
     database: &Database<'_>,
-    configuration: &str,
+    configuration: &Table,
     output: Option<&mut Output>,
     place: &SourceLine,
     findings: &mut Findings,
 ) {
     let (messages, bytes) = needed(database);
     let (messages_max, bytes_max) = limits(configuration);
-    if messages <= messages_max && bytes <= bytes_max {
+    let window = number(
+        configuration,
+        "limits",
+        "in_flight_max",
+        Limits::default().in_flight_max.into(),
+    );
+    if messages <= messages_max + window && bytes <= bytes_max {
         let text = format!(
-            "the restore needs at least {messages} as `queues.messages_max` and {bytes}B as \
-             `queues.bytes_max`, and shortens sessions to `limits.session_expiry_max`"
+            "the restore needs at least {messages} as `queues.messages_max` plus `limits.in_flight_max`, \
+             and {bytes}B as `queues.bytes_max`, and shortens sessions to `limits.session_expiry_max`"
         );
         return findings.note(place, "", text);
     }
@@ -58,16 +64,26 @@ fn needed(database: &Database<'_>) -> (u64, u64) {
 }
 
 /// The limits of a queue, in messages and in bytes.
-fn limits(configuration: &str) -> (u64, u64) {
-    let table: Table = configuration.parse().unwrap_or_default();
-    let queues = table.get("queues");
-    let value = |key: &str| queues.and_then(|queues| queues.get(key));
-    let messages = value("messages_max").and_then(Value::as_integer);
-    let size = value("bytes_max").and_then(Value::as_str);
+fn limits(configuration: &Table) -> (u64, u64) {
+    let size = value(configuration, "queues", "bytes_max").and_then(Value::as_str);
     let size = size.and_then(|text| text.parse::<ByteSize>().ok());
     let default = Queues::default();
     (
-        messages.map_or(u64::from(default.messages_max), i64::unsigned_abs),
+        number(
+            configuration,
+            "queues",
+            "messages_max",
+            default.messages_max.into(),
+        ),
         size.unwrap_or(default.bytes_max).get(),
     )
+}
+
+fn number(configuration: &Table, section: &str, key: &str, default: u64) -> u64 {
+    let number = value(configuration, section, key).and_then(Value::as_integer);
+    number.map_or(default, i64::unsigned_abs)
+}
+
+fn value<'a>(configuration: &'a Table, section: &str, key: &str) -> Option<&'a Value> {
+    configuration.get(section)?.get(key)
 }

@@ -275,18 +275,23 @@ fn long_queues_raise_new_limits_and_warn_of_earlier_ones() {
     let folder = tempfile::tempdir().unwrap();
     let (file, earlier) = (Path::new("mosquitto.db"), folder.path().join("flotilla.toml"));
     for (limit, severity, words) in [
-        ("messages_max = 100", Severity::Note, "at least 100 "),
-        ("messages_max = 99", Severity::Warning, "messages_max = 200`"),
+        ("messages_max = 80", Severity::Note, "at least 100 "),
+        ("messages_max = 79", Severity::Warning, "messages_max = 200`"),
         ("bytes_max = '1KiB'", Severity::Warning, "bytes_max = \"3400B"),
     ] {
-        std::fs::write(&earlier, format!("[queues]\n{limit}\n")).unwrap();
+        std::fs::write(
+            &earlier,
+            format!("[limits]\nin_flight_max = 20\n[queues]\n{limit}\n"),
+        )
+        .unwrap();
         let mut findings = Findings::default();
         backup.make_room(file, None, &earlier, &mut findings);
         assert_eq!(findings.worst(), Some(severity), "{findings}");
         assert!(findings.to_string().contains(words), "{findings}");
     }
     let (mut output, mut findings) = (Output::new("a test"), Findings::default());
-    output.number("queues", "messages_max", 99);
+    output.number("queues", "messages_max", 79);
+    output.number("limits", "in_flight_max", 20);
     backup.make_room(file, Some(&mut output), &earlier, &mut findings);
     assert_eq!(findings.worst(), Some(Severity::Note));
     assert_eq!(output.section("queues").get("messages_max"), Some("200"));

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use cluster::proto::{
-    RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, ShareMember, Tracking,
-    rejected::Reason, session_part::Part, shard_command::Command, shard_response::Response,
+    RestoreLimits, RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, ShareMember,
+    Tracking, rejected::Reason, session_part::Part, shard_command::Command, shard_response::Response,
 };
-use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced};
+use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced, protocol};
 use foldhash::HashMap;
 use futures_util::future::join_all;
 use memory::COPIED_BYTES_MAX;
@@ -208,8 +208,16 @@ impl Operator {
             Some(live) if is_plain => self.node.dispatcher.tracked.tracking(&live),
             _ => Tracking::None,
         };
+        let live = self.node.live();
+        let limits = RestoreLimits {
+            messages_max: live.session.queue_messages_max as u64,
+            bytes_max: live.session.queue_bytes_max as u64,
+            window: live.limits.in_flight_max.into(),
+        };
+        let has_limits = self.node.cluster.uses_protocol(protocol::RESTORE_LIMITS);
         Ok(RestoreMessage {
             backup,
+            limits: has_limits.then_some(limits),
             tracking: tracking.into(),
             publication: Some(publication),
             ..message
