@@ -49,7 +49,7 @@ impl<'a> Backup<'a> {
         Ok(backup)
     }
 
-    /// Makes room for the queues of `file` in `output`. Without one, checks the configuration that an
+    /// Makes room for the sessions of `file` in `output`. Without one, checks the configuration that an
     /// `earlier` import wrote, or else the defaults.
     pub(super) fn make_room(
         &self,
@@ -64,6 +64,13 @@ impl<'a> Backup<'a> {
         };
         let configuration: toml::Table = configuration.parse().unwrap_or_default();
         let place = SourceLine::new(file, 0);
+        room::admit_client_ids(
+            &self.database,
+            &configuration,
+            output.as_deref_mut(),
+            &place,
+            findings,
+        );
         room::make(&self.database, &configuration, output, &place, findings);
     }
 

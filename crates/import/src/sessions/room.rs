@@ -1,5 +1,4 @@
-//! Compares the imported queues with the limits of the configuration. A restore leaves out the
-//! messages beyond them.
+//! Compares the imported sessions with the limits of the configuration.
 
 use config::{ByteSize, Limits, Queues};
 use toml::{Table, Value};
@@ -45,6 +44,41 @@ pub(super) fn make(
         findings.note(place, "", format!("{keys} are set, so that all queues fit"));
     } else {
         let text = format!("the restore would drop queued messages: first set {keys} on all nodes");
+        findings.warning(place, "", text);
+    }
+}
+
+/// Like `make`, for the length of client ids.
+pub(super) fn admit_client_ids(
+    database: &Database<'_>,
+    configuration: &Table,
+    output: Option<&mut Output>,
+    place: &SourceLine,
+    findings: &mut Findings,
+) {
+    let key = "client_id_bytes_max";
+    let longest = database
+        .clients
+        .keys()
+        .map(|id| id.len() as u64)
+        .max()
+        .unwrap_or(0);
+    if longest
+        <= number(
+            configuration,
+            "limits",
+            key,
+            Limits::default().client_id_bytes_max.into(),
+        )
+    {
+        return;
+    }
+    let setting = format!("`limits.{key} = {longest}`");
+    if let Some(output) = output {
+        output.number("limits", key, longest);
+        findings.note(place, "", format!("{setting} is set, so that all client ids fit"));
+    } else {
+        let text = format!("clients with long ids would be refused: set {setting} on all nodes");
         findings.warning(place, "", text);
     }
 }

@@ -307,3 +307,19 @@ fn the_queue_of_a_bridge_is_a_warning_with_its_length() {
         assert!(text.contains(&format!("warning: `{id}`: 50 queued")), "{text}");
     }
 }
+
+#[test]
+fn long_client_ids_raise_a_new_limit_and_warn_of_an_earlier_one() {
+    let id = "x".repeat(300);
+    let backup = Backup {
+        database: database(Vec::new(), vec![(id.as_str(), client(Vec::new()))]),
+        now_s: NOW_S,
+    };
+    let (file, absent) = (Path::new("mosquitto.db"), Path::new(""));
+    let (mut output, mut findings) = (Output::new("a test"), Findings::default());
+    backup.make_room(file, Some(&mut output), absent, &mut findings);
+    assert_eq!(output.section("limits").get("client_id_bytes_max"), Some("300"));
+    assert_eq!(findings.worst(), Some(Severity::Note));
+    backup.make_room(file, None, absent, &mut findings);
+    assert_eq!(findings.worst(), Some(Severity::Warning));
+}
