@@ -31,7 +31,7 @@ pub use base::times::{ANNOUNCE_TIMEOUT, BEAT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP
 pub use base::{
     AckLevel, Config, ConnectionSummary, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute, Observer,
     OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo,
-    SessionWaker, ShareStrategy, StartError, StreamPolicy, searched_user, shown_user,
+    SessionWaker, ShareStrategy, StartError, StreamPolicy, searched_user, shown_user, split_at_token,
 };
 #[doc(hidden)]
 pub use base::{FaultInjection, simulation_env::simulate};
