@@ -61,6 +61,17 @@ impl Granted {
         Err(AdminError::Forbidden(reason.to_owned()))
     }
 
+    /// Checks that the caller may back up a user name. A JWT in it is a credential, and a backup with
+    /// its digest would not restore the owner.
+    pub(crate) fn permit_user_name(&self, user: &str) -> Result<(), AdminError> {
+        if self.role == Role::Write || cluster::split_at_token(user).is_none() {
+            return Ok(());
+        }
+        Err(AdminError::Forbidden(
+            "this backup needs a write token, because user names in it contain JWTs".to_owned(),
+        ))
+    }
+
     /// Checks that the caller may publish to a topic.
     pub(crate) fn permit_topic(&self, topic: &str) -> Result<(), AdminError> {
         let is_covered = |name: TopicName| self.filters.iter().any(|filter| filter.matches(&name));

@@ -118,3 +118,22 @@ fn only_a_write_token_gets_password_hashes() {
         assert_eq!(ask(READ).status, if has_hashes { 403 } else { 200 }, "{path}");
     }
 }
+
+#[test]
+fn a_reader_gets_no_backup_with_a_jwt() {
+    let (broker, _file) = start();
+    let user = "eyJhbGciOiJIUzI1NiJ9.e30.c2lnbmF0dXJl";
+    let sessions = json!({"backup": "00ff", "items": [{"session": {
+        "client_id": "c", "user": user, "session_expiry_s": 3600, "expires_in_s": 3600,
+        "next_sequence": 0, "sent_before": 0, "subscriptions": [],
+    }}]});
+    let restored = api(&broker, WRITE).ask("POST", "/api/v1/sessions", Some(&sessions));
+    assert_eq!(restored.unwrap().status, 200);
+    for (token, is_allowed) in [(WRITE, true), (READ, false)] {
+        let mut command = harness::flotilla(broker.admin_addr()).unwrap();
+        command.env("FLOTILLA_TOKEN", token);
+        let output = command.args(["ctl", "sessions", "backup"]).output().unwrap();
+        assert_eq!(output.status.success(), is_allowed, "{output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stdout).contains(user), is_allowed);
+    }
+}

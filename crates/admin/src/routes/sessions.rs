@@ -7,6 +7,7 @@ use api::{
     Restore, RestoreOutcome, RestoreResult, SavedMessage, SavedSession, SavedSubscription, SessionLine,
     SessionLines,
 };
+use axum::Extension;
 use axum::response::{IntoResponse, Response};
 use broker::operator::Restored;
 use cluster::ShardId;
@@ -18,6 +19,7 @@ use utoipa_axum::routes;
 
 use super::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
 use super::{Routes, with_restore_limit};
+use crate::access::Granted;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, batch_status, check_count};
 use crate::node::{Node, ThisNode};
@@ -32,7 +34,11 @@ pub(super) fn routes() -> Routes {
     params(SessionsQuery),
     responses((status = 200, body = SessionLines)),
 )]
-async fn save_sessions(this: ThisNode, Query(query): Query<SessionsQuery>) -> Reply<SessionLines> {
+async fn save_sessions(
+    this: ThisNode,
+    Extension(granted): Extension<Granted>,
+    Query(query): Query<SessionsQuery>,
+) -> Reply<SessionLines> {
     let operator = this.ready()?;
     let (shard, place) = match query.after.as_str() {
         "" => (0, SessionPlace::default()),
@@ -56,6 +62,11 @@ async fn save_sessions(this: ThisNode, Query(query): Query<SessionsQuery>) -> Re
         }
         None => None,
     };
+    for part in &copies.parts {
+        if let Some(Part::Session(session)) = &part.part {
+            granted.permit_user_name(&session.user)?;
+        }
+    }
     let parts = copies.parts.into_iter().filter_map(|part| part.part);
     Ok(Json(SessionLines {
         items: parts.map(|part| line_of(part, now_ms)).collect(),

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use api::encoding::{Encoding, encode, to_base64};
 use api::{CancelledTimers, RestoredTimer, SavedTimer, TimerIds, TimerView, TimersQuery};
 use api::{Items, LIMIT_MAX, Page, RestoreResult, SessionsQuery, limit_of};
+use axum::Extension;
 use axum::response::{IntoResponse, Response};
 use broker::operator::{Operator, beginning};
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use super::messages::{SHOWN_BYTES, check_filter};
 use super::saved::{decode_content, properties_text};
 use super::sessions::result_of;
 use super::{Routes, with_restore_limit};
+use crate::access::Granted;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, batch_status, check_count};
 use crate::node::ThisNode;
@@ -94,7 +96,11 @@ async fn cancel_timers(this: ThisNode, Json(TimerIds { ids }): Json<TimerIds>) -
     params(SessionsQuery),
     responses((status = 200, body = Page<SavedTimer>)),
 )]
-async fn save_timers(this: ThisNode, Query(query): Query<SessionsQuery>) -> Reply<Page<SavedTimer>> {
+async fn save_timers(
+    this: ThisNode,
+    Extension(granted): Extension<Granted>,
+    Query(query): Query<SessionsQuery>,
+) -> Reply<Page<SavedTimer>> {
     let operator = this.ready()?;
     let shards = operator.cluster().shards().count();
     let (shard, after) = parse_position(&query.after, shards)?;
@@ -112,7 +118,11 @@ async fn save_timers(this: ThisNode, Query(query): Query<SessionsQuery>) -> Repl
         None => None,
     };
     let messages = page.timers.into_iter().filter_map(|timer| timer.publication);
-    let items = messages.map(|message| saved(&operator, message)).collect();
+    let items: Vec<_> = messages.map(|message| saved(&operator, message)).collect();
+    for timer in &items {
+        granted.permit_user_name(&timer.user)?;
+        granted.permit_user_name(&timer.owner)?;
+    }
     Ok(Json(this.page(&operator, items, next)))
 }
 
