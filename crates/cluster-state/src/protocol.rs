@@ -24,6 +24,8 @@ pub const COMMAND_OUTCOMES: u32 = 6;
 pub const OFFLINE_DELETION: u32 = 6;
 /// A restored message brings the current limits of its queue.
 pub const RESTORE_LIMITS: u32 = 6;
+/// A ban may name a JWT by its digest.
+pub const DIGEST_BANS: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -28,7 +28,7 @@ pub(crate) use node_queues::NodeQueues;
 pub use observer::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker, ShareStrategy, StreamPolicy};
 pub use refusal_page::RefusalPage;
 pub(crate) use retry_gate::RetryGate;
-pub use shown_user::{searched_user, shown_user, split_at_token};
+pub use shown_user::{DIGEST_PREFIX, searched_user, shown_user, split_at_token};
 pub(crate) use status_log::StatusLog;
 pub(crate) use view::sum;
 pub use view::{ConnectionSummary, Fetch, NodeRoute, OutboxKind, OutboxMessage, Queued, SessionInfo};

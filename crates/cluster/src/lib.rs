@@ -29,9 +29,10 @@ pub mod access {
 
 pub use base::times::{ANNOUNCE_TIMEOUT, BEAT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP, TAKEOVER_WAIT};
 pub use base::{
-    AckLevel, Config, ConnectionSummary, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute, Observer,
-    OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo,
-    SessionWaker, ShareStrategy, StartError, StreamPolicy, searched_user, shown_user, split_at_token,
+    AckLevel, Config, ConnectionSummary, DIGEST_PREFIX, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute,
+    Observer, OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone,
+    SessionInfo, SessionWaker, ShareStrategy, StartError, StreamPolicy, searched_user, shown_user,
+    split_at_token,
 };
 #[doc(hidden)]
 pub use base::{FaultInjection, simulation_env::simulate};

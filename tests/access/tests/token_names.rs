@@ -51,3 +51,24 @@ async fn a_token_is_shown_found_and_banned_by_its_digest() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_ban_that_is_entered_with_a_token_keeps_only_the_digest() -> Result<()> {
+    let users = MADE_BY_MOSQUITTO.replace("anna", TOKEN);
+    let world = world_alone(&[("users", &users), ("rules", "allow all #\n")], CONFIG)?;
+    let run = |line: &str| ctl(world.broker.admin_addr(), line, "");
+    run(&format!("bans add --user {TOKEN}{}", "A".repeat(2000)))?;
+    for lifted in [TOKEN, DIGEST] {
+        run(&format!("bans add --user {TOKEN}"))?;
+        let login = ConnectOptions::v5("meter").credentials(TOKEN, ANNA.1.as_bytes());
+        ensure!(world.refusal(login).await? == ReasonCode::Banned);
+        world.broker.wait_audited("ban added", &[DIGEST]).await?;
+        for text in [world.broker.admin_get("/api/v1/bans")?, world.broker.log()] {
+            ensure!(text.contains(DIGEST), "{text}");
+            ensure_none(&text, &[TOKEN.to_owned()])?;
+        }
+        run(&format!("bans remove --user {lifted}"))?;
+    }
+    world.client((TOKEN, ANNA.1), ConnectOptions::v5("meter")).await?;
+    Ok(())
+}

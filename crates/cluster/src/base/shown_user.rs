@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-const DIGEST_PREFIX: &str = "jwt:";
+/// The start of the text that replaces a JWT.
+pub const DIGEST_PREFIX: &str = "jwt:";
 /// Length of `{"alg":"none"}` in base64. Ordinary names such as `honeyJar.a.b` have shorter parts.
 const HEADER_BYTES_MIN: usize = 19;
 

@@ -1,8 +1,11 @@
 //! Bans of client ids, users and addresses.
 
+use std::borrow::Cow;
+
 use access_lists::bans;
 use api::{BanQuery, BanRequest, BanView, ListPage, ListQuery};
-use cluster::proto::{Ban, ChangeAccess};
+use cluster::proto::{Ban, BanKind, ChangeAccess};
+use cluster::{DIGEST_PREFIX, protocol, shown_user};
 use tracing::info;
 use utoipa_axum::routes;
 
@@ -25,11 +28,12 @@ async fn bans(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<Ban
 
 pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     let now_ms = lists.now_ms();
+    let filter = shown_user(&query.filter);
     lists.cluster.read_access(|state| {
         let bans = state.bans().after(&query.after, now_ms);
         let total = state.bans().count(now_ms);
         page(bans, total, query, |_, ban| {
-            let matches = ban.value.contains(&query.filter) || ban.reason.contains(&query.filter);
+            let matches = shown_value(ban).contains(&*filter) || ban.reason.contains(&query.filter);
             matches.then(|| ban_view(ban, now_ms))
         })
     })
@@ -44,7 +48,11 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     request_body = BanRequest,
     responses((status = 204, description = "In force on all nodes."), (status = 409)),
 )]
-async fn ban(lists: Lists, Query(query): Query<BanQuery>, Json(request): Json<BanRequest>) -> Changed {
+async fn ban(lists: Lists, Query(query): Query<BanQuery>, Json(mut request): Json<BanRequest>) -> Changed {
+    // Before the check, since a token may be longer than a ban's value.
+    if request.kind.eq_ignore_ascii_case("user") && lists.cluster.uses_protocol(protocol::DIGEST_BANS) {
+        request.value = shown_user(&request.value).into_owned();
+    }
     let bans = vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?];
     let changed = lists
         .commit(ChangeAccess {
@@ -53,7 +61,7 @@ async fn ban(lists: Lists, Query(query): Query<BanQuery>, Json(request): Json<Ba
             ..ChangeAccess::default()
         })
         .await?;
-    info!(target: "audit", event = "ban added", kind = request.kind, value = ?request.value,
+    info!(target: "audit", event = "ban added", kind = request.kind, value = ?shown_user(&request.value),
         reason = ?request.reason, duration_s = request.duration_s);
     Ok(changed)
 }
@@ -64,22 +72,48 @@ async fn ban(lists: Lists, Query(query): Query<BanQuery>, Json(request): Json<Ba
     params(BanRequest),
     responses((status = 204, description = "In force on all nodes."), (status = 404)),
 )]
-async fn lift_ban(lists: Lists, Query(request): Query<BanRequest>) -> Changed {
-    let lifted_bans = vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?];
+async fn lift_ban(lists: Lists, Query(mut request): Query<BanRequest>) -> Changed {
+    if request.kind.eq_ignore_ascii_case("user") {
+        request.value = shown_user(&request.value).into_owned();
+    }
+    let lifted_bans = stored_forms(&lists, bans::checked(&request, lists.now_ms()).map_err(invalid)?);
     let changed = lists
         .commit(ChangeAccess {
             lifted_bans,
             ..ChangeAccess::default()
         })
         .await?;
-    info!(target: "audit", event = "ban lifted", kind = request.kind, value = ?request.value);
+    info!(target: "audit", event = "ban lifted", kind = request.kind, value = ?shown_user(&request.value));
     Ok(changed)
+}
+
+/// The stored bans that are shown like this one. Those from before protocol 6 have whole tokens.
+fn stored_forms(lists: &Lists, wanted: Ban) -> Vec<Ban> {
+    if !wanted.value.contains(DIGEST_PREFIX) {
+        return vec![wanted];
+    }
+    let now_ms = lists.now_ms();
+    let found: Vec<Ban> = lists.cluster.read_access(|state| {
+        let all = state.bans().after("", now_ms).map(|(_, ban)| ban);
+        all.filter(|ban| ban.kind == wanted.kind && shown_value(ban) == wanted.value)
+            .cloned()
+            .collect()
+    });
+    if found.is_empty() { vec![wanted] } else { found }
+}
+
+/// The target of a ban, with digests for the tokens in a user name.
+pub(super) fn shown_value(ban: &Ban) -> Cow<'_, str> {
+    match ban.kind() {
+        BanKind::User => shown_user(&ban.value),
+        BanKind::Client | BanKind::Address => Cow::Borrowed(&ban.value),
+    }
 }
 
 fn ban_view(ban: &Ban, now_ms: u64) -> BanView {
     BanView {
         kind: bans::kind_name(ban.kind()).to_owned(),
-        value: ban.value.clone(),
+        value: shown_value(ban).into_owned(),
         reason: ban.reason.clone(),
         since_ms: ban.since_ms,
         until_ms: ban.until_ms,
