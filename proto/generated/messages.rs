@@ -1323,6 +1323,10 @@ pub struct Connect {
     /// The start and the end of this connection are published as events. Since protocol 4.
     #[prost(message, optional, boxed, tag = "17")]
     pub presence: ::core::option::Option<::prost::alloc::boxed::Box<Presence>>,
+    /// A session with this epoch counts as the user's own: the proposer has found that `user` renews
+    /// the token in its user name. 0: none. Since protocol 6.
+    #[prost(uint64, tag = "18")]
+    pub renewed_epoch: u64,
 }
 /// The facts about a connection that its events have.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -26,6 +26,8 @@ pub const OFFLINE_DELETION: u32 = 6;
 pub const RESTORE_LIMITS: u32 = 6;
 /// A ban may name a JWT by its digest.
 pub const DIGEST_BANS: u32 = 6;
+/// A user name with a renewed JWT resumes the session of the earlier one.
+pub const RENEWED_TOKENS: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

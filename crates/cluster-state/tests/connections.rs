@@ -677,3 +677,18 @@ fn deletion_of_offline_sessions_spares_a_connected_one() {
     shard.apply(end);
     assert!(shard.has(ended(EndReason::Requested)));
 }
+
+#[test]
+fn a_renewal_opens_only_the_session_that_was_checked() {
+    let mut shard = Shard::new();
+    let of = |user: &str, renewed_epoch: u64| Connect {
+        user: user.to_owned(),
+        is_bound_to_user: true,
+        renewed_epoch,
+        ..persistent("c")
+    };
+    let checked = shard.connect_with(of("first", 0)).epoch;
+    assert!(shard.connect_with(of("second", checked)).session_present);
+    let late = shard.apply(Command::Connect(of("third", checked)));
+    assert_eq!(reason(&late), Some(Reason::OtherUser));
+}

@@ -111,6 +111,7 @@ fn connect() -> impl Strategy<Value = Command> {
                     user: format!("user-{node}"),
                     is_bound_to_user: release_max == 1,
                     records_takeover: drop_oldest,
+                    renewed_epoch: 0,
                     presence: (node == 1).then(Box::default),
                     queue_messages_max: messages,
                     queue_bytes_max: bytes,

@@ -4,6 +4,7 @@ mod emqx;
 mod go_auth;
 mod hiccups;
 mod mock;
+mod renewed_tokens;
 mod topics;
 mod vernemq;
 

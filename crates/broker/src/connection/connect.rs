@@ -4,6 +4,7 @@
 
 mod claim;
 mod refusal;
+mod renewed_token;
 mod stored_filters;
 mod waiting;
 mod will;

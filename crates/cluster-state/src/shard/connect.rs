@@ -36,7 +36,7 @@ impl ShardState {
             return answer::malformed();
         }
         let live = self.live_session(&command.client, context.now_ms);
-        if command.is_bound_to_user && live.is_some_and(|live| is_other_user(&live.user, &command.user)) {
+        if live.is_some_and(|live| is_closed_to(live, &command)) {
             return answer::rejected(Reason::OtherUser);
         }
         if let Some(owner) = self.owner_to_wait_for(&command) {
@@ -428,6 +428,11 @@ impl ShardState {
             self.sessions.queue_changed(id);
         }
     }
+}
+
+fn is_closed_to(session: &StoredSession, command: &Connect) -> bool {
+    let is_renewal = command.renewed_epoch != 0 && command.renewed_epoch == session.owner.epoch;
+    command.is_bound_to_user && !is_renewal && is_other_user(&session.user, &command.user)
 }
 
 /// Whether a session of the user `owner` is closed to `user`. Both are empty for anonymous clients,

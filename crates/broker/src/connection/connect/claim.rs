@@ -10,7 +10,6 @@ use bytestring::ByteString;
 use cluster::proto::{self, Connected, rejected::Reason, shard_response::Response};
 use cluster::{
     ConnectTicket, ConnectTurn, Ending, Epoch, KickedBy, NodeId, PreviousConnection, TAKEOVER_WAIT,
-    is_other_user,
 };
 use config::{ClientIds, Limits};
 use mqtt_codec::{DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, WriteQueue};
@@ -29,6 +28,7 @@ use crate::observe::trace::event;
 use crate::routing::mailbox::{Mailbox, Successor};
 use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
 
+use super::renewed_token::{self, may_resume};
 use super::waiting::not_admitted;
 use super::{CheckedConnect, NO_SHARD, PendingConnection, Refusal, SHORT_OF_MEMORY};
 
@@ -132,7 +132,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             return Ok(());
         };
         let owner = previous.facts.bound_user.as_deref().unwrap_or_default();
-        if is_other_user(owner, connect.access.user().unwrap_or_default()) {
+        if !may_resume(&self.node.cluster, owner, &connect.access) {
             return Err(of_other_user(connect.handshake.version));
         }
         Ok(())
@@ -158,8 +158,8 @@ impl<S: Stream> PendingConnection<'_, S> {
             return Some(owner);
         }
         let session = sessions.session_info(&connect.client)?;
-        let user = connect.access.user().unwrap_or_default();
-        let is_own = session.epoch.0 == owner.epoch && !is_other_user(&session.user, user);
+        let is_own =
+            session.epoch.0 == owner.epoch && may_resume(&self.node.cluster, &session.user, &connect.access);
         is_own.then_some(owner)
     }
 
@@ -457,7 +457,12 @@ impl<S: Stream> PendingConnection<'_, S> {
     ) -> Result<Claimed, Refusal> {
         let client = &connect.client;
         let command = self.connect_command(connect, closed_epoch, refused.is_some());
-        let answer = self.node.cluster.sessions().connect(command).await;
+        let cluster = &self.node.cluster;
+        let mut answer = cluster.sessions().connect(command).await;
+        if matches!(&answer, Ok(first) if renewed_token::may_explain(cluster, first, &connect.access)) {
+            let command = self.connect_command(connect, closed_epoch, refused.is_some());
+            answer = Box::pin(renewed_token::connect_again(cluster, command, &connect.access)).await;
+        }
         match answer {
             Ok(_) => turn.committed(),
             Err(_) => turn.failed(),

@@ -7,10 +7,11 @@ use std::time::Duration;
 use access::http_auth::{DOUBT_MS, DenialAge};
 use admission::Priority;
 use bytestring::ByteString;
+use cluster::RefusalKind;
 use cluster::proto::{Connected, StreamPosition, Subscription};
-use cluster::{RefusalKind, is_other_user};
 use mqtt_topic::{StreamFilter, SubscriptionFilter};
 
+use super::renewed_token::may_resume;
 use super::{CheckedConnect, PendingConnection, Refusal};
 use crate::auth::client_access::ClientAccess;
 use crate::connection::asking::{self, Wanted};
@@ -32,8 +33,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let Ok(Some(session)) = session else {
             return Ok(());
         };
-        let user = connect.access.user().unwrap_or_default();
-        if self.binds_users() && is_other_user(&session.facts.user, user) {
+        if self.binds_users() && !may_resume(&self.node.cluster, &session.facts.user, &connect.access) {
             // The claim will be refused.
             return Ok(());
         }

@@ -1,0 +1,85 @@
+//! Lets a client whose user name has a JWT keep its session when the token is renewed. The node does
+//! not verify such a token, so this holds only if the login service has accepted the name.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use cluster::proto::{Connect, ShardResponse, rejected::Reason, shard_response::Response};
+use cluster::{Cluster, ProposeError, is_other_user, protocol, split_at_token};
+use serde_json::{Map, Value};
+
+use crate::auth::client_access::ClientAccess;
+
+/// Claims that identify the holder of a token, or the scope in which its subject is unique.
+const IDENTIFYING: [&str; 4] = ["iss", "aud", "sub", "id"];
+
+/// The parts of a user name that a renewal leaves unchanged.
+#[derive(PartialEq)]
+struct Identity<'a> {
+    before: &'a str,
+    claims: Map<String, Value>,
+    after: &'a str,
+}
+
+impl<'a> Identity<'a> {
+    /// `None`: the name has no token with a subject.
+    fn of(user: &'a str) -> Option<Self> {
+        let (before, token, after) = split_at_token(user)?;
+        let encoded = token.split('.').nth(1)?.trim_end_matches('=');
+        let json = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+        let mut claims: Map<String, Value> = serde_json::from_slice(&json).ok()?;
+        claims.retain(|name, _| IDENTIFYING.contains(&name.as_str()));
+        let subject = claims.get("sub").or_else(|| claims.get("id"))?;
+        let has_subject = subject.is_number() || subject.as_str().is_some_and(|text| !text.is_empty());
+        has_subject.then_some(Self {
+            before,
+            claims,
+            after,
+        })
+    }
+
+    fn vouched(cluster: &Cluster, access: &'a ClientAccess) -> Option<Self> {
+        if access.admission.by != "http" || !cluster.uses_protocol(protocol::RENEWED_TOKENS) {
+            return None;
+        }
+        Self::of(access.user()?)
+    }
+}
+
+/// Whether a session that is bound to the user `owner` is open to a client.
+pub(super) fn may_resume(cluster: &Cluster, owner: &str, access: &ClientAccess) -> bool {
+    !is_other_user(owner, access.user().unwrap_or_default())
+        || Identity::vouched(cluster, access).is_some_and(|own| Identity::of(owner) == Some(own))
+}
+
+/// Whether the shard has refused a client that may only have renewed its token.
+pub(super) fn may_explain(cluster: &Cluster, answer: &ShardResponse, access: &ClientAccess) -> bool {
+    names_other_user(answer) && Identity::vouched(cluster, access).is_some()
+}
+
+/// Repeats a refused command, as a renewal if the session has an earlier token of this client.
+pub(super) async fn connect_again(
+    cluster: &Cluster,
+    mut command: Connect,
+    access: &ClientAccess,
+) -> Result<ShardResponse, ProposeError> {
+    let session = cluster.ops().session(&command.client, 0).await;
+    let facts = session
+        .map_err(|_| ProposeError::NoQuorum)?
+        .map(|session| session.facts);
+    let is_foreign = facts
+        .as_ref()
+        .is_some_and(|facts| !may_resume(cluster, &facts.user, access));
+    if !is_foreign {
+        command.renewed_epoch = facts.and_then(|facts| facts.owner).map_or(0, |owner| owner.epoch);
+    }
+    let answer = cluster.sessions().connect(command).await?;
+    if !is_foreign && names_other_user(&answer) {
+        // The replica that was read is behind, so the client should try again.
+        return Err(ProposeError::NoQuorum);
+    }
+    Ok(answer)
+}
+
+fn names_other_user(answer: &ShardResponse) -> bool {
+    matches!(&answer.response, Some(Response::Rejected(rejected)) if rejected.reason() == Reason::OtherUser)
+}
