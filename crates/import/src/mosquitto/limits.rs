@@ -33,6 +33,10 @@ impl Import {
 
     fn limit(&mut self, line: &Line<'_>) -> Result<bool, String> {
         let output = &mut self.output;
+        if matches!(line.key, "max_queued_messages" | "max_queued_bytes") && line.number::<i64>()? > 0 {
+            // A full queue of mosquitto keeps its oldest messages.
+            output.section("queues").set("when_full", "drop-new");
+        }
         let nearest = match line.key {
             "max_inflight_messages" => output.number("limits", "in_flight_max", unlimited(line.number()?)),
             "max_queued_messages" => output.number("queues", "messages_max", unlimited(line.number()?)),
