@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use super::super::findings::SourceLine;
+use super::paths::namesake;
 
 pub(super) struct Line<'a> {
     pub(super) place: SourceLine,
@@ -64,12 +65,12 @@ impl<'a> Line<'a> {
     /// 1. the whole value, since mosquitto treats ` #` as a part of the name, relative to this file
     ///    and to the main file
     /// 2. the value without a comment, in the same places
-    /// 3. the last part of the path, next to the main file: the configuration may come from a
+    /// 3. the longest tail of the path, next to the main file: the configuration may come from a
     ///    container with other paths
     pub(super) fn path(&self, main: &Path) -> PathBuf {
         let folders = [&*self.place.file, main].map(folder_of);
         let name = Path::new(self.text());
-        let beside = name.file_name().map(|name| folders[1].join(name));
+        let beside = namesake(name, main).or_else(|| name.file_name().map(|name| folders[1].join(name)));
         let named =
             [Path::new(self.value), name].map(|name| folders.each_ref().map(|folder| folder.join(name)));
         let mut possible = named.iter().flatten().chain(&beside);

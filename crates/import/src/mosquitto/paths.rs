@@ -55,7 +55,7 @@ pub(super) fn access_file(line: &Line<'_>, main: &Path) -> Result<PathBuf, Strin
 }
 
 /// For a path outside the main file's folder, its longest tail that exists inside.
-fn namesake(path: &Path, main: &Path) -> Option<PathBuf> {
+pub(super) fn namesake(path: &Path, main: &Path) -> Option<PathBuf> {
     if !is_outside(path, main) {
         return None;
     }
