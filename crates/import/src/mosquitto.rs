@@ -159,8 +159,8 @@ impl Import {
     /// Reads the `*.conf` files of a directory, in the same order as mosquitto.
     fn include(&mut self, line: &Line<'_>, cursor: &Cursor) {
         if cursor.is_included {
-            let text = "only allowed in the main file: mosquitto does not start with it either";
-            return self.findings.error(&line.place, line.key, text);
+            let text = "ignored: mosquitto follows it only in the main file";
+            return self.findings.note(&line.place, line.key, text);
         }
         let read = paths::included_files(line, &self.main, &mut self.findings);
         let read = read.and_then(|files| files.iter().try_for_each(|file| self.file(file, true)));

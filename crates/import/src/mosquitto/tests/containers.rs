@@ -71,3 +71,14 @@ fn missing_files_are_found_in_folders_beside_the_main_file() {
         assert_eq!(findings.worst(), Some(Severity::Note), "{findings}");
     }
 }
+
+#[test]
+fn an_included_file_includes_nothing() {
+    let beside: Tree<'_> = &[
+        ("a/a.conf", "allow_anonymous false\ninclude_dir b"),
+        ("b/b.conf", "allow_anonymous true"),
+    ];
+    let (output, findings) = import_line("include_dir a", &[], beside);
+    assert_eq!(findings.worst(), Some(Severity::Note), "{findings}");
+    assert_eq!(output.listeners[0].get("allow_anonymous"), Some("false"));
+}
