@@ -14,7 +14,8 @@ use super::super::rules_text::{Action, RulesText};
 /// Adds a copy of a password file to the output, and returns its name. `None`: it is unusable.
 pub(super) fn copy_passwords(path: &Path, output: &mut Output, findings: &mut Findings) -> Option<PathBuf> {
     let text = read_passwords(path, findings)?;
-    let note = "copied: later changes to this file do not reach Flotilla";
+    let note = "copied: later changes to this file do not reach Flotilla. For several nodes, use \
+                `--to-cluster` or a copy for each: upgrading a hash in a shared file disconnects its user once";
     findings.note(&SourceLine::new(path, 0), "", note);
     Some(output.add_file("users", format!("{OWN_FILE_LINE}\n{text}")))
 }
