@@ -111,6 +111,8 @@ impl Variables {
                 findings.note(&variable.place, &variable.name, text);
             } else if is_version_4 {
                 changes.extend(variable.changes_in_version_4());
+            } else if let Some(restricts) = variable.restricts_version_4() {
+                variable.report_leftover(restricts, findings);
             } else {
                 match variable.changes() {
                     Ok(own) => changes.extend(own),
@@ -157,6 +159,32 @@ impl Variable {
     fn set(&self, path: &str, detail: &str, value: &str) -> Change {
         let key = format!("{}{detail}", self.name);
         Change::Set(path.to_owned(), Setting::new(&key, value, self.place.clone()))
+    }
+
+    /// For a variable that only EMQX 4 reads, whether it restricts clients there.
+    fn restricts_version_4(&self) -> Option<bool> {
+        let value = self.value.trim_matches([' ', '"']);
+        match self.key().as_str() {
+            "allow_anonymous" => Some(value != "true"),
+            "acl_nomatch" => Some(value != "allow"),
+            "acl_deny_action" => Some(value != "ignore"),
+            "loaded_plugins" | "loaded_modules" => Some(
+                ["auth", "acl", "hook", "rewrite"]
+                    .iter()
+                    .any(|part| value.contains(part)),
+            ),
+            _ => None,
+        }
+    }
+
+    fn report_leftover(&self, restricts: bool, findings: &mut Findings) {
+        if restricts {
+            let text = "a restriction of EMQX 4, which 5 ignores. For EMQX 4, pass its own `emqx.conf`. For 5, \
+                        remove the variable, and check the result: without an authenticator, anybody can connect";
+            findings.error(&self.place, &self.name, text);
+        } else {
+            findings.note(&self.place, &self.name, "a key of EMQX 4, which 5 ignores");
+        }
     }
 
     fn changes_in_version_4(&self) -> Vec<Change> {

@@ -130,3 +130,18 @@ fn variables_of_version_4_load_and_configure_plugins() {
     imported(conf, &[list, ("env", "EMQX_LOADED_PLUGINS=emqx_auth_mysql")])
         .reports("error", "emqx_auth_mysql");
 }
+
+#[test]
+fn leftovers_of_version_4_are_errors_only_if_they_restrict() {
+    let env = "EMQX_ALLOW_ANONYMOUS=true\nEMQX_ACL_NOMATCH=allow\nEMQX_LOADED_PLUGINS=emqx_recon";
+    imported("", &[USERS, NO_CHANGES, ("env", env)])
+        .clean()
+        .reports("note", "which 5 ignores");
+    for env in [
+        "EMQX_ALLOW_ANONYMOUS=false",
+        "EMQX_ACL_NOMATCH=deny",
+        "EMQX_LOADED_PLUGINS=emqx_auth_http",
+    ] {
+        imported("", &[NO_CHANGES, ("env", env)]).reports("error", "anybody can connect");
+    }
+}
