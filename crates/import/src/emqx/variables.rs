@@ -53,11 +53,17 @@ impl Variables {
 
     fn read_file(file: &Path, findings: &mut Findings) -> anyhow::Result<Self> {
         let mut variables = Self::default();
-        for (number, line) in text_file::lines(&text_file::read(file)?) {
+        let text = text_file::read(file)?;
+        let lines: Vec<_> = text_file::lines(&text).collect();
+        let mut rest = lines.as_slice();
+        while let Some((&(number, line), following)) = rest.split_first() {
+            rest = following;
             let line = line.trim();
             let place = SourceLine::new(file, number);
             if let Some((name, value)) = assignment(line) {
-                variables.add(name, value, place);
+                let (value, taken) = whole_value(value, rest).unwrap_or_else(|| (value.to_owned(), 0));
+                rest = &rest[taken..];
+                variables.add(name, &value, place);
             } else if line.contains(PREFIX) && !line.starts_with('#') {
                 findings.error(&place, "", "write `NAME=value`, one variable on each line");
             }
@@ -226,6 +232,26 @@ impl Variable {
         }
         Ok(changes)
     }
+}
+
+/// Completes an object or list from the following lines, as `env` prints it. Also returns the number
+/// of lines taken. `None`: it is a text, or does not end before the next variable of EMQX.
+fn whole_value(start: &str, following: &[(usize, &str)]) -> Option<(String, usize)> {
+    if !start.starts_with(['{', '[']) {
+        return None;
+    }
+    let mut value = start.to_owned();
+    let mut taken = 0;
+    while hocon::read(&format!("value = {value}"), "").is_err() {
+        let (_, line) = following.get(taken)?;
+        if assignment(line.trim()).is_some_and(|(name, _)| name.starts_with(PREFIX)) {
+            return None;
+        }
+        value.push('\n');
+        value.push_str(line);
+        taken += 1;
+    }
+    Some((value, taken))
 }
 
 /// Splits `NAME=value`, also in the form `export NAME='value'`.

@@ -14,7 +14,8 @@ fn an_authenticator_in_variables_closes_the_broker() {
         EMQX_AUTHENTICATION__1__BODY={user = "${username}", password = "${password}"}"#;
     let as_list = "EMQX_AUTHENTICATION=[{mechanism = password_based, backend = http, method = post, \
                    url = \"ADDRESS\", body {user = \"${username}\", password = \"${password}\"}}]";
-    for env in [by_key, as_list] {
+    let in_lines = format!("{}\n\nLANG=C\n", as_list.replace(", ", "\n  "));
+    for env in [by_key, as_list, in_lines.as_str()] {
         let env = env.replace("ADDRESS", URL);
         let config = imported("", &[NO_CHANGES, ("env", &env)]).clean().config();
         assert_eq!(config.auth.http.url.as_deref(), Some(URL));
