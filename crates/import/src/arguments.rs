@@ -56,7 +56,7 @@ pub(crate) enum ImportFrom {
         acl: Option<PathBuf>,
         /// File with the broker's `EMQX_` variables, as `NAME=value` lines. They override those
         /// of the environment, which are always read.
-        #[arg(long, value_name = "FILE", requires = "conf")]
+        #[arg(long, value_name = "FILE", group = "files")]
         env_file: Option<PathBuf>,
         #[command(flatten)]
         target: Target,

@@ -61,6 +61,11 @@ pub(super) fn import(
     destination: Destination,
     check: Check,
 ) -> anyhow::Result<(Output, Findings)> {
+    anyhow::ensure!(
+        files.env_file.is_none() || files.conf.is_some(),
+        "`--env-file` needs the files that it overrides: copy them with `docker cp CONTAINER:/opt/emqx/etc .` \
+         and `docker cp CONTAINER:/opt/emqx/data .`, and add `--conf etc/emqx.conf`"
+    );
     let (mut output, mut findings) = (Output::new("files of EMQX"), Findings::default());
     let variables = Variables::read(files.environment, files.env_file, &mut findings)?;
     let users = match files.conf {

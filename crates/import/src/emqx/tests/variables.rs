@@ -146,3 +146,13 @@ fn leftovers_of_version_4_are_errors_only_if_they_restrict() {
         imported("", &[NO_CHANGES, ("env", env)]).reports("error", "anybody can connect");
     }
 }
+
+#[test]
+fn variables_alone_say_how_to_get_the_files() {
+    let files = Files {
+        env_file: Some(Path::new("env")),
+        ..Files::default()
+    };
+    let result = import(&files, Destination::Folder, CHECK);
+    assert!(result.is_err_and(|error| error.to_string().contains("docker cp")));
+}
