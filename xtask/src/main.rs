@@ -46,8 +46,8 @@ cargo xtask COMMAND
   compare [OPTIONS]      measures Flotilla and other brokers under the same load
   compare --cluster [OPTIONS]
                          measures three nodes, and compares them with one node and with their targets
-  compare --everyday [OPTIONS]
-                         measures the cores that 9,000 reporting devices take on three nodes and on one
+  compare --habits [NAME,..] [OPTIONS]
+                         measures the reports, commands and visits of 3,000 devices on three nodes and on six
   fleet [--devices N] [--nodes N] [--until STEP] [--baseline FILE] [--plot FILE] [OPTIONS]
                          connects N devices (default 100000), drains, kills and restarts their nodes, and checks that
                          nothing is lost and that the cluster stays calm

@@ -2,8 +2,8 @@
 
 mod cases;
 mod cluster;
-mod everyday;
 pub(crate) mod files;
+mod habits;
 pub(crate) mod peer;
 mod results;
 mod rounds;
@@ -17,13 +17,13 @@ use crate::bench::Bench;
 use crate::page;
 use crate::programs::Flotilla;
 use cases::{CASES, Case};
-use peer::Peer;
+use peer::{Peer, Product};
 use results::Row;
 use rounds::Figures;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Another broker: `mosquitto`, or NAME=COMMAND. May be repeated.
+    /// Another broker: `mosquitto`, `rabbitmq`, `nats`, or NAME=COMMAND. May be repeated.
     #[arg(long = "peer", value_name = "PEER", value_parser = Peer::parse)]
     peers: Vec<Peer>,
     /// Names of loads, separated by commas.
@@ -38,9 +38,8 @@ pub(crate) struct Options {
     /// Measures three nodes. The only peer may be another Flotilla.
     #[arg(long, conflicts_with = "only")]
     cluster: bool,
-    /// Measures a fleet at everyday rates. The only peer may be another Flotilla.
-    #[arg(long, conflicts_with_all = ["only", "cluster"])]
-    everyday: bool,
+    #[command(flatten)]
+    habits: habits::Options,
     #[command(flatten)]
     flotilla: Flotilla,
 }
@@ -58,21 +57,23 @@ struct Compared {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
+    if !options.habits.chosen().is_empty() {
+        return habits::run(options);
+    }
     ensure!(
-        !(options.cluster || options.everyday) || options.peers.len() <= 1,
-        "--cluster and --everyday take at most one --peer: another version of Flotilla"
+        options.peers.iter().all(|peer| peer.product == Product::Custom),
+        "the peers `rabbitmq` and `nats` need --habits"
+    );
+    ensure!(
+        !options.cluster || options.peers.len() <= 1,
+        "--cluster takes at most one --peer: another version of Flotilla"
     );
     let bench = Bench {
         flotilla: options.flotilla.program()?,
         seconds: options.seconds,
     };
     let peer = options.peers.first().map(|peer| peer.program.as_path());
-    let (task, compared) = if options.everyday {
-        (
-            "compare --everyday",
-            everyday::run(&bench, peer, options.rounds.get()),
-        )
-    } else if options.cluster {
+    let (task, compared) = if options.cluster {
         (
             "compare --cluster",
             cluster::run(&bench, peer, options.rounds.get()),

@@ -142,7 +142,7 @@ fn read_results(file: &Path) -> Result<RunResults> {
 }
 
 /// Raises the soft limit of open files to the hard limit, and returns it.
-fn raise_files_limit() -> Result<u64> {
+pub(crate) fn raise_files_limit() -> Result<u64> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit)?;

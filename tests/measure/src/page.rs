@@ -13,14 +13,18 @@ const PAGE: &str = "docs/reference/benchmarks.md";
 /// Prints the tables of a task. Those of a complete run also replace the task's section of the
 /// page.
 pub(crate) fn publish(task: &str, flotilla: Option<&Path>, tables: &str, is_complete: bool) -> Result<()> {
-    let text = introduction(flotilla)? + tables;
+    publish_text(task, &(introduction(flotilla)? + tables), is_complete)
+}
+
+/// Like `publish`, for a text that has its introduction.
+pub(crate) fn publish_text(task: &str, text: &str, is_complete: bool) -> Result<()> {
     println!("\n{text}");
     if !is_complete {
         println!("{PAGE} is unchanged, because only a part was measured.");
         return Ok(());
     }
     let path = programs::root().join(PAGE);
-    fs::write(&path, with_section(&fs::read_to_string(&path)?, task, &text)?)?;
+    fs::write(&path, with_section(&fs::read_to_string(&path)?, task, text)?)?;
     println!("written: {PAGE}");
     Ok(())
 }
@@ -35,7 +39,7 @@ fn with_section(page: &str, task: &str, text: &str) -> Result<String> {
 }
 
 /// The date, the machine, the measured version and the command.
-fn introduction(flotilla: Option<&Path>) -> Result<String> {
+pub(crate) fn introduction(flotilla: Option<&Path>) -> Result<String> {
     let today = output(Command::new("date").args(["-u", "+%Y-%m-%d"]))?;
     let cores = std::thread::available_parallelism()?;
     let cpu = fs::read_to_string("/proc/cpuinfo")?;

@@ -61,6 +61,16 @@ pub(crate) fn installed_server(name: &str) -> Result<PathBuf> {
     Ok(find().unwrap_or(in_sbin))
 }
 
+/// Another program in the folder of this one, with that folder first in its `PATH`.
+pub(crate) fn sibling(program: &Path, name: &str) -> Command {
+    let mut path = program.with_file_name("").into_os_string();
+    path.push(":");
+    path.push(std::env::var_os("PATH").unwrap_or_default());
+    let mut command = Command::new(program.with_file_name(name));
+    command.env("PATH", path);
+    command
+}
+
 fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use harness::Process;
+use nix::time::ClockId;
+use nix::unistd::Pid;
 
 /// Longest time for a server to become ready, and to stop.
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The unit of CPU times in `/proc`, which is the same on all Linux systems.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// A running server. Dropping it stops the server.
 pub(crate) struct Server {
@@ -46,6 +46,13 @@ impl Server {
         self.process.as_mut().is_some_and(Process::is_running)
     }
 
+    /// Ends the server without a normal stop.
+    pub(crate) fn kill(mut self) {
+        if let Some(process) = self.process.take() {
+            process.ended(Duration::ZERO).ok();
+        }
+    }
+
     /// Repeats an attempt to use the server until it succeeds.
     pub(crate) fn wait_until<T>(&mut self, attempt: impl Fn() -> Result<T>) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
@@ -75,17 +82,12 @@ impl Drop for Server {
     }
 }
 
-/// User and system time of these processes together.
+/// User and system time of these processes together. Their clocks are finer than the 10 ms of `/proc`.
 pub(crate) fn cpu_seconds(pids: &[u32]) -> Result<f64> {
-    let mut ticks = 0.0;
-    for pid in pids {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        // The name of the program may contain spaces. The times are the 12th and 13th field after
-        // it.
-        let (_, fields) = stat.rsplit_once(") ").context("a process without a name")?;
-        for field in fields.split(' ').skip(11).take(2) {
-            ticks += field.parse::<f64>()?;
-        }
+    let mut time = Duration::ZERO;
+    for &pid in pids {
+        let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into()?))?;
+        time += Duration::from(clock.now()?);
     }
-    Ok(ticks / TICKS_PER_SECOND)
+    Ok(time.as_secs_f64())
 }

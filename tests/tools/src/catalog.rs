@@ -27,9 +27,11 @@ pub enum Source {
     Maven(&'static str),
     /// Go packages, separated by spaces. The tool's folder becomes a module that requires them.
     Go(&'static str),
+    /// A Go program as `PACKAGE@VERSION`, which is built into the folder `bin`.
+    GoProgram(&'static str),
 }
 
-/// All tools. Newer releases of Node-RED need a newer Node.js than Debian's.
+/// All tools. Newer releases of Node-RED need a newer Node.js than Debian's. NATS 2.15.4 needs Go 1.27.
 #[rustfmt::skip]
 pub const TOOLS: &[Tool] = &[
     machine("container-runtime"),
@@ -91,10 +93,12 @@ pub const TOOLS: &[Tool] = &[
     tool("kubernetes", "bin/kubelet", Source::Conda("kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns")),
     tool("llvm-profdata", "bin/llvm-profdata", Source::Conda("llvm-tools=22")),
     tool("mosquitto-recent", "bin/mosquitto_sub", Source::Conda("mosquitto>=2.0.20")),
+    tool("rabbitmq", "bin/rabbitmq-server", Source::Conda("rabbitmq-server=4.2")),
     tool("apache-kafka", "jars", Source::Maven("org.apache.kafka:kafka_2.13:4.4.0 org.slf4j:slf4j-simple:1.7.36")),
     tool("java-clients", "jars", Source::Maven(
         "com.hivemq:hivemq-mqtt-client:1.4.2 org.eclipse.paho:org.eclipse.paho.client.mqttv3:1.2.5 \
          org.eclipse.paho:org.eclipse.paho.mqttv5.client:1.2.5")),
+    tool("nats-recent", "bin/nats-server", Source::GoProgram("github.com/nats-io/nats-server/v2@v2.15.3")),
     tool("paho-go", "go.sum", Source::Go(
         "github.com/eclipse/paho.golang/autopaho@v0.24.0 github.com/eclipse/paho.mqtt.golang@v1.5.2")),
 ];

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
 
 use super::files;
 use crate::programs;
@@ -14,12 +15,22 @@ use crate::server::Server;
 /// Pause for work that a broker does directly after its start.
 const SETTLE: Duration = Duration::from_millis(500);
 
+/// The kind of a broker, which decides how its cluster is set up.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Product {
+    /// A broker that is given by its command. In a cluster, it is a version of Flotilla.
+    Custom,
+    RabbitMq,
+    Nats,
+}
+
 /// A broker, and how to start it.
 #[derive(Clone)]
 pub(crate) struct Peer {
     /// The heading of its column.
     pub(crate) name: String,
     pub(super) program: PathBuf,
+    pub(super) product: Product,
     arguments: String,
 }
 
@@ -37,7 +48,25 @@ impl Peer {
             let name = format!("Mosquitto {}", help.split_whitespace().nth(2).unwrap_or_default());
             return Ok(Self::new(&name, &program, "-c {mosquitto.conf}"));
         }
-        let advice = "expected `mosquitto` or NAME=COMMAND";
+        if text == "rabbitmq" {
+            let program = programs::installed_server(text)?;
+            let version = rabbitmq_version(&program)?;
+            let peer = Self::new(&format!("RabbitMQ {version}"), &program, "");
+            return Ok(Self {
+                product: Product::RabbitMq,
+                ..peer
+            });
+        }
+        if text == "nats" {
+            let program = programs::installed_server("nats-recent")?;
+            let version = programs::output(Command::new(&program).arg("--version"))?;
+            let peer = Self::new(&version.replace("nats-server: v", "NATS "), &program, "");
+            return Ok(Self {
+                product: Product::Nats,
+                ..peer
+            });
+        }
+        let advice = "expected `mosquitto`, `rabbitmq`, `nats` or NAME=COMMAND";
         let (name, command) = text.split_once('=').context(advice)?;
         let (program, arguments) = command.trim().split_once(' ').context(advice)?;
         Ok(Self::new(name, Path::new(program), arguments))
@@ -47,6 +76,7 @@ impl Peer {
         Self {
             name: name.to_owned(),
             program: program.to_owned(),
+            product: Product::Custom,
             arguments: arguments.to_owned(),
         }
     }
@@ -77,4 +107,13 @@ impl Peer {
         std::thread::sleep(SETTLE);
         Ok(server)
     }
+}
+
+/// Reads the version from the installation, because `rabbitmqctl version` leaves an `epmd` running.
+fn rabbitmq_version(program: &Path) -> Result<String> {
+    let plugins = program.with_file_name("../lib/rabbitmq/plugins");
+    let mut entries = plugins.read_dir()?.flatten();
+    let version =
+        entries.find_map(|entry| Some(entry.file_name().to_str()?.strip_prefix("rabbit-")?.to_owned()));
+    version.with_context(|| format!("{} has no folder rabbit-VERSION", plugins.display()))
 }

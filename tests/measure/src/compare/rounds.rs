@@ -90,7 +90,7 @@ impl Rounds {
 }
 
 /// One ratio for each round.
-pub(super) struct Ratios(Vec<f64>);
+pub(super) struct Ratios(pub(super) Vec<f64>);
 
 impl Ratios {
     pub(super) fn median(&self) -> Option<f64> {

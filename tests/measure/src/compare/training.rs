@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use harness::{Cluster, ClusterOptions};
 
 use super::files::LOGIN;
+use super::habits;
 use super::peer::Peer;
 use crate::bench::Bench;
 use crate::nodes;
@@ -30,6 +31,7 @@ const LOADS: &[&str] = &[
 ];
 
 /// Runs all loads on one node, on one node with TLS, users and rules, and on three nodes.
+/// The three nodes also serve the habits of a fleet.
 pub(crate) fn run(flotilla: &Flotilla) -> Result<()> {
     let bench = Bench {
         flotilla: flotilla.program()?,
@@ -65,6 +67,7 @@ fn on_three_nodes(bench: &Bench) -> Result<()> {
     let all = cluster.all();
     let addresses = Vec::from_iter(all.iter().map(|node| cluster.mqtt_addr(*node)));
     let pids = Vec::from_iter(all.iter().filter_map(|node| cluster.pid(*node)));
+    habits::train(&addresses)?;
     run_loads(bench, "", &addresses, &pids)?;
     for node in all {
         let status = cluster.stop(node)?;

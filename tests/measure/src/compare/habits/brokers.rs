@@ -1,0 +1,153 @@
+//! The clusters that serve the fleet, and the differences between their products.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use harness::{Cluster, free_address};
+use tempfile::TempDir;
+
+use super::load::Habit;
+use super::{nats, rabbitmq};
+use crate::compare::peer::{Peer, Product};
+use crate::nodes::Nodes;
+use crate::server::Server;
+
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Flotilla's defaults.
+const SHARDS: usize = 16;
+const REPLICAS: usize = 3;
+/// The kinds of work that Flotilla counts, and their metrics.
+pub(super) const WORK: [(&str, &str); 3] = [
+    ("commits", "flotilla_replication_commit_duration_seconds_count"),
+    ("syncs", "flotilla_storage_sync_duration_seconds_count"),
+    ("calls", "flotilla_cluster_calls_received_total"),
+];
+
+impl Product {
+    pub(super) fn supports(self, habit: Habit) -> bool {
+        !(self == Self::RabbitMq && habit == Habit::Qos2)
+    }
+
+    /// The differences from Flotilla, as a text that follows the product's name.
+    pub(super) fn differences(self) -> Option<&'static str> {
+        match self {
+            Self::Custom => None,
+            Self::RabbitMq => {
+                Some("has quorum queues and one subscriber. It does not replicate retained messages.")
+            }
+            Self::Nats => Some("has three replicas, `sync_interval: always`, MQTT 3.1.1 and one subscriber."),
+        }
+    }
+}
+
+/// The processes of another product. Dropping it kills them and removes their directory.
+pub(super) struct Servers {
+    pub(super) running: Vec<Server>,
+    pub(super) mqtt: Vec<SocketAddr>,
+    pub(super) directory: TempDir,
+}
+
+impl Servers {
+    pub(super) fn prepare(nodes: usize) -> Result<Self> {
+        Ok(Self {
+            running: Vec::new(),
+            mqtt: free_addresses(nodes)?,
+            directory: tempfile::tempdir()?,
+        })
+    }
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        // A normal stop would hand over thousands of Raft groups.
+        self.running.drain(..).for_each(Server::kill);
+    }
+}
+
+pub(super) fn free_addresses(count: usize) -> Result<Vec<SocketAddr>> {
+    (0..count).map(|_| free_address()).collect()
+}
+
+/// A cluster that is ready for clients.
+pub(super) enum Running {
+    Flotilla(Box<Nodes>),
+    Other(Servers),
+}
+
+impl Running {
+    pub(super) fn start(peer: &Peer, count: usize) -> Result<Self> {
+        match peer.product {
+            Product::RabbitMq => rabbitmq::start(&peer.program, count).map(Self::Other),
+            Product::Nats => nats::start(&peer.program, count).map(Self::Other),
+            Product::Custom => {
+                let nodes = Nodes::start(&peer.program, count, "")?;
+                let deadline = Instant::now() + BALANCE_TIMEOUT;
+                while !is_balanced(&nodes.cluster)? {
+                    ensure!(
+                        Instant::now() < deadline,
+                        "the shards are not balanced after {BALANCE_TIMEOUT:?}"
+                    );
+                    thread::sleep(POLL_INTERVAL);
+                }
+                Ok(Self::Flotilla(Box::new(nodes)))
+            }
+        }
+    }
+
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        match self {
+            Self::Flotilla(nodes) => nodes.each(Cluster::mqtt_addr),
+            Self::Other(servers) => servers.mqtt.clone(),
+        }
+    }
+
+    pub(super) fn pids(&self) -> Vec<u32> {
+        match self {
+            Self::Flotilla(nodes) => nodes.pids(),
+            Self::Other(servers) => servers.running.iter().map(|server| server.pid).collect(),
+        }
+    }
+
+    /// The counters of `WORK` for all nodes together. Empty for other products.
+    pub(super) fn work(&self) -> Result<BTreeMap<&'static str, f64>> {
+        let Self::Flotilla(nodes) = self else {
+            return Ok(BTreeMap::new());
+        };
+        let pages = metrics(&nodes.cluster)?.concat();
+        Ok(WORK.map(|(name, metric)| (name, sum(&pages, metric))).into())
+    }
+}
+
+/// Whether each node has its share of the leaders and replicas, and no replica is moving.
+fn is_balanced(cluster: &Cluster) -> Result<bool> {
+    let pages = metrics(cluster)?;
+    let is_even = |metric, total: usize| {
+        let share = total as f64 / pages.len() as f64;
+        let counts = Vec::from_iter(pages.iter().map(|page| sum(page, metric)));
+        counts.iter().sum::<f64>() == total as f64 && counts.iter().all(|count| (count - share).abs() < 1.0)
+    };
+    Ok(is_even("flotilla_cluster_shards_led", SHARDS)
+        && is_even(
+            "flotilla_cluster_shard_replicas",
+            SHARDS * REPLICAS.min(pages.len()),
+        ))
+}
+
+fn metrics(cluster: &Cluster) -> Result<Vec<String>> {
+    let nodes = cluster.all().into_iter();
+    nodes.map(|node| cluster.admin_get(node, "/metrics")).collect()
+}
+
+/// The sum of a metric over all its labels.
+fn sum(page: &str, metric: &str) -> f64 {
+    let series = page
+        .lines()
+        .filter(|line| line.split([' ', '{']).next() == Some(metric));
+    series
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum()
+}

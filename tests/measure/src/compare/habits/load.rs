@@ -1,0 +1,259 @@
+//! The fleet and its habits. Events happen at random times, whether or not the broker keeps up.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures_util::future::{join_all, try_join_all};
+use harness::{ConnectOptions, Message, wait_for};
+use parking_lot::Mutex;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use serde::{Deserialize, Serialize};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::clients::{Tally, TimedClient};
+use super::results::Sample;
+use crate::compare::peer::Product;
+use crate::server::cpu_seconds;
+
+const WARM_UP_SECONDS: f64 = 1.5;
+/// Pause for the work that follows when the whole fleet connects or disconnects.
+const SETTLE: Duration = Duration::from_secs(1);
+/// Longest wait for acknowledgements and deliveries after the last event.
+const LOSS_TIMEOUT: Duration = Duration::from_secs(30);
+/// Devices that connect or disconnect together. Other products create a Raft group for each.
+const BATCH: usize = 24;
+const OUTBOX_MAX: usize = 10_000;
+const PAYLOAD_BYTES: usize = 100;
+const WORKERS: usize = 4;
+
+/// A kind of event. Visits come last, because they leave the devices disconnected.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+pub(in crate::compare) enum Habit {
+    Qos1,
+    Retained,
+    Qos2,
+    Command,
+    Visit,
+}
+
+impl Habit {
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Self::Qos1 => "QoS 1 report",
+            Self::Retained => "retained report",
+            Self::Qos2 => "QoS 2 report",
+            Self::Command => "command",
+            Self::Visit => "wake and report",
+        }
+    }
+
+    fn message(self, device: usize, event: usize) -> Message {
+        let payload = format!("{event:0PAYLOAD_BYTES$}");
+        let to = |kind| Message::new(&format!("devices/d{device}/{kind}"), &payload).qos(1);
+        match self {
+            Self::Qos1 | Self::Visit => to("report"),
+            Self::Retained => to("report").retain(),
+            Self::Qos2 => to("report").qos(2),
+            Self::Command => to("command"),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Pace {
+    /// Events per second.
+    pub(super) rate: u32,
+    pub(super) seconds: u64,
+}
+
+pub(super) fn runtime() -> Result<Runtime> {
+    Ok(Builder::new_current_thread().enable_all().build()?)
+}
+
+/// Devices, the workers that get their reports, and the application that sends commands.
+pub(super) struct Fleet {
+    runtime: Rc<Runtime>,
+    product: Product,
+    addresses: Vec<SocketAddr>,
+    devices: Vec<ClientTask>,
+    /// The application, and then the workers.
+    backends: Vec<ClientTask>,
+    /// The devices take turns in this order.
+    order: Vec<usize>,
+    events: usize,
+    random: SmallRng,
+    tally: Arc<Mutex<Tally>>,
+}
+
+impl Fleet {
+    pub(super) fn connect(
+        product: Product,
+        addresses: &[SocketAddr],
+        devices: u32,
+        seed: u64,
+    ) -> Result<Self> {
+        let mut fleet = Self {
+            runtime: Rc::new(runtime()?),
+            product,
+            addresses: addresses.to_vec(),
+            devices: Vec::new(),
+            backends: Vec::new(),
+            order: Vec::from_iter(0..devices as usize),
+            events: 0,
+            random: SmallRng::seed_from_u64(seed),
+            tally: Arc::default(),
+        };
+        fleet.runtime.clone().block_on(fleet.connect_all())?;
+        fleet.order.shuffle(&mut fleet.random);
+        Ok(fleet)
+    }
+
+    async fn connect_all(&mut self) -> Result<()> {
+        let application = self.client(0, self.options("application"), None).await?;
+        self.backends.push(self.spawn(async { Ok(application) }));
+        let (workers, filter) = match self.product {
+            Product::Custom => (WORKERS, "$share/workers/devices/+/report"),
+            Product::RabbitMq | Product::Nats => (1, "devices/+/report"),
+        };
+        for number in 0..workers {
+            let options = self.options(&format!("worker{number}")).persistent();
+            let worker = self.client(number, options, Some(filter.to_owned())).await?;
+            self.backends.push(self.spawn(async { Ok(worker) }));
+        }
+        for batch in self.order.chunks(BATCH) {
+            let devices = try_join_all(batch.iter().map(|&device| self.device(device, device))).await;
+            for device in devices.with_context(|| format!("after {} devices", self.devices.len()))? {
+                self.devices.push(self.spawn(async { Ok(device) }));
+            }
+        }
+        sleep(SETTLE).await;
+        Ok(())
+    }
+
+    /// Disconnects the devices if the habit needs that.
+    pub(super) fn prepare(&mut self, habit: Habit) {
+        if habit != Habit::Visit {
+            return;
+        }
+        self.runtime.block_on(async {
+            while !self.devices.is_empty() {
+                let batch = self.devices.split_off(self.devices.len().saturating_sub(BATCH));
+                // Dropping an outbox ends its task.
+                join_all(Vec::from_iter(batch.into_iter().map(|device| device.task))).await;
+            }
+            sleep(SETTLE).await;
+        });
+    }
+
+    /// Warms up, and measures these processes. A backlog's CPU time counts too, so an overloaded
+    /// broker may need more cores than the machine has.
+    pub(super) fn run(&mut self, habit: Habit, pace: Pace, pids: &[u32]) -> Result<Sample> {
+        self.runtime.clone().block_on(async {
+            let first_event = self.events;
+            self.play(habit, pace.rate, WARM_UP_SECONDS).await?;
+            self.tally.lock().latencies.clear();
+            let cpu_before = cpu_seconds(pids)?;
+            self.play(habit, pace.rate, pace.seconds as f64).await?;
+            let has_ended = async || {
+                let tally = self.tally.lock();
+                tally.failure.is_some() || tally.check(self.events).is_ok()
+            };
+            wait_for(has_ended, LOSS_TIMEOUT).await.ok();
+            let mut tally = self.tally.lock();
+            tally.check(self.events)?;
+            let kinds = tally.latencies.iter_mut();
+            Ok(Sample {
+                events: self.events - first_event,
+                cores: (cpu_seconds(pids)? - cpu_before) / pace.seconds as f64,
+                p99_ms: kinds
+                    .map(|(kind, times)| (kind.to_string(), p99(times)))
+                    .collect(),
+                work: BTreeMap::new(),
+            })
+        })
+    }
+
+    /// Sorted uniform times are a Poisson process with a fixed number of events.
+    async fn play(&mut self, habit: Habit, rate: u32, seconds: f64) -> Result<()> {
+        let count = (f64::from(rate) * seconds) as usize;
+        let mut times = Vec::from_iter((0..count).map(|_| self.random.random_range(0.0..seconds)));
+        times.sort_by(f64::total_cmp);
+        let begun = Instant::now();
+        for time in times {
+            sleep_until(begun + Duration::from_secs_f64(time)).await;
+            let device = self.order[self.events % self.order.len()];
+            let node = self.random.random_range(0..self.addresses.len());
+            let publisher = match habit {
+                Habit::Visit => &self.spawn(self.device(device, node)),
+                Habit::Command => &self.backends[0],
+                _ => &self.devices[device],
+            };
+            if publisher
+                .outbox
+                .try_send(habit.message(device, self.events))
+                .is_err()
+            {
+                return self.tally.lock().check(self.events + 1);
+            }
+            self.events += 1;
+        }
+        sleep_until(begun + Duration::from_secs_f64(seconds)).await;
+        Ok(())
+    }
+
+    fn spawn(&self, client: impl Future<Output = Result<TimedClient>> + Send + 'static) -> ClientTask {
+        let (outbox, messages) = mpsc::channel(OUTBOX_MAX);
+        let tally = self.tally.clone();
+        let task = tokio::spawn(async move {
+            if let Err(error) = async { client.await?.serve(messages).await }.await {
+                tally.lock().failure.get_or_insert(format!("{error:#}"));
+            }
+        });
+        ClientTask { outbox, task }
+    }
+
+    fn device(&self, device: usize, node: usize) -> impl Future<Output = Result<TimedClient>> + use<> {
+        let will = Message::new(&format!("devices/d{device}/status"), "off")
+            .qos(1)
+            .retain();
+        let options = self.options(&format!("d{device}")).persistent().will(will);
+        self.client(node, options, Some(format!("devices/d{device}/command")))
+    }
+
+    fn client(
+        &self,
+        node: usize,
+        options: ConnectOptions,
+        filter: Option<String>,
+    ) -> impl Future<Output = Result<TimedClient>> + use<> {
+        let address = self.addresses[node % self.addresses.len()];
+        TimedClient::connect(address, options, filter, self.tally.clone())
+    }
+
+    fn options(&self, client_id: &str) -> ConnectOptions {
+        match self.product {
+            Product::Nats => ConnectOptions::v311(client_id),
+            Product::Custom | Product::RabbitMq => ConnectOptions::v5(client_id),
+        }
+    }
+}
+
+/// A client that runs until its outbox is dropped.
+struct ClientTask {
+    outbox: mpsc::Sender<Message>,
+    task: JoinHandle<()>,
+}
+
+fn p99(times: &mut [f64]) -> f64 {
+    times.sort_by(f64::total_cmp);
+    times[times.len() * 99 / 100]
+}
