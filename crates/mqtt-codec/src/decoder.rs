@@ -118,15 +118,20 @@ impl Decoder {
     /// UNSUBSCRIBE are copied, because their strings are kept for long.
     ///
     /// An error is final: every further call returns it again.
+    #[inline(always)]
     pub fn decode(&mut self, buffer: &mut Bytes) -> Result<Option<Packet>, DecodeError> {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        self.decode_next(buffer)
-            .inspect_err(|error| self.failed = Some(*error))
+        // All steps of a PUBLISH are inlined: copying their results takes longer than most of them.
+        let decoded = self.decode_next(buffer);
+        if let Err(error) = &decoded {
+            self.failed = Some(*error);
+        }
+        decoded
     }
 
-    #[inline]
+    #[inline(always)]
     fn decode_next(&mut self, buffer: &mut Bytes) -> Result<Option<Packet>, DecodeError> {
         let Some(header) = self.read_header(buffer)? else {
             return Ok(None);
@@ -221,7 +226,7 @@ impl Decoder {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn decode_body(&mut self, header: &Header, body: Bytes) -> Result<Packet, DecodeError> {
         let Some(version) = self.version else {
             return self.decode_connect(header, &body);

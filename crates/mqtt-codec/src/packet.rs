@@ -126,6 +126,8 @@ impl PacketCounts {
     missing_docs,
     reason = "the variants are the packet names of the specification"
 )]
+// A whole word for the variant keeps the fields aligned, which makes copies faster.
+#[repr(u64)]
 pub enum Packet {
     Connect(Box<Connect>),
     ConnAck(Box<ConnAck>),

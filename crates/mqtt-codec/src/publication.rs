@@ -164,13 +164,15 @@ impl Publication {
     }
 
     /// Whether it has a response topic or correlation data. (4.10)
+    #[inline]
     pub fn is_request_or_response(&self) -> bool {
-        self.has_property(|property| {
-            matches!(
-                property,
-                Property::ResponseTopic(_) | Property::CorrelationData(_)
-            )
-        })
+        !self.properties.is_empty()
+            && self.has_property(|property| {
+                matches!(
+                    property,
+                    Property::ResponseTopic(_) | Property::CorrelationData(_)
+                )
+            })
     }
 
     fn has_response_topic(&self) -> bool {

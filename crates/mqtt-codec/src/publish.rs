@@ -139,7 +139,7 @@ pub(crate) fn encoded_len(publish: &Publish, version: ProtocolVersion) -> Result
 }
 
 /// Decodes the body of a PUBLISH. Its flags are in `first_byte`.
-#[inline]
+#[inline(always)]
 pub(crate) fn decode(first_byte: u8, mut body: Bytes, context: &Context) -> Result<Publish, DecodeError> {
     let dup = first_byte & 0b1000 != 0;
     let retain = first_byte & 0b0001 != 0;
@@ -198,7 +198,7 @@ struct Properties {
     forwarded: Bytes,
 }
 
-#[inline]
+#[inline(always)]
 fn decode_properties(reader: &mut Reader<'_>, context: &Context) -> Result<Properties, DecodeError> {
     let mut found = Properties::default();
     let mut properties = PropertyReader::new(reader, PropertySection::Packet(PacketType::Publish), context)?;

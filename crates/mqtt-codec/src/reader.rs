@@ -151,7 +151,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a topic name. With `may_be_empty` the name may have length 0, because a topic alias
     /// can replace it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn topic(
         &mut self,
         limits: &DecodeLimits,
@@ -206,7 +206,7 @@ fn levels(topic: &[u8]) -> usize {
     1 + topic.iter().filter(|byte| **byte == b'/').count()
 }
 
-#[inline]
+#[inline(always)]
 fn shared_string(frame: &Bytes, bytes: &[u8]) -> Result<ByteString, DecodeError> {
     // `slice_ref` of an empty slice does not keep the frame alive.
     ByteString::try_from(frame.slice_ref(bytes)).map_err(|_| DecodeError::malformed("a string is not UTF-8"))

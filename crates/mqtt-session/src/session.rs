@@ -22,6 +22,8 @@ use crate::subscribe::{self, SubscribeRequest};
 
 /// A task for the broker.
 #[derive(Debug)]
+// A whole word for the variant keeps the fields aligned, which makes copies faster.
+#[repr(u64)]
 pub enum Action {
     /// Route a message. If it has a packet id, call `publish_done` afterwards.
     Publish {

@@ -15,6 +15,7 @@ impl TopicName {
     ///
     /// # Errors
     /// The name is empty, too long, or contains a wildcard or U+0000.
+    #[inline]
     pub fn parse(name: ByteString) -> Result<Self, TopicError> {
         if name.is_empty() {
             return Err(TopicError::Empty);

@@ -47,6 +47,7 @@ impl LocalBatch {
     }
 
     /// Adds a message for the subscribers of a route.
+    #[inline]
     pub(crate) fn push(
         &mut self,
         dispatcher: &Dispatcher,

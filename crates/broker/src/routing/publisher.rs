@@ -175,6 +175,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
 
     /// Routes a message by the complete route of its topic. It reaches its receivers only after the
     /// caller has called `flush` and sent the result.
+    #[inline]
     pub(crate) fn publish(
         &mut self,
         dispatcher: &Dispatcher,
@@ -183,6 +184,26 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         source: Option<OutboxId>,
     ) -> Routed {
         debug_assert!(!route.is_partial, "the route was not looked up");
+        let is_plain = message.qos == QoS::AtMostOnce && message.timer.is_none() && source.is_none();
+        let stays_here = route.nodes.is_empty() && route.groups.is_empty() && route.streams.is_empty();
+        if !(is_plain && stays_here && route.has_subscribers()) {
+            return self.publish_anywhere(dispatcher, (message, route), ticket, source);
+        }
+        self.local.push(dispatcher, &self.client, route, message);
+        Routed {
+            destinations: 0,
+            matched: true,
+        }
+    }
+
+    /// Like `publish`, for a message that may go to shards, other nodes or groups.
+    fn publish_anywhere(
+        &mut self,
+        dispatcher: &Dispatcher,
+        (message, route): (LiveMessage, Arc<Route>),
+        ticket: T,
+        source: Option<OutboxId>,
+    ) -> Routed {
         if message.timer.is_some() {
             return self.set_timer(dispatcher, PendingRoute::new(message, ticket, source));
         }
