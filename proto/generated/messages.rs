@@ -1845,6 +1845,12 @@ pub struct Connected {
     /// Subscriptions that read a stream.
     #[prost(message, repeated, tag = "14")]
     pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
+    /// The end of the session's previous connection, in the cluster's time.
+    #[prost(uint64, optional, tag = "15")]
+    pub disconnected_at_ms: ::core::option::Option<u64>,
+    /// All nodes route by all subscriptions, so a repeated SUBSCRIBE has nothing to announce.
+    #[prost(bool, tag = "16")]
+    pub is_announced: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subscribed {
@@ -3874,6 +3880,9 @@ pub struct Propose {
     /// No follower reads the entry's effects, so they may learn of its commit later.
     #[prost(bool, tag = "4")]
     pub is_for_leader: bool,
+    /// It has commands that could wait for a round. The leader counts these entries.
+    #[prost(bool, tag = "5")]
+    pub starts_rounds: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Proposed {
@@ -3886,6 +3895,9 @@ pub struct Proposed {
     /// The response of the meta group.
     #[prost(message, optional, tag = "3")]
     pub meta: ::core::option::Option<MetaResponse>,
+    /// The leader has so many entries that the node should send its own in rounds.
+    #[prost(bool, tag = "4")]
+    pub wants_rounds: bool,
 }
 /// Asks a group's leader for its commit index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4007,6 +4019,9 @@ pub struct SurveyRetained {
     pub shards: ::prost::alloc::vec::Vec<u32>,
     #[prost(string, repeated, tag = "2")]
     pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The node reads only the shards in which one of these filters may match.
+    #[prost(bool, tag = "3")]
+    pub reads_only_matches: bool,
 }
 /// One answer for each shard of the request, in its order.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -28,6 +28,8 @@ pub const RESTORE_LIMITS: u32 = 6;
 pub const DIGEST_BANS: u32 = 6;
 /// A user name with a renewed JWT resumes the session of the earlier one.
 pub const RENEWED_TOKENS: u32 = 6;
+/// A follower asks for the commits that it waits for, so its leader may report the others later.
+pub const LATE_NOTICES: u32 = 6;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

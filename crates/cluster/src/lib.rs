@@ -66,5 +66,5 @@ pub use streams::{
     partition_origin, publication_of, record_body, record_of,
 };
 pub use ticket_keys::TicketKeys;
-pub use time::{Clock, ClusterClock, ROUND, RoundRole, SinceBoot, SystemClock, next_tick};
+pub use time::{Clock, ClusterClock, LONG_ROUND, ROUND, RoundRole, SinceBoot, SystemClock, next_tick};
 pub use transport::PeerStats;

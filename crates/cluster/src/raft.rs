@@ -20,6 +20,7 @@ mod snapshot_sender;
 mod types;
 mod vote_pause;
 
+pub(crate) use commit_notices::{NOTICE_DELAY_MAX, Readers};
 pub(crate) use dirty_parts::take_in_parts;
 pub(crate) use error::ReplicaError;
 pub(crate) use group::{META_GROUP, RaftGroup, group_of};

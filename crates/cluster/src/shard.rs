@@ -9,6 +9,7 @@ mod fetch_calls;
 mod intake;
 mod machine;
 mod named_bodies;
+mod outbox;
 mod outbox_waiters;
 mod proposals;
 mod publish_order;
@@ -40,9 +41,9 @@ pub(crate) use body_cache::Bodies;
 pub(crate) use intake::{Arrival, propose_here};
 pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
 pub use named_bodies::NamedBody;
+pub use outbox::OUTBOX_BATCH_MAX;
 pub use proposals::{Done, command};
 pub use publish_order::{ForwardedRetained, retained_source};
-pub use queues::OUTBOX_BATCH_MAX;
 pub(crate) use reads::{PAUSE, READ, READ_TIMEOUT, voters_in};
 pub(crate) use remote_queues::RemoteQueues;
 pub use retained_barrier::RetainedBarrier;
@@ -59,7 +60,7 @@ pub struct Shards {
     pub(crate) log: Arc<RaftLog>,
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
-    rounds: Rounds,
+    pub(crate) rounds: Arc<Rounds>,
     /// One for each shard, by the node whose proposals come first.
     end_questions: Vec<NodeQueues<queue_end::EndQuestion>>,
     /// One for each shard.
@@ -87,7 +88,7 @@ impl Shards {
             slots,
             log: Arc::new(log),
             context,
-            rounds: Rounds::new(local.clock.clone(), local.config.faults),
+            rounds: Arc::new(Rounds::new(local.clock.clone(), local.config.faults)),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),

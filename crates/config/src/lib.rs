@@ -133,7 +133,7 @@ section! {
 
 section! {
     /// Limits for clients, packets and nodes. CONNACK announces those that MQTT 5.0 has a property
-    /// for. `docs/operation/overload.md` lists the reason code and the metric of each.
+    /// for. `docs/operation/overload.md` lists the metric of each.
     pub struct Limits {
         /// Client connections of this node. Further ones are closed after accept; MQTT clients get
         /// reason code 0x97 (quota exceeded).

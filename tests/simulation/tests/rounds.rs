@@ -3,7 +3,9 @@
 mod cost;
 mod farewell;
 mod fleet;
+mod habits;
 mod prompt;
+mod savings;
 
 use std::time::Duration;
 

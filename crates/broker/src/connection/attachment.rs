@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use cluster::Ending;
 use cluster::proto::{Disconnect, DisconnectReason, shard_command::Command};
+use cluster::{Ending, RoundRole};
 use metrics::Gauge;
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
@@ -33,6 +33,8 @@ pub(super) struct Attachment {
     /// Sequence number of a persistent session's first delivery that was not sent; `None` if the task
     /// was cancelled.
     pub(super) sent_before: Option<u64>,
+    /// Whether the end of the connection may wait for a round.
+    role: RoundRole,
     /// Dropped when the end of the connection is committed, or cannot be.
     committed: Option<oneshot::Sender<()>>,
     /// Gauge that counts this connection as open.
@@ -59,6 +61,7 @@ impl Attachment {
             ending: (DisconnectReason::Unknown, None),
             _slots: slots,
             sent_before: None,
+            role: RoundRole::Skips,
             committed: None,
             counted,
             _ended: ended,
@@ -79,7 +82,8 @@ impl Attachment {
     }
 
     /// Records the client's DISCONNECT. [MQTT-3.14.4-3]
-    pub(super) fn left(&mut self, packet: &mqtt_codec::Disconnect) {
+    pub(super) fn left(&mut self, packet: &mqtt_codec::Disconnect, role: RoundRole) {
+        self.role = role;
         self.publish_will &= packet.reason_code != ReasonCode::Success;
         let maximum = self.handle.node.live().session.session_expiry_max;
         self.new_expiry = packet
@@ -128,16 +132,11 @@ impl Drop for Attachment {
         }));
         if let Some(committed) = self.committed.take() {
             let done = Box::new(move |_| drop(committed));
-            handle.shards().propose(handle.shard, command, done);
+            handle.shards().propose_as(handle.shard, command, self.role, done);
+        } else if handle.persistent {
+            handle.shards().propose_soon_as(handle.shard, command, self.role);
         } else {
-            // The end of a session without persistence can wait: it shares its log entry with other
-            // commands.
-            let within = if handle.persistent {
-                Duration::ZERO
-            } else {
-                END_TIMEOUT
-            };
-            handle.shards().propose_soon(handle.shard, command, within);
+            handle.shards().propose_soon(handle.shard, command, END_TIMEOUT);
         }
         handle.node.registry.leave(handle.client(), handle.epoch);
         self.counted.decrement(1.0);

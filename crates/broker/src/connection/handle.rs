@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use cluster::proto::{ShardResponse, shard_command::Command};
-use cluster::{Epoch, ShardId, Shards};
+use cluster::{Epoch, RoundRole, ShardId, Shards};
 
 use crate::node::Node;
 use crate::routing::mailbox::{Event, Mailbox};
@@ -37,6 +37,7 @@ impl SessionHandle {
     pub(super) fn propose(
         &self,
         command: Command,
+        role: RoundRole,
         stored: impl FnOnce(ShardResponse) -> Event + Send + 'static,
     ) {
         let mailbox = Arc::clone(&self.mailbox);
@@ -44,7 +45,8 @@ impl SessionHandle {
             Ok(response) if !is_rejected(&response) => mailbox.answer(stored(response)),
             _ => mailbox.answer(Event::Failed),
         });
-        self.shards().propose(self.shard, cluster::command(command), done);
+        self.shards()
+            .propose_as(self.shard, cluster::command(command), role, done);
     }
 
     /// Proposes a command whose answer nobody waits for.

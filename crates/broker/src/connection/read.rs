@@ -6,7 +6,7 @@ use mqtt_codec::Packet;
 use mqtt_session::Action;
 use tokio::time::Instant;
 
-use super::publishing::NewPublish;
+use super::publishing::HeldPublish;
 use super::{Answer, Connection, End, OUT_MAX, Stream};
 use crate::net::arrivals;
 use crate::routing::mailbox::Close;
@@ -199,6 +199,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Carries out an action that the session asks for.
+    #[inline(always)]
     pub(super) fn act(&mut self, action: Action) -> Result<(), End> {
         let client = &mut self.client;
         match action {
@@ -222,13 +223,7 @@ impl<S: Stream> Connection<S> {
             } => self.publishing.publish(
                 client,
                 &mut self.operation,
-                NewPublish {
-                    publication,
-                    qos,
-                    retain,
-                    packet_id,
-                    timer: None,
-                },
+                HeldPublish::new(publication, qos, retain, packet_id),
             )?,
             Action::Release(packet_id) => self.publishing.release(client, packet_id),
             Action::StorePubRec(sequence) => self.delivering.store_pubrec(client, sequence),

@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use access::Principal;
 use cluster::proto::{OutboxDone, shard_command::Command};
-use cluster::{OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RefusalKind, ShardId, fault};
+use cluster::{
+    OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RefusalKind, RoundRole, ShardId, fault,
+};
 use foldhash::{HashSet, HashSetExt};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -104,7 +106,6 @@ async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<
         if messages.is_empty() {
             return Ok(());
         }
-        assign(&node.dispatcher, shard, &messages).await?;
         fault!(node.cluster.faults(), repeats_timers => repeat_timers(node, shard, &lane, &messages).await);
         send_batch(node, shard, &lane, messages).await?;
         if node.stopping.is_cancelled() {
@@ -128,6 +129,10 @@ async fn send_batch(
     // Ascending numbers are cheaper for shards to remember, and a single path keeps them so.
     let is_unordered =
         shards.has_outbox_windows() && messages.iter().any(|message| path_of(message) != Path::Direct);
+    let role = shards.outbox_role(shard);
+    let has_chosen = assign(&node.dispatcher, shard, &messages).await?;
+    // A chosen member without a session does not recognize a repetition.
+    let may_mark_later = role == RoundRole::Follows && !has_chosen && messages.iter().all(is_harmless_twice);
     let mut messages = messages.into_iter().peekable();
     while messages.len() > 0 {
         let mut stages = Stages::new(is_unordered);
@@ -142,12 +147,10 @@ async fn send_batch(
         for stage in stages.finish() {
             let parts = stage
                 .into_iter()
-                .map(|(path, part)| send(node, lane, path, part.messages, to_published));
+                .map(|(path, part)| send(node, lane, path, role, part.messages, to_published));
             check_results(&join_all(parts).await.concat())?;
         }
-        let done = cluster::command(Command::OutboxDone(OutboxDone { up_to }));
-        shards.request(shard, done).await?;
-        node.dispatcher.outbox_dedup.done(shard, up_to);
+        mark_done(node, shard, up_to, may_mark_later && messages.len() == 0).await?;
     }
     Ok(())
 }
@@ -160,7 +163,27 @@ async fn repeat_timers(node: &Node, shard: ShardId, lane: &Arc<str>, messages: &
         .filter_map(|message| published(node, shard, message.clone(), false))
         .map(|copy| PublishedMessage { source: None, ..copy })
         .collect();
-    distribute::publish(&node.dispatcher, lane, copies).await;
+    distribute::publish(&node.dispatcher, lane, copies, RoundRole::Skips).await;
+}
+
+/// Whether a repetition has no effect. Shards and nodes recognize one with QoS 2, but a new
+/// subscriber could end on an old retained value.
+fn is_harmless_twice(message: &OutboxMessage) -> bool {
+    let stored = &message.publication;
+    matches!(message.kind, OutboxKind::Plain) && stored.qos == 2 && !stored.retain
+}
+
+/// Removes sent messages from the outbox. `may_wait`: the shard's next entry can do so.
+async fn mark_done(node: &Node, shard: ShardId, up_to: u64, may_wait: bool) -> Result<(), ProposeError> {
+    let shards = node.cluster.shards();
+    let dispatcher = Arc::clone(&node.dispatcher);
+    let forget = move || dispatcher.outbox_dedup.done(shard, up_to);
+    if !may_wait || !shards.mark_outbox_later(shard, up_to, forget.clone()) {
+        let done = cluster::command(Command::OutboxDone(OutboxDone { up_to }));
+        shards.request(shard, done).await?;
+        forget();
+    }
+    Ok(())
 }
 
 /// Turns an event into its message, and gives a will its time.
@@ -272,18 +295,19 @@ async fn send(
     node: &Arc<Node>,
     lane: &Arc<str>,
     path: Path,
+    role: RoundRole,
     messages: Vec<OutboxMessage>,
     to_published: impl Fn(OutboxMessage) -> Option<PublishedMessage>,
 ) -> Vec<RoutingResult> {
     if path == Path::Direct {
         let messages = messages.into_iter().filter_map(to_published).collect();
-        return distribute::publish(&node.dispatcher, lane, messages).await;
+        return distribute::publish(&node.dispatcher, lane, messages, role).await;
     }
     let to_retained = |message: OutboxMessage| {
         Some(RetainedPublish {
             stored: message.publication.clone(),
             published: to_published(message)?,
-            role: cluster::RoundRole::Skips,
+            role: RoundRole::Skips,
         })
     };
     let messages = messages.into_iter().filter_map(to_retained).collect();

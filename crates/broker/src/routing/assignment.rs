@@ -13,13 +13,14 @@ use crate::routing::message::from_stored;
 use crate::routing::receipts::{only_destination, reports_unmatched};
 use crate::routing::share::MemberRoute;
 
-/// Commits the choices for these messages, and keeps them for `Publisher`.
+/// Commits the choices for these messages, and keeps them for `Publisher`. Returns whether there
+/// were any.
 pub(crate) async fn assign(
     dispatcher: &Dispatcher,
     shard: ShardId,
     messages: &[OutboxMessage],
-) -> Result<(), ProposeError> {
-    fault!(dispatcher.cluster.faults(), chooses_again => return Ok(()));
+) -> Result<bool, ProposeError> {
+    fault!(dispatcher.cluster.faults(), chooses_again => return Ok(false));
     let mut assignments = choose_destinations(dispatcher, messages).await?;
     let has_groups =
         dispatcher.router.groups() > 0 || messages.iter().any(|message| message.share().is_some());
@@ -31,7 +32,7 @@ pub(crate) async fn assign(
         }
     }
     if assignments.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     let command = cluster::command(Command::Assign(Assignments {
         assignments: assignments.clone(),
@@ -44,7 +45,7 @@ pub(crate) async fn assign(
     dispatcher
         .outbox_dedup
         .assign(shard, assignments.into_iter().chain(earlier.assignments));
-    Ok(())
+    Ok(true)
 }
 
 /// Names the only destination of each tracked message, or states that it has no single one.
@@ -100,8 +101,8 @@ fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> 
     let assign = |route: GroupRoute| {
         let group = route.members;
         if route.backlog.is_some() {
-            // An earlier assignment to a member stays, and the answer names it.
-            return Some(Assignment {
+            // An earlier attempt may have chosen a member. That stays, and the answer names it.
+            return (!outboxed.is_first_attempt).then(|| Assignment {
                 number: outboxed.number,
                 share_filter: group.name.to_string(),
                 ..Assignment::default()

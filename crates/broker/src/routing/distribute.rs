@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use cluster::ProposeError;
 use cluster::proto::{Login, ShardResponse, shard_command::Command};
+use cluster::{ProposeError, RoundRole};
 use foldhash::{HashMap, HashMapExt};
 use mqtt_codec::{QoS, ReasonCode};
 use mqtt_topic::TopicName;
@@ -101,9 +101,12 @@ pub(crate) async fn publish(
     dispatcher: &Arc<Dispatcher>,
     lane: &Arc<str>,
     messages: Vec<PublishedMessage>,
+    role: RoundRole,
 ) -> Vec<RoutingResult> {
     let routes = look_up(dispatcher, topics_of(&messages)).await;
-    distribute(dispatcher, lane, messages, &routes).results().await
+    distribute(dispatcher, lane, messages, &routes, role)
+        .results()
+        .await
 }
 
 /// Routes messages in order. On return they are in the mailboxes of this node and queued for other
@@ -113,6 +116,7 @@ pub(crate) fn distribute(
     lane: &Arc<str>,
     messages: Vec<PublishedMessage>,
     routes: &LookedUp,
+    role: RoundRole,
 ) -> Distribution {
     let mut publishers: HashMap<Arc<str>, Publisher<usize>> = HashMap::new();
     let mut results = Vec::with_capacity(messages.len());
@@ -157,7 +161,7 @@ pub(crate) fn distribute(
     }
     Distribution {
         results,
-        answers: send(dispatcher, lane, outgoing),
+        answers: send(dispatcher, lane, outgoing, role),
     }
 }
 
@@ -261,6 +265,7 @@ fn send(
     dispatcher: &Arc<Dispatcher>,
     lane: &Arc<str>,
     outgoing: Outgoing<usize>,
+    role: RoundRole,
 ) -> Vec<oneshot::Receiver<DestinationAnswer>> {
     let Outgoing { proposals, forwards } = outgoing;
     let mut answers = Vec::new();
@@ -286,7 +291,7 @@ fn send(
         dispatcher
             .cluster
             .shards()
-            .propose_batch(proposal.shard, proposal.commands, report);
+            .propose_batch_as(proposal.shard, proposal.commands, role, report);
         answers.push(answer);
     }
     for batch in forwards {

@@ -70,6 +70,8 @@ struct Batch {
     messages: Vec<PublishedMessage>,
     /// Another node may have published them.
     is_repeated: bool,
+    /// Their publisher waits for each answer.
+    is_urgent: bool,
     shards: SmallVec<[ShardId; 4]>,
     /// Number of shards that have not answered.
     unstored: usize,
@@ -161,11 +163,7 @@ pub(crate) fn publish_for_peer(
     answer: RetainedDone,
 ) {
     let count = messages.len();
-    let messages: Vec<RetainedPublish> = messages
-        .into_iter()
-        .enumerate()
-        .filter_map(|(place, message)| from_peer(message, place))
-        .collect();
+    let messages: Vec<RetainedPublish> = messages.into_iter().filter_map(from_peer).collect();
     if messages.len() < count {
         // Dropping `answer` makes the other node publish them itself.
         return;
@@ -178,15 +176,14 @@ pub(crate) fn publish_for_peer(
     });
 }
 
-/// `place`: its index among the messages of one client, which count as one report.
-fn from_peer(message: RetainedMessage, place: usize) -> Option<RetainedPublish> {
+fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
     let stored = message.publication?;
     let shard = message.source_shard.and_then(ShardId::decode);
     Some(RetainedPublish {
-        role: match (message.may_wait, place) {
-            (false, _) => RoundRole::Skips,
-            (true, 0) => RoundRole::Starts,
-            (true, _) => RoundRole::Joins,
+        role: if message.may_wait {
+            RoundRole::Starts
+        } else {
+            RoundRole::Skips
         },
         published: PublishedMessage {
             publisher: stored.publisher.as_str().into(),
@@ -231,6 +228,7 @@ fn publish_here(
     let id = order.enter(Batch {
         messages: published,
         is_repeated,
+        is_urgent: commands.iter().any(|(_, role, _)| *role == RoundRole::Skips),
         unstored: shards.len(),
         shards,
         failed: SmallVec::new(),
@@ -399,7 +397,12 @@ impl Batch {
         let mut messages = self.messages;
         let mut is_routed = failed.iter().map(Option::is_none);
         messages.retain(|_| is_routed.next().unwrap_or(false));
-        let distribution = distribute(dispatcher, lane, messages, routes);
+        let role = if self.is_urgent {
+            RoundRole::Skips
+        } else {
+            RoundRole::Follows
+        };
+        let distribution = distribute(dispatcher, lane, messages, routes, role);
         // The publisher may be gone; its messages are routed anyway.
         drop(self.routed.send(Routed { failed, distribution }));
     }
@@ -452,6 +455,7 @@ mod tests {
             messages: Vec::new(),
             shards: shards.iter().copied().collect(),
             is_repeated: false,
+            is_urgent: true,
             unstored: shards.len(),
             failed: SmallVec::new(),
             routed: oneshot::channel().0,

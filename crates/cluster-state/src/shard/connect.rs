@@ -462,6 +462,8 @@ pub(super) fn connected(
         window_before: session.window,
         retained: session.cursors(),
         streams: session.positions(),
+        disconnected_at_ms: session.last_disconnect.as_ref().map(|last| last.at_ms),
+        is_announced: false,
     }
 }
 

@@ -88,6 +88,11 @@ impl ShardState {
         self.outbox.passed()
     }
 
+    /// The number of the next message that enters the outbox.
+    pub fn outbox_end(&self) -> u64 {
+        self.outbox.next_number()
+    }
+
     /// Undelivered messages of the outbox, oldest first.
     pub fn outbox(&self) -> impl Iterator<Item = OutboxItem> {
         self.outbox.iter()

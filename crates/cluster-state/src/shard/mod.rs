@@ -169,17 +169,21 @@ impl ShardState {
             }
         };
         if let Some(client) = follows_outbox {
-            self.add_outbox_number(&client, &mut response);
+            self.complete_response(&client, &mut response);
         }
         response
     }
 
-    /// Adds the number of the client's last message in the outbox to the response. The number is
-    /// not part of the replicated state: after a restart, a replica knows only those of wills.
-    fn add_outbox_number(&self, client: &str, response: &mut ShardResponse) {
+    /// Adds the facts that are not repeated from an earlier answer. The number of the client's last
+    /// message in the outbox is not replicated: after a restart, a replica knows only those of wills.
+    fn complete_response(&self, client: &str, response: &mut ShardResponse) {
         let number = self.outbox.last_of(client);
         match &mut response.response {
-            Some(Response::Connected(connected)) => connected.outbox_number = number,
+            Some(Response::Connected(connected)) => {
+                connected.outbox_number = number;
+                let mut subscriptions = connected.subscriptions.iter();
+                connected.is_announced = !subscriptions.any(|one| self.announcements.is_missing(&one.filter));
+            }
             Some(Response::Done(done)) => done.outbox_number = number,
             _ => {}
         }

@@ -191,6 +191,8 @@ flags! {
     all_wait,
     /// Reports wait for a round however few they are. This must do no harm.
     eager_rounds,
+    /// A busy leader reports a commit late even to the followers that wait for it.
+    forgets_readers,
     /// A node that has restarted counts as sick because it did not answer meanwhile.
     blames_restarts,
     /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.

@@ -28,6 +28,8 @@ pub struct Queued {
 pub struct OutboxMessage {
     /// Position in the outbox. Numbers are consecutive.
     pub number: u64,
+    /// No leader has tried to send it before.
+    pub is_first_attempt: bool,
     /// The message.
     pub publication: Publication,
     /// The reason why it is in the outbox.

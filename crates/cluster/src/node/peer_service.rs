@@ -344,8 +344,8 @@ impl Node {
             Body::Propose(propose) => match self.meta.write(propose.entry).await {
                 Ok((index, meta)) => call_response::Body::Proposed(Proposed {
                     index: index.0,
-                    responses: Vec::new(),
                     meta: Some(meta),
+                    ..Proposed::default()
                 }),
                 Err(failed) => call_response::Body::Failed(failed),
             },
@@ -513,7 +513,8 @@ impl RaftCall {
         use call_response::Body;
         Ok(match self {
             RaftCall::Append(request) => Body::AppendEntries(group.append(request).await?),
-            RaftCall::Snapshot(chunk) => Body::SnapshotProgress(group.receive_chunk(chunk).await?),
+            // Boxed, because every append would carry this large future.
+            RaftCall::Snapshot(chunk) => Body::SnapshotProgress(Box::pin(group.receive_chunk(chunk)).await?),
             RaftCall::Vote(request) => Body::Vote(group.grant_vote(&request).await?),
             RaftCall::PreVote(request) => Body::Vote(group.grant_pre_vote(&request).await?),
             RaftCall::Transfer(request) => {

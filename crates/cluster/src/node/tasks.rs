@@ -17,6 +17,7 @@ impl Node {
         for slot in self.shards.slots.iter() {
             let target = ShardTarget {
                 slot: slot.clone(),
+                rounds: self.shards.rounds.clone(),
                 node: self.local.id,
                 peers: self.local.links.peers.clone(),
             };

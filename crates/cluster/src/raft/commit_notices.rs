@@ -1,48 +1,93 @@
 //! Requests that only tell a follower the commit index. They would be half of a leader's calls. If
-//! no follower reads the effects of the new entries, the notice waits for the next entries, which
-//! carry the index too. It is never needed for safety: a new leader commits what its log has.
+//! the follower does not wait for the new entries, its notice waits for the next ones, which carry
+//! the index too. It is never needed for safety: a new leader commits what its log has.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_proto::NodeId;
 use futures_util::stream::{BoxStream, Fuse, StreamExt, unfold};
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::types::TypeConfig;
 
 /// The longest time that a notice waits.
-const DELAY_MAX: Duration = Duration::from_millis(100);
+pub(crate) const NOTICE_DELAY_MAX: Duration = Duration::from_millis(100);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// The commit index that the followers of one group need without delay.
+/// The nodes that wait for the effects of an entry in their own replicas.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Readers {
+    #[default]
+    All,
+    Only(Vec<NodeId>),
+}
+
+impl Readers {
+    pub(crate) fn add(&mut self, node: NodeId) {
+        if let Self::Only(nodes) = self
+            && !nodes.contains(&node)
+        {
+            nodes.push(node);
+        }
+    }
+
+    fn contains(&self, node: NodeId) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(nodes) => nodes.contains(&node),
+        }
+    }
+}
+
+/// What each follower of one group needs to know without delay.
 #[derive(Default)]
 pub(crate) struct CommitNotices {
-    needed: AtomicU64,
-    read: Notify,
+    /// The index of the last entry for all followers.
+    for_all: AtomicU64,
+    followers: Mutex<BTreeMap<NodeId, Arc<Need>>>,
+}
+
+#[derive(Default)]
+struct Need {
+    index: AtomicU64,
+    raised: Notify,
 }
 
 impl CommitNotices {
-    /// Records a new entry whose effects followers read.
+    /// Records a new entry whose commit all followers learn at once.
     pub(super) fn note_entry(&self, index: u64) {
-        self.needed.fetch_max(index, Ordering::AcqRel);
+        self.for_all.fetch_max(index, Ordering::AcqRel);
     }
 
-    /// Records a read index, for which a follower may wait. Sends the notices that wait.
-    pub(super) fn note_read(&self, index: u64) {
-        self.note_entry(index);
-        self.read.notify_waiters();
+    /// Sends the waiting notices of these followers, up to a committed index.
+    pub(crate) fn send(&self, index: u64, readers: &Readers) {
+        for (node, need) in self.followers.lock().iter() {
+            if readers.contains(*node) && need.index.fetch_max(index, Ordering::AcqRel) < index {
+                need.raised.notify_waiters();
+            }
+        }
     }
 
     /// The requests for one follower, without the notices that later requests replace.
     pub(super) fn thin_out(
         self: Arc<Self>,
+        node: NodeId,
         requests: BoxStream<'static, Request>,
     ) -> BoxStream<'static, Request> {
+        let need = {
+            let mut followers = self.followers.lock();
+            followers.retain(|_, need| Arc::strong_count(need) > 1);
+            followers.entry(node).or_default().clone()
+        };
         let follower = Follower {
+            need,
             notices: self,
             requests: requests.fuse(),
             told: None,
@@ -56,6 +101,7 @@ impl CommitNotices {
 
 struct Follower {
     notices: Arc<CommitNotices>,
+    need: Arc<Need>,
     requests: Fuse<BoxStream<'static, Request>>,
     /// The commit index in the last request.
     told: Option<u64>,
@@ -64,10 +110,11 @@ struct Follower {
 impl Follower {
     async fn next(&mut self) -> Option<Request> {
         let mut request = self.requests.next().await?;
-        let due = Instant::now() + DELAY_MAX;
+        let due = Instant::now() + NOTICE_DELAY_MAX;
         while request.entries.is_empty() {
-            let read = self.notices.read.notified();
-            let needed = self.notices.needed.load(Ordering::Acquire);
+            let raised = self.need.raised.notified();
+            let for_all = self.notices.for_all.load(Ordering::Acquire);
+            let needed = for_all.max(self.need.index.load(Ordering::Acquire));
             if self.told.is_none_or(|told| told < needed) {
                 break;
             }
@@ -77,7 +124,7 @@ impl Follower {
                     Some(later) => request = later,
                     None => break,
                 },
-                () = read => {}
+                () = raised => {}
                 () = sleep_until(due) => break,
             }
         }
@@ -85,3 +132,6 @@ impl Follower {
         Some(request)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -21,7 +21,7 @@ use storage::{GroupId, GroupLog, Note};
 use tokio::time::{Instant, timeout};
 use transport::Peers;
 
-use super::commit_notices::CommitNotices;
+use super::commit_notices::{CommitNotices, Readers};
 use super::error::ReplicaError;
 use super::heartbeat_answer::{HeartbeatAnswers, end_of};
 use super::kept_log::KeptLog;
@@ -61,7 +61,7 @@ pub(crate) struct RaftGroup<M: Machine> {
     rival_term: Arc<AtomicU64>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
-    notices: Arc<CommitNotices>,
+    pub(crate) notices: Arc<CommitNotices>,
     snapshot: Arc<Receiver>,
     pub(crate) log: GroupLog,
     /// This replica is being filled until its log has this index. 0: it is complete.
@@ -657,7 +657,7 @@ impl<M: Machine> RaftGroup<M> {
     pub(crate) async fn read_index_for_followers(&self) -> Result<LogIndex, Option<NodeId>> {
         // Boxed, because the callers' futures would be nested too deeply for the compiler.
         let index = Box::pin(self.read_index()).await?;
-        self.notices.note_read(index.0);
+        self.notices.send(index.0, &Readers::All);
         Ok(index)
     }
 

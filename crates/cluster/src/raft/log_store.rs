@@ -155,8 +155,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let mut highest = SyncTime::Transient;
         let convert = |entry: Entry| {
-            let (sync_time, is_for_leader) = match &entry.payload {
-                EntryPayload::Normal(payload) => (payload.sync_time, payload.is_for_leader),
+            let (sync_time, delays_notices) = match &entry.payload {
+                EntryPayload::Normal(payload) => (payload.sync_time, payload.delays_notices),
                 _ => (SyncTime::AtOnce, false),
             };
             highest = highest.max(sync_time);
@@ -164,7 +164,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 self.last_outside_round
                     .store(entry.log_id.index, Ordering::Relaxed);
             }
-            if !is_for_leader {
+            if !delays_notices {
                 self.notices.note_entry(entry.log_id.index);
             }
             convert::entry_to_proto(entry)

@@ -224,7 +224,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // A lease begins when its request is made, so the next one is made only after the answer.
-        let requests = Arc::clone(&self.network.notices).thin_out(Box::pin(input));
+        let requests = Arc::clone(&self.network.notices).thin_out(self.target, Box::pin(input));
         stream_append_sequential(self, requests, option)
     }
 

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use batch::{BYTES_MAX, Batch, COMMANDS_MAX, Proposal};
 
 use crate::base::{Config, FaultInjection, ProposeError, fault};
+use crate::time::Timing;
 
 /// Copies of an entry while it is written and sent. Entries above `BYTES_MAX` reserve memory for
 /// them.
@@ -63,6 +64,8 @@ pub(crate) struct ProposedEntry {
     pub(crate) clean_clients: Option<Arc<[String]>>,
     /// All of its commands have waited for a round, so the leader may gather it with others.
     pub(crate) may_wait: bool,
+    /// It counts towards the leader's load.
+    pub(crate) starts_rounds: bool,
     /// No follower reads its effects.
     pub(crate) is_for_leader: bool,
 }
@@ -221,14 +224,14 @@ impl Proposer {
 
     /// Queues commands. `done` is called at once if they are refused.
     pub(crate) fn propose(&self, commands: Vec<ShardCommand>, done: BatchDone) {
-        self.propose_in(None, commands, &[], done);
+        self.propose_at(Timing::at_once(), commands, &[], done);
     }
 
-    /// Like `propose`, but the commands wait for `round`, unless an entry is made earlier.
+    /// Like `propose`, but the commands wait until they are due, unless an entry is made earlier.
     /// `deliveries` has an estimate for each command, or is empty.
-    pub(crate) fn propose_in(
+    pub(crate) fn propose_at(
         &self,
-        round: Option<Instant>,
+        timing: Timing,
         commands: Vec<ShardCommand>,
         deliveries: &[usize],
         done: BatchDone,
@@ -246,44 +249,35 @@ impl Proposer {
             drop(queue);
             return done(Err(ProposeError::Busy));
         }
-        // A full entry gains nothing by waiting.
-        let is_full = queue.bytes + bytes >= BYTES_MAX || queue.waiting.len() >= COMMANDS_MAX;
-        let round = if is_full { None } else { round };
         let proposal = Proposal {
             commands,
             bytes,
             deliveries: deliveries.iter().sum(),
-            skips_round: round.is_none(),
+            timing,
             done,
         };
-        let due = round.unwrap_or_else(Instant::now);
-        proposal.split(deliveries, |part| self.enqueue(&mut queue, part, due));
+        proposal.split(deliveries, |part| self.enqueue(&mut queue, part));
     }
 
-    /// Queues a command whose response is not needed. It is proposed with the next entry, after
-    /// `within` at the latest. The limit on the queue does not apply, so use this for few commands
-    /// only. A node that is stopping drops the command.
-    pub(crate) fn propose_soon(&self, command: ShardCommand, within: Duration) {
-        self.enqueue_unless_stopping(Proposal::without_response(command), Instant::now() + within);
-    }
-
-    /// Like `propose_soon`, but the command waits for `round`, if there is one.
-    pub(crate) fn propose_soon_in(&self, round: Option<Instant>, command: ShardCommand) {
+    /// Queues a command whose response is not needed. The limit on the queue does not apply, so use
+    /// this for few commands only. A node that is stopping drops the command.
+    pub(crate) fn propose_soon(&self, timing: Timing, command: ShardCommand) {
         let proposal = Proposal {
-            skips_round: round.is_none(),
+            timing,
             ..Proposal::without_response(command)
         };
-        self.enqueue_unless_stopping(proposal, round.unwrap_or_else(Instant::now));
-    }
-
-    fn enqueue_unless_stopping(&self, proposal: Proposal, due: Instant) {
         let mut queue = self.queue.lock();
         if !queue.stopping {
-            self.enqueue(&mut queue, proposal, due);
+            self.enqueue(&mut queue, proposal);
         }
     }
 
-    fn enqueue(&self, queue: &mut Queue, proposal: Proposal, due: Instant) {
+    fn enqueue(&self, queue: &mut Queue, mut proposal: Proposal) {
+        // A full entry gains nothing by waiting.
+        if queue.bytes + proposal.bytes >= BYTES_MAX || queue.waiting.len() >= COMMANDS_MAX {
+            proposal.timing = Timing::at_once();
+        }
+        let due = proposal.timing.due;
         queue.bytes += proposal.bytes;
         queue.waiting.push_back(proposal);
         if queue.due.is_none_or(|known| due < known) {
@@ -302,14 +296,19 @@ impl Proposer {
                 commands: Vec::new(),
                 bytes: 0,
                 deliveries: 0,
-                skips_round: true,
+                timing: Timing::at_once(),
                 done,
             };
-            self.enqueue(&mut queue, marker, Instant::now());
+            self.enqueue(&mut queue, marker);
         } else if let Some(last) = queue.flights.back_mut() {
             last.waiting.push((0, done));
         }
         flushed
+    }
+
+    /// Whether an entry is about to be made.
+    pub(crate) fn is_due(&self) -> bool {
+        self.queue.lock().due.is_some_and(|due| due <= Instant::now())
     }
 
     pub(crate) fn is_congested(&self) -> bool {
@@ -376,8 +375,7 @@ impl Proposer {
     /// Before an entry is made, other tasks that are ready may add their commands to it.
     async fn wait_for_change(&self) {
         self.changed.notified().await;
-        let is_due = self.queue.lock().due.is_some_and(|due| due <= Instant::now());
-        if is_due {
+        if self.is_due() {
             tokio::task::yield_now().await;
         }
     }
@@ -450,6 +448,7 @@ impl Proposer {
             commands,
             bytes,
             skips_round,
+            starts_rounds,
             waiting,
             ..
         } = queue.take_batch();
@@ -485,6 +484,7 @@ impl Proposer {
             encoded,
             clean_clients,
             may_wait: !skips_round,
+            starts_rounds,
             is_for_leader,
         };
         let give_up_after = if queue.stopping {

@@ -9,6 +9,7 @@ use openraft::raft::responder::Responder;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use storage::SyncTime;
 
+use super::Readers;
 use super::runtime::Runtime;
 
 /// openraft's type parameters.
@@ -51,8 +52,8 @@ pub(crate) struct Payload {
     pub(crate) bytes: Bytes,
     /// The time at which the entry is synced. This is not stored.
     pub(crate) sync_time: SyncTime,
-    /// No follower reads the entry's effects. This is not stored either.
-    pub(crate) is_for_leader: bool,
+    /// Only the entry's `Readers` learn of its commit at once. This is not stored either.
+    pub(crate) delays_notices: bool,
 }
 
 impl From<Bytes> for Payload {
@@ -60,7 +61,7 @@ impl From<Bytes> for Payload {
         Self {
             bytes,
             sync_time: SyncTime::AtOnce,
-            is_for_leader: false,
+            delays_notices: false,
         }
     }
 }
@@ -88,6 +89,8 @@ pub(crate) struct Responses {
     pub(crate) meta: Option<MetaResponse>,
     /// Nothing was applied, because an earlier entry from the same origin is missing.
     pub(crate) is_gap: bool,
+    /// The nodes whose replicas have to apply the entry without delay.
+    pub(crate) readers: Readers,
 }
 
 /// A callback that openraft runs in place with a result, without another task.

@@ -2,22 +2,27 @@
 //! the same round are gathered, so that they share the syncs and the calls to the followers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use cluster_proto::{Propose, Proposed, call_response, failed::Reason};
 use openraft::raft::ClientWriteResult;
 use storage::SyncTime;
 use tokio::sync::mpsc;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout, timeout_at};
 use transport::Reply;
 
 use super::machine::Shard;
 use super::{Shards, Slot};
+use crate::base::protocol;
 use crate::local::failed;
 use crate::raft::{Callback, Payload, ProposedEntry, RaftGroup, Responses, TypeConfig, stamped};
-use crate::time::Clock;
+use crate::time::{Clock, ROUND};
 
 /// Maximum number of entries that wait to be proposed here.
 pub(super) const ARRIVALS_MAX: usize = 256;
+/// Time for this node's own entry to arrive, once it is due.
+const OWN_ENTRY_WAIT: Duration = Duration::from_millis(1);
 
 /// An entry that has reached its shard's leader.
 pub(crate) enum Arrival {
@@ -40,9 +45,15 @@ impl Shards {
         // A token of its own spares a lock that all shards would share.
         let stop = self.local.lifecycle.stop.child_token();
         let mut gathered = Vec::new();
+        let mut urgent_at = Instant::now();
         while let Some(Some(first)) = stop.run_until_cancelled(arrivals.recv()).await {
             gathered.push(first);
-            self.gather(&mut arrivals, &mut gathered).await;
+            self.gather(&slot, &mut arrivals, &mut gathered).await;
+            if !gathered.iter().all(Arrival::may_wait) {
+                urgent_at = Instant::now();
+            }
+            slot.is_in_round
+                .store(urgent_at.elapsed() > ROUND / 2, Ordering::Relaxed);
             for arrival in gathered.drain(..) {
                 match arrival {
                     Arrival::Own(entry) => self.take_own(&slot, entry).await,
@@ -53,15 +64,27 @@ impl Shards {
     }
 
     /// Adds the further entries of a round. An entry that skips the round ends the wait.
-    async fn gather(&self, arrivals: &mut mpsc::Receiver<Arrival>, gathered: &mut Vec<Arrival>) {
+    async fn gather(&self, slot: &Slot, arrivals: &mut mpsc::Receiver<Arrival>, gathered: &mut Vec<Arrival>) {
         while gathered.last().is_some_and(Arrival::may_wait)
             && gathered.len() < ARRIVALS_MAX
             && !self.local.is_alone()
             && let Some(until) = self.rounds.gathers_until()
-            && let Ok(Some(next)) = timeout_at(until, arrivals.recv()).await
         {
+            let mut next = timeout_at(until, arrivals.recv()).await;
+            if next.is_err() && slot.proposer.is_due() {
+                next = timeout(OWN_ENTRY_WAIT, arrivals.recv()).await;
+            }
+            let Ok(Some(next)) = next else { return };
             gathered.push(next);
         }
+    }
+
+    /// Whether only the followers that wait for an entry learn of its commit at once. A quiet node
+    /// tells all of what its clients wait for, since no later entry would do so soon.
+    fn delays_notices(&self, is_in_round: bool) -> bool {
+        !self.local.is_alone()
+            && (is_in_round || self.rounds.are_on())
+            && self.meta.uses_protocol(protocol::LATE_NOTICES)
     }
 
     async fn take_own(&self, slot: &Slot, entry: ProposedEntry) {
@@ -81,7 +104,7 @@ impl Shards {
             } else {
                 sync_time_of(entry.may_wait)
             },
-            is_for_leader: entry.is_for_leader,
+            delays_notices: entry.is_for_leader || self.delays_notices(entry.may_wait),
             bytes: stamped(&entry.encoded, self.local.clock.now_ms()),
         };
         propose_here(&group, payload, move |result| {
@@ -104,9 +127,10 @@ impl Shards {
         }
         let payload = Payload {
             sync_time: sync_time_of(propose.may_wait),
-            is_for_leader: propose.is_for_leader,
+            delays_notices: propose.is_for_leader || self.delays_notices(propose.may_wait),
             bytes: stamped(&propose.entry, self.local.clock.now_ms()),
         };
+        let wants_rounds = propose.starts_rounds && self.rounds.count_forwarded();
         let slot = slot.clone();
         propose_here(&group, payload, move |result| {
             reply.send(match result {
@@ -115,6 +139,7 @@ impl Shards {
                     index: responses.index,
                     responses: responses.shard,
                     meta: responses.meta,
+                    wants_rounds,
                 }),
                 Err(()) => slot.refusal(Reason::NoQuorum),
             });
@@ -138,7 +163,11 @@ pub(crate) async fn propose_here(
     ended: impl FnOnce(Result<Responses, ()>) + Send + 'static,
 ) {
     let ending = Ending(Some(Box::new(ended)));
+    let notices = payload.delays_notices.then(|| group.notices.clone());
     let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
+        if let (Some(notices), Ok(response)) = (notices, &result) {
+            notices.send(response.data.index, &response.data.readers);
+        }
         ending.end(result.map(|response| response.data).map_err(drop));
     }));
     if let Err(error) = group.raft.client_write_ff(payload, Some(callback)).await {

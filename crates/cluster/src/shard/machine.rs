@@ -10,6 +10,7 @@ mod fetch;
 mod joined;
 mod loading;
 mod partitions;
+mod readers;
 mod snapshot;
 mod spilled;
 #[cfg(test)]
@@ -45,7 +46,7 @@ use loading::Loads;
 use super::body_cache::Bodies;
 use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker, fault};
 use crate::raft::{
-    Applied, LongTurn, LongWork, Machine, OwnBodies, Responses, SHORT_DELIVERIES_MAX, SnapshotBodies,
+    Applied, LongTurn, LongWork, Machine, OwnBodies, Readers, Responses, SHORT_DELIVERIES_MAX, SnapshotBodies,
 };
 use cluster_proto::Totals;
 
@@ -573,6 +574,8 @@ impl Shard {
         let mut responses = Vec::with_capacity(decoded.commands.len());
         let mut memory = self.memory.lock();
         let decoded = self.inject_faults(&memory.state, decoded);
+        let mut readers = readers::of_commands(&decoded);
+        let counts = readers::quota_counts(&memory.state.totals());
         let ShardEntry {
             now_ms,
             commands,
@@ -604,13 +607,19 @@ impl Shard {
         self.node.note_filters(self.id, &memory.state);
         self.note_applied(entry, &mut memory);
         let outbox_passed = memory.state.outbox_passed();
+        if counts != readers::quota_counts(&memory.state.totals()) {
+            readers = Readers::All;
+        }
         drop(memory);
+        readers::add_owners(&mut readers, &effects);
+        fault!(self.node.faults, forgets_readers => readers = Readers::Only(Vec::new()));
         self.note_outbox(outbox_passed);
         self.log_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.deliver(effects);
         Responses {
             index,
             shard: responses,
+            readers,
             ..Responses::default()
         }
     }

@@ -84,6 +84,10 @@ impl OutboxWaiters {
         passed.await.is_ok()
     }
 
+    pub(super) fn has_any(&self) -> bool {
+        self.state.lock().lowest.is_some()
+    }
+
     /// Follows the outbox until nobody waits.
     async fn follow(self: Arc<Self>, outbox: impl ProgressSource) {
         let mut passed = 0;

@@ -20,9 +20,15 @@ impl Shards {
     /// Proposes a command without blocking. `done` runs after the command is committed and applied,
     /// or at once if it is refused. It must not block.
     pub fn propose(&self, shard: ShardId, command: ShardCommand, done: Done) {
-        self.propose_batch(
+        self.propose_as(shard, command, RoundRole::Skips, done);
+    }
+
+    /// Like `propose`, but the command may wait for the next round.
+    pub fn propose_as(&self, shard: ShardId, command: ShardCommand, role: RoundRole, done: Done) {
+        self.propose_batch_as(
             shard,
             vec![command],
+            role,
             Box::new(move |responses| {
                 done(
                     responses
@@ -37,7 +43,8 @@ impl Shards {
     /// few commands. A node that is stopping drops it.
     pub fn propose_soon(&self, shard: ShardId, command: ShardCommand, within: Duration) {
         if let Some(slot) = self.slot(shard) {
-            slot.proposer.propose_soon(command, within);
+            slot.proposer
+                .propose_soon(self.rounds.timing_within(within), command);
         }
     }
 
@@ -45,7 +52,7 @@ impl Shards {
     pub fn propose_soon_as(&self, shard: ShardId, command: ShardCommand, role: RoundRole) {
         if let Some(slot) = self.slot(shard) {
             slot.proposer
-                .propose_soon_in(self.rounds.round_for(role), command);
+                .propose_soon(self.rounds.timing(role, || slot.led_here().is_some()), command);
         }
     }
 
@@ -74,8 +81,8 @@ impl Shards {
             return done(Err(ProposeError::NoQuorum));
         };
         let deliveries = self.deliveries(slot, commands.iter().map(published_topic));
-        let round = self.rounds.round_for(role);
-        slot.proposer.propose_in(round, commands, &deliveries, done);
+        let timing = self.rounds.timing(role, || slot.led_here().is_some());
+        slot.proposer.propose_at(timing, commands, &deliveries, done);
     }
 
     /// Estimates the deliveries of a message in each shard.

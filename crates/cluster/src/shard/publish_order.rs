@@ -58,8 +58,12 @@ impl ShardOutbox {
     async fn observe(&self, passed: u64, wanted: u64) -> Option<OutboxProgress> {
         let here = self.slot.replica().map(|replica| replica.machine.watch_outbox());
         if let Some(mut outbox) = here {
-            if let Ok(now) = timeout(OUTBOX_TIMEOUT, outbox.wait_for(|now| *now > passed)).await {
-                return Some(OutboxProgress::Passed(*now.ok()?));
+            tokio::select! {
+                biased;
+                seen = timeout(OUTBOX_TIMEOUT, outbox.wait_for(|now| *now > passed)) => if let Ok(now) = seen {
+                    return Some(OutboxProgress::Passed(*now.ok()?));
+                },
+                Some(progress @ OutboxProgress::Passed(_)) = self.hurry(wanted) => return Some(progress),
             }
             // The replica may only be behind its leader.
             let answer = timeout(ANSWER_TIMEOUT, self.ask(wanted, OUTBOX_TIMEOUT)).await;
@@ -72,6 +76,19 @@ impl ShardOutbox {
             // The node would have reported a stall by now. So the outbox advances, if the node answers at all.
             Err(_) => self.ask(0, ANSWER_TIMEOUT).await,
         }
+    }
+
+    /// Makes the leader commit its mark of sent messages now. A follower gets an answer, since its
+    /// replica may learn of the commit only later.
+    async fn hurry(&self, wanted: u64) -> Option<OutboxProgress> {
+        if self.slot.led_here().is_none() {
+            return self.ask(wanted, 2 * OUTBOX_TIMEOUT).await;
+        }
+        let has_open_mark = self.slot.outbox.lock().has_open_mark();
+        if has_open_mark {
+            drop(self.slot.proposer.flushed());
+        }
+        None
     }
 
     async fn ask(&self, number: u64, within: Duration) -> Option<OutboxProgress> {

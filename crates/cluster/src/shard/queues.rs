@@ -1,15 +1,11 @@
-//! Reads of the sessions' queues and of the shards' outboxes.
+//! Reads of the sessions' queues.
 
 use std::sync::Arc;
 
-use cluster_proto::{Epoch, FetchQueue, ShardId};
-use cluster_state::source_number;
+use cluster_proto::{Epoch, FetchQueue};
 
 use super::Shards;
-use crate::base::{Fetch, OutboxMessage, ProposeError, SessionWaker};
-
-/// Most messages of an outbox that are sent before the first of them is marked as done.
-pub const OUTBOX_BATCH_MAX: usize = 256;
+use crate::base::{Fetch, SessionWaker};
 
 impl Shards {
     /// Waits while the renewal of this node's lease is overdue, at most until the lease ends.
@@ -76,32 +72,5 @@ impl Shards {
             reserved_bytes: 0,
         };
         self.fetch_remote(slot, request)
-    }
-
-    /// The lowest `source_number` that an outbox may still repeat while it sends this message.
-    pub fn source_floor(&self, outbox_number: u64) -> u64 {
-        source_number(outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64))
-    }
-
-    /// The pending messages of a shard's outbox with their numbers, oldest first. Empty unless this
-    /// node leads the shard and is ready: otherwise its routes may be out of date. May read from
-    /// disk.
-    ///
-    /// # Errors
-    /// The oldest message cannot be read.
-    pub async fn outbox(&self, shard: ShardId, max: usize) -> Result<Vec<OutboxMessage>, ProposeError> {
-        if !self.local.lease.serves() {
-            return Ok(Vec::new());
-        }
-        let Some(group) = self.slot(shard).and_then(|slot| slot.led_here()) else {
-            return Ok(Vec::new());
-        };
-        let messages = group.machine.outbox(max).await?;
-        // The read may have taken long.
-        Ok(if self.local.lease.serves() && group.leads() {
-            messages
-        } else {
-            Vec::new()
-        })
     }
 }

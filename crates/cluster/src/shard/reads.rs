@@ -16,7 +16,7 @@ use super::machine::Shard;
 use super::slot::Slot;
 use crate::base::ProposeError;
 use crate::local::{Delivery, failed, retry};
-use crate::raft::{RaftGroup, group_of};
+use crate::raft::{NOTICE_DELAY_MAX, RaftGroup, group_of};
 
 /// Time limit for a short request to a leader, and for applying the log before a leader answers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,6 +57,24 @@ impl Shards {
             CATCH_UP_TIMEOUT
         };
         replica.wait_applied(index, within).await.then_some(replica)
+    }
+
+    /// Asks for the commits that the leader has not reported to this node's replica yet. Without an
+    /// answer in time, the replica stays as it is.
+    pub(crate) async fn catch_up(&self, slot: &Slot) {
+        let Some(replica) = slot.replica() else { return };
+        let last = replica.log.state().last.map_or(0, |last| last.index);
+        if replica.leads() || replica.committed_index().0 >= last {
+            return;
+        }
+        let asking = async {
+            if let Some(answer) = self.ask_read_index(slot, false).await {
+                replica
+                    .wait_applied(LogIndex(answer.index), NOTICE_DELAY_MAX)
+                    .await;
+            }
+        };
+        let _ = tokio::time::timeout(NOTICE_DELAY_MAX, Box::pin(asking)).await;
     }
 
     async fn ask_read_index(&self, slot: &Slot, with_membership: bool) -> Option<ReadIndexAnswer> {

@@ -21,6 +21,7 @@ use super::retained_pages::RetainedRead;
 use super::retained_questions::{Question, Surveyed};
 use super::slot::Slot;
 use crate::base::{ProposeError, fault};
+use crate::raft::Readers;
 use crate::time::Clock;
 
 /// Number of filters of a SUBSCRIBE that the leaders search for. The others may match anywhere.
@@ -110,8 +111,8 @@ impl Shards {
             let shards = read.shards();
             answers.shards[usize::from(shards.start)..usize::from(shards.end)].fill(None);
         }
-        self.ask_leaders(&mut answers).await;
         let are_all_searched = answers.filters.len() == reads.len();
+        self.ask_leaders(&mut answers, are_all_searched).await;
         let to_read = self.slots.iter().zip(&mut answers.shards);
         let to_read =
             to_read.filter(|(_, answer)| !are_all_searched || answer.is_some_and(|a| a.matching != 0));
@@ -129,7 +130,7 @@ impl Shards {
     }
 
     /// Gets the missing answers with a question to each leader.
-    async fn ask_leaders(self: &Arc<Self>, answers: &mut Answers) {
+    async fn ask_leaders(self: &Arc<Self>, answers: &mut Answers, are_all_searched: bool) {
         let begun = Instant::now();
         loop {
             let mut by_leader: BTreeMap<NodeId, Vec<u16>> = BTreeMap::new();
@@ -140,7 +141,7 @@ impl Shards {
                     by_leader.entry(leader).or_default().push(slot.id.0);
                 }
             }
-            let ask = |(leader, shards)| self.ask(leader, shards, &answers.filters);
+            let ask = |(leader, shards)| self.ask(leader, shards, &answers.filters, are_all_searched);
             let asked: Vec<_> = by_leader.into_iter().map(ask).collect();
             for answered in asked {
                 for (shard, answer) in answered.await.unwrap_or_default() {
@@ -174,11 +175,13 @@ impl Shards {
         node: NodeId,
         shards: Vec<u16>,
         filters: &Arc<[String]>,
+        are_all_searched: bool,
     ) -> oneshot::Receiver<Vec<(u16, Surveyed)>> {
         let (answer, answered) = oneshot::channel();
         let question = Question {
             shards,
             filters: Arc::clone(filters),
+            are_all_searched,
             answer,
         };
         if self.retained_questions.add(node, question) {
@@ -193,6 +196,7 @@ impl Shards {
         while let Some(questions) = self.retained_questions.take(node, REQUEST_FILTERS_MAX, size) {
             let shards: BTreeSet<u16> = questions.iter().flat_map(|one| &one.shards).copied().collect();
             let request = SurveyRetained {
+                reads_only_matches: questions.iter().all(|one| one.are_all_searched),
                 shards: shards.iter().copied().map(u32::from).collect(),
                 filters: questions
                     .iter()
@@ -245,6 +249,15 @@ impl Shards {
             .iter()
             .map(|shard| self.survey_shard(*shard, &request.filters));
         let shards = join_all(surveying).await;
+        for (shard, survey) in request.shards.iter().zip(&shards) {
+            let is_read = !request.reads_only_matches || survey.is_unsearched || !survey.matching.is_empty();
+            if is_read
+                && let Some(index) = survey.index
+                && let Some(replica) = self.slot_of_number(*shard).and_then(|slot| slot.replica())
+            {
+                replica.notices.send(index, &Readers::All);
+            }
+        }
         call_response::Body::RetainedSurvey(RetainedSurvey { shards })
     }
 
@@ -256,7 +269,8 @@ impl Shards {
         else {
             return survey;
         };
-        let index = match replica.read_index_for_followers().await {
+        // Boxed, because the callers' futures would be nested too deeply for the compiler.
+        let index = match Box::pin(replica.read_index()).await {
             Ok(index) => index,
             Err(leader) => {
                 survey.leader = leader.map_or(0, |leader| leader.0);

@@ -19,6 +19,8 @@ pub(super) struct Question {
     pub(super) shards: Vec<u16>,
     /// The filters to search for, at most one for each bit of `Surveyed::matching`.
     pub(super) filters: Arc<[String]>,
+    /// The SUBSCRIBE has no other filters.
+    pub(super) are_all_searched: bool,
     /// Gets the shards that the node has answered for.
     pub(super) answer: oneshot::Sender<Vec<(u16, Surveyed)>>,
 }

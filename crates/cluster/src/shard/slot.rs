@@ -12,9 +12,11 @@ use transport::{Channel, PeerError, Peers, Reply};
 
 use super::intake::{ARRIVALS_MAX, Arrival};
 use super::machine::Shard;
+use super::outbox::Sending;
 use crate::base::{FaultInjection, fault};
 use crate::local::{KnowsLeader, failed};
 use crate::raft::{ProposedEntry, Proposer, RaftGroup, Target, group_of};
+use crate::time::Rounds;
 
 /// Time limit for the leader to answer an entry. Then the entry is proposed again.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,6 +44,9 @@ pub(crate) struct Slot {
     pub(crate) notified_term: AtomicU64,
     /// The highest term in a notice from a leader.
     pub(crate) noticed_term: AtomicU64,
+    /// Whether the latest entries that this node has taken as the leader had all waited for a round.
+    pub(super) is_in_round: AtomicBool,
+    pub(super) outbox: Mutex<Sending>,
     faults: FaultInjection,
 }
 
@@ -74,6 +79,8 @@ impl Slot {
             pieces: AtomicUsize::new(0),
             notified_term: AtomicU64::new(0),
             noticed_term: AtomicU64::new(0),
+            is_in_round: AtomicBool::new(false),
+            outbox: Mutex::default(),
             faults,
         };
         (slot, received)
@@ -188,6 +195,7 @@ pub(crate) struct ShardTarget {
     pub(crate) node: NodeId,
     pub(crate) slot: Arc<Slot>,
     pub(crate) peers: Option<Peers>,
+    pub(crate) rounds: Arc<Rounds>,
 }
 
 impl Target for ShardTarget {
@@ -209,15 +217,19 @@ impl Target for ShardTarget {
             group: group_of(self.slot.id),
             entry: entry.encoded,
             may_wait: entry.may_wait,
+            starts_rounds: entry.starts_rounds,
             is_for_leader: entry.is_for_leader,
         };
         let body = call_request::Body::Propose(propose);
         // `call` has queued the request when it returns, so entries arrive in order.
         let call = peers.call(leader, Channel::Data, body, PROPOSE_TIMEOUT);
-        let slot = self.slot.clone();
         tokio::spawn(async move {
+            let slot = &self.slot;
             let result = match call.await {
                 Ok(call_response::Body::Proposed(proposed)) => {
+                    if proposed.wants_rounds {
+                        self.rounds.join();
+                    }
                     if number.is_read_back
                         && let Some(replica) = slot.replica()
                     {

@@ -1,5 +1,5 @@
-//! Rounds: group commit while many devices report. Replication costs nearly the same for one
-//! message as for a hundred, so reports wait for the next round.
+//! Rounds: group commit while many clients can wait. Replication costs nearly the same for one
+//! command as for a hundred, so their commands wait for the next round.
 //!
 //! Rounds begin at multiples of `ROUND` on the wall clock. Nodes whose clocks agree thus send their
 //! entries at the same moment, and a leader replicates them together. If the clocks differ, the
@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::clock::Clock;
@@ -16,98 +16,203 @@ use crate::base::{FaultInjection, fault};
 
 /// The time from one round to the next.
 pub const ROUND: Duration = Duration::from_millis(16);
+/// Commands that nobody waits for are proposed in every twelfth round, unless an entry takes them
+/// along earlier.
+pub const LONG_ROUND: Duration = ROUND.saturating_mul(12);
 /// A leader gathers the entries that arrive this close to the beginning of a round.
 const GATHER: Duration = Duration::from_millis(3);
-/// The period in which reports are counted, and after which the wall clock is read again.
+/// The time in a round by which its entries are usually committed. Second steps are proposed then.
+const SECOND_STEP: Duration = Duration::from_millis(7);
+/// The time for which a leader gathers those. It is shorter, since their clients have waited already.
+const SECOND_GATHER: Duration = Duration::from_millis(2);
+/// The period in which the load is counted, and after which the wall clock is read again.
 const PERIOD: Duration = Duration::from_millis(250);
-/// Reports in a period from which they wait. That is one for each round: fewer would share nothing.
-const REPORTS_MIN: u32 = 16;
+/// A node is busy if this many of a period's 16 rounds would have had work. Less would share little.
+const USED_ROUNDS_MIN: u32 = 12;
+/// The time for which a node then keeps to rounds.
+const BUSY_FOR: Duration = Duration::from_secs(1);
 
 /// Whether a proposal may wait for the next round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoundRole {
     /// Further work waits for it.
     Skips,
-    /// A message of a client that publishes now and then. Many of these start rounds.
+    /// Its client can wait. A steady flow of these starts rounds.
     Starts,
-    /// It waits for a round only while reports do.
+    /// It waits for a round only while others do.
     Joins,
+    /// It is the second step of a command that could wait, and must not take another round.
+    Follows,
+}
+
+/// When a proposal is sent to its shard's leader.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    pub(crate) due: Instant,
+    /// Other proposals are due at the same time, so the leader may gather them.
+    pub(crate) is_in_round: bool,
+    /// It counts towards the leader's load.
+    pub(crate) starts_rounds: bool,
+}
+
+impl Timing {
+    /// A time outside of rounds.
+    pub(crate) fn after(delay: Duration) -> Self {
+        Self {
+            due: Instant::now() + delay,
+            is_in_round: false,
+            starts_rounds: false,
+        }
+    }
+
+    pub(crate) fn at_once() -> Self {
+        Self::after(Duration::ZERO)
+    }
 }
 
 /// The rounds of one node.
 pub(crate) struct Rounds {
     clock: Arc<dyn Clock>,
-    period: Mutex<Period>,
+    load: Mutex<Load>,
     faults: FaultInjection,
 }
 
-struct Period {
-    began: Instant,
-    /// The time since the last round at `began`.
-    phase: Duration,
-    reports: u32,
-    previous_reports: u32,
+struct Load {
+    period_began: Instant,
+    /// The wall clock at that time.
+    wall: Duration,
+    used_rounds: u32,
+    /// The last round that was counted.
+    counted_round: Instant,
+    busy_until: Instant,
+    /// A busy leader on another node wants rounds until then.
+    asked_until: Instant,
 }
 
-impl Period {
-    fn begin(clock: &dyn Clock, now: Instant, previous_reports: u32) -> Self {
-        Self {
-            began: now,
-            phase: Duration::from_millis(clock.wall_ms() % ROUND.as_millis() as u64),
-            reports: 0,
-            previous_reports,
+impl Load {
+    /// The time since the wall clock's last multiple of `length`.
+    fn phase(&self, time: Instant, length: Duration) -> Duration {
+        let wall = self.wall + (time - self.period_began);
+        Duration::from_nanos(wall.as_nanos() as u64 % length.as_nanos() as u64)
+    }
+
+    fn next_round(&self, now: Instant) -> Instant {
+        now + (ROUND - self.phase(now, ROUND))
+    }
+
+    /// Counts the next round as used. A burst counts once: it shares its commits anyway.
+    fn count(&mut self, now: Instant) {
+        if now >= self.counted_round {
+            self.counted_round = self.next_round(now);
+            self.used_rounds += 1;
+            if self.used_rounds >= USED_ROUNDS_MIN {
+                self.busy_until = now + BUSY_FOR;
+            }
         }
     }
 
-    fn advance(&mut self, clock: &dyn Clock, now: Instant) {
-        let age = now - self.began;
-        if age >= PERIOD {
-            let previous_reports = if age < 2 * PERIOD { self.reports } else { 0 };
-            *self = Self::begin(clock, now, previous_reports);
-        }
-    }
-
-    /// The time since the last round began.
-    fn phase_at(&self, time: Instant) -> Duration {
-        let elapsed = time - self.began + self.phase;
-        Duration::from_nanos((elapsed.as_nanos() % ROUND.as_nanos()) as u64)
+    fn has_rounds(&self, now: Instant) -> bool {
+        now < self.busy_until.max(self.asked_until)
     }
 }
 
 impl Rounds {
     pub(crate) fn new(clock: Arc<dyn Clock>, faults: FaultInjection) -> Self {
-        let period = Mutex::new(Period::begin(&*clock, Instant::now(), 0));
-        Self {
-            clock,
-            period,
-            faults,
-        }
+        let now = Instant::now();
+        let load = Mutex::new(Load {
+            period_began: now,
+            wall: Duration::from_millis(clock.wall_ms()),
+            used_rounds: 0,
+            counted_round: now,
+            busy_until: now,
+            asked_until: now,
+        });
+        Self { clock, load, faults }
     }
 
-    /// Counts a proposal, and returns the round for which it waits. `None`: it does not wait.
-    pub(crate) fn round_for(&self, mut role: RoundRole) -> Option<Instant> {
-        fault!(self.faults, no_rounds => return None);
+    /// The load of the current period, and the time.
+    fn load(&self) -> (MutexGuard<'_, Load>, Instant) {
+        let mut load = self.load.lock();
+        let now = Instant::now();
+        if now - load.period_began >= PERIOD {
+            load.period_began = now;
+            load.wall = Duration::from_millis(self.clock.wall_ms());
+            load.used_rounds = 0;
+        }
+        fault!(self.faults, eager_rounds => load.busy_until = now + BUSY_FOR);
+        (load, now)
+    }
+
+    /// Counts a proposal of this node, and decides when it is sent. A leader needs no time to send it,
+    /// so its own proposals are due only when it has gathered the others.
+    pub(crate) fn timing(&self, mut role: RoundRole, leads: impl FnOnce() -> bool) -> Timing {
         fault!(self.faults, all_wait => role = RoundRole::Starts);
+        fault!(self.faults, no_rounds => role = RoundRole::Skips);
         if role == RoundRole::Skips {
-            return None;
+            return Timing::at_once();
         }
-        let mut period = self.period.lock();
-        let now = Instant::now();
-        period.advance(&*self.clock, now);
-        period.reports += u32::from(role == RoundRole::Starts);
-        let mut is_busy = period.reports.max(period.previous_reports) >= REPORTS_MIN;
-        fault!(self.faults, eager_rounds => is_busy = true);
-        is_busy.then(|| now + (ROUND - period.phase_at(now)))
+        let (mut load, now) = self.load();
+        let starts_rounds = role != RoundRole::Joins;
+        if starts_rounds {
+            load.count(now);
+        }
+        let is_in_round = load.has_rounds(now);
+        let due = match role {
+            _ if !is_in_round => now,
+            RoundRole::Follows => now + SECOND_STEP.saturating_sub(load.phase(now, ROUND)),
+            _ if leads() => now + (ROUND - load.phase(now + ROUND - GATHER, ROUND)),
+            _ => load.next_round(now),
+        };
+        Timing {
+            due,
+            is_in_round,
+            starts_rounds,
+        }
     }
 
-    /// The time until which a leader waits for more entries. `None`: no round is beginning.
+    /// The last long round within a time limit, or else the limit.
+    pub(crate) fn timing_within(&self, limit: Duration) -> Timing {
+        if limit < LONG_ROUND {
+            return Timing::after(limit);
+        }
+        let (load, now) = self.load();
+        Timing {
+            due: now + (limit - load.phase(now + limit, LONG_ROUND)),
+            is_in_round: true,
+            starts_rounds: false,
+        }
+    }
+
+    /// Counts another node's entry for a shard that this node leads. Returns whether that node
+    /// should keep to rounds: in a large cluster, only the leader sees the whole load.
+    pub(crate) fn count_forwarded(&self) -> bool {
+        let (mut load, now) = self.load();
+        load.count(now);
+        now < load.busy_until
+    }
+
+    /// Keeps to rounds for a busy leader. This is not passed on, or nodes would ask each other for ever.
+    pub(crate) fn join(&self) {
+        let (mut load, now) = self.load();
+        load.asked_until = now + BUSY_FOR;
+    }
+
+    /// Whether this node keeps to rounds now.
+    pub(crate) fn are_on(&self) -> bool {
+        let (load, now) = self.load();
+        load.has_rounds(now)
+    }
+
+    /// The time until which a leader waits for more entries. `None`: none are due about now.
     pub(crate) fn gathers_until(&self) -> Option<Instant> {
-        let mut period = self.period.lock();
-        let now = Instant::now();
-        period.advance(&*self.clock, now);
-        // Gathering lasts from `GATHER` before a round until `GATHER` after its beginning.
-        let elapsed = period.phase_at(now + GATHER);
-        let remaining = (2 * GATHER).checked_sub(elapsed)?;
-        Some(now + remaining)
+        let (load, now) = self.load();
+        let left = |offset: Duration, margin: Duration| {
+            (2 * margin).checked_sub(load.phase(now + ROUND + margin - offset, ROUND))
+        };
+        let left = left(Duration::ZERO, GATHER).or_else(|| left(SECOND_STEP, SECOND_GATHER))?;
+        Some(now + left)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use simulator::{Fault, NodeRecorder, Options, World, for_seeds_up_to, is_caught, run};
+use simulator::{Counts, Fault, NodeRecorder, Options, World, for_seeds_up_to, is_caught, run};
 
 use super::fleet::Fleet;
 use super::{NODES, steady, three};
 
 /// Number of reports that are counted.
 const REPORTS: usize = 3000;
-/// Limit for the 99th percentile, from a device to a worker.
-const LATENCY_MAX: Duration = Duration::from_millis(30);
+/// Limit for the 99th percentile of deliveries and of acknowledgements.
+pub(super) const LATENCY_MAX: Duration = Duration::from_millis(30);
 
 /// The nodes' clocks, and the limits for one report on all nodes together.
 #[derive(Clone, Copy)]
@@ -39,6 +39,17 @@ const DIFFERENT_CLOCKS: Case = Case {
     calls_max: 1.4,
 };
 
+/// The entries, syncs and calls for each of the events since `before`.
+pub(super) fn cost_of_each(recorder: &NodeRecorder, before: Counts, events: usize) -> [f64; 3] {
+    let after = recorder.totals();
+    [0_usize, 1, 2].map(|metric| (after[metric] - before[metric]) / events as f64)
+}
+
+pub(super) fn p99(mut times: Vec<Duration>) -> Duration {
+    times.sort_unstable();
+    times[times.len() * 99 / 100]
+}
+
 async fn count(world: Arc<World>, recorder: Arc<NodeRecorder>, case: Case) -> Result<()> {
     for (node, ahead_ms) in world.nodes().zip(case.ahead_ms) {
         world.fault(Fault::ClockJump(node, Duration::from_millis(ahead_ms)));
@@ -51,15 +62,11 @@ async fn count(world: Arc<World>, recorder: Arc<NodeRecorder>, case: Case) -> Re
     let began_ms = world.elapsed_ms();
     let before = recorder.totals();
     fleet.reports.wait_for_more(REPORTS).await?;
-    let after = recorder.totals();
     let reports = fleet.reports.count() - first;
     let rate = reports as u64 * 1000 / (world.elapsed_ms() - began_ms);
-    let [entries, syncs, calls] =
-        [0_usize, 1, 2].map(|metric| (after[metric] - before[metric]) / reports as f64);
+    let [entries, syncs, calls] = cost_of_each(&recorder, before, reports);
 
-    let mut latencies = fleet.finish().await?[first..first + reports].to_vec();
-    latencies.sort_unstable();
-    let p99 = latencies[reports * 99 / 100];
+    let p99 = p99(fleet.finish().await?[first..first + reports].to_vec());
     let figures = format!(
         "{entries:.2} entries, {syncs:.2} syncs and {calls:.2} calls each at {rate} a second, p99 {p99:?}"
     );

@@ -43,14 +43,19 @@ impl Reports {
         self.lock().len()
     }
 
-    /// Publishes a report and waits for its PUBACK.
-    pub(super) async fn send(&self, client: &mut Client, device: usize) -> Result<()> {
-        let message = Message::new(&format!("reports/{device}"), self.count().to_string());
+    /// Makes the next report, which has to be sent now.
+    pub(super) fn begin(&self, topic: &str) -> Message {
+        let message = Message::new(topic, self.count().to_string());
         self.lock().push(Report {
             sent: Instant::now(),
             latency: None,
         });
-        let reason = client.publish(message.qos(1)).await?;
+        message.qos(1)
+    }
+
+    /// Publishes a report and waits for its PUBACK.
+    pub(super) async fn send(&self, client: &mut Client, device: usize) -> Result<()> {
+        let reason = client.publish(self.begin(&format!("reports/{device}"))).await?;
         ensure!(
             reason == ReasonCode::Success,
             "a report is answered with {reason:?}"
@@ -63,10 +68,15 @@ impl Reports {
         wait_until("the devices report", TIMEOUT, || self.count() >= end).await
     }
 
-    fn note_arrival(&self, index: usize) {
+    /// Receives a report. No connection breaks, so none may arrive twice.
+    pub(super) async fn receive(&self, client: &mut Client) -> Result<()> {
+        let message = client.receive().await?;
+        let index: usize = std::str::from_utf8(&message.publication.payload())?.parse()?;
         let mut reports = self.lock();
         let report = &mut reports[index];
-        report.latency.get_or_insert(report.sent.elapsed());
+        ensure!(report.latency.is_none(), "report {index} arrives twice");
+        report.latency = Some(report.sent.elapsed());
+        Ok(())
     }
 }
 
@@ -80,10 +90,15 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Starts the workers only.
     pub(super) async fn without_devices() -> Result<Self> {
+        Self::with_workers(1..=NODES).await
+    }
+
+    /// Starts a worker on each of these nodes.
+    pub(super) async fn with_workers(nodes: impl Iterator<Item = usize>) -> Result<Self> {
         let reports = Reports::default();
         let mut workers = JoinSet::new();
-        for node in 1..=NODES {
-            let options = ConnectOptions::v5(format!("worker {node}")).persistent();
+        for (number, node) in (1_usize..).zip(nodes) {
+            let options = ConnectOptions::v5(format!("worker {number}")).persistent();
             let mut worker = connect_at_last(node, options).await?;
             worker.subscribe("$share/workers/reports/#", 1).await?;
             workers.spawn(work(worker, reports.clone()));
@@ -137,8 +152,6 @@ impl Fleet {
 
 async fn work(mut worker: Client, reports: Reports) -> Result<()> {
     loop {
-        let report = worker.receive().await?;
-        let index: usize = std::str::from_utf8(&report.publication.payload())?.parse()?;
-        reports.note_arrival(index);
+        reports.receive(&mut worker).await?;
     }
 }

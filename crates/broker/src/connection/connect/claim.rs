@@ -112,6 +112,9 @@ impl<S: Stream> PendingConnection<'_, S> {
             ..
         } = &mut *accepted;
         publishing.follow_outbox(connected.outbox_number);
+        if let Some(at_ms) = connected.disconnected_at_ms {
+            publishing.note_absence(client.node.clock.now_ms().saturating_sub(at_ms));
+        }
         delivering.continue_retained(client, cursors);
         accepted.auto_subscribe();
         Ok(accepted)

@@ -68,6 +68,8 @@ struct Work {
     received: Vec<u64>,
     /// The time at which finished deliveries are replicated.
     acknowledge_at: Option<u64>,
+    /// Finished deliveries are collected until this time, since they come often.
+    collects_until: u64,
 }
 
 /// Messages and bytes that a client is sent in a second; 0: no limit.

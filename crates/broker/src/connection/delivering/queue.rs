@@ -2,7 +2,7 @@
 //! acknowledgements.
 
 use cluster::proto::{self, ReceiptKind, SequenceRange, shard_command::Command};
-use cluster::{Fetch, RoundRole};
+use cluster::{Fetch, LONG_ROUND, RoundRole};
 use mqtt_session::{Delivery, DeliveryEnd, DeliveryOutcome};
 use smallvec::SmallVec;
 
@@ -173,12 +173,22 @@ impl Delivering {
                 epoch: client.handle.epoch.0,
                 sequences: sequences.clone(),
             });
-            client
-                .handle
-                .propose(command, move |_| Event::ReceivedStored(sequences));
+            client.handle.propose(command, RoundRole::Skips, move |_| {
+                Event::ReceivedStored(sequences)
+            });
         }
         if !client.session.has_finished() {
             return;
+        }
+        let is_alone = client.session.finished_count() == 1 && client.steady >= self.work.collects_until;
+        self.work.collects_until = client.steady + LONG_ROUND.as_millis() as u64;
+        if is_alone && self.work.acknowledge_at.is_none() && !has_many_finished(client) {
+            // It rides along with the shard's next entry.
+            let command = take_acknowledgements(client);
+            return client
+                .handle
+                .shards()
+                .propose_soon(client.handle.shard, command, LONG_ROUND);
         }
         let at = *self
             .work
@@ -200,25 +210,30 @@ impl Delivering {
         } else {
             RoundRole::Joins
         };
-        let finished = client.session.take_finished();
-        let mut outcomes = Vec::new();
-        if finished.iter().any(|(.., end)| *end != DeliveryEnd::Acknowledged) {
-            outcomes.extend(finished.iter().map(|(.., end)| i32::from(outcome_of(*end))));
-        }
-        // Lost acknowledgements mean repeated deliveries with DUP, which QoS 1 allows and QoS 2
-        // catches.
-        let command = cluster::command(Command::Acknowledge(proto::Acknowledge {
-            client: client.id().to_string(),
-            epoch: client.handle.epoch.0,
-            outcomes,
-            ranges: finished
-                .into_iter()
-                .map(|(first, last, _)| SequenceRange { first, last })
-                .collect(),
-        }));
+        let command = take_acknowledgements(client);
         let handle = &client.handle;
         handle.shards().propose_soon_as(handle.shard, command, role);
     }
+}
+
+/// The command that removes the finished deliveries from the queue.
+fn take_acknowledgements(client: &mut Client) -> proto::ShardCommand {
+    let finished = client.session.take_finished();
+    let mut outcomes = Vec::new();
+    if finished.iter().any(|(.., end)| *end != DeliveryEnd::Acknowledged) {
+        outcomes.extend(finished.iter().map(|(.., end)| i32::from(outcome_of(*end))));
+    }
+    // Lost acknowledgements mean repeated deliveries with DUP, which QoS 1 allows and QoS 2
+    // catches.
+    cluster::command(Command::Acknowledge(proto::Acknowledge {
+        client: client.id().to_string(),
+        epoch: client.handle.epoch.0,
+        outcomes,
+        ranges: finished
+            .into_iter()
+            .map(|(first, last, _)| SequenceRange { first, last })
+            .collect(),
+    }))
 }
 
 /// Whether finished deliveries have to be stored at once. They take up room in the queue until then.

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::order::{inbound_command, outbox_number, release_command};
-use super::{HeldPublish, Publishing, ReportDetector};
+use super::{HeldPublish, Publishing};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
@@ -75,7 +75,7 @@ impl Publishing {
             handle.shards().propose_batch_as(
                 proposal.shard,
                 proposal.commands,
-                self.reports.next_role(),
+                self.patience.role(),
                 Box::new(done),
             );
         }
@@ -112,7 +112,8 @@ impl Publishing {
         if self.work.batches_under_way == 0 {
             self.work.deliveries = 0;
         }
-        self.reports = ReportDetector::answered(client.steady);
+        self.patience
+            .note_answer(client.steady, client.session.unacknowledged());
         // The first publish of a batch stands for all of them.
         let Some(first) = packet_ids.first() else {
             return Ok(());
@@ -169,7 +170,7 @@ impl Publishing {
         let command = inbound_command(handle, publication, packet_id);
         self.work.batches_under_way += 1;
         let began = Instant::now();
-        handle.propose(command, move |_| Event::Committed {
+        handle.propose(command, self.role(), move |_| Event::Committed {
             packet_ids: SmallVec::from_iter([packet_id]),
             reason_code: ReasonCode::Success,
             without_room: SmallVec::new(),
@@ -188,7 +189,7 @@ impl Publishing {
         let command = release_command(&client.handle, packet_id);
         self.work.releases_under_way += 1;
         let released = Arc::clone(&self.released);
-        client.handle.propose(command, move |response| {
+        client.handle.propose(command, self.role(), move |response| {
             released.fetch_max(outbox_number(&response), Relaxed);
             Event::Released(packet_id)
         });
@@ -197,6 +198,8 @@ impl Publishing {
     /// Answers a PUBREL that is stored.
     pub(crate) fn released(&mut self, client: &mut Client, packet_id: PacketId) {
         self.work.releases_under_way -= 1;
+        self.patience
+            .note_answer(client.steady, client.session.unacknowledged());
         client.session.released(packet_id, &mut client.out);
     }
 }

@@ -8,7 +8,7 @@ use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
 
 use super::answers::{acknowledge, refuse};
-use super::{NewPublish, Publishing};
+use super::{HeldPublish, Publishing};
 use crate::auth::client_access::Denied;
 use crate::auth::question::TopicAnswer;
 use crate::connection::client::Failure;
@@ -16,7 +16,7 @@ use crate::connection::{Answer, Client, End, Operation, asking};
 
 /// A PUBLISH with the answer of the login service.
 pub(crate) struct AskedPublish {
-    publish: NewPublish,
+    publish: HeldPublish,
     answer: Option<TopicAnswer>,
     /// The generation of the connection's cache when the service was asked.
     generation: u32,
@@ -24,18 +24,22 @@ pub(crate) struct AskedPublish {
 
 impl Publishing {
     /// Handles every PUBLISH.
-    #[inline]
+    #[inline(always)]
     pub(in crate::connection) fn publish(
         &mut self,
         client: &mut Client,
         operation: &mut Operation,
-        mut publish: NewPublish,
+        mut publish: HeldPublish,
     ) -> Result<(), End> {
-        match client.node.take_timer(client.id(), &mut publish.publication) {
-            Ok(timer) => publish.timer = timer,
+        match client
+            .node
+            .take_timer(client.id(), &mut publish.message.publication)
+        {
+            Ok(None) => {}
+            Ok(timer) => publish.message.timer = timer,
             Err(reason) => return refuse_timer(client, &publish, reason),
         }
-        let topic = publish.publication.topic();
+        let topic = publish.message.publication.topic();
         if topic.is_reserved() {
             client.record_message(Failure::ReservedTopic, topic.as_str());
             acknowledge(client, publish.packet_id, ReasonCode::NotAuthorized);
@@ -46,7 +50,7 @@ impl Publishing {
         }
         match client
             .access
-            .may_publish_as(topic, publish.qos, publish.retain, client.steady)
+            .may_publish_as(topic, publish.message.qos, publish.message.retain, client.steady)
         {
             Some(true) => return self.accept(client, operation, publish),
             Some(false) => return deny(client, &publish),
@@ -63,7 +67,7 @@ impl Publishing {
         asked: AskedPublish,
     ) -> Result<(), End> {
         let publish = asked.publish;
-        let topic = publish.publication.topic();
+        let topic = publish.message.publication.topic();
         let Some(answer) = asked.answer else {
             client.record_message(Failure::Undecided, &client.access.in_cluster_view(topic.as_str()));
             return refuse(
@@ -75,7 +79,13 @@ impl Publishing {
         };
         let grants = client.access.grants.get_or_insert_default();
         if grants.generation == asked.generation {
-            grants.note_publish(topic, publish.qos, publish.retain, &answer, client.steady);
+            grants.note_publish(
+                topic,
+                publish.message.qos,
+                publish.message.retain,
+                &answer,
+                client.steady,
+            );
         }
         if answer.is_allowed {
             return self.accept(client, operation, publish);
@@ -86,12 +96,12 @@ impl Publishing {
 
 /// Renews the login service's permission for a message in the background, if it ends soon.
 #[inline(never)]
-fn renew_permission(client: &mut Client, publish: &NewPublish) {
+fn renew_permission(client: &mut Client, publish: &HeldPublish) {
     let Some(mut grants) = client.access.grants.take() else {
         return;
     };
-    let topic = publish.publication.topic();
-    if let Some(permission) = grants.permission(topic, publish.qos, publish.retain) {
+    let topic = publish.message.publication.topic();
+    if let Some(permission) = grants.permission(topic, publish.message.qos, publish.message.retain) {
         permission.renew(client.steady, || question(client, publish, Priority::Renewal));
     }
     client.access.grants = Some(grants);
@@ -99,25 +109,29 @@ fn renew_permission(client: &mut Client, publish: &NewPublish) {
 
 fn question(
     client: &Client,
-    publish: &NewPublish,
+    publish: &HeldPublish,
     priority: Priority,
 ) -> BoxFuture<'static, Option<TopicAnswer>> {
     asking::about_message(
         &client.node,
         &client.access,
         &client.origin,
-        &publish.publication,
-        publish.qos,
-        publish.retain,
+        &publish.message.publication,
+        publish.message.qos,
+        publish.message.retain,
         priority,
     )
 }
 
 #[cold]
-fn ask(client: &mut Client, operation: &mut Operation, publish: NewPublish) {
+fn ask(client: &mut Client, operation: &mut Operation, publish: HeldPublish) {
     let grants = client.access.grants.get_or_insert_default();
     let generation = grants.generation;
-    let priority = match grants.permission(publish.publication.topic(), publish.qos, publish.retain) {
+    let priority = match grants.permission(
+        publish.message.publication.topic(),
+        publish.message.qos,
+        publish.message.retain,
+    ) {
         Some(_expired) => Priority::Renewal,
         None => Priority::Begun,
     };
@@ -133,10 +147,10 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: NewPublish) {
 }
 
 #[cold]
-fn refuse_timer(client: &mut Client, publish: &NewPublish, reason: &'static str) -> Result<(), End> {
+fn refuse_timer(client: &mut Client, publish: &HeldPublish, reason: &'static str) -> Result<(), End> {
     client.record_message(
         Failure::InvalidTimer(reason),
-        publish.publication.topic().as_str(),
+        publish.message.publication.topic().as_str(),
     );
     let code = ReasonCode::TopicNameInvalid;
     let end = End::Protocol(ProtocolError::new(code, reason));
@@ -144,8 +158,8 @@ fn refuse_timer(client: &mut Client, publish: &NewPublish, reason: &'static str)
 }
 
 #[cold]
-fn deny(client: &mut Client, publish: &NewPublish) -> Result<(), End> {
-    let topic = publish.publication.topic().as_str();
+fn deny(client: &mut Client, publish: &HeldPublish) -> Result<(), End> {
+    let topic = publish.message.publication.topic().as_str();
     client.node.audit.denied(&client.access, Denied::Publish, topic);
     if client.node.config.auth.deny_action == DenyAction::Disconnect {
         return Err(End::Denied);

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::answers::conclude;
 use super::order::CONFIRM_TIMEOUT;
-use super::{HeldPublish, Publishing, ReportDetector};
+use super::{HeldPublish, Publishing};
 use crate::connection::{Client, End};
 use crate::observe::metrics::Overtaking;
 use crate::routing::distribute::{PublishedMessage, RoutingResult};
@@ -312,7 +312,7 @@ impl Publishing {
         self.note_login(client);
         let retained = run.into_iter().map(|held| RetainedPublish {
             stored: held.stored(&client_id),
-            role: self.reports.next_role(),
+            role: self.patience.role(),
             published: PublishedMessage {
                 publisher: Arc::clone(&client_id),
                 login: self.work.publisher(client).login.clone(),
@@ -342,7 +342,8 @@ impl Publishing {
 
     /// Acknowledges or refuses a message whose result is known.
     fn published(&mut self, client: &mut Client, message: Summary, result: RoutingResult) -> Result<(), End> {
-        self.reports = ReportDetector::answered(client.steady);
+        self.patience
+            .note_answer(client.steady, client.session.unacknowledged());
         if result.is_failed() {
             if message.packet_id.is_none() {
                 client.node.metrics.dropped(message.qos, 1);

@@ -4,7 +4,7 @@ mod answers;
 mod authorization;
 mod held;
 mod order;
-mod reports;
+mod patience;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,13 +34,13 @@ use answers::{PartialAck, acknowledge, refuse};
 pub(super) use authorization::AskedPublish;
 use held::{RetainedRun, RouteLookup};
 use order::Order;
-use reports::ReportDetector;
+use patience::Patience;
 
 /// The messages that a client publishes.
 pub(super) struct Publishing {
     /// Made when the first limit applies.
     throttle: Option<Box<Throttle>>,
-    reports: ReportDetector,
+    patience: Patience,
     order: Order,
     /// Number of the client's last will or released QoS 2 message in the shard's outbox; 0: none.
     released: Arc<AtomicU64>,
@@ -84,17 +84,8 @@ fn new_publisher(client: &Client) -> Box<Publisher<PacketId>> {
     Box::new(Publisher::new((&**client.id()).into()))
 }
 
-/// A PUBLISH as the client has sent it.
-pub(super) struct NewPublish {
-    pub(super) publication: Publication,
-    pub(super) qos: QoS,
-    pub(super) retain: bool,
-    pub(super) packet_id: Option<PacketId>,
-    /// Set once `$delayed/SECONDS/` is taken from its topic.
-    pub(super) timer: Option<Box<proto::Timer>>,
-}
-
-/// A PUBLISH that waits for earlier messages of the same client, or for its route.
+/// A PUBLISH until it is routed. It may wait for earlier messages of its client, or for its route.
+/// The functions that pass it on are inlined, since copying it takes longer than most of them.
 pub(super) struct HeldPublish {
     message: LiveMessage,
     packet_id: Option<PacketId>,
@@ -139,7 +130,7 @@ impl Publishing {
         Self {
             throttle,
             order: Order::new(has_earlier, will_topic),
-            reports: ReportDetector::answered(client.node.steady_ms()),
+            patience: Patience::new(client.node.steady_ms()),
             released: Arc::default(),
             work: Work {
                 publisher: None,
@@ -217,17 +208,31 @@ impl Publishing {
         }
     }
 
+    /// Records the time since the client's previous connection has ended.
+    pub(super) fn note_absence(&mut self, absent_ms: u64) {
+        self.patience.note_absence(absent_ms);
+    }
+
+    /// Whether the client's commands may wait for a round.
+    pub(super) fn role(&self) -> cluster::RoundRole {
+        self.patience.role()
+    }
+
     /// Keeps a possible reply out of rounds, if the client got messages in this turn.
     pub(super) fn expect_reply(&mut self, client: &Client) {
         if client.tally.sent.messages.iter().any(|count| *count > 0) {
-            self.reports = ReportDetector::answered(client.steady);
+            self.patience.note_delivery(client.steady);
         }
     }
 
     /// Counts a PUBLISH that was read, and charges the rate limits for it.
     #[inline]
     pub(super) fn count(&mut self, client: &mut Client, publish: &Publish) {
-        self.reports.note_publish(client.steady, &publish.publication);
+        self.patience.note_publish(
+            client.steady,
+            publish.qos,
+            publish.publication.is_request_or_response(),
+        );
         client.tally.received.messages[publish.qos as usize] += 1;
         client.tally.received.payload_bytes += publish.publication.payload_len() as u64;
         let level = client.node.overload.level();
@@ -240,39 +245,26 @@ impl Publishing {
 
     /// Takes an allowed PUBLISH. QoS 2 messages of a persistent session are kept in its shard until
     /// PUBREL. Retained messages are stored before they are routed. All others are routed at once.
+    #[inline(always)]
     fn accept(
         &mut self,
         client: &mut Client,
         operation: &mut Operation,
-        publish: NewPublish,
+        mut publish: HeldPublish,
     ) -> Result<(), End> {
-        let NewPublish {
-            publication,
-            qos,
-            retain,
-            packet_id,
-            timer,
-        } = publish;
-        let mut message = LiveMessage {
-            publication: self.enter(client, publication)?,
-            qos,
-            retain,
-            expires_at: None,
-            timer,
-        };
-        let owner = message
-            .has_owner()
-            .then(|| client.access.owner(&client.node.live().limits));
+        if let Some(tenant) = &client.access.tenant {
+            let bounds = client.node.topic_bounds();
+            let entered = tenant.enter(publish.message.publication, bounds, &mut self.work.entered);
+            publish.message.publication = entered.map_err(End::Protocol)?;
+        }
+        if publish.message.has_owner() {
+            publish.owner = Some(client.access.owner(&client.node.live().limits));
+        }
         let sender = Sender::Client(&client.access.admission.principal);
-        client.node.complete(&mut message, sender, owner.as_ref());
-        let publish = HeldPublish {
-            message,
-            packet_id,
-            owner,
-            position: Position::default(),
-            follows_qos_0: false,
-            is_kept: qos == QoS::ExactlyOnce && client.session.is_durable(),
-        };
+        client
+            .node
+            .complete(&mut publish.message, sender, publish.owner.as_ref());
+        publish.is_kept = publish.message.qos == QoS::ExactlyOnce && client.session.is_durable();
         if let Some(owner) = &publish.owner {
             let uncounted = client.node.uncounted(&[&publish.message], owner);
             if !uncounted.is_empty() {
@@ -288,17 +280,8 @@ impl Publishing {
         self.admit(client, publish)
     }
 
-    /// Translates a message into the tenant's topic space.
-    fn enter(&mut self, client: &Client, publication: Publication) -> Result<Publication, End> {
-        let Some(tenant) = &client.access.tenant else {
-            return Ok(publication);
-        };
-        let entered = tenant.enter(publication, client.node.topic_bounds(), &mut self.work.entered);
-        entered.map_err(End::Protocol)
-    }
-
     /// Checks that there is room for a message, and stores or routes it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn admit(&mut self, client: &mut Client, mut publish: HeldPublish) -> Result<(), End> {
         if let Err(limited) = client.node.may_store(&publish.message, publish.owner.as_ref()) {
             return refuse_to_store(client, &publish, limited);
@@ -411,6 +394,24 @@ impl Publishing {
 }
 
 impl HeldPublish {
+    #[inline]
+    pub(super) fn new(publication: Publication, qos: QoS, retain: bool, packet_id: Option<PacketId>) -> Self {
+        Self {
+            message: LiveMessage {
+                publication,
+                qos,
+                retain,
+                expires_at: None,
+                timer: None,
+            },
+            packet_id,
+            owner: None,
+            position: Position::default(),
+            follows_qos_0: false,
+            is_kept: false,
+        }
+    }
+
     /// Whether it is routed from here, on the same path as the message before it.
     fn is_plain(&self) -> bool {
         !self.message.retain && !self.is_kept && !self.follows_qos_0

@@ -16,8 +16,8 @@ use bytestring::ByteString;
 use cluster::{ProposeError, proto};
 use foldhash::{HashMap, HashSet};
 use futures_util::FutureExt;
-use mqtt_codec::{PacketId, ReasonCode, Unsubscribe};
-use mqtt_session::SubscribeRequest;
+use mqtt_codec::{PacketId, ReasonCode, SubscriptionOptions, Unsubscribe};
+use mqtt_session::{SubscribeRequest, Subscription};
 use mqtt_topic::SubscriptionFilter;
 
 use crate::auth::client_access::ClientAccess;
@@ -50,6 +50,8 @@ struct RoutedSubscription {
     from_shard: bool,
     /// It reads a stream, and so is not in the router after all.
     reads_stream: bool,
+    /// The options and the identifier with which the shard certainly has it, and has announced it.
+    settled: Option<(SubscriptionOptions, u32)>,
     /// The subscription's share in the tenant's quota.
     counted: Option<CountedSubscription>,
     /// Present while the access rules deny it. Then it is not in the router either.
@@ -65,6 +67,30 @@ impl RoutedSubscription {
 impl Subscriptions {
     pub(super) fn names(&self) -> impl Iterator<Item = &ByteString> {
         self.by_name.keys()
+    }
+
+    /// Records that the shard has a subscription, and that all nodes route by it. Members of groups
+    /// and readers of streams are left out: their SUBSCRIBE has further effects.
+    fn settle(&mut self, subscription: &Subscription) {
+        if let Some(known) = self.by_name.get_mut(&subscription.name)
+            && known.is_in_router()
+            && known.filter.share().is_none()
+        {
+            known.settled = Some((subscription.options, subscription.subscription_id));
+        }
+    }
+
+    /// Forgets that, before a command whose outcome may stay unknown.
+    fn unsettle(&mut self, name: &str) {
+        if let Some(known) = self.by_name.get_mut(name) {
+            known.settled = None;
+        }
+    }
+
+    /// Whether storing a subscription would change nothing.
+    fn is_settled(&self, wanted: &Subscription) -> bool {
+        let settled = self.by_name.get(&wanted.name).and_then(|known| known.settled);
+        wanted.stream.is_none() && settled == Some((wanted.options, wanted.subscription_id))
     }
 
     /// The granted QoS of a subscription.

@@ -53,6 +53,7 @@ impl Subscriptions {
         self.resumed_queue_end = connected.next_sequence;
         let mut unfinished = Vec::new();
         let mut shares = DeniedShares::default();
+        let is_announced = connected.is_announced || handle.node.cluster.is_alone();
         for (number, stored) in (1..).zip(&connected.subscriptions) {
             if number % FILTERS_PER_BATCH == 0 {
                 tokio::task::yield_now().await;
@@ -80,7 +81,11 @@ impl Subscriptions {
                     if coverage == Coverage::Part {
                         access.filter_deliveries(&handle.mailbox.receive_filter);
                     }
+                    let settled = is_announced.then(|| stored.subscription.clone());
                     unfinished.extend(self.enter_stored(handle, access, stored));
+                    if let Some(subscription) = settled {
+                        self.settle(&subscription);
+                    }
                 }
             }
         }
@@ -142,6 +147,7 @@ impl Subscriptions {
             qos: options.qos as u8,
             filter: filter.clone(),
             from_shard: false,
+            settled: None,
             reads_stream: stream.is_some(),
             counted: access.tenant.as_ref().map(CountedSubscription::of),
             suspended: Some(Box::new(stored)),

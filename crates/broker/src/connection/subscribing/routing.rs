@@ -53,6 +53,7 @@ impl Subscriptions {
             from_shard,
             reads_stream: subscription.stream.is_some(),
             counted: access.tenant.as_ref().map(CountedSubscription::of),
+            settled: None,
             suspended: None,
         };
         let previous = self.by_name.insert(name.clone(), Box::new(entered));

@@ -225,13 +225,13 @@ impl SubscribeHandler<'_> {
     }
 
     fn store(&mut self, request: SubscribeRequest) {
-        // A configured subscription that is denied comes again with each reconnect.
-        let changes_nothing = self.operation.holds_connack() && request.entries.iter().all(Result::is_err);
-        if !self.client.session.is_durable() || changes_nothing {
+        let valid = || request.entries.iter().flatten();
+        // Many devices subscribe again after each CONNECT. That changes nothing in the shard.
+        if !self.client.session.is_durable() || valid().all(|one| self.subscriptions.is_settled(one)) {
             return self.subscribe_stored(request, Some(proto::Subscribed::default()));
         }
-        let valid = request.entries.iter().flatten();
-        let subscriptions = valid.map(to_proto).collect();
+        valid().for_each(|one| self.subscriptions.unsettle(&one.name));
+        let subscriptions = valid().map(to_proto).collect();
         let stored = stored_filters::subscribe(self.client.handle.clone(), subscriptions);
         self.wait_for(async move { Step::Subscribe(request, stored.await) });
     }
@@ -387,6 +387,9 @@ impl SubscribeHandler<'_> {
         }
         if let Some(borrowing) = &mut self.subscriptions.borrowing {
             borrowing.look_up_streams();
+        }
+        if self.client.session.is_durable() {
+            entering.accepted().for_each(|one| self.subscriptions.settle(one));
         }
         let codes = entering.entries.iter().map(|entry| entry.code).collect();
         self.answer_subscribe(entering.packet_id, codes);

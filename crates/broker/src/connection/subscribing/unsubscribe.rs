@@ -37,6 +37,9 @@ impl SubscribeHandler<'_> {
         if !self.client.session.is_durable() {
             return self.finish_unsubscribe(packet, Ok(()));
         }
+        for name in &packet.filters {
+            self.subscriptions.unsettle(name);
+        }
         let filters = self.known_of(&packet).map(ToString::to_string).collect();
         let hand_over = self.shares_handed_over(&packet);
         let sent_before = self.client.session.next_sequence();

@@ -218,7 +218,13 @@ impl Operator {
             position: Position::default(),
         });
         if !retain {
-            return distribute::publish(&self.node.dispatcher, &publisher, messages.collect()).await;
+            return distribute::publish(
+                &self.node.dispatcher,
+                &publisher,
+                messages.collect(),
+                cluster::RoundRole::Skips,
+            )
+            .await;
         }
         let messages = messages.map(|published| RetainedPublish {
             role: cluster::RoundRole::Skips,

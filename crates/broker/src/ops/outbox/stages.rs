@@ -177,6 +177,7 @@ mod tests {
                 number,
                 publication,
                 kind: OutboxKind::Plain,
+                is_first_attempt: true,
             };
             stages.push(Path::of(&message, 16), message);
         }

@@ -166,6 +166,7 @@ impl Ops {
     pub(super) async fn inspect(&self, shard: ShardId, question: &Question) -> Option<Inspected> {
         self.shards.complete_replica(shard)?;
         let slot = self.shards.slot(shard)?;
+        self.shards.catch_up(slot).await;
         match question {
             Question::Sessions(query) => sessions(slot, query).await,
             Question::Session(of) => session(slot, of).await,

@@ -9,6 +9,7 @@ use prost::Message;
 use super::BatchDone;
 use crate::base::ProposeError;
 use crate::raft::DELIVERIES_MAX;
+use crate::time::Timing;
 
 /// Maximum number of commands in an entry, unless a single proposal has more.
 pub(super) const COMMANDS_MAX: usize = 256;
@@ -25,7 +26,7 @@ pub(super) struct Proposal {
     pub(super) commands: Vec<ShardCommand>,
     pub(super) bytes: usize,
     pub(super) deliveries: usize,
-    pub(super) skips_round: bool,
+    pub(super) timing: Timing,
     pub(super) done: BatchDone,
 }
 
@@ -36,7 +37,7 @@ impl Proposal {
             bytes: size_of(&commands),
             commands,
             deliveries: 0,
-            skips_round: true,
+            timing: Timing::at_once(),
             done: Box::new(drop),
         }
     }
@@ -66,7 +67,7 @@ impl Proposal {
                 bytes: size_of(&commands),
                 commands,
                 deliveries,
-                skips_round: self.skips_round,
+                timing: self.timing,
                 done: Box::new(move |result| {
                     answers.lock().parts.push((number, result));
                     if let Some(complete) = Arc::into_inner(answers) {
@@ -104,6 +105,7 @@ pub(super) struct Batch {
     pub(super) bytes: usize,
     deliveries: usize,
     pub(super) skips_round: bool,
+    pub(super) starts_rounds: bool,
     /// Each proposal's number of commands, and its callback.
     pub(super) waiting: Vec<(usize, BatchDone)>,
 }
@@ -119,7 +121,8 @@ impl Batch {
     pub(super) fn add(&mut self, proposal: Proposal) {
         self.bytes += proposal.bytes;
         self.deliveries += proposal.deliveries;
-        self.skips_round |= proposal.skips_round;
+        self.skips_round |= !proposal.timing.is_in_round;
+        self.starts_rounds |= proposal.timing.starts_rounds;
         self.waiting.push((proposal.commands.len(), proposal.done));
         if self.commands.is_empty() {
             self.commands = proposal.commands;
@@ -145,7 +148,7 @@ mod tests {
             commands: vec![ShardCommand::default(); deliveries.len()],
             bytes: 0,
             deliveries: deliveries.iter().sum(),
-            skips_round: true,
+            timing: Timing::at_once(),
             done: Box::new(move |result| done.send(result).unwrap()),
         };
         let mut parts = Vec::new();

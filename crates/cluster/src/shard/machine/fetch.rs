@@ -171,6 +171,7 @@ fn outbox_message(item: OutboxItem, mut publication: Publication) -> OutboxMessa
         number: item.number,
         publication,
         kind,
+        is_first_attempt: false,
     }
 }
 

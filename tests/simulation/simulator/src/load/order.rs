@@ -182,6 +182,8 @@ impl Pair {
 
     async fn receive(&self) -> Result<()> {
         let (mut client, _) = connect(self.world.any_node(), self.subscriber()).await?;
+        // Many clients subscribe again after each CONNECT. The session has the filter already.
+        client.subscribe(&self.topic, 1).await?;
         loop {
             let message = client.expect_publish().await?;
             let number = std::str::from_utf8(&message.publication.payload())?.parse()?;

@@ -1,0 +1,139 @@
+//! Decides whether a client's commands may wait for a round. They may if the client does not wait
+//! for its answers: it pauses after them, or it goes on publishing without them. Any other client
+//! would lose most of its throughput.
+
+use cluster::{ROUND, RoundRole};
+use mqtt_codec::QoS;
+
+/// A client that pauses this long after an answer did not wait for it.
+const PAUSE_MS: u64 = 5 * ROUND.as_millis() as u64;
+/// A client that is silent this long before an answer may have waited for it.
+const SILENCE_MS: u64 = 6;
+/// The most rounds that a client loses when it begins to wait for its answers.
+const CREDIT_MAX: u8 = 8;
+const TRIAL_CREDIT: u8 = 2;
+/// A window that is full in every third round uses up the credit of the other two.
+const FULL_WINDOW_COST: u8 = 3;
+/// The time for which a client earns no credit after it has lost all. It doubles with each loss.
+const DISTRUST_MS_MIN: u64 = 125;
+const DISTRUST_MS_MAX: u64 = 16_000;
+
+/// The way in which one client publishes. Times are those of the steady clock.
+pub(super) struct Patience {
+    /// A message from this time on follows a pause.
+    pause_ends_at: u64,
+    /// Whether the client has published since the last answer.
+    has_published: bool,
+    can_wait: bool,
+    /// `None`: the client has never had two unanswered messages.
+    flow: Option<Box<Flow>>,
+}
+
+/// The evidence that a client goes on without its answers.
+#[derive(Default)]
+struct Flow {
+    /// The times of the first and the last message since the last answer.
+    sent: Option<(u64, u64)>,
+    /// The most unanswered messages so far, which may be the client's limit.
+    window: usize,
+    /// The client waits for rounds while it has any.
+    credit: u8,
+    distrust_ms: u64,
+    distrusted_until: u64,
+}
+
+impl Flow {
+    fn note_answer(&mut self, steady: u64, unanswered: usize) {
+        let Some((first, last)) = self.sent.take() else {
+            return;
+        };
+        let is_window_full = unanswered == self.window;
+        self.window = self.window.max(unanswered);
+        if is_window_full {
+            self.lose(FULL_WINDOW_COST, steady);
+        } else if steady >= last + SILENCE_MS {
+            self.lose(1, steady);
+        } else if last > first && steady >= self.distrusted_until {
+            // Quick answers prove little, so they earn only a trial.
+            let is_proof = last >= first + SILENCE_MS;
+            self.credit = (self.credit + u8::from(is_proof)).clamp(TRIAL_CREDIT, CREDIT_MAX);
+            if self.credit == CREDIT_MAX {
+                self.distrust_ms = 0;
+            }
+        }
+    }
+
+    fn lose(&mut self, credit: u8, steady: u64) {
+        if (1..=credit).contains(&self.credit) {
+            self.distrust_ms = (2 * self.distrust_ms).clamp(DISTRUST_MS_MIN, DISTRUST_MS_MAX);
+            self.distrusted_until = steady + self.distrust_ms;
+        }
+        self.credit = self.credit.saturating_sub(credit);
+    }
+}
+
+impl Patience {
+    /// Begins with the CONNACK.
+    pub(super) fn new(steady: u64) -> Self {
+        Self {
+            pause_ends_at: steady + PAUSE_MS,
+            has_published: false,
+            can_wait: false,
+            flow: None,
+        }
+    }
+
+    /// Counts the time between two connections as a pause.
+    pub(super) fn note_absence(&mut self, absent_ms: u64) {
+        if absent_ms >= PAUSE_MS {
+            self.pause_ends_at = 0;
+        }
+    }
+
+    /// `is_request`: it is a request or a response, for which somebody else waits.
+    #[inline]
+    pub(super) fn note_publish(&mut self, steady: u64, qos: QoS, is_request: bool) {
+        let mut can_wait = steady >= self.pause_ends_at;
+        if qos > QoS::AtMostOnce
+            && let Some(flow) = &mut self.flow
+        {
+            flow.sent = Some((flow.sent.map_or(steady, |(first, _)| first), steady));
+            can_wait |= flow.credit > 0;
+        }
+        // Messages share their proposals, so an urgent one decides until it is answered.
+        self.can_wait = can_wait && !is_request && (self.can_wait || !self.has_published);
+        self.has_published = true;
+    }
+
+    /// `unanswered` includes the messages that get this answer.
+    pub(super) fn note_answer(&mut self, steady: u64, unanswered: usize) {
+        self.pause_ends_at = steady + PAUSE_MS;
+        self.has_published = false;
+        match &mut self.flow {
+            Some(flow) => flow.note_answer(steady, unanswered),
+            None if unanswered > 1 => self.flow = Some(Box::default()),
+            None => {}
+        }
+    }
+
+    /// Records a message to the client. Its next one may be a reply.
+    pub(super) fn note_delivery(&mut self, steady: u64) {
+        self.pause_ends_at = steady + PAUSE_MS;
+        self.has_published = false;
+        if let Some(flow) = &mut self.flow {
+            flow.lose(CREDIT_MAX, steady);
+        }
+    }
+
+    /// The role of the latest messages, and of the PUBREL or DISCONNECT behind them.
+    pub(super) fn role(&self) -> RoundRole {
+        if self.can_wait {
+            RoundRole::Starts
+        } else {
+            RoundRole::Skips
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,53 @@
+//! Finds the nodes that wait for an entry in their own replicas. A busy leader tells only these of
+//! the commit at once (`raft::commit_notices`).
+
+use cluster_proto::partition_command::Action;
+use cluster_proto::{NodeId, ShardEntry, Totals, shard_command::Command};
+use cluster_state::Effect;
+
+use crate::raft::Readers;
+
+/// Smaller changes of a shard's retained bytes come with nearly every new value.
+const RETAINED_BYTES_STEP: u64 = 4096;
+
+/// The readers that follow from an entry's commands. Rare commands are for all nodes.
+pub(super) fn of_commands(entry: &ShardEntry) -> Readers {
+    let mut readers = Readers::Only(Vec::new());
+    for command in entry.commands.iter().filter_map(|one| one.command.as_ref()) {
+        match command {
+            Command::Connect(connect) => readers.add(NodeId(connect.node)),
+            Command::Append(append) if !append.retained || append.only_client.is_empty() => {}
+            Command::Partition(partition)
+                if matches!(partition.action, Some(Action::Append(_) | Action::Settle(_))) => {}
+            Command::Disconnect(_)
+            | Command::Acknowledge(_)
+            | Command::Receive(_)
+            | Command::Inbound(_)
+            | Command::Release(_)
+            | Command::Assign(_)
+            | Command::OutboxDone(_)
+            | Command::Retain(_) => {}
+            _ => return Readers::All,
+        }
+    }
+    readers
+}
+
+/// Adds the nodes of the connections that the effects concern.
+pub(super) fn add_owners(readers: &mut Readers, effects: &[Effect]) {
+    for effect in effects {
+        if let Effect::QueueGrew { node, .. } | Effect::OwnerLost { node, .. } = effect {
+            readers.add(NodeId(*node));
+        }
+    }
+}
+
+/// The counts from which every node checks its quotas.
+pub(super) fn quota_counts(totals: &Totals) -> [u64; 4] {
+    [
+        totals.sessions,
+        totals.retained_messages,
+        totals.retained_bytes / RETAINED_BYTES_STEP,
+        totals.timers,
+    ]
+}

@@ -1,0 +1,147 @@
+//! A leader's reads of a shard's outbox, and its record of the messages that it has sent.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cluster_proto::{OutboxDone, ShardId, shard_command::Command};
+use cluster_state::{ShardState, source_number};
+
+use super::{Shard, Shards, Slot, command};
+use crate::base::{OutboxMessage, ProposeError, protocol};
+use crate::time::{LONG_ROUND, RoundRole};
+
+/// Most messages of an outbox that are sent before the first of them is marked as done.
+pub const OUTBOX_BATCH_MAX: usize = 256;
+/// Most messages whose mark may wait for the shard's next entry.
+const UNMARKED_MAX: u64 = 32;
+
+/// What this node, as the leader, has done with an outbox.
+#[derive(Default)]
+pub(super) struct Sending {
+    /// Messages up to this number are sent, and their mark is proposed. 0: no mark is open.
+    sent_to: u64,
+    /// The term in which this node has last read the outbox as an established leader.
+    term: Option<u64>,
+    /// No leader has read the messages from this number on.
+    unread_from: u64,
+}
+
+impl Shards {
+    /// The lowest `source_number` that an outbox may still repeat while it sends this message.
+    pub fn source_floor(&self, outbox_number: u64) -> u64 {
+        source_number(outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64))
+    }
+
+    /// The unsent messages of a shard's outbox with their numbers, oldest first. Empty unless this
+    /// node leads the shard and is ready: otherwise its routes may be out of date. May read from
+    /// disk.
+    ///
+    /// # Errors
+    /// The oldest message cannot be read.
+    pub async fn outbox(&self, shard: ShardId, max: usize) -> Result<Vec<OutboxMessage>, ProposeError> {
+        let slot = self.slot(shard).filter(|_| self.local.lease.serves());
+        let Some((slot, group)) = slot.and_then(|slot| Some((slot, slot.led_here()?))) else {
+            return Ok(Vec::new());
+        };
+        let mut messages = read_unsent(slot, &group.machine, max).await?;
+        // The read may have taken long.
+        if !self.local.lease.serves() || !group.leads() {
+            return Ok(Vec::new());
+        }
+        let term = Some(group.term()).filter(|_| group.is_established_leader());
+        let end = group.machine.read(ShardState::outbox_end);
+        let mut sending = slot.outbox.lock();
+        if term.is_none() || term != sending.term {
+            sending.term = term;
+            sending.unread_from = end;
+        }
+        for message in &mut messages {
+            message.is_first_attempt = message.number >= sending.unread_from;
+            sending.unread_from = sending.unread_from.max(message.number + 1);
+        }
+        Ok(messages)
+    }
+
+    /// The role of an outbox's messages. They are as urgent as the entry that has brought them.
+    pub fn outbox_role(&self, shard: ShardId) -> RoundRole {
+        match self.slot(shard) {
+            Some(slot) if slot.is_in_round.load(Ordering::Relaxed) => RoundRole::Follows,
+            _ => RoundRole::Skips,
+        }
+    }
+
+    /// Marks messages as done with the shard's next entry, and then calls `marked`. The outbox goes
+    /// on behind them meanwhile. False: the mark must not wait, or was refused.
+    pub fn mark_outbox_later(
+        &self,
+        shard: ShardId,
+        up_to: u64,
+        marked: impl FnOnce() + Send + 'static,
+    ) -> bool {
+        let Some((slot, group)) = self.slot(shard).and_then(|slot| Some((slot, slot.led_here()?))) else {
+            return false;
+        };
+        let passed = group.machine.read(ShardState::outbox_passed);
+        if up_to > passed + UNMARKED_MAX || !self.meta.uses_protocol(protocol::LATE_NOTICES) {
+            return false;
+        }
+        slot.outbox.lock().sent_to = up_to;
+        let ended = {
+            let slot = slot.clone();
+            let observer = self.local.observer.clone();
+            move |result: Result<_, _>| {
+                slot.outbox.lock().end_mark(up_to);
+                match result {
+                    Ok(_) => marked(),
+                    Err(_) => observer.outbox_ready(shard),
+                }
+            }
+        };
+        let mark = vec![command(Command::OutboxDone(OutboxDone { up_to }))];
+        let timing = self.rounds.timing_within(LONG_ROUND);
+        slot.proposer.propose_at(timing, mark, &[], Box::new(ended));
+        // A waiter that comes after this check flushes the proposer itself.
+        if self.outbox_waiters[usize::from(shard)].has_any() {
+            drop(slot.proposer.flushed());
+        }
+        slot.outbox.lock().has_open_mark()
+    }
+}
+
+/// The messages behind those with an open mark. If a publisher is among both, the mark comes first:
+/// otherwise a new leader could send its earlier message to a new subscriber after the later one.
+async fn read_unsent(
+    slot: &Slot,
+    shard: &Arc<Shard>,
+    max: usize,
+) -> Result<Vec<OutboxMessage>, ProposeError> {
+    let sent_to = slot.outbox.lock().sent_to;
+    let mut sent = shard.outbox(max).await?;
+    let unsent = sent.split_off(sent.partition_point(|message| message.number <= sent_to));
+    let follows_sent = |message: &OutboxMessage| {
+        let publisher = &message.publication.publisher;
+        sent.iter()
+            .any(|earlier| earlier.publication.publisher == *publisher)
+    };
+    // The sent messages may have filled the read.
+    let has_unread = unsent.is_empty() && shard.read(ShardState::outbox_end) > sent_to + 1;
+    if sent.is_empty() || !has_unread && !unsent.iter().any(follows_sent) {
+        return Ok(unsent);
+    }
+    let _ = slot.proposer.flushed().await;
+    shard.outbox(max).await
+}
+
+impl Sending {
+    /// Whether a mark waits for an entry, or is being committed.
+    pub(super) fn has_open_mark(&self) -> bool {
+        self.sent_to > 0
+    }
+
+    /// After a mark's success or failure, the shard's state tells which messages are left.
+    fn end_mark(&mut self, up_to: u64) {
+        if self.sent_to == up_to {
+            self.sent_to = 0;
+        }
+    }
+}
