@@ -47,6 +47,10 @@ const STILL_OWNED: &str = "the node of the previous connection cannot be reached
 const OVERTAKEN: &str = "another connection with the same client id was opened meanwhile";
 
 /// A shard's answer to a CONNECT.
+#[allow(
+    clippy::large_enum_variant,
+    reason = "it is only returned, and nearly always the large one"
+)]
 enum Claimed {
     Taken(Connected),
     /// Not applied: this connection has to close first.
