@@ -12,7 +12,7 @@ const SILENCE_MS: u64 = 6;
 /// The most rounds that a client loses when it begins to wait for its answers.
 const CREDIT_MAX: u8 = 8;
 const TRIAL_CREDIT: u8 = 2;
-/// A window that is full in every third round uses up the credit of the other two.
+/// A window that stops its client in every third round uses up the credit of the other two.
 const FULL_WINDOW_COST: u8 = 3;
 /// The time for which a client earns no credit after it has lost all. It doubles with each loss.
 const DISTRUST_MS_MIN: u64 = 125;
@@ -34,6 +34,8 @@ pub(super) struct Patience {
 struct Flow {
     /// The times of the first and the last message since the last answer.
     sent: Option<(u64, u64)>,
+    /// The number of gaps between those messages.
+    gaps: u64,
     /// The most unanswered messages so far, which may be the client's limit.
     window: usize,
     /// The client waits for rounds while it has any.
@@ -48,10 +50,16 @@ impl Flow {
             return;
         };
         let is_window_full = unanswered == self.window;
-        self.window = self.window.max(unanswered);
-        if is_window_full {
+        if unanswered > self.window {
+            // Earlier doubts were about a smaller window.
+            self.window = unanswered;
+            self.distrust_ms = 0;
+        }
+        let silent_ms = steady.saturating_sub(last);
+        let usual_gap_ms = (last - first).div_ceil(self.gaps.max(1));
+        if is_window_full && silent_ms > usual_gap_ms + 1 {
             self.lose(FULL_WINDOW_COST, steady);
-        } else if steady >= last + SILENCE_MS {
+        } else if silent_ms >= SILENCE_MS {
             self.lose(1, steady);
         } else if last > first && steady >= self.distrusted_until {
             // Quick answers prove little, so they earn only a trial.
@@ -97,6 +105,7 @@ impl Patience {
         if qos > QoS::AtMostOnce
             && let Some(flow) = &mut self.flow
         {
+            flow.gaps = flow.sent.map_or(0, |_| flow.gaps + 1);
             flow.sent = Some((flow.sent.map_or(steady, |(first, _)| first), steady));
             can_wait |= flow.credit > 0;
         }
