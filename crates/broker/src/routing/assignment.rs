@@ -101,8 +101,10 @@ fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> 
     let assign = |route: GroupRoute| {
         let group = route.members;
         if route.backlog.is_some() {
-            // An earlier attempt may have chosen a member. That stays, and the answer names it.
-            return (!outboxed.is_first_attempt).then(|| Assignment {
+            // A transfer or an earlier attempt may have chosen a member. That stays, and the answer
+            // names it.
+            let may_have_member = outboxed.share().is_some() || !outboxed.is_first_attempt;
+            return may_have_member.then(|| Assignment {
                 number: outboxed.number,
                 share_filter: group.name.to_string(),
                 ..Assignment::default()
