@@ -571,10 +571,15 @@ impl Shard {
     fn apply_commands(&self, entry: Applied, decoded: ShardEntry, bytes: usize) -> Responses {
         let index = entry.log_id.index;
         let mut effects = Vec::new();
+        let is_alone = self.node.far.is_alone();
         let mut responses = Vec::with_capacity(decoded.commands.len());
         let mut memory = self.memory.lock();
         let decoded = self.inject_faults(&memory.state, decoded);
-        let mut readers = readers::of_commands(&decoded);
+        let mut readers = if is_alone {
+            Readers::All
+        } else {
+            readers::of_commands(&decoded)
+        };
         let counts = readers::quota_counts(&memory.state.totals());
         let ShardEntry {
             now_ms,

@@ -22,7 +22,7 @@ pub const LONG_ROUND: Duration = ROUND.saturating_mul(12);
 /// A leader gathers the entries that arrive this close to the beginning of a round.
 const GATHER: Duration = Duration::from_millis(3);
 /// The time in a round by which its entries are usually committed. Second steps are proposed then.
-const SECOND_STEP: Duration = Duration::from_millis(7);
+const SECOND_STEP: Duration = Duration::from_millis(6);
 /// The time for which a leader gathers those. It is shorter, since their clients have waited already.
 const SECOND_GATHER: Duration = Duration::from_millis(2);
 /// The period in which the load is counted, and after which the wall clock is read again.
@@ -206,10 +206,9 @@ impl Rounds {
     /// The time until which a leader waits for more entries. `None`: none are due about now.
     pub(crate) fn gathers_until(&self) -> Option<Instant> {
         let (load, now) = self.load();
-        let left = |offset: Duration, margin: Duration| {
-            (2 * margin).checked_sub(load.phase(now + ROUND + margin - offset, ROUND))
-        };
-        let left = left(Duration::ZERO, GATHER).or_else(|| left(SECOND_STEP, SECOND_GATHER))?;
+        let left =
+            |begin: Duration, length: Duration| length.checked_sub(load.phase(now + ROUND - begin, ROUND));
+        let left = left(ROUND - GATHER, 2 * GATHER).or_else(|| left(SECOND_STEP, SECOND_GATHER))?;
         Some(now + left)
     }
 }

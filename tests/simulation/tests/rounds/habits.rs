@@ -20,11 +20,11 @@ use super::{steady, three};
 
 /// The most commits, syncs and calls of all nodes for one event: on three nodes, and on six.
 static LIMITS: [Row; 5] = [
-    (Habit::Report, [1.0, 2.0, 3.0], [1.0, 3.0, 4.0]),
-    (Habit::Retained, [2.0, 3.0, 6.0], [2.0, 5.0, 8.0]),
-    (Habit::ExactlyOnce, [3.0, 4.0, 9.0], [3.0, 7.0, 11.0]),
-    (Habit::Command, [1.4, 2.0, 5.0], [1.7, 3.0, 7.0]),
-    (Habit::Visit, [3.0, 6.0, 12.0], [3.0, 9.0, 16.0]),
+    (Habit::Report, [1.1, 1.4, 3.3], [1.4, 2.1, 4.3]),
+    (Habit::Retained, [2.0, 2.7, 6.2], [2.2, 4.0, 7.3]),
+    (Habit::ExactlyOnce, [3.2, 2.8, 8.2], [3.5, 4.5, 9.4]),
+    (Habit::Command, [1.5, 1.5, 4.3], [1.7, 2.3, 6.4]),
+    (Habit::Visit, [3.0, 4.1, 11.0], [3.3, 5.4, 15.5]),
 ];
 type Row = (Habit, [f64; 3], [f64; 3]);
 
