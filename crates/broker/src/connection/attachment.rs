@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use cluster::Ending;
 use cluster::proto::{Disconnect, DisconnectReason, shard_command::Command};
-use cluster::{Ending, RoundRole};
 use metrics::Gauge;
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
@@ -33,8 +33,6 @@ pub(super) struct Attachment {
     /// Sequence number of a persistent session's first delivery that was not sent; `None` if the task
     /// was cancelled.
     pub(super) sent_before: Option<u64>,
-    /// Whether the end of the connection may wait for a round.
-    role: RoundRole,
     /// Dropped when the end of the connection is committed, or cannot be.
     committed: Option<oneshot::Sender<()>>,
     /// Gauge that counts this connection as open.
@@ -61,7 +59,6 @@ impl Attachment {
             ending: (DisconnectReason::Unknown, None),
             _slots: slots,
             sent_before: None,
-            role: RoundRole::Skips,
             committed: None,
             counted,
             _ended: ended,
@@ -82,8 +79,7 @@ impl Attachment {
     }
 
     /// Records the client's DISCONNECT. [MQTT-3.14.4-3]
-    pub(super) fn left(&mut self, packet: &mqtt_codec::Disconnect, role: RoundRole) {
-        self.role = role;
+    pub(super) fn left(&mut self, packet: &mqtt_codec::Disconnect) {
         self.publish_will &= packet.reason_code != ReasonCode::Success;
         let maximum = self.handle.node.live().session.session_expiry_max;
         self.new_expiry = packet
@@ -132,11 +128,16 @@ impl Drop for Attachment {
         }));
         if let Some(committed) = self.committed.take() {
             let done = Box::new(move |_| drop(committed));
-            handle.shards().propose_as(handle.shard, command, self.role, done);
-        } else if handle.persistent {
-            handle.shards().propose_soon_as(handle.shard, command, self.role);
+            handle.shards().propose(handle.shard, command, done);
         } else {
-            handle.shards().propose_soon(handle.shard, command, END_TIMEOUT);
+            // The end of a session without persistence can wait: it shares its log entry with other
+            // commands.
+            let within = if handle.persistent {
+                Duration::ZERO
+            } else {
+                END_TIMEOUT
+            };
+            handle.shards().propose_soon(handle.shard, command, within);
         }
         handle.node.registry.leave(handle.client(), handle.epoch);
         self.counted.decrement(1.0);

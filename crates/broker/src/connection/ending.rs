@@ -360,7 +360,7 @@ impl<S: Stream> Connection<S> {
         self.publishing.count_abandoned(client);
         self.attachment.ending = (end.reason(), end.reason_code());
         if let End::Left(packet) = &end {
-            self.attachment.left(packet, self.publishing.role());
+            self.attachment.left(packet);
         }
         // Reconnecting does not reset a client's rate limits.
         let used = Carryover {

@@ -36,7 +36,7 @@ struct Times {
 }
 
 /// Further waits of clients, with their names.
-type Steps = [(&'static str, Duration); 5];
+type Steps = [(&'static str, Duration); 6];
 
 fn mean(total: Duration) -> Duration {
     total / (TRIES * NODES as u32)
@@ -184,6 +184,22 @@ async fn time_connect() -> Result<Duration> {
     Ok(mean(total))
 }
 
+/// The time from a reporting device's DISCONNECT to its commit, after which the node closes the
+/// connection. A crash in that time would publish its will.
+async fn time_disconnect(reports: &Reports) -> Result<Duration> {
+    let mut total = Duration::ZERO;
+    for attempt in 0..TRIES as usize * NODES {
+        let options = ConnectOptions::v5("sensor").persistent();
+        let mut sensor = connect_at_last(1 + attempt % NODES, options).await?;
+        sleep(REPORT_PAUSE).await;
+        reports.send(&mut sensor, 0).await?;
+        let began = Instant::now();
+        sensor.disconnect().await?;
+        total += began.elapsed();
+    }
+    Ok(mean(total))
+}
+
 /// The time for a QoS 1 message behind one with QoS 2, whose mark could wait for a later entry.
 async fn time_behind_outbox(reports: &Reports) -> Result<Duration> {
     let mut total = Duration::ZERO;
@@ -238,6 +254,7 @@ async fn time_steps(reports: &Reports) -> Result<Steps> {
     Ok([
         ("a command's delivery", time_delivery().await?),
         ("a CONNECT", time_connect().await?),
+        ("a DISCONNECT", time_disconnect(reports).await?),
         ("QoS 1 behind QoS 2", time_behind_outbox(reports).await?),
         ("a QoS 2 publisher", time_pubcomp(reports).await?),
         ("a window", time_window(reports).await?),

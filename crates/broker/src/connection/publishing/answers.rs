@@ -170,7 +170,7 @@ impl Publishing {
         let command = inbound_command(handle, publication, packet_id);
         self.work.batches_under_way += 1;
         let began = Instant::now();
-        handle.propose(command, self.role(), move |_| Event::Committed {
+        handle.propose(command, self.patience.role(), move |_| Event::Committed {
             packet_ids: SmallVec::from_iter([packet_id]),
             reason_code: ReasonCode::Success,
             without_room: SmallVec::new(),
@@ -189,10 +189,12 @@ impl Publishing {
         let command = release_command(&client.handle, packet_id);
         self.work.releases_under_way += 1;
         let released = Arc::clone(&self.released);
-        client.handle.propose(command, self.role(), move |response| {
-            released.fetch_max(outbox_number(&response), Relaxed);
-            Event::Released(packet_id)
-        });
+        client
+            .handle
+            .propose(command, self.patience.role(), move |response| {
+                released.fetch_max(outbox_number(&response), Relaxed);
+                Event::Released(packet_id)
+            });
     }
 
     /// Answers a PUBREL that is stored.

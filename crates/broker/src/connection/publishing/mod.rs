@@ -213,11 +213,6 @@ impl Publishing {
         self.patience.note_absence(absent_ms);
     }
 
-    /// Whether the client's commands may wait for a round.
-    pub(super) fn role(&self) -> cluster::RoundRole {
-        self.patience.role()
-    }
-
     /// Keeps a possible reply out of rounds, if the client got messages in this turn.
     pub(super) fn expect_reply(&mut self, client: &Client) {
         if client.tally.sent.messages.iter().any(|count| *count > 0) {

@@ -134,7 +134,7 @@ impl Patience {
         }
     }
 
-    /// The role of the latest messages, and of the PUBREL or DISCONNECT behind them.
+    /// The role of the latest messages, and of their PUBRELs.
     pub(super) fn role(&self) -> RoundRole {
         if self.can_wait {
             RoundRole::Starts
