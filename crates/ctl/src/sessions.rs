@@ -125,13 +125,21 @@ pub(super) fn write(
     Ok(parts)
 }
 
-/// Writes a backup of the sessions of another broker.
+/// Writes a backup of the declared streams and the sessions of another broker.
 pub(super) fn write_imported(
     source: &Value,
+    streams: &[Value],
     sessions: impl Iterator<Item = SessionLine>,
     lines: &mut BackupOutput<'_>,
 ) -> anyhow::Result<()> {
-    lines.write_line(&json!({ "flotilla_sessions": head_for(source, VERSION_WITHOUT_STREAMS)? }))?;
+    let version = streams.first().map_or(VERSION_WITHOUT_STREAMS, |_| VERSION);
+    lines.write_line(&json!({ "flotilla_sessions": head_for(source, version)? }))?;
+    let mut stream_count = StreamCount::default();
+    for line in streams {
+        lines.write_line(line)?;
+        stream_count.streams += u64::from(line["stream"].is_object());
+        stream_count.messages += u64::from(line["stream_message"].is_object());
+    }
     let mut count = Count::default();
     let mut written = Written::default();
     for line in sessions {
@@ -140,7 +148,7 @@ pub(super) fn write_imported(
         lines.write_line(&line)?;
         count.add(line["session"].is_object());
     }
-    lines.write_line(&json!({ "end": count.to_json() }))
+    lines.write_line(&json!({ "end": end_of(&count, &stream_count) }))
 }
 
 /// The content of the first line.

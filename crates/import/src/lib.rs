@@ -118,8 +118,9 @@ fn convert<'a>(
     } = from
     {
         *db_bytes = std::fs::read(db).with_context(|| db.display().to_string())?;
-        let backup = Backup::read(db, db_bytes, *unfinished_qos2, &mut imported.findings)?;
         let earlier = target.out.clone().unwrap_or_default().join(CONFIGURATION);
+        let keys = sessions::configuration(imported.output.as_mut(), &earlier);
+        let backup = Backup::read(db, db_bytes, &keys, *unfinished_qos2, &mut imported.findings)?;
         backup.make_room(db, imported.output.as_mut(), &earlier, &mut imported.findings);
         imported.backup = Some(backup);
     }

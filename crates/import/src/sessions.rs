@@ -1,5 +1,6 @@
 //! Converts the sessions and retained messages of a mosquitto.db to a backup for `ctl restore`.
 
+mod bridges;
 mod lines;
 mod room;
 #[cfg(test)]
@@ -11,6 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use mqtt_topic::{SubscriptionFilter, TopicName};
+use toml::Table;
 
 use crate::findings::{Findings, SourceLine};
 use crate::mosquitto_db::{self, Database, Stage};
@@ -23,6 +25,8 @@ const BRIDGE_PREFIX: &str = "local.";
 #[derive(Debug)]
 pub(super) struct Backup<'a> {
     database: Database<'a>,
+    /// The backup lines for the queues of bridges.
+    backlogs: Vec<serde_json::Value>,
     /// Unix time from which the remaining lifetimes are counted.
     now_s: u64,
 }
@@ -35,6 +39,7 @@ impl<'a> Backup<'a> {
     pub(super) fn read(
         file: &Path,
         bytes: &'a [u8],
+        configuration: &Table,
         allows_unfinished: bool,
         findings: &mut Findings,
     ) -> anyhow::Result<Self> {
@@ -44,8 +49,17 @@ impl<'a> Backup<'a> {
             reason = "Mosquitto saves times of the wall clock"
         )]
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-        let mut backup = Self { database, now_s };
-        backup.convert(allows_unfinished, &SourceLine::new(file, 0), findings);
+        let mut backup = Self {
+            database,
+            backlogs: Vec::new(),
+            now_s,
+        };
+        backup.convert(
+            configuration,
+            allows_unfinished,
+            &SourceLine::new(file, 0),
+            findings,
+        );
         Ok(backup)
     }
 
@@ -58,11 +72,7 @@ impl<'a> Backup<'a> {
         earlier: &Path,
         findings: &mut Findings,
     ) {
-        let configuration = match &mut output {
-            Some(output) => output.configuration(Path::new("")),
-            None => std::fs::read_to_string(earlier).unwrap_or_default(),
-        };
-        let configuration: toml::Table = configuration.parse().unwrap_or_default();
+        let configuration = configuration(output.as_deref_mut(), earlier);
         let place = SourceLine::new(file, 0);
         room::admit_client_ids(
             &self.database,
@@ -76,9 +86,10 @@ impl<'a> Backup<'a> {
 
     /// Writes the backup, and prints how to restore it.
     pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
-        let Self { database, now_s } = self;
+        let Self { database, now_s, .. } = self;
         let retained = lines::retained(database, *now_s);
-        ctl::write_backup(file, "mosquitto", retained, lines::sessions(database, *now_s))?;
+        let sessions = lines::sessions(database, *now_s);
+        ctl::write_backup(file, "mosquitto", retained, &self.backlogs, sessions)?;
         let queued: usize = database.clients.values().map(|client| client.queue.len()).sum();
         eprintln!(
             "{} written: {} sessions, {queued} queued messages, {} retained messages",
@@ -93,14 +104,21 @@ impl<'a> Backup<'a> {
         Ok(())
     }
 
-    fn convert(&mut self, allows_unfinished: bool, place: &SourceLine, findings: &mut Findings) {
+    fn convert(
+        &mut self,
+        configuration: &Table,
+        allows_unfinished: bool,
+        place: &SourceLine,
+        findings: &mut Findings,
+    ) {
         unfinished::report(&self.database, allows_unfinished, place, findings);
         // Before sessions are removed: an acknowledged message outlives the session of its publisher.
         unfinished::route(&mut self.database, self.now_s);
+        self.remove_unusable_messages(place, findings);
+        bridges::move_queues(self, configuration, place, findings);
         self.report_bridge_queues(place, findings);
         self.remove_ended_sessions(place, findings);
         self.check_sessions(place, findings);
-        self.remove_unusable_messages(place, findings);
         let unsaved = "Mosquitto does not save `$share` subscriptions, or sessions whose last CONNECT had \
                        Clean Start: those clients have to subscribe again, even if they get Session Present";
         findings.note(place, "", unsaved);
@@ -203,6 +221,15 @@ impl<'a> Backup<'a> {
             findings.note(place, "", text);
         }
     }
+}
+
+/// The configuration in `output`, or else the one that an `earlier` import wrote.
+pub(super) fn configuration(output: Option<&mut Output>, earlier: &Path) -> Table {
+    let text = match output {
+        Some(output) => output.configuration(Path::new("")),
+        None => std::fs::read_to_string(earlier).unwrap_or_default(),
+    };
+    text.parse().unwrap_or_default()
 }
 
 fn is_past(time_s: Option<u64>, now_s: u64) -> bool {

@@ -16,6 +16,7 @@ pub fn write_backup(
     file: &Path,
     source: &str,
     mut retained: impl Iterator<Item = Value>,
+    streams: &[Value],
     mut sessions: impl Iterator<Item = SessionLine>,
 ) -> anyhow::Result<()> {
     let source = json!(source);
@@ -28,7 +29,7 @@ pub fn write_backup(
             Section::Rules => lines.write_line(&json!(SavedRules::default()))?,
             Section::Login => lines.write_line(&json!(SavedLogin::default()))?,
             Section::Retained => retained.try_for_each(|message| lines.write_line(&message))?,
-            Section::Sessions => write_imported(&source, &mut sessions, lines)?,
+            Section::Sessions => write_imported(&source, streams, &mut sessions, lines)?,
         }
     }
     writer.commit()
@@ -59,6 +60,7 @@ mod tests {
             file.path(),
             "old",
             std::iter::once(retained.clone()),
+            &[],
             sessions.into_iter(),
         )
         .unwrap();

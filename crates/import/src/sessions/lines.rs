@@ -4,6 +4,7 @@ use api::encoding::{encode, to_base64};
 use api::{SavedMessage, SavedSession, SessionLine};
 use serde_json::{Value, json};
 
+use super::Backup;
 use crate::mosquitto_db::{Client, Database, Delivery, Message, Stage};
 
 /// Number of packet ids. A queued message has the id `1 + sequence % PACKET_IDS`.
@@ -40,6 +41,26 @@ pub(super) fn sessions<'a>(database: &'a Database<'a>, now_s: u64) -> impl Itera
             });
         std::iter::once(session).chain(queue)
     })
+}
+
+/// The stream of a bridge, followed by its messages. A configured bridge keeps its own settings.
+pub(super) fn backlog(backup: &Backup<'_>, name: &str, from: &[&str], queue: &[Delivery]) -> Vec<Value> {
+    let mut lines = vec![json!({"stream": {
+        "name": format!("$integration/{name}"), "origin": format!("mosquitto/{name}"),
+        "is_declared": true, "filters": from, "partitions": 1, "key": "client",
+    }})];
+    for (offset, delivery) in queue.iter().enumerate() {
+        let message = &backup.database.messages[&delivery.message];
+        let (payload, encoding) = encode(message.payload);
+        lines.push(json!({"stream_message": {
+            "partition": 0, "offset": offset, "stored_at_ms": backup.now_s * 1000,
+            "topic": message.topic, "payload": payload, "encoding": encoding,
+            "qos": delivery.qos, "retain": delivery.retain, "publisher": message.publisher,
+            "properties": properties(message),
+            "expires_in_s": seconds_until(message.expires_at_s, backup.now_s),
+        }}));
+    }
+    lines
 }
 
 /// Chooses rising sequence numbers that keep the packet ids. A client that holds the id of a QoS 2

@@ -24,10 +24,16 @@ fn convert(database: Database<'_>, allows_unfinished: bool) -> Converted {
     let mut result = Converted::default();
     let mut backup = Backup {
         database,
+        backlogs: Vec::new(),
         now_s: NOW_S,
     };
     let place = SourceLine::new(Path::new("mosquitto.db"), 0);
-    backup.convert(allows_unfinished, &place, &mut result.findings);
+    backup.convert(
+        &toml::Table::new(),
+        allows_unfinished,
+        &place,
+        &mut result.findings,
+    );
     result.retained = lines::retained(&backup.database, NOW_S).collect();
     for line in lines::sessions(&backup.database, NOW_S) {
         match line {
@@ -270,6 +276,7 @@ fn long_queues_raise_new_limits_and_warn_of_earlier_ones() {
     let queue = vec![delivery(0, 0, 1, Stage::Queued); 100];
     let backup = Backup {
         database: database(vec![message("a")], vec![("c", client(queue))]),
+        backlogs: Vec::new(),
         now_s: NOW_S,
     };
     let folder = tempfile::tempdir().unwrap();
@@ -308,11 +315,84 @@ fn the_queue_of_a_bridge_is_a_warning_with_its_length() {
     }
 }
 
+/// The findings and the backup lines for sessions that each have the messages `m/1`, `x` and `m/2`.
+fn with_bridges(ids: &[&str], from: &str) -> (String, Vec<Value>) {
+    let configuration = format!(
+        "[integrations]\n\
+         up = {{ kind = 'mqtt', from = ['{from}'], client_id = 'edge' }}\n\
+         far = {{ kind = 'mqtt', from = ['{from}'] }}\n\
+         one = {{ kind = 'mqtt', from = ['#'], client_id = 'twin' }}\n\
+         two = {{ kind = 'mqtt', from = ['#'], client_id = 'twin' }}\n\
+         hook = {{ kind = 'http', from = ['#'] }}"
+    );
+    let mut bridge = client((0..3).map(|id| delivery(id, 0, 1, Stage::Queued)).collect());
+    bridge.expiry_s = 0;
+    let clients = ids.iter().map(|id| (*id, bridge.clone())).collect();
+    let mut backup = Backup {
+        database: database(["m/1", "x", "m/2"].map(message).into(), clients),
+        backlogs: Vec::new(),
+        now_s: NOW_S,
+    };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let place = SourceLine::new(Path::new("mosquitto.db"), 0);
+    let mut findings = Findings::default();
+    backup.convert(&configuration.parse().unwrap(), false, &place, &mut findings);
+    backup.write(file.path()).unwrap();
+    let text = std::fs::read_to_string(file.path()).unwrap();
+    let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
+    (findings.to_string(), lines.collect())
+}
+
+fn values(lines: &[Value], pointer: &str) -> Vec<Value> {
+    lines
+        .iter()
+        .filter_map(|line| line.pointer(pointer).cloned())
+        .collect()
+}
+
+#[test]
+fn the_queue_of_an_imported_bridge_becomes_its_backlog() {
+    for (id, stream) in [
+        ("local.edge", "$integration/up"),
+        ("local.host.far", "$integration/far"),
+    ] {
+        let (findings, lines) = with_bridges(&[id], "#");
+        assert!(!findings.contains("warning"), "{findings}");
+        assert_eq!(values(&lines, "/flotilla_sessions/version"), [3]);
+        assert_eq!(values(&lines, "/stream/name"), [stream]);
+        assert_eq!(values(&lines, "/stream_message/topic"), ["m/1", "x", "m/2"]);
+        assert_eq!(values(&lines, "/stream_message/offset"), [0, 1, 2]);
+        assert_eq!(values(&lines, "/end/stream_messages"), [3]);
+        serde_json::from_value::<Vec<api::SavedStream>>(values(&lines, "/stream").into()).unwrap();
+        let messages = values(&lines, "/stream_message").into();
+        serde_json::from_value::<Vec<api::SavedStreamMessage>>(messages).unwrap();
+    }
+}
+
+#[test]
+fn messages_without_exactly_one_bridge_keep_their_warning() {
+    for (ids, left) in [
+        (&["local.edge"][..], 1),
+        (&["local.other"], 3),
+        (&["local.twin"], 3),
+        (&["local.host.hook"], 3),
+        (&["local.a.far", "local.b.far"], 3),
+    ] {
+        let (findings, lines) = with_bridges(ids, "m/#");
+        assert!(
+            findings.contains(&format!("{left} queued messages will not")),
+            "{findings}"
+        );
+        assert_eq!(values(&lines, "/stream_message").len(), 3 - left);
+    }
+}
+
 #[test]
 fn long_client_ids_raise_a_new_limit_and_warn_of_an_earlier_one() {
     let id = "x".repeat(300);
     let backup = Backup {
         database: database(Vec::new(), vec![(id.as_str(), client(Vec::new()))]),
+        backlogs: Vec::new(),
         now_s: NOW_S,
     };
     let (file, absent) = (Path::new("mosquitto.db"), Path::new(""));
