@@ -11,7 +11,7 @@ use cluster_state::meta::RouteTarget;
 
 use super::{CHANGES_MAX, Routes, Unannounced, within};
 use crate::base::ProposeError;
-use crate::raft::RaftGroup;
+use crate::raft::{RaftGroup, Readers};
 use crate::shard::{Shard, Slot, command};
 
 /// Routes of a shard that are compared with its subscriptions in one pass.
@@ -329,6 +329,10 @@ impl Routes {
             changes.push(share_route(&filter, member, false, version));
         }
         changes.truncate(CHANGES_MAX);
+        if !changes.is_empty() {
+            // A member's node takes its next version from its own replica.
+            group.notices.send(version.0, &Readers::All);
+        }
         let _ = self.change_routes(changes).await;
     }
 

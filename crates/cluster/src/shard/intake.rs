@@ -17,12 +17,14 @@ use super::{Shards, Slot};
 use crate::base::protocol;
 use crate::local::failed;
 use crate::raft::{Callback, Payload, ProposedEntry, RaftGroup, Responses, TypeConfig, stamped};
-use crate::time::{Clock, ROUND};
+use crate::time::Clock;
 
 /// Maximum number of entries that wait to be proposed here.
 pub(super) const ARRIVALS_MAX: usize = 256;
 /// Time for this node's own entry to arrive, once it is due.
 const OWN_ENTRY_WAIT: Duration = Duration::from_millis(1);
+/// Time after an urgent entry in which the shard's outbox skips rounds. Most commits take less.
+const URGENT_FOR: Duration = Duration::from_millis(8);
 
 /// An entry that has reached its shard's leader.
 pub(crate) enum Arrival {
@@ -53,7 +55,7 @@ impl Shards {
                 urgent_at = Instant::now();
             }
             slot.is_in_round
-                .store(urgent_at.elapsed() > ROUND / 2, Ordering::Relaxed);
+                .store(urgent_at.elapsed() > URGENT_FOR, Ordering::Relaxed);
             for arrival in gathered.drain(..) {
                 match arrival {
                     Arrival::Own(entry) => self.take_own(&slot, entry).await,
@@ -80,7 +82,7 @@ impl Shards {
     }
 
     /// Whether only the followers that wait for an entry learn of its commit at once. A quiet node
-    /// tells all of what its clients wait for, since no later entry would do so soon.
+    /// reports urgent entries to all, since no later entry would do so soon.
     fn delays_notices(&self, is_in_round: bool) -> bool {
         !self.local.is_alone()
             && (is_in_round || self.rounds.are_on())

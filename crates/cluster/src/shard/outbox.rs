@@ -15,7 +15,7 @@ pub const OUTBOX_BATCH_MAX: usize = 256;
 /// Most messages whose mark may wait for the shard's next entry.
 const UNMARKED_MAX: u64 = 32;
 
-/// What this node, as the leader, has done with an outbox.
+/// This node's progress with an outbox, as its leader.
 #[derive(Default)]
 pub(super) struct Sending {
     /// Messages up to this number are sent, and their mark is proposed. 0: no mark is open.
@@ -39,8 +39,10 @@ impl Shards {
     /// # Errors
     /// The oldest message cannot be read.
     pub async fn outbox(&self, shard: ShardId, max: usize) -> Result<Vec<OutboxMessage>, ProposeError> {
-        let slot = self.slot(shard).filter(|_| self.local.lease.serves());
-        let Some((slot, group)) = slot.and_then(|slot| Some((slot, slot.led_here()?))) else {
+        if !self.local.lease.serves() {
+            return Ok(Vec::new());
+        }
+        let Some((slot, group)) = self.slot(shard).and_then(|slot| Some((slot, slot.led_here()?))) else {
             return Ok(Vec::new());
         };
         let mut messages = read_unsent(slot, &group.machine, max).await?;
@@ -48,7 +50,8 @@ impl Shards {
         if !self.local.lease.serves() || !group.leads() {
             return Ok(Vec::new());
         }
-        let term = Some(group.term()).filter(|_| group.is_established_leader());
+        let term = group.term();
+        let term = group.is_established_leader().then_some(term);
         let end = group.machine.read(ShardState::outbox_end);
         let mut sending = slot.outbox.lock();
         if term.is_none() || term != sending.term {
@@ -71,7 +74,7 @@ impl Shards {
     }
 
     /// Marks messages as done with the shard's next entry, and then calls `marked`. The outbox goes
-    /// on behind them meanwhile. False: the mark must not wait, or was refused.
+    /// on behind them meanwhile. False: no mark is open, so the caller has to commit one.
     pub fn mark_outbox_later(
         &self,
         shard: ShardId,
@@ -125,7 +128,8 @@ async fn read_unsent(
     };
     // The sent messages may have filled the read.
     let has_unread = unsent.is_empty() && shard.read(ShardState::outbox_end) > sent_to + 1;
-    if sent.is_empty() || !has_unread && !unsent.iter().any(follows_sent) {
+    let needs_mark = has_unread || unsent.iter().any(follows_sent);
+    if sent.is_empty() || !needs_mark {
         return Ok(unsent);
     }
     let _ = slot.proposer.flushed().await;

@@ -27,7 +27,7 @@ const SECOND_STEP: Duration = Duration::from_millis(6);
 const SECOND_GATHER: Duration = Duration::from_millis(2);
 /// The period in which the load is counted, and after which the wall clock is read again.
 const PERIOD: Duration = Duration::from_millis(250);
-/// A node is busy if this many of a period's 16 rounds would have had work. Less would share little.
+/// A node is busy if this many of a period's 16 rounds would have had work. Fewer would share little.
 const USED_ROUNDS_MIN: u32 = 12;
 /// The time for which a node then keeps to rounds.
 const BUSY_FOR: Duration = Duration::from_secs(1);
@@ -41,11 +41,12 @@ pub enum RoundRole {
     Starts,
     /// It waits for a round only while others do.
     Joins,
-    /// It is the second step of a command that could wait, and must not take another round.
+    /// It is the second step of a command that could wait, and must not take another round. It
+    /// counts towards the load.
     Follows,
 }
 
-/// When a proposal is sent to its shard's leader.
+/// The time at which a proposal is sent to its shard's leader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     pub(crate) due: Instant,
@@ -82,7 +83,7 @@ struct Load {
     /// The wall clock at that time.
     wall: Duration,
     used_rounds: u32,
-    /// The last round that was counted.
+    /// The beginning of the last counted round, which may lie ahead.
     counted_round: Instant,
     busy_until: Instant,
     /// A busy leader on another node wants rounds until then.
@@ -206,9 +207,9 @@ impl Rounds {
     /// The time until which a leader waits for more entries. `None`: none are due about now.
     pub(crate) fn gathers_until(&self) -> Option<Instant> {
         let (load, now) = self.load();
-        let left =
+        let left_of =
             |begin: Duration, length: Duration| length.checked_sub(load.phase(now + ROUND - begin, ROUND));
-        let left = left(ROUND - GATHER, 2 * GATHER).or_else(|| left(SECOND_STEP, SECOND_GATHER))?;
+        let left = left_of(ROUND - GATHER, 2 * GATHER).or_else(|| left_of(SECOND_STEP, SECOND_GATHER))?;
         Some(now + left)
     }
 }

@@ -11,6 +11,7 @@ const PAUSE_MS: u64 = 5 * ROUND.as_millis() as u64;
 const SILENCE_MS: u64 = 6;
 /// The most rounds that a client loses when it begins to wait for its answers.
 const CREDIT_MAX: u8 = 8;
+/// The credit with which a client begins to wait for rounds.
 const TRIAL_CREDIT: u8 = 2;
 /// A window that stops its client in every third round uses up the credit of the other two.
 const FULL_WINDOW_COST: u8 = 3;
@@ -22,7 +23,7 @@ const DISTRUST_MS_MAX: u64 = 16_000;
 pub(super) struct Patience {
     /// A message from this time on follows a pause.
     pause_ends_at: u64,
-    /// Whether the client has published since the last answer.
+    /// Whether the client has published since the last answer or delivery.
     has_published: bool,
     can_wait: bool,
     /// `None`: the client has never had two unanswered messages.
@@ -38,7 +39,7 @@ struct Flow {
     gaps: u64,
     /// The most unanswered messages so far, which may be the client's limit.
     window: usize,
-    /// The client waits for rounds while it has any.
+    /// The client's messages wait for rounds while this is above 0.
     credit: u8,
     distrust_ms: u64,
     distrusted_until: u64,
@@ -72,7 +73,7 @@ impl Flow {
     }
 
     fn lose(&mut self, credit: u8, steady: u64) {
-        if (1..=credit).contains(&self.credit) {
+        if self.credit > 0 && self.credit <= credit {
             self.distrust_ms = (2 * self.distrust_ms).clamp(DISTRUST_MS_MIN, DISTRUST_MS_MAX);
             self.distrusted_until = steady + self.distrust_ms;
         }
@@ -98,7 +99,7 @@ impl Patience {
         }
     }
 
-    /// `is_request`: it is a request or a response, for which somebody else waits.
+    /// Records a PUBLISH. `is_request`: it is a request or a response, for which somebody else waits.
     #[inline]
     pub(super) fn note_publish(&mut self, steady: u64, qos: QoS, is_request: bool) {
         let mut can_wait = steady >= self.pause_ends_at;
@@ -114,7 +115,7 @@ impl Patience {
         self.has_published = true;
     }
 
-    /// `unanswered` includes the messages that get this answer.
+    /// Records an answer. `unanswered` counts the messages whose PUBACK or PUBREC is not sent yet.
     pub(super) fn note_answer(&mut self, steady: u64, unanswered: usize) {
         self.pause_ends_at = steady + PAUSE_MS;
         self.has_published = false;
