@@ -172,7 +172,7 @@ fn start(peer: &Peer, nodes: usize, devices: u32, seed: u64) -> Result<(Running,
 
 /// The counts include the warm-up, because reading metrics would disturb the load.
 fn sample(cluster: &Running, fleet: &mut Fleet, habit: Habit, pace: Pace) -> Result<Sample> {
-    fleet.prepare(habit);
+    fleet.prepare(habit)?;
     let before = cluster.work()?;
     let mut sample = fleet.run(habit, pace, &cluster.pids())?;
     for (name, after) in cluster.work()? {
@@ -201,7 +201,7 @@ pub(super) fn train(addresses: &[SocketAddr]) -> Result<()> {
     let mut fleet = Fleet::connect(Product::Custom, addresses, 800, 0)?;
     for &habit in Habit::value_variants() {
         println!("    {}", habit.title());
-        fleet.prepare(habit);
+        fleet.prepare(habit)?;
         let sample = fleet.run(
             habit,
             Pace {

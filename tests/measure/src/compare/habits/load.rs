@@ -139,19 +139,44 @@ impl Fleet {
         Ok(())
     }
 
-    /// Disconnects the devices if the habit needs that.
-    pub(super) fn prepare(&mut self, habit: Habit) {
-        if habit != Habit::Visit {
-            return;
-        }
-        self.runtime.block_on(async {
-            while !self.devices.is_empty() {
-                let batch = self.devices.split_off(self.devices.len().saturating_sub(BATCH));
-                // Dropping an outbox ends its task.
-                join_all(Vec::from_iter(batch.into_iter().map(|device| device.task))).await;
+    /// Brings the fleet into the state in which it has the habit all day.
+    pub(super) fn prepare(&mut self, habit: Habit) -> Result<()> {
+        self.runtime.clone().block_on(async {
+            match habit {
+                Habit::Retained => self.store_first_values().await?,
+                Habit::Visit => self.disconnect_devices().await,
+                _ => return Ok(()),
             }
             sleep(SETTLE).await;
-        });
+            Ok(())
+        })
+    }
+
+    async fn store_first_values(&mut self) -> Result<()> {
+        let per_second = 1000;
+        for _ in 0..self.devices.len().div_ceil(per_second / 4) {
+            self.play(Habit::Retained, per_second as u32, 0.25).await?;
+            self.await_events().await?;
+        }
+        Ok(())
+    }
+
+    async fn disconnect_devices(&mut self) {
+        while !self.devices.is_empty() {
+            let batch = self.devices.split_off(self.devices.len().saturating_sub(BATCH));
+            // Dropping an outbox ends its task.
+            join_all(Vec::from_iter(batch.into_iter().map(|device| device.task))).await;
+        }
+    }
+
+    /// Waits until all events are acknowledged and delivered.
+    async fn await_events(&self) -> Result<()> {
+        let has_ended = async || {
+            let tally = self.tally.lock();
+            tally.failure.is_some() || tally.check(self.events).is_ok()
+        };
+        wait_for(has_ended, LOSS_TIMEOUT).await.ok();
+        self.tally.lock().check(self.events)
     }
 
     /// Warms up, and measures these processes. A backlog's CPU time counts too, so an overloaded
@@ -163,13 +188,8 @@ impl Fleet {
             self.tally.lock().latencies.clear();
             let cpu_before = cpu_seconds(pids)?;
             self.play(habit, pace.rate, pace.seconds as f64).await?;
-            let has_ended = async || {
-                let tally = self.tally.lock();
-                tally.failure.is_some() || tally.check(self.events).is_ok()
-            };
-            wait_for(has_ended, LOSS_TIMEOUT).await.ok();
+            self.await_events().await?;
             let mut tally = self.tally.lock();
-            tally.check(self.events)?;
             let kinds = tally.latencies.iter_mut();
             Ok(Sample {
                 events: self.events - first_event,

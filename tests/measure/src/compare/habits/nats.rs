@@ -21,7 +21,8 @@ pub(super) fn start(program: &Path, nodes: usize) -> Result<Servers> {
         let config = format!(
             "server_name: {name}\n\
              listen: \"{}\"\n\
-             jetstream {{ store_dir: {name}, sync_interval: always }}\n\
+             jetstream {{ store_dir: {name}, sync_interval: always, \
+             limits {{ default_max_consumers: -1 }} }}\n\
              cluster {{ name: compared, listen: \"{peer}\", routes: {routes:?} }}\n\
              mqtt {{ listen: \"{mqtt}\", stream_replicas: {nodes} }}\n",
             free_address()?
