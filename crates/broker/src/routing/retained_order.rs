@@ -70,7 +70,7 @@ struct Batch {
     messages: Vec<PublishedMessage>,
     /// Another node may have published them.
     is_repeated: bool,
-    /// Their publisher waits for each answer.
+    /// The publisher waits for each answer.
     is_urgent: bool,
     shards: SmallVec<[ShardId; 4]>,
     /// Number of shards that have not answered.

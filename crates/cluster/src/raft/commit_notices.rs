@@ -46,7 +46,7 @@ impl Readers {
     }
 }
 
-/// What each follower of one group needs to know without delay.
+/// The commit index that each follower of one group needs without delay.
 #[derive(Default)]
 pub(crate) struct CommitNotices {
     /// The index of the last entry for all followers.

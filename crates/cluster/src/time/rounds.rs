@@ -37,7 +37,7 @@ const BUSY_FOR: Duration = Duration::from_secs(1);
 pub enum RoundRole {
     /// Further work waits for it.
     Skips,
-    /// Its client can wait. A steady flow of these starts rounds.
+    /// The client can wait. A steady flow of these starts rounds.
     Starts,
     /// It waits for a round only while others do.
     Joins,
