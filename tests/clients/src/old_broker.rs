@@ -28,7 +28,7 @@ impl OldBroker {
         let added = output_within(passwd.current_dir(folder), LIMIT)?;
         ensure!(added.status.success(), "{added:?}");
         let address = free_address()?;
-        // Without `user root`, mosquitto drops its privileges and cannot write to the folder.
+        // Mosquitto needs `user root`, or it drops its privileges and cannot write to the folder.
         let config = format!(
             "user root\nlistener {} {}\npassword_file passwd\npersistence true\nmax_queued_messages 0\n\
              set_tcp_nodelay true\n{settings}\n",

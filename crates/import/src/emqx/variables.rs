@@ -167,7 +167,7 @@ impl Variable {
         Change::Set(path.to_owned(), Setting::new(&key, value, self.place.clone()))
     }
 
-    /// For a variable that only EMQX 4 reads, whether it restricts clients there.
+    /// Whether the variable restricts clients in EMQX 4. `None`: it is not one that only 4 reads.
     fn restricts_version_4(&self) -> Option<bool> {
         let value = self.value.trim_matches([' ', '"']);
         match self.key().as_str() {
@@ -215,7 +215,7 @@ impl Variable {
         if is_text && CHECKS.contains(&without_position) {
             return Err("write an object or a list, without `\"` around it".to_owned());
         }
-        // As HOCON, a URL without quotes would end at its `//`.
+        // The HOCON reader would take the `//` of an unquoted URL for a comment.
         if is_text && !value.starts_with('"') {
             return Ok(vec![self.set(&path, "", value)]);
         }

@@ -54,7 +54,7 @@ pub(super) fn access_file(line: &Line<'_>, main: &Path) -> Result<PathBuf, Strin
     Ok(path)
 }
 
-/// For a path outside the main file's folder, its longest tail that exists inside.
+/// The longest tail of an outside path that exists in the main file's folder.
 pub(super) fn namesake(path: &Path, main: &Path) -> Option<PathBuf> {
     if !is_outside(path, main) {
         return None;

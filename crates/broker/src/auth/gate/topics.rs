@@ -22,7 +22,7 @@ impl GateState {
 
     /// Makes the checks that a service for mosquitto-go-auth relies on.
     async fn ask_like_go_auth(&self, question: Question) -> Option<TopicAnswer> {
-        // Such services put names into filters, since Mosquitto keeps wildcards away from them.
+        // Mosquitto denies names with wildcards, so a service may put names into filters unchecked.
         let has_wildcard = |name: &str| name.contains(['+', '#']);
         let principal = &question.principal;
         if principal.user.as_deref().is_none_or(has_wildcard) || has_wildcard(&principal.client_id) {
