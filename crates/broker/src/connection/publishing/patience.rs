@@ -11,10 +11,10 @@ const PAUSE_MS: u64 = 5 * ROUND.as_millis() as u64;
 const SILENCE_MS: u64 = 6;
 /// The most rounds that a client loses when it begins to wait for its answers.
 const CREDIT_MAX: u8 = 8;
-/// The credit with which a client begins to wait for rounds.
-const TRIAL_CREDIT: u8 = 2;
 /// A window that stops its client in every third round uses up the credit of the other two.
 const FULL_WINDOW_COST: u8 = 3;
+/// The first credit outlasts one full window, because a random flow sometimes seems to have one.
+const TRIAL_CREDIT: u8 = FULL_WINDOW_COST + 1;
 /// The time for which a client earns no credit after it has lost all. It doubles with each loss.
 const DISTRUST_MS_MIN: u64 = 125;
 const DISTRUST_MS_MAX: u64 = 16_000;
@@ -63,9 +63,12 @@ impl Flow {
         } else if silent_ms >= SILENCE_MS {
             self.lose(1, steady);
         } else if last > first && steady >= self.distrusted_until {
-            // Quick answers prove little, so they earn only a trial.
-            let is_proof = last >= first + SILENCE_MS;
-            self.credit = (self.credit + u8::from(is_proof)).clamp(TRIAL_CREDIT, CREDIT_MAX);
+            if self.credit == 0 {
+                self.credit = TRIAL_CREDIT;
+            } else if last >= first + SILENCE_MS {
+                // A quicker answer would prove nothing.
+                self.credit = (self.credit + 1).min(CREDIT_MAX);
+            }
             if self.credit == CREDIT_MAX {
                 self.distrust_ms = 0;
             }
