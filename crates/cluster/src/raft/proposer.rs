@@ -567,7 +567,7 @@ fn clean_client(command: ShardCommand) -> Option<String> {
 
 /// Whether a command's effect is read from this node's replica: a CONNECT, a body that is named
 /// by its digest, or a retained message for a new subscription.
-fn is_read_back(command: &ShardCommand) -> bool {
+pub(crate) fn is_read_back(command: &ShardCommand) -> bool {
     match &command.command {
         Some(Command::Connect(_) | Command::KeepBody(_)) => true,
         Some(Command::Append(append)) => append.retained && !append.only_client.is_empty(),
@@ -576,7 +576,7 @@ fn is_read_back(command: &ShardCommand) -> bool {
 }
 
 /// Whether only the leader reads a command's effect. It alone lends the messages of a partition.
-fn is_for_leader(command: &ShardCommand) -> bool {
+pub(crate) fn is_for_leader(command: &ShardCommand) -> bool {
     let Some(Command::Partition(partition)) = &command.command else {
         return false;
     };

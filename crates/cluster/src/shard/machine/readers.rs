@@ -1,11 +1,10 @@
 //! Finds the nodes that wait for an entry in their own replicas. A busy leader tells only these of
 //! the commit at once (`raft::commit_notices`).
 
-use cluster_proto::partition_command::Action;
 use cluster_proto::{NodeId, ShardEntry, Totals, shard_command::Command};
 use cluster_state::Effect;
 
-use crate::raft::Readers;
+use crate::raft::{Readers, is_for_leader, is_read_back};
 
 /// Smaller changes of a shard's retained bytes come with nearly every new value.
 const RETAINED_BYTES_STEP: u64 = 4096;
@@ -13,12 +12,12 @@ const RETAINED_BYTES_STEP: u64 = 4096;
 /// The readers that follow from an entry's commands. Rare commands are for all nodes.
 pub(super) fn of_commands(entry: &ShardEntry) -> Readers {
     let mut readers = Readers::Only(Vec::new());
-    for command in entry.commands.iter().filter_map(|one| one.command.as_ref()) {
-        match command {
+    for command in &entry.commands {
+        let Some(kind) = &command.command else { continue };
+        match kind {
             Command::Connect(connect) => readers.add(NodeId(connect.node)),
-            Command::Append(append) if !append.retained || append.only_client.is_empty() => {}
-            Command::Partition(partition)
-                if matches!(partition.action, Some(Action::Append(_) | Action::Settle(_))) => {}
+            Command::Append(_) if !is_read_back(command) => {}
+            Command::Partition(_) if is_for_leader(command) => {}
             Command::Disconnect(_)
             | Command::Acknowledge(_)
             | Command::Receive(_)
