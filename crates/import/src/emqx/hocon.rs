@@ -44,11 +44,7 @@ struct Reader<'a> {
 /// # Errors
 /// Returns the line number and the problem.
 pub(super) fn read(text: &str, prefix: &str) -> Result<Vec<Entry>, (usize, String)> {
-    let mut reader = Reader {
-        rest: text.chars().peekable(),
-        line: 1,
-        entries: Vec::new(),
-    };
+    let mut reader = Reader::new(text);
     reader.space();
     let is_braced = reader.rest.next_if_eq(&'{').is_some();
     let read = reader.object(prefix, is_braced, 0).map(|()| reader.space());
@@ -59,7 +55,22 @@ pub(super) fn read(text: &str, prefix: &str) -> Result<Vec<Entry>, (usize, Strin
     }
 }
 
-impl Reader<'_> {
+/// The number of lines of the value with which a text begins. `None`: it is not valid.
+pub(super) fn lines_of_value(text: &str) -> Option<usize> {
+    let mut reader = Reader::new(text);
+    reader.value("value", 1).ok()?;
+    Some(reader.line)
+}
+
+impl<'a> Reader<'a> {
+    fn new(text: &'a str) -> Self {
+        Self {
+            rest: text.chars().peekable(),
+            line: 1,
+            entries: Vec::new(),
+        }
+    }
+
     fn next(&mut self) -> Option<char> {
         let next = self.rest.next();
         self.line += usize::from(next == Some('\n'));

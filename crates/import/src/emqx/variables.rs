@@ -235,23 +235,20 @@ impl Variable {
 }
 
 /// Completes an object or list from the following lines, as `env` prints it. Also returns the number
-/// of lines taken. `None`: it is a text, or does not end before the next variable of EMQX.
+/// of lines taken. `None`: it is complete already, or does not end before the next variable of EMQX.
 fn whole_value(start: &str, following: &[(usize, &str)]) -> Option<(String, usize)> {
-    if !start.starts_with(['{', '[']) {
+    if !start.starts_with(['{', '[']) || hocon::lines_of_value(start).is_some() {
         return None;
     }
-    let mut value = start.to_owned();
-    let mut taken = 0;
-    while hocon::read(&format!("value = {value}"), "").is_err() {
-        let (_, line) = following.get(taken)?;
-        if assignment(line.trim()).is_some_and(|(name, _)| name.starts_with(PREFIX)) {
-            return None;
-        }
-        value.push('\n');
-        value.push_str(line);
-        taken += 1;
-    }
-    Some((value, taken))
+    let is_variable = |line: &str| assignment(line.trim()).is_some_and(|(name, _)| name.starts_with(PREFIX));
+    let following = following.iter().map(|(_, line)| *line);
+    let mut lines = vec![start];
+    lines.extend(following.take_while(|line| !is_variable(line)));
+    lines.truncate(hocon::lines_of_value(&lines.join("\n"))?);
+    let value = lines.join("\n");
+    // The last line may go on after the value.
+    hocon::read(&format!("value = {value}"), "").ok()?;
+    Some((value, lines.len() - 1))
 }
 
 /// Splits `NAME=value`, also in the form `export NAME='value'`.
