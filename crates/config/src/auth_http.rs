@@ -41,8 +41,8 @@ section! {
         topic_body: Option<String> = None;
         /// Whether a topic is allowed if the service answers `ignore`.
         allow_ignored_topics: bool = false;
-        /// For `emqx4` and the `go-auth` presets: URL that is asked after a login whether the client
-        /// is a superuser.
+        /// URL that is asked after a login whether the client is a superuser. Only for `emqx4` and the
+        /// `go-auth` presets.
         superuser_url: Option<String> = None;
         /// Fields of that request, like `body`.
         superuser_body: Option<String> = None;
