@@ -18,13 +18,14 @@ pub(super) fn start(program: &Path, nodes: usize) -> Result<Servers> {
     let routes = Vec::from_iter(peers.iter().map(|peer| format!("nats://{peer}")));
     for (node, (mqtt, peer)) in servers.mqtt.iter().zip(&peers).enumerate() {
         let name = format!("node{node}");
+        // By default, a client is disconnected if storing its message takes five seconds.
         let config = format!(
             "server_name: {name}\n\
              listen: \"{}\"\n\
              jetstream {{ store_dir: {name}, sync_interval: always, \
              limits {{ default_max_consumers: -1 }} }}\n\
              cluster {{ name: compared, listen: \"{peer}\", routes: {routes:?} }}\n\
-             mqtt {{ listen: \"{mqtt}\", stream_replicas: {nodes} }}\n",
+             mqtt {{ listen: \"{mqtt}\", stream_replicas: {nodes}, js_api_timeout: \"30s\" }}\n",
             free_address()?
         );
         let file = directory.join(format!("{name}.conf"));
