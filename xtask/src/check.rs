@@ -15,8 +15,8 @@ use anyhow::{Result, ensure};
 
 use self::job::{EndedJob, Job};
 pub(crate) use self::lints::fix;
+pub(crate) use self::plan::UPGRADES;
 use self::plan::{CI, FULL, Load, Part, PartKind, TEST};
-pub(crate) use self::plan::{KAFKA, UPGRADES};
 use self::report::Report;
 use self::tests::Executable;
 use crate::{fuzz, measure, step, tools, upgrade};
@@ -29,18 +29,18 @@ const FUZZ_SECONDS: u64 = 300;
 pub(crate) fn test(args: &[String]) -> Result<()> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let jobs = match &args[..] {
-        ["--show", names @ ..] => return show(names, &[], &[]),
+        ["--show", names @ ..] => return show(names, &[]),
         [] => jobs_of_parts(&tests::build(&[])?, &[&TEST])?,
-        names => jobs(&tests::build_named(names, &[])?, |_| true),
+        names => jobs(&tests::build_named(names)?, |_| true),
     };
     run(jobs, Vec::new(), false)
 }
 
 /// Runs the tests whose full names contain one of `names`, one by one, and shows their output. This
 /// includes measurements, which are ignored otherwise.
-pub(crate) fn show(names: &[&str], features: &[&str], env: &[(&str, OsString)]) -> Result<()> {
+pub(crate) fn show(names: &[&str], env: &[(&str, OsString)]) -> Result<()> {
     let mut results = Vec::new();
-    for executable in tests::build_named(names, features)? {
+    for executable in tests::build_named(names)? {
         for test in &executable.tests {
             let mut command = Job::of_tests(&executable, vec![test.clone()], Load::Light).command;
             command

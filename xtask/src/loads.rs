@@ -11,13 +11,13 @@ use crate::{check, flags, tools};
 /// `cargo xtask crash`: many rounds of `kill -9` under load.
 pub(crate) fn crash(args: &[String]) -> Result<()> {
     let env = numbers(args, &[("--rounds", "FLOTILLA_CRASH_ROUNDS", 100)])?;
-    check::show(&["tests/crash::acknowledged_"], &[], &env)
+    check::show(&["tests/crash::acknowledged_"], &env)
 }
 
 /// `cargo xtask hostile`: the attacks, with a short time limit for the bystander.
 pub(crate) fn hostile(args: &[String]) -> Result<()> {
     let env = numbers(args, &[("--within", "FLOTILLA_SERVED_WITHIN_MS", 250)])?;
-    check::show(&["tests/hostile::"], &[], &env)
+    check::show(&["tests/hostile::"], &env)
 }
 
 /// `cargo xtask budget`: random rollouts, and the copy of a backlog to a new node.
@@ -27,11 +27,7 @@ pub(crate) fn budget(args: &[String]) -> Result<()> {
         ("--seed", "FLOTILLA_SEED", 1),
         ("--backlog", "FLOTILLA_BACKLOG_MIB", 5 << 10),
     ];
-    check::show(
-        &["random_rollouts", "copies_a_backlog"],
-        &[],
-        &numbers(args, &flags)?,
-    )
+    check::show(&["random_rollouts", "copies_a_backlog"], &numbers(args, &flags)?)
 }
 
 /// `cargo xtask storm --restart`: a fleet that reconnects at once. The clients are optimized, too.
@@ -52,18 +48,15 @@ pub(crate) fn restart_storm(args: &[String]) -> Result<()> {
 
 /// `cargo xtask users`: three nodes with a million stored users.
 pub(crate) fn users(args: &[String]) -> Result<()> {
-    let env = [("FLOTILLA_PROGRAM", measured_program(args, &[])?.into())];
-    check::show(&["tests/cluster::many_users::"], &[], &env)
+    let env = [("FLOTILLA_PROGRAM", measured_program(args)?.into())];
+    check::show(&["tests/cluster::many_users::"], &env)
 }
 
 /// `cargo xtask integrations`: the rate of each kind of target.
 pub(crate) fn integrations(args: &[String]) -> Result<()> {
-    tools::install(&["c++", "pkg-config", "libssl", "mosquitto", "postgresql"])?;
-    let env = [(
-        "FLOTILLA_PROGRAM",
-        measured_program(args, &["--features", "kafka"])?.into(),
-    )];
-    check::show(&["what_each_target_carries"], &[check::KAFKA], &env)
+    tools::install(&["mosquitto", "postgresql"])?;
+    let env = [("FLOTILLA_PROGRAM", measured_program(args)?.into())];
+    check::show(&["what_each_target_carries"], &env)
 }
 
 /// Environment variables from flags. Each entry has the flag, the variable and the default.
@@ -79,16 +72,14 @@ fn numbers(args: &[String], flags: &[(&str, &'static str, u64)]) -> Result<Vec<(
     Ok(env)
 }
 
-/// The program after `--flotilla`, or else a new release build with these arguments.
-fn measured_program(args: &[String], build_args: &[&str]) -> Result<PathBuf> {
+/// The program after `--flotilla`, or else a new release build.
+fn measured_program(args: &[String]) -> Result<PathBuf> {
     if let Some(path) = flags::value(args, &["--flotilla"], "--flotilla")? {
         return std::fs::canonicalize(path).with_context(|| format!("the program {path}"));
     }
     step::run(
         "release build",
-        cargo()
-            .args(["build", "--release", "-p", "flotilla"])
-            .args(build_args),
+        cargo().args(["build", "--release", "-p", "flotilla"]),
     )?;
     Ok(step::target_dir().join("release/flotilla"))
 }

@@ -45,7 +45,7 @@ cargo xtask COMMAND
   cluster [--nodes N]    runs N nodes (default 3) and HAProxy on this machine until Ctrl-C
   compare [OPTIONS]      measures Flotilla and other brokers under the same load
   compare --cluster [OPTIONS]
-                         measures three nodes, and compares them with one node and with their targets
+                         measures saturating loads, takeovers and a failover on three nodes
   compare --habits [NAME,..] [OPTIONS]
                          measures the reports, commands and visits of 3,000 devices on three nodes and on six
   fleet [--devices N] [--nodes N] [--until STEP] [--baseline FILE] [--plot FILE] [OPTIONS]
@@ -62,7 +62,7 @@ cargo xtask COMMAND
                          measures a backlog of N messages (default 10 million), durable groups on one and three
                          nodes, and JetStream
   integrations [--flotilla FILE]
-                         measures a bridge, HTTP, PostgreSQL and Kafka, and the memory while a target is away
+                         measures a bridge, HTTP and PostgreSQL, and the memory while a target is away
   users [--flotilla FILE]
                          imports a million users into three nodes, exports them, and replaces a node
   pgo [--features LIST]  builds the working tree as a static, profile-guided binary for this machine, like `release`

@@ -28,10 +28,10 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     };
     let mut env = vec![(OLD_PROGRAM, program.into())];
     let Some(layout) = layout else {
-        return check::show(check::UPGRADES, &[], &env);
+        return check::show(check::UPGRADES, &env);
     };
     env.push(("FLOTILLA_WRITE_LAYOUT", layout.into()));
-    check::show(&["writes_the_archives"], &[], &env)
+    check::show(&["writes_the_archives"], &env)
 }
 
 /// Builds the program of an older commit, unless it exists. All commits share the build of their

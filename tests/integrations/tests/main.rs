@@ -10,7 +10,6 @@ mod http;
 mod ids;
 #[cfg(feature = "kafka")]
 mod kafka;
-#[cfg(feature = "kafka")]
 mod measure;
 mod oauth;
 mod operations;

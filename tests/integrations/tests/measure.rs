@@ -12,7 +12,6 @@ use tokio::task::block_in_place;
 
 use crate::bridge::Mosquitto;
 use crate::common::*;
-use crate::kafka::Kafka;
 use crate::postgres::Postgres;
 
 const LOAD: &str = "--json --publishers 64 --qos 1 --window 16 --payload 200 --warm-up 0";
@@ -89,39 +88,31 @@ async fn what_each_target_carries() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let http = format!("kind = 'http'\nurl = 'http://{}/'\n", listener.local_addr()?);
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(async |_: Bytes| ())).into_future());
-    let (mosquitto, postgres, kafka) = (Mosquitto::new().await?, Postgres::new().await?, Kafka::new()?);
-    let (rate, peer_cpu) = Node::start("")?
+    let mosquitto = Mosquitto::new().await?;
+    let postgres = Postgres::new().await?;
+    let (rate, cpu) = Node::start("")?
         .measure("workers --persistent --seconds 4", false)
         .await?;
-    println!("| target | messages/s | goal | CPU µs | ÷ workers |\n|---|--:|--:|--:|--:|");
-    println!("| 4 workers of a durable group | {rate:.0} | | {peer_cpu:.1} | 1.00 |");
+    println!("| target | messages/s | CPU µs |\n|---|--:|--:|");
+    println!("| a worker group of four | {rate:.0} | {cpu:.1} |");
     let wide = Mosquitto::with("max_inflight_messages 1000\n").await?;
     let plain = Node::start("")?;
     let bridge = |address| format!("kind = 'mqtt'\nurl = '{address}'");
-    for (name, goal, keys) in [
+    for (name, keys) in [
         (
             "bridge to Mosquitto, its default window of 20",
-            "50000",
             bridge(mosquitto.address),
         ),
-        (
-            "bridge to Mosquitto, window of 1,000",
-            "50000",
-            bridge(wide.address),
-        ),
-        ("bridge to Flotilla", "50000", bridge(plain.cluster.mqtt_addr(0))),
-        ("HTTP, batches of 500", "50000", format!("{http}batch_max = 500")),
-        ("HTTP, single requests", "", http),
-        ("PostgreSQL, default table", "20000", postgres.default_keys()),
-        ("Kafka, mock cluster", "50000", kafka.keys_with("topic = 't'")),
+        ("bridge to Mosquitto, window of 1,000", bridge(wide.address)),
+        ("bridge to Flotilla", bridge(plain.cluster.mqtt_addr(0))),
+        ("HTTP, batches of 500", format!("{http}batch_max = 500")),
+        ("HTTP, single requests", http),
+        ("PostgreSQL, default table", postgres.default_keys()),
     ] {
         let (rate, cpu) = Node::exporting(&keys)?
             .measure("fan-in --seconds 3", true)
             .await?;
-        println!(
-            "| {name} | {rate:.0} | {goal} | {cpu:.1} | {:.2} |",
-            cpu / peer_cpu
-        );
+        println!("| {name} | {rate:.0} | {cpu:.1} |");
     }
     measure_absent_target(&plain).await
 }

@@ -71,7 +71,6 @@ impl Postgres {
     }
 
     /// The keys of an integration with the default table, besides `from`.
-    #[cfg(feature = "kafka")]
     pub(crate) fn default_keys(&self) -> String {
         keys(self.address, "?sslmode=disable").replace("from = ['data/#']", "")
     }

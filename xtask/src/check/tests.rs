@@ -45,9 +45,9 @@ fn build_command(features: &[&str]) -> Command {
 }
 
 /// Like `build`, but lists only the tests whose full names contain one of `names`.
-pub(crate) fn build_named(names: &[&str], features: &[&str]) -> Result<Vec<Executable>> {
+pub(crate) fn build_named(names: &[&str]) -> Result<Vec<Executable>> {
     let is_named = |test: String| names.iter().any(|name| plan::matches(&format!("*{name}"), &test));
-    let mut executables = build(features)?;
+    let mut executables = build(&[])?;
     for executable in &mut executables {
         let mut tests = std::mem::take(&mut executable.tests);
         tests.retain(|test| is_named(executable.full_name(test)));
