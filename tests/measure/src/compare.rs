@@ -72,7 +72,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         flotilla: options.flotilla.program()?,
         seconds: options.seconds,
     };
-    let peer = options.peers.first().map(|peer| peer.program.as_path());
+    let peer = options.peers.first();
     let (task, compared) = if options.cluster {
         (
             "compare --cluster",
@@ -82,7 +82,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         ("compare", on_single_brokers(&bench, options))
     };
     let is_complete = options.only.is_empty() && !compared.has_own_failure;
-    page::publish(task, Some(&bench.flotilla), &compared.tables, is_complete)?;
+    page::publish(task, &bench.flotilla, &compared.tables, is_complete)?;
     ensure!(!compared.has_own_failure, "Flotilla has failed");
     Ok(())
 }

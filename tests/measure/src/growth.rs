@@ -78,7 +78,7 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
     }
     page::publish(
         "growth",
-        Some(&flotilla),
+        &flotilla,
         &page::table(HEADING, rows),
         options.only.is_none(),
     )

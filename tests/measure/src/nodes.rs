@@ -15,14 +15,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_secs(3);
 /// Time from the start of a load until a node is killed.
 const KILLED_AFTER: Duration = Duration::from_secs(3);
-/// Metric with the number of bytes that a node has written to its log.
-const LOG_BYTES: &str = "flotilla_storage_log_bytes_total";
 
 /// Running nodes. Dropping it kills them and removes their directories.
 pub(crate) struct Nodes {
     pub(crate) cluster: Cluster,
-    /// Time from the first start until all nodes were ready.
-    pub(crate) formed_in: Duration,
 }
 
 impl Nodes {
@@ -30,9 +26,9 @@ impl Nodes {
     pub(crate) fn start(flotilla: &Path, count: usize, config: &str) -> Result<Self> {
         let options = ClusterOptions::of(count, config);
         let mut cluster = Cluster::prepare_for(flotilla, options)?;
-        let formed_in = launch(&mut cluster)?;
+        launch(&mut cluster)?;
         thread::sleep(SETTLE);
-        Ok(Self { cluster, formed_in })
+        Ok(Self { cluster })
     }
 
     /// One value for each node, such as its address.
@@ -72,15 +68,6 @@ impl Nodes {
         })?;
         self.check_running(&self.cluster.others(0))?;
         Ok(report)
-    }
-
-    /// Bytes that all nodes have written to their logs.
-    pub(crate) fn log_bytes(&self) -> Result<f64> {
-        let mut sum = 0.0;
-        for node in self.cluster.all() {
-            sum += self.cluster.metric(node, LOG_BYTES)?;
-        }
-        Ok(sum)
     }
 
     fn check_running(&mut self, nodes: &[usize]) -> Result<()> {

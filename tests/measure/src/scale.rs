@@ -14,7 +14,6 @@ use harness::Cluster;
 
 use crate::bench::with_commas;
 use crate::nodes::Nodes;
-use crate::page;
 use crate::programs::{self, Flotilla};
 use tables::Run;
 
@@ -73,9 +72,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let is_chosen = |part| options.only.is_none_or(|only| only == part);
     let mut runs = Vec::new();
     let mut idle = None;
-    let mut measured = None;
     if options.only != Some(Part::Simulation) {
-        let flotilla = measured.insert(options.flotilla.program()?);
+        let flotilla = &options.flotilla.program()?;
         if is_chosen(Part::Idle) {
             let window = Duration::from_secs(options.seconds);
             idle = Some(idle::measure(flotilla, options.beside.as_deref(), window)?);
@@ -95,10 +93,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let goals = goals::judge(&runs, idle.as_ref());
     let idle = idle.map(|idle| idle.table()).unwrap_or_default();
-    println!("{}", goals::table(&goals));
-    let text = tables::of(&runs) + &idle;
-    let is_complete = options.only.is_none() && options.nodes.is_none();
-    page::publish("scale", measured.as_deref(), &text, is_complete)?;
+    println!("{}{idle}{}", tables::of(&runs), goals::table(&goals));
     let missed = goals.iter().filter(|goal| !goal.is_met()).count();
     ensure!(missed == 0, "{missed} of {} goals are missed", goals.len());
     Ok(())

@@ -79,7 +79,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let tables = page::table(CAPACITY_HEADING, capacities) + &page::table(STORM_HEADING, storms);
     let is_complete = options.only.is_none() && !options.no_mosquitto && options.times == MULTIPLES;
-    page::publish("storm", Some(&flotilla), &tables, is_complete)
+    page::publish("storm", &flotilla, &tables, is_complete)
 }
 
 /// Returns the logins a second of a newly started broker, and its CPU milliseconds for each.

@@ -64,12 +64,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     println!("{}", tables.target_table());
     let is_complete = options.only.is_none() && !tables.has_failure;
-    page::publish(
-        "streams",
-        Some(&bench.flotilla),
-        &tables.page_section(),
-        is_complete,
-    )?;
+    page::publish("streams", &bench.flotilla, &tables.page_section(), is_complete)?;
     ensure!(!tables.has_failure, "a measurement failed");
     Ok(())
 }

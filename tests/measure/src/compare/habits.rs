@@ -84,7 +84,7 @@ pub(super) fn run(options: &super::Options) -> Result<()> {
     let mut brokers = vec![Peer::flotilla(&flotilla)];
     brokers.extend_from_slice(&options.peers);
     let mut results = Results {
-        introduction: page::introduction(Some(&flotilla))?,
+        introduction: page::introduction(&flotilla)?,
         brokers: brokers
             .iter()
             .map(|peer| (peer.name.clone(), peer.product))

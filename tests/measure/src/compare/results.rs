@@ -46,17 +46,14 @@ pub(super) fn tables(brokers: &[Peer], rows: &[Row]) -> String {
     let latency = rows.iter().map(|row| {
         let rate = shown(row.brokers[0].median(|run| run.per_second), 0);
         let cells = row.cells(|run| run.p99_ms, 2);
-        format!("{} | `{}` | {rate} | {cells}", row.case.name, row.case.load)
+        format!("{} | {rate} | {cells}", row.case.name)
     });
     let bytes: Figure = |run| run.connection_bytes;
     let idle = rows.iter().filter(|row| row.brokers[0].median(bytes).is_some());
     let memory = idle.map(|row| format!("{} | {}", row.case.title, row.cells(bytes, 0)));
 
     let mut text = table(&format!("load | CPU µs{peers}"), cpu);
-    text += &table(
-        &format!("`--only` | `flotilla bench` | per second | p99 ms{peers}"),
-        latency,
-    );
+    text += &table(&format!("`--only` | per second | p99 ms{peers}"), latency);
     text += &table(&format!("idle after | bytes for each connection{peers}"), memory);
     for row in rows {
         for (broker, rounds) in brokers.iter().zip(&row.brokers) {

@@ -10,15 +10,10 @@ use crate::page::{one_line, shown};
 #[derive(Clone, Copy, Default)]
 pub(super) struct Figures {
     pub(super) cpu_us: Option<f64>,
-    /// CPU time in percent of one core.
-    pub(super) core_percent: Option<f64>,
     pub(super) per_second: Option<f64>,
-    pub(super) p50_ms: Option<f64>,
     pub(super) p99_ms: Option<f64>,
     pub(super) latency_max_seconds: Option<f64>,
     pub(super) connection_bytes: Option<f64>,
-    /// Bytes of log for each message and replica. They are not in the generator's report.
-    pub(super) log_bytes: Option<f64>,
 }
 
 pub(super) type Figure = fn(&Figures) -> Option<f64>;
@@ -30,16 +25,12 @@ impl Figures {
             Cost::Whole => report.throughput(None).ok(),
             Cost::FirstPhase => report.throughput(Some(0)).ok(),
         };
-        let cpu_and_time = number("/broker/cpu_seconds").zip(number("/seconds"));
         Self {
             cpu_us: throughput.map(|throughput| throughput.cpu_us),
-            core_percent: cpu_and_time.map(|(cpu, time)| 100.0 * cpu / time),
             per_second: throughput.map(|throughput| throughput.per_second),
-            p50_ms: number("/latency_us/p50").map(|micros| micros / 1e3),
             p99_ms: number("/latency_us/p99").map(|micros| micros / 1e3),
             latency_max_seconds: number("/latency_us/max").map(|micros| micros / 1e6),
             connection_bytes: number("/resident_bytes_per_connection"),
-            log_bytes: None,
         }
     }
 }
@@ -93,13 +84,9 @@ impl Rounds {
 pub(super) struct Ratios(pub(super) Vec<f64>);
 
 impl Ratios {
-    pub(super) fn median(&self) -> Option<f64> {
-        median(self.0.iter().copied())
-    }
-
     /// The median and the range.
     pub(super) fn shown(&self) -> String {
-        let Some(median) = self.median() else {
+        let Some(median) = median(self.0.iter().copied()) else {
             return "-".to_owned();
         };
         let least = self.0.iter().copied().fold(median, f64::min);
