@@ -18,7 +18,7 @@ pub(super) fn start(program: &Path, nodes: usize) -> Result<Servers> {
     let routes = Vec::from_iter(peers.iter().map(|peer| format!("nats://{peer}")));
     for (node, (mqtt, peer)) in servers.mqtt.iter().zip(&peers).enumerate() {
         let name = format!("node{node}");
-        // By default, a client is disconnected if storing its message takes five seconds.
+        // The default of `js_api_timeout` would disconnect the clients of an overloaded server.
         let config = format!(
             "server_name: {name}\n\
              listen: \"{}\"\n\
