@@ -1,10 +1,12 @@
 //! Tests of a single node: what survives a kill, a checkpoint and a purge, and which requests are
 //! refused.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
+use std::{fs, io};
 
 use cluster::proto::{
     Acknowledge, Append, Connect, Disconnect, Publication, SequenceRange, ShardCommand, ShardResponse,
@@ -124,23 +126,47 @@ async fn fetch_all(cluster: &Cluster, client: &str, epoch: Epoch) -> (Vec<Queued
     (all, loads)
 }
 
-/// A copy of the data directory, as a kill at this moment would leave it.
+/// A copy of the data directory, as a kill would leave it. The node goes on writing and renaming
+/// files, so a copy counts only if nothing has changed meanwhile.
 fn crash_image(dir: &Path) -> tempfile::TempDir {
-    let image = tempfile::tempdir().unwrap();
-    copy(dir, image.path());
-    image
-}
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &target),
-            false => drop(std::fs::copy(entry.path(), target).unwrap()),
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        match copy_at_rest(dir) {
+            Ok(image) => return image,
+            Err(error) => assert!(Instant::now() < deadline, "copying the data failed: {error}"),
         }
     }
+}
+
+fn copy_at_rest(dir: &Path) -> io::Result<tempfile::TempDir> {
+    let image = tempfile::tempdir()?;
+    let before = list(dir)?;
+    for path in before.keys() {
+        let target = image.path().join(path.strip_prefix(dir).unwrap());
+        if path.is_dir() {
+            fs::create_dir(target)?;
+        } else {
+            fs::copy(path, target)?;
+        }
+    }
+    if list(dir)? != before {
+        return Err(io::Error::other("the files have changed"));
+    }
+    Ok(image)
+}
+
+/// The size and the time of the last change of everything below a directory.
+fn list(dir: &Path) -> io::Result<BTreeMap<PathBuf, (u64, SystemTime)>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        let metadata = path.metadata()?;
+        if metadata.is_dir() {
+            found.extend(list(&path)?);
+        }
+        found.insert(path, (metadata.len(), metadata.modified()?));
+    }
+    Ok(found)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,7 +254,7 @@ async fn checkpoints_and_purges_keep_queues_and_bodies_over_a_restart() {
     let epoch = connect(&cluster, "durable").await.epoch;
     subscribe(&cluster, "durable", Epoch(epoch), "a/#").await;
     subscribe(&cluster, "durable", Epoch(epoch), "$share/s/x").await;
-    let checkpoints = || std::fs::read(dir.path().join("state/CHECKPOINTS")).unwrap();
+    let checkpoints = || fs::read(dir.path().join("state/CHECKPOINTS")).unwrap();
     for round in 0..8 {
         let before = checkpoints();
         publish(&cluster, "durable", "a/b", round * 20..(round + 1) * 20, 100_000).await;
@@ -263,7 +289,7 @@ async fn checkpoints_and_purges_keep_queues_and_bodies_over_a_restart() {
 
 /// The segment files with message bodies.
 fn body_files(dir: &Path) -> Vec<std::path::PathBuf> {
-    let files = std::fs::read_dir(dir.join("segments"))
+    let files = fs::read_dir(dir.join("segments"))
         .unwrap()
         .map(|file| file.unwrap().path());
     files
@@ -289,9 +315,9 @@ async fn a_start_reads_the_index_and_no_bodies() {
     let dir = tempfile::tempdir().unwrap();
     spilled(dir.path(), 300).await;
     let file = &body_files(dir.path())[0];
-    let mut bytes = std::fs::read(file).unwrap();
+    let mut bytes = fs::read(file).unwrap();
     bytes[..300_000].fill(0);
-    std::fs::write(file, bytes).unwrap();
+    fs::write(file, bytes).unwrap();
 
     let cluster = start(config(dir.path())).await;
 
@@ -343,7 +369,7 @@ async fn propose_all(cluster: &Cluster, client: &str, messages: usize) {
 }
 
 fn bytes_in(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder).unwrap();
+    let entries = fs::read_dir(folder).unwrap();
     entries
         .map(|entry| entry.unwrap().metadata().map_or(0, |file| file.len()))
         .sum()
@@ -411,7 +437,7 @@ async fn the_longest_queues_of_disconnected_clients_are_shortened() {
 }
 
 fn resident_mib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
 }
@@ -433,7 +459,7 @@ async fn what_a_long_backlog_costs() {
         ..config(dir)
     };
     if let Ok(dir) = std::env::var(START_ONLY) {
-        let before = std::time::Instant::now();
+        let before = Instant::now();
         let cluster = start(measured(Path::new(&dir))).await;
         println!("start: {:?}, {} MiB resident", before.elapsed(), resident_mib());
         assert_eq!(cluster.shards().totals().queued_messages, 200_000);
