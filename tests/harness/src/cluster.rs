@@ -237,9 +237,16 @@ impl Cluster {
 impl Cluster {
     /// Kills the process (SIGKILL) and waits until it is gone.
     pub fn kill9(&mut self, node: usize) {
-        if let Some(process) = self.nodes[node].process.take() {
-            process.kill();
+        let Some(mut process) = self.nodes[node].process.take() else {
+            return;
+        };
+        // A test sees only refused connections, and the log is about to be removed.
+        if let Some(status) = process.failure() {
+            let log = self.log(node);
+            let cause = log.rfind(" ERROR ").map_or(log.as_str(), |start| &log[start..]);
+            eprintln!("Error: {} has ended with {status}:\n{cause}", self.name(node));
         }
+        process.kill();
     }
 
     /// Asks the process to stop (SIGTERM) and waits until it has.

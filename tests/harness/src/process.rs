@@ -67,6 +67,11 @@ impl Process {
         matches!(self.child.try_wait(), Ok(None))
     }
 
+    /// The exit status, if the process has ended with a failure.
+    pub(crate) fn failure(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().ok()?.filter(|status| !status.success())
+    }
+
     /// Sends a signal by name: `TERM`, `STOP`, `CONT`.
     pub fn signal(&self, name: &str) -> Result<()> {
         let sent = Command::new("sh")

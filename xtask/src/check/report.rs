@@ -128,7 +128,7 @@ fn print_causes(job: &EndedJob) {
     let lines = job.output.lines().skip_while(|line| !is_cause(line));
     println!("{}:", name(job));
     for line in lines.filter(|line| !line.is_empty()).take(CAUSE_LINES) {
-        println!("    {line:.200}");
+        println!("    {line:.400}");
     }
 }
 
