@@ -5,7 +5,6 @@
 //! need, fills in substitutions from the environment of this machine, and adds 33 crates.
 
 use std::iter::Peekable;
-use std::str::Chars;
 
 /// One statement with its path, such as `listeners.tcp.default.bind`. List items are numbered from
 /// 1, as in EMQX.
@@ -33,8 +32,8 @@ pub(super) enum Statement {
 /// Maximum nesting depth. Protects the stack from malformed files.
 const DEPTH_MAX: usize = 64;
 
-struct Reader<'a> {
-    rest: Peekable<Chars<'a>>,
+struct Reader<Text: Iterator<Item = char>> {
+    rest: Peekable<Text>,
     line: usize,
     entries: Vec<Entry>,
 }
@@ -44,7 +43,7 @@ struct Reader<'a> {
 /// # Errors
 /// Returns the line number and the problem.
 pub(super) fn read(text: &str, prefix: &str) -> Result<Vec<Entry>, (usize, String)> {
-    let mut reader = Reader::new(text);
+    let mut reader = Reader::new(text.chars());
     reader.space();
     let is_braced = reader.rest.next_if_eq(&'{').is_some();
     let read = reader.object(prefix, is_braced, 0).map(|()| reader.space());
@@ -56,16 +55,16 @@ pub(super) fn read(text: &str, prefix: &str) -> Result<Vec<Entry>, (usize, Strin
 }
 
 /// The number of lines of the value with which a text begins. `None`: it is not valid.
-pub(super) fn lines_of_value(text: &str) -> Option<usize> {
+pub(super) fn lines_of_value(text: impl Iterator<Item = char> + Clone) -> Option<usize> {
     let mut reader = Reader::new(text);
     reader.value("value", 1).ok()?;
     Some(reader.line)
 }
 
-impl<'a> Reader<'a> {
-    fn new(text: &'a str) -> Self {
+impl<Text: Iterator<Item = char> + Clone> Reader<Text> {
+    fn new(text: Text) -> Self {
         Self {
-            rest: text.chars().peekable(),
+            rest: text.peekable(),
             line: 1,
             entries: Vec::new(),
         }

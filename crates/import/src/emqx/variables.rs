@@ -237,14 +237,14 @@ impl Variable {
 /// Completes an object or list from the following lines, as `env` prints it. Also returns the number
 /// of lines taken. `None`: it is complete already, or does not end before the next variable of EMQX.
 fn whole_value(start: &str, following: &[(usize, &str)]) -> Option<(String, usize)> {
-    if !start.starts_with(['{', '[']) || hocon::lines_of_value(start).is_some() {
+    if !start.starts_with(['{', '[']) || hocon::lines_of_value(start.chars()).is_some() {
         return None;
     }
     let is_variable = |line: &str| assignment(line.trim()).is_some_and(|(name, _)| name.starts_with(PREFIX));
     let following = following.iter().map(|(_, line)| *line);
-    let mut lines = vec![start];
-    lines.extend(following.take_while(|line| !is_variable(line)));
-    lines.truncate(hocon::lines_of_value(&lines.join("\n"))?);
+    let lines = std::iter::once(start).chain(following.take_while(|line| !is_variable(line)));
+    let count = hocon::lines_of_value(lines.clone().flat_map(|line| line.chars().chain(['\n'])))?;
+    let lines: Vec<&str> = lines.take(count).collect();
     let value = lines.join("\n");
     // The last line may go on after the value.
     hocon::read(&format!("value = {value}"), "").ok()?;
