@@ -98,6 +98,23 @@ fn a_random_flow_waits_for_rounds() {
 }
 
 #[test]
+fn a_new_flow_keeps_to_rounds_until_its_second_full_window() {
+    let mut patience = Patience::new(0);
+    patience.note_answer(0, 2);
+    let mut send_two = |sent: u64, answered: u64| {
+        patience.note_publish(sent, QoS::AtLeastOnce, false);
+        patience.note_publish(sent + 1, QoS::AtLeastOnce, false);
+        let role = patience.role();
+        patience.note_answer(answered, 2);
+        role
+    };
+    assert_eq!(send_two(1, 3), RoundRole::Skips, "this begins the trial");
+    assert_eq!(send_two(4, 20), RoundRole::Starts);
+    assert_eq!(send_two(21, 40), RoundRole::Starts, "after one full window");
+    assert_eq!(send_two(41, 60), RoundRole::Skips, "after two");
+}
+
+#[test]
 fn a_flow_that_turns_into_lock_step_loses_few_rounds() {
     let mut model = Model::new();
     model.flow();
