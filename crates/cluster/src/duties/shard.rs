@@ -202,7 +202,10 @@ impl ShardDuties<'_> {
                 }
             }
         };
-        if let Err(error) = result {
+        // A shard without a quorum fails in every pass, and has its own alarm.
+        if let Err(error) = result
+            && group.has_quorum()
+        {
             warn!(%error, shard = slot.id.0, "changing the shard's replicas failed");
         }
     }
