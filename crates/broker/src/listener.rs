@@ -25,6 +25,7 @@ use crate::net::forwarded::ForwardedFor;
 use crate::net::handshakes::{HandshakeSlot, HandshakeSocket, Handshakes, was_evicted};
 use crate::net::proxy_protocol::ProxyCheck;
 use crate::net::tls::ListenerTls;
+use crate::net::unsent::limit_unsent;
 use crate::net::websocket::{self, Failed};
 use crate::net::websocket_frames;
 use crate::net::{Origin, Stream};
@@ -155,6 +156,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             entrance.handshakes.make_room(usize::MAX);
             continue;
         }
+        limit_unsent(&stream);
         let admitting = admit(Arc::clone(&entrance), stream, origin);
         tokio::spawn(entrance.node.crowd.in_turns(admitting));
     }

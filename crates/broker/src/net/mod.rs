@@ -9,6 +9,7 @@ pub(crate) mod peer_net;
 pub(crate) mod probing;
 pub mod proxy_protocol;
 pub(crate) mod tls;
+pub(crate) mod unsent;
 pub(crate) mod websocket;
 pub(crate) mod websocket_frames;
 
