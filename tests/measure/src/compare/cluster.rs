@@ -98,8 +98,9 @@ fn failover_paragraph(failovers: &Rounds) -> String {
     let longest = gaps.and_then(|gaps| gaps.into_iter().reduce(f64::max));
     format!(
         "\nAfter `kill -9` of its node, a persistent subscriber got its next message from another node \
-         within {} s.\n{}",
+         within {} s (worst of {}).\n{}",
         shown(longest, 1),
+        failovers.runs.len(),
         failovers.failure_note("Flotilla", FAILOVER)
     )
 }
@@ -115,7 +116,7 @@ mod tests {
     fn the_worst_failover_is_reported() {
         let of = |lost: u64, gap_us: f64| json!({"lost": lost, "latency_us": {"max": gap_us}});
         for (second, expected) in [
-            (of(0, 1e6), "within 2.0 s"),
+            (of(0, 1e6), "within 2.0 s (worst of 2)"),
             (of(0, 6e6), "within 6.0 s"),
             (of(3, 2e6), "3 messages were lost"),
             (json!({"lost": 0}), "within - s"),
