@@ -54,6 +54,21 @@ async fn press(scene: &Scene, budget: &mut u64, wanted: f64) -> Result<()> {
     Ok(())
 }
 
+/// Expects that a client is turned away at level 2. The node may leave that level just before the
+/// CONNECT, because it frees memory. Only then does the client try again.
+async fn expect_turned_away(scene: &Scene, budget: &mut u64, options: ConnectOptions) -> Result<()> {
+    let level = || scene.metric("flotilla_overload_level");
+    for _ in 0..5 {
+        press(scene, budget, 2.0).await?;
+        let Err(error) = Client::expect_turned_away(scene.broker.mqtt_addr(), options.clone()).await else {
+            return Ok(());
+        };
+        let fallen = wait_for(async || level().is_ok_and(|level| level < 2.0), MOMENT);
+        ensure!(fallen.await.is_ok(), "at level 2 or above: {error}");
+    }
+    bail!("the node never stayed at level 2")
+}
+
 /// Raises the budget, and waits until new clients are accepted again.
 async fn free_memory(scene: &Scene) -> Result<()> {
     set_budget(scene, scene.resident()? * 4)?;
@@ -107,10 +122,8 @@ async fn a_node_short_of_memory_refuses_clients_drops_qos_0_and_keeps_acknowledg
         node.contains("\"overload_level\":2") || node.contains("\"overload_level\":3"),
         "{node}"
     );
-    press(&scene, &mut budget, 2.0).await?;
-    Client::expect_turned_away(scene.broker.mqtt_addr(), ConnectOptions::v5("newcomer")).await?;
-    press(&scene, &mut budget, 2.0).await?;
-    Client::expect_turned_away(scene.broker.mqtt_addr(), ConnectOptions::v311("newcomer")).await?;
+    expect_turned_away(&scene, &mut budget, ConnectOptions::v5("newcomer")).await?;
+    expect_turned_away(&scene, &mut budget, ConnectOptions::v311("newcomer")).await?;
     ensure!(scene.metric("flotilla_connects_rejected_total{reason=\"overload\"}")? == 2.0);
     press(&scene, &mut budget, 2.0).await?;
     let medium = |topic: &str| Message::new(topic, &payload[..ALWAYS_FINISHED]).qos(1);
