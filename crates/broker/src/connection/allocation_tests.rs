@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use allocation_counter::AllocationInfo;
 use config::Listener;
 use mqtt_codec::ProtocolVersion;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -114,7 +115,7 @@ async fn connect_over_tcp(address: SocketAddr, number: u16) -> TcpStream {
 
 /// The allocations for each CONNECT and their bytes, from the listener to the CONNACK. Each CONNECT
 /// has a log entry of its own.
-fn count_connect() -> (u64, u64) {
+fn measure_connects() -> Vec<AllocationInfo> {
     let runtime = runtime();
     let (_files, node) = runtime.block_on(node());
     let settings = Listener {
@@ -130,9 +131,19 @@ fn count_connect() -> (u64, u64) {
     let connect = |number| {
         allocation_counter::measure(|| clients.push(runtime.block_on(connect_over_tcp(address, number))))
     };
-    let counted: Vec<_> = (0..CONNECTS).map(connect).collect();
-    let count = median(counted.iter().map(|each| each.count_total));
-    let bytes = median(counted.iter().map(|each| each.bytes_total));
+    (0..CONNECTS).map(connect).collect()
+}
+
+/// The median of the allocations for a CONNECT, and of their bytes. Periodic tasks only add to them,
+/// so each CONNECT counts with the least of several runs.
+fn count_connect() -> (u64, u64) {
+    let runs: Vec<_> = (0..3).map(|_| measure_connects()).collect();
+    let median_of = |figure: fn(&AllocationInfo) -> u64| {
+        let least = |number: usize| runs.iter().map(|run| figure(&run[number])).min().unwrap();
+        median((0..usize::from(CONNECTS)).map(least))
+    };
+    let count = median_of(|each| each.count_total);
+    let bytes = median_of(|each| each.bytes_total);
     (count, bytes)
 }
 
