@@ -134,8 +134,8 @@ fn measure_connects() -> Vec<AllocationInfo> {
     (0..CONNECTS).map(connect).collect()
 }
 
-/// The median of the allocations for a CONNECT, and of their bytes. Periodic tasks only add to them,
-/// so each CONNECT counts with the least of several runs.
+/// The median number of allocations for a CONNECT, and their median bytes. Periodic tasks can only
+/// add allocations, so the lowest of three measurements counts for each CONNECT.
 fn count_connect() -> (u64, u64) {
     let runs: Vec<_> = (0..3).map(|_| measure_connects()).collect();
     let median_of = |figure: fn(&AllocationInfo) -> u64| {
@@ -158,7 +158,7 @@ fn the_main_paths_take_few_allocations() {
         ("a persistent session", count("t/+", 1, false, |_| 0), 66),
         // Two of these start the client on its thread.
         ("a CONNECT", connect_count, 84),
-        ("bytes of a CONNECT", connect_bytes, 23_000),
+        ("bytes of a CONNECT", connect_bytes, 22_500),
     ];
     println!("{paths:?}");
     assert!(
