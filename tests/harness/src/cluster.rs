@@ -243,7 +243,7 @@ impl Cluster {
         // A test sees only refused connections, and the log is about to be removed.
         if let Some(status) = process.failure() {
             let log = self.log(node);
-            let cause = log.rfind(" ERROR ").map_or(log.as_str(), |start| &log[start..]);
+            let cause = log.rfind(" ERROR ").map_or(tail(&log), |start| &log[start..]);
             eprintln!("Error: {} has ended with {status}:\n{cause}", self.name(node));
         }
         process.kill();
