@@ -168,7 +168,7 @@ impl ShardDuties<'_> {
         let (shard, turn) = (slot.id, removals.turn.clone());
         let (log, context) = (self.shards.log.clone(), self.shards.context.clone());
         let removal = async move {
-            group.stop().await;
+            group.stop_for_removal().await;
             let machine = group.machine.clone();
             // Fails only while the node stops.
             let _ = simulation_env::blocking(move || machine.close_disk()).await;

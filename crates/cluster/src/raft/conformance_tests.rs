@@ -87,6 +87,7 @@ impl StoreBuilder<TypeConfig, LogStore, WithoutTransport, (tempfile::TempDir, Ra
         let machine = StateMachine {
             machine: Arc::new(open_meta(kv)),
             log: log.group(0).unwrap(),
+            _in_use: tokio::sync::watch::channel(()).1,
         };
         let store = LogStore::new(log.group(0).unwrap());
         Ok(((dir, log), store, WithoutTransport(machine)))

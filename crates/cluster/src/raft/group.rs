@@ -18,6 +18,7 @@ use openraft::impls::BasicNode;
 use openraft::raft::{AppendEntriesResponse, ReadPolicy};
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
 use storage::{GroupId, GroupLog, Note};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use transport::Peers;
 
@@ -35,7 +36,7 @@ use crate::base::{FaultInjection, StartError, fault, simulation_env, storage_fai
 use crate::local::Volume;
 use crate::raft::{convert, rpc};
 
-/// Time limit for a start or a checkpoint.
+/// Time limit for a start, a checkpoint or the end of the machine's work.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 /// Time limit for a change of the membership.
 const CHANGE_MAX: Duration = Duration::from_secs(20);
@@ -56,6 +57,8 @@ pub(crate) struct RaftGroup<M: Machine> {
     node: NodeId,
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) machine: Arc<M>,
+    /// Closed when no task of openraft uses the machine any more.
+    machine_users: watch::Sender<()>,
     vote_pause: Arc<VotePause>,
     heartbeats: Arc<HeartbeatAnswers>,
     rival_term: Arc<AtomicU64>,
@@ -108,9 +111,11 @@ impl<M: Machine> RaftGroup<M> {
         fault!(faults, leads_on => config.enable_leader_restore = Some(true));
         fault!(faults, no_reversion => config.allow_log_reversion = Some(false));
         let config = config.validate().map_err(|error| failed(error.to_string()))?;
+        let machine_users = watch::Sender::new(());
         let state_machine = StateMachine {
             machine: machine.clone(),
             log: log.clone(),
+            _in_use: machine_users.subscribe(),
         };
         let vote_pause = Arc::new(VotePause::begin(&log, times::LEADER_LEASE));
         let kept_log = Arc::new(KeptLog::new(id, log.clone()));
@@ -137,6 +142,7 @@ impl<M: Machine> RaftGroup<M> {
             node,
             raft,
             machine,
+            machine_users,
             vote_pause,
             heartbeats,
             rival_term,
@@ -716,6 +722,15 @@ impl<M: Machine> RaftGroup<M> {
             tracing::warn!(%error, group = self.id, "stopping the raft group failed");
         }
     }
+
+    /// Stops the replica, and waits until its files can be removed. After a stop, openraft still
+    /// reads and applies the entries that were committed.
+    pub(crate) async fn stop_for_removal(&self) {
+        self.stop().await;
+        if timeout(WAIT_MAX, self.machine_users.closed()).await.is_err() {
+            tracing::warn!(group = self.id, "removing a replica that is still at work");
+        }
+    }
 }
 
 fn heartbeat_answers() -> HeartbeatAnswers {
@@ -781,3 +796,6 @@ pub(crate) const META_GROUP: u64 = 0;
 pub(crate) fn group_of(shard: ShardId) -> u64 {
     u64::from(shard.0) + 1
 }
+
+#[cfg(test)]
+mod tests;

@@ -13,6 +13,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use storage::{GroupLog, SegmentKey, Segments, StorageError};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::convert;
@@ -137,6 +138,8 @@ pub(crate) struct StateMachine {
     pub(crate) machine: Arc<dyn Machine>,
     /// The group's log, which records damage.
     pub(crate) log: GroupLog,
+    /// Shows the group that a task still uses the machine.
+    pub(super) _in_use: watch::Receiver<()>,
 }
 
 impl StateMachine {
