@@ -25,10 +25,11 @@ pub(crate) fn run(jobs: Vec<Job>, report: &mut Report) -> Result<()> {
         waiting,
         running: Vec::new(),
     });
+    let slots = 2 * step::cores();
     while !pools.iter().all(Pool::is_done) {
         for pool in &mut pools {
             pool.collect_ended(report)?;
-            pool.fill()?;
+            pool.fill(slots)?;
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -40,8 +41,7 @@ impl Pool {
         self.waiting.is_empty() && self.running.is_empty()
     }
 
-    fn fill(&mut self) -> Result<()> {
-        let slots = 2 * step::cores();
+    fn fill(&mut self, slots: usize) -> Result<()> {
         let mut used: usize = self
             .running
             .iter()
