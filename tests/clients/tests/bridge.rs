@@ -4,8 +4,9 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
-use clients::{MosquittoBridge, retained_becomes};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, subscription_options};
+
+use crate::support::{MosquittoBridge, retained_becomes};
 
 /// Bridges all topics in both directions, with default settings.
 const DEFAULTS: &str = "topic # both";

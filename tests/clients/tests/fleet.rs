@@ -1,7 +1,8 @@
 //! Routine work on a cluster behind HAProxy strands no device, whichever library it uses.
 
 use anyhow::Result;
-use clients::{Fleet, Library};
+
+use crate::support::{Fleet, Library};
 
 /// The harness shortens this wait unless the configuration mentions it.
 const DEFAULTS: &str = "# load_balancer_wait has its default.\n";
@@ -75,6 +76,6 @@ mod libraries {
         ignore = "needs paho-go, paho, mypy, mqttjs and tsc"
     )]
     fn the_device_programs_pass_their_linters() -> Result<()> {
-        clients::lint_device_programs()
+        crate::support::lint_device_programs()
     }
 }

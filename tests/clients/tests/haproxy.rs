@@ -7,10 +7,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clients::output_within;
 use harness::{
     Broker, BrokerOptions, Cluster, ClusterOptions, free_address, known_behind, program, wait_for,
 };
+
+use crate::support::output_within;
 
 const LIMIT: Duration = Duration::from_secs(20);
 

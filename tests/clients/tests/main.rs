@@ -17,5 +17,6 @@ mod pub_sub_mosquitto;
 mod reach;
 mod rumqttc_v4;
 mod rumqttc_v5;
+mod support;
 mod system_calls;
 mod worker;

@@ -7,9 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clients::{code_blocks, output_within, script};
-use harness::{passwd, program, revocation_list, write_peer_certificate};
+use harness::{code_blocks, passwd, program, revocation_list, write_peer_certificate};
 use tempfile::TempDir;
+
+use crate::support::{output_within, script};
 
 const LIMIT: Duration = Duration::from_secs(120);
 /// Marks a configuration that only a build with the feature `kafka` accepts.
@@ -25,7 +26,7 @@ fn readme_runs() -> Result<()> {
 #[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn getting_started_runs() -> Result<()> {
     let mut command = isolated()?;
-    command.arg("bash").arg(root().join("tests/getting-started.sh"));
+    command.arg("bash").arg(script("getting-started.sh"));
     let ended = output_within(command.arg("--installed"), LIMIT)?;
     ensure!(
         ended.status.success(),

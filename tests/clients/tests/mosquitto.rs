@@ -8,8 +8,9 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clients::{ListenerKind, broker, mosquitto, output_within};
 use harness::Broker;
+
+use crate::support::{ListenerKind, broker, mosquitto, output_within};
 
 const LIMIT: Duration = Duration::from_secs(20);
 

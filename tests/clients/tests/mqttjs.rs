@@ -1,7 +1,8 @@
 //! MQTT.js (Node) with a running broker: both protocol versions over every transport.
 
 use anyhow::Result;
-use clients::{ListenerKind, mqttjs, mqttjs_everyday};
+
+use crate::support::{ListenerKind, mqttjs, mqttjs_everyday};
 
 #[test]
 #[cfg_attr(missing = "mqttjs", ignore = "needs mqttjs")]

@@ -1,8 +1,9 @@
 //! Node-RED with a running broker: a flow with default settings, and the recipe of the manual.
 
 use anyhow::{Context, Result, ensure};
-use clients::{NodeRed, example, retained_becomes};
-use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
+use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, example};
+
+use crate::support::{NodeRed, retained_becomes};
 
 const STATUS: &str = "thermostat/status";
 

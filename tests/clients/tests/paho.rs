@@ -1,7 +1,8 @@
 //! Paho (Python) with a running broker: both protocol versions over every transport.
 
 use anyhow::Result;
-use clients::{ListenerKind, paho, paho_everyday, paho_over_nodes, paho_while_nodes_die};
+
+use crate::support::{ListenerKind, paho, paho_everyday, paho_over_nodes, paho_while_nodes_die};
 
 #[test]
 #[cfg_attr(missing = "paho", ignore = "needs paho")]

@@ -3,10 +3,11 @@
 use std::fs::{self, File};
 
 use anyhow::Result;
-use clients::{TerminalClient as Client, broker};
 use harness::{Broker, BrokerOptions, passwd, write_client_certificate};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::support::{TerminalClient as Client, broker};
 
 /// A broker and the flag with its address.
 fn started(config: &str) -> Result<(Broker, String)> {

@@ -6,8 +6,9 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use clients::TerminalClient as Client;
 use harness::{Cluster, ClusterOptions, LIMIT};
+
+use crate::support::TerminalClient as Client;
 
 #[test]
 fn qos_1_and_2_hold_when_the_node_is_killed() -> Result<()> {

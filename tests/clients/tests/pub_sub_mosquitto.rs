@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use anyhow::Result;
-use clients::{Daemon, TerminalClient as Client, mosquitto, output_within};
-use harness::{LIMIT, free_address};
+use harness::{Daemon, LIMIT, free_address};
 use tempfile::TempDir;
+
+use crate::support::{TerminalClient as Client, mosquitto, output_within};
 
 #[tokio::test]
 #[cfg_attr(

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clients::{ListenerKind, broker};
 use harness::Broker;
 use rumqttc::{Outgoing, TlsConfiguration, Transport};
 use tokio::time::timeout;
 
 use super::{AsyncClient, Event, EventLoop, MqttOptions, Packet, Publish, QoS, keep_session, will};
+use crate::support::{ListenerKind, broker};
 
 const LIMIT: Duration = Duration::from_secs(20);
 

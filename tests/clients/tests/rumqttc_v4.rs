@@ -8,10 +8,11 @@
 mod stories;
 
 use anyhow::Result;
-use clients::ListenerKind;
 use rumqttc::{AsyncClient, Event, EventLoop, LastWill, MqttOptions, Packet, Publish, QoS};
 
 use self::stories::all_stories;
+
+use crate::support::ListenerKind;
 
 #[tokio::test]
 async fn rumqttc_speaks_mqtt_3_1_1_over_tcp() -> Result<()> {

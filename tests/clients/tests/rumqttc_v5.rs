@@ -8,12 +8,13 @@
 mod stories;
 
 use anyhow::Result;
-use clients::ListenerKind;
 use rumqttc::v5::mqttbytes::QoS;
 use rumqttc::v5::mqttbytes::v5::{ConnectProperties, LastWill, Packet, Publish};
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 
 use self::stories::all_stories;
+
+use crate::support::ListenerKind;
 
 #[tokio::test]
 async fn rumqttc_speaks_mqtt_5_over_tcp() -> Result<()> {

@@ -3,8 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use clients::{Daemon, example};
-use harness::{Broker, BrokerOptions, Client, ConnectOptions, LIMIT, Message, wait_for};
+use harness::{Broker, BrokerOptions, Client, ConnectOptions, Daemon, LIMIT, Message, example, wait_for};
 use tempfile::TempDir;
 
 const STOPS: usize = 20;

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::Output;
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message};
 use mqtt_codec::{PacketId, Publish, QoS};
 use serde_json::{Value, json};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 /// Enough clients for every shard, including those without a replica on the asked node.

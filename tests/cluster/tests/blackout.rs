@@ -1,7 +1,7 @@
 //! All nodes stop at once and restart: every acknowledged message is on their disks.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]

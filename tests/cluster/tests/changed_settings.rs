@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, wait_for};
 use mqtt_codec::ReasonCode;
 use tempfile::TempDir;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 fn write_config(cluster: &Cluster, node: usize, text: &str) -> Result<()> {

@@ -1,8 +1,8 @@
 //! Operators see shared and non-persistent subscriptions, whichever node they ask.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{connect_consumers, ctl, expect_consumers};
 use harness::{Broker, BrokerOptions, Cluster, ClusterOptions};
+use test_cluster::{connect_consumers, ctl, expect_consumers};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_shows_all_subscriptions() -> Result<()> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, ClusterOptions, Message, wait_for};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 const FORMED: Duration = Duration::from_secs(10);

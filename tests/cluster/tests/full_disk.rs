@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{
     Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Cut, LIMIT, Link, Message,
     wait_for,
 };
 use mqtt_codec::ReasonCode;
 use tempfile::TempDir;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 const DISK: &str = "size=200m";

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::*;
 use harness::ClusterOptions;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 /// Time in which all replicas move, one after the other, each with its snapshot.

@@ -1,7 +1,7 @@
 //! `kill -9` of a node under load breaks no promise to any client.
 
 use anyhow::Result;
-use cluster_tests::*;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,9 +5,9 @@ use std::process::Output;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, wait_for};
 use serde_json::Value;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 /// Time in which all replicas move, one after the other, each with its snapshot.

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use cluster_tests::*;
 use harness::{Certificate, Cluster, ClusterOptions, wait_for};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 /// Lines around the generated table in docs/reference/metrics.md.

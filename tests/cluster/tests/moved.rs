@@ -2,9 +2,9 @@
 //! nodes find it.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, ClusterOptions};
 use serde_json::Value;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 /// Addresses of all members, as a node reports them.

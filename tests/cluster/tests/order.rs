@@ -1,8 +1,8 @@
 //! Subscribers on every node get a client's messages and its will in order, whatever their QoS.
 
 use anyhow::{Context, Result};
-use cluster_tests::*;
 use harness::{Client, ConnectOptions, Message};
+use test_cluster::*;
 
 const DEVICES: usize = 54;
 

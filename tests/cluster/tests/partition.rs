@@ -2,9 +2,9 @@
 //! rejoins.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Cut, Message};
 use mqtt_codec::{ProtocolVersion, ReasonCode};
+use test_cluster::*;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 

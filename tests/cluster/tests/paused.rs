@@ -1,9 +1,9 @@
 //! A paused node is declared down, acknowledges nothing when it resumes too late, and rejoins.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
 use harness::Message;
 use mqtt_codec::{Packet, ReasonCode};
+use test_cluster::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_node_is_declared_down_and_rejoins() -> Result<()> {

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
 use storage::{GroupId, LogOptions, RaftLog};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 fn recover(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output> {

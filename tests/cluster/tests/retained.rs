@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, Message, subscription_options};
 use mqtt_codec::Packet;
+use test_cluster::*;
 use tokio::sync::watch;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! A rolling restart, as in an upgrade, costs clients one reconnect per node and nothing else.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
 //! A message reaches the subscribers on every node, with any QoS and any kind of session.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, wait_for};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 /// Number of messages forwarded from other nodes (`in`) or to them (`out`), as a node counts them.

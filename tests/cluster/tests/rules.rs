@@ -2,10 +2,10 @@
 //! clients.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, passwd, wait_for};
 use mqtt_codec::ReasonCode;
 use tempfile::TempDir;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 const PASSWORD: &[u8] = b"secret";

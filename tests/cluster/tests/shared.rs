@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster};
 use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
+use test_cluster::*;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, ClusterOptions, Cut, wait_for};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 const SESSIONS: usize = 8;

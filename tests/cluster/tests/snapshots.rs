@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, ClusterOptions, Cut, Message, number_from_env, resident, resident_peak, wait_for};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 const PAYLOAD_BYTES: usize = 256 << 10;

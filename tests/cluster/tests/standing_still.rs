@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, resident, wait_for};
 use mqtt_codec::{Packet, QoS};
+use test_cluster::*;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 

@@ -1,8 +1,8 @@
 //! `flotilla ctl cluster status` begins with what is wrong, and what to do.
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, ClusterOptions, wait_for};
+use test_cluster::*;
 
 /// Waits for a status of the first node that begins with this text.
 async fn status_with(cluster: &Cluster, beginning: &str) -> Result<String> {

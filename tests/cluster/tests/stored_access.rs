@@ -2,9 +2,9 @@
 //! and kept when nodes and disks are lost.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, ConnectOptions, Message, ctl};
 use mqtt_codec::ReasonCode;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 async fn login(cluster: &Cluster, node: usize, user: &str) -> Result<(ReasonCode, Client)> {

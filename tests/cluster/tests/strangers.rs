@@ -5,9 +5,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, ClusterOptions, peer_keys, wait_for, write_peer_certificate};
 use tempfile::TempDir;
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 const NOISE: [&[u8]; 5] = [

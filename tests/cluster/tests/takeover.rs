@@ -1,9 +1,9 @@
 //! A client id has one connection in the whole cluster.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, is_audited, wait_for};
 use mqtt_codec::ReasonCode;
+use test_cluster::*;
 use tokio::net::TcpStream;
 use tokio::task::block_in_place;
 

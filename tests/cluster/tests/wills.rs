@@ -1,8 +1,8 @@
 //! The other nodes publish the wills of clients whose node has died.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
 use harness::{Client, ConnectOptions, Message};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
 //! A node that lost its disk returns empty and gets its data from the other nodes.
 
 use anyhow::{Result, ensure};
-use cluster_tests::*;
 use harness::{Cluster, ClusterOptions};
+use test_cluster::*;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]

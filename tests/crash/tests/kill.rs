@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use crash::{Clients, Run, Stream, look};
 use harness::{Broker, BrokerOptions, number_from_env};
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
+use promises::{Clients, Run, Stream, look};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;

@@ -7,8 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use deploy::{read, run, run_with, tool};
 use harness::{Broker, BrokerOptions, Certificate, free_address, known_behind, program, wait_for};
+
+use crate::support::{read, run, run_with, tool};
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// Listener of the broker behind nginx, for both nginx configurations.

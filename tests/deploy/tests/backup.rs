@@ -1,10 +1,10 @@
 //! The chart's jobs for backup and restore.
 
 use anyhow::{Context, Result, ensure};
-use deploy::{object, render, run_with, tool};
 use harness::{Broker, BrokerOptions, ctl, program};
 
 use crate::gitops::job_object;
+use crate::support::{object, render, run_with, tool};
 
 const ENABLED: &str = "backup.enabled=true,admin.tokens.existingSecret=operators";
 

@@ -5,10 +5,10 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use deploy::{KubernetesApi, read, render, tool};
 use serde_json::{Value, json};
 
 use crate::integrations::INTEGRATION;
+use crate::support::{self, KubernetesApi, read, render, tool};
 
 /// The chart's own secret, which cert-manager can also write.
 const OWN: &str = "flotilla-cluster-tls";
@@ -371,7 +371,7 @@ fn an_upgrade_renders_with_the_values_of_the_previous_release() -> Result<()> {
     let helm = tool("helm");
     let copy = tempfile::tempdir()?;
     let chart = copy.path().join("flotilla").display().to_string();
-    let copied = deploy::run("cp".as_ref(), ["-r", "helm/flotilla", &chart])?;
+    let copied = support::run("cp".as_ref(), ["-r", "helm/flotilla", &chart])?;
     ensure!(copied.success, "{}", copied.err);
     for values in ["values.yaml", "inherited.yaml"] {
         std::fs::write(
@@ -379,7 +379,7 @@ fn an_upgrade_renders_with_the_values_of_the_previous_release() -> Result<()> {
             read(&format!("tests/deploy/last-release/{values}"))?,
         )?;
         let template = ["template", "flotilla", &chart, "--namespace", "mqtt"];
-        let said = deploy::run(&helm, template)?;
+        let said = support::run(&helm, template)?;
         ensure!(said.success, "{values}: {}", said.err);
     }
     Ok(())
@@ -397,7 +397,7 @@ fn notes(helm: &Path, values: &str) -> Result<String> {
         "--set",
         values,
     ];
-    let said = deploy::run(helm, install)?;
+    let said = support::run(helm, install)?;
     ensure!(said.success, "{}", said.err);
     Ok(said.out.split("\nNOTES:\n").nth(1).unwrap_or_default().to_owned())
 }

@@ -2,13 +2,14 @@
 //! the broker. Unknown and contradicting values are refused.
 
 use anyhow::{Context, Result, ensure};
-use deploy::{
-    broker_config, mounted_config_map, names, object, read, render, render_case, root, run, run_with, tool,
-};
 use harness::program;
 
 use crate::integrations::INTEGRATION;
 use crate::mounted::write_files_of;
+use crate::support::{
+    self, broker_config, mounted_config_map, names, object, read, render, render_case, root, run, run_with,
+    tool,
+};
 
 /// The objects of the default values. The golden files of the other cases are patches to it.
 const DEFAULT_GOLDEN: &str = "tests/deploy/golden/default.yaml";
@@ -111,7 +112,7 @@ fn without_empty_lines(rendered: &str) -> String {
 fn kubernetes_schemas_accept_every_object() -> Result<()> {
     let (helm, validate) = (tool("helm"), tool("kubernetes-validate"));
     let files = tempfile::tempdir()?;
-    let judge = |name: &str, text: &str| -> Result<deploy::ToolOutput> {
+    let judge = |name: &str, text: &str| -> Result<support::ToolOutput> {
         let file = files.path().join(name);
         std::fs::write(&file, text)?;
         let file = file.display().to_string();

@@ -1,9 +1,9 @@
 //! Renderings without access to Kubernetes can be applied repeatedly, also in a namespace with rules.
 
 use anyhow::{Context, Result, ensure};
-use deploy::{render, tool};
 
 use crate::chart::refused;
+use crate::support::{render, tool};
 
 const ALL_JOBS: &str = "backup.enabled=true,admin.tokens.existingSecret=tokens";
 

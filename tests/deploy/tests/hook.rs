@@ -1,9 +1,9 @@
 //! The rendering of the hook, and of the ConfigMap of each revision. `kubernetes` runs them.
 
 use anyhow::{Result, ensure};
-use deploy::{mounted_config_map, object, render, tool};
 
 use crate::gitops::job_object;
+use crate::support::{mounted_config_map, object, render, tool};
 
 fn with(values: &str) -> Result<String> {
     render(&tool("helm"), &["--set", values])

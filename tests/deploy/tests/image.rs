@@ -6,11 +6,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use deploy::{ToolOutput, run_with};
 use harness::wait_for;
 use serde_json::Value;
 
 use crate::packages::Release;
+use crate::support::{ToolOutput, run_with};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const IMAGE: &str = concat!("flotilla:", env!("CARGO_PKG_VERSION"));

@@ -1,9 +1,9 @@
 //! Integrations in the values of the chart.
 
 use anyhow::{Result, ensure};
-use deploy::{broker_config, render, tool};
 
 use crate::chart::refused;
+use crate::support::{broker_config, render, tool};
 
 /// The values of a valid integration.
 pub(crate) const INTEGRATION: &str = "config.integrations.a.kind=http,config.integrations.a.url=https://a.example,config.integrations.a.from[0]=a/#";

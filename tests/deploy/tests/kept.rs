@@ -1,8 +1,9 @@
 //! Certificates between nodes are created once, and upgrades keep them.
 
 use anyhow::{Context, Result, ensure};
-use deploy::{KubernetesApi, object, render, run, tool};
 use serde_json::json;
+
+use crate::support::{KubernetesApi, object, render, run, tool};
 
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]

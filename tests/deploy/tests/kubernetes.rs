@@ -12,11 +12,12 @@ mod scaling;
 mod upgrades;
 
 use anyhow::{Result, ensure};
-use deploy::manual::code_blocks;
-use deploy::{names, read};
 
 use load::Load;
 use release::{PAGES, with_release};
+
+use crate::support::manual::code_blocks;
+use crate::support::{names, read};
 
 #[test]
 #[cfg_attr(

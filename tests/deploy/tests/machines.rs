@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use deploy::manual::code_blocks;
-use deploy::sandbox::{self, Sandbox, eventually};
-use deploy::{root, tool};
 use harness::program;
+
+use crate::support::manual::code_blocks;
+use crate::support::sandbox::{self, Sandbox, eventually};
+use crate::support::{root, tool};
 
 const DEVICES: u64 = 12;
 /// The time within which the page promises that a dead machine's devices are back.

@@ -20,4 +20,5 @@ mod runbooks;
 mod smoke;
 mod sources;
 mod streams;
+mod support;
 mod watching;

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use deploy::{names, read, run, run_with};
 use harness::program;
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::support::{names, read, run, run_with};
 
 /// Environment variable with the path of a binary to package instead of the test build.
 const STATIC_BINARY: &str = "FLOTILLA_STATIC";

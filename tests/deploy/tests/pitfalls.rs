@@ -1,9 +1,9 @@
 //! Known pitfalls of charts for brokers. Each test shows that this chart avoids one.
 
 use anyhow::{Context, Result, ensure};
-use deploy::{broker_config, object, read, render, render_case, root, run, tool};
 
 use crate::gitops::job_object;
+use crate::support::{broker_config, object, read, render, render_case, root, run, tool};
 
 const IMAGE: &str = concat!("image: flotilla:", env!("CARGO_PKG_VERSION"));
 

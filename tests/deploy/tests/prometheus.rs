@@ -5,9 +5,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use deploy::{read, root, run, tool};
 use harness::{Cluster, wait_for};
 use tempfile::TempDir;
+
+use crate::support::{read, root, run, tool};
 
 /// Time for a change to show in Prometheus.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);

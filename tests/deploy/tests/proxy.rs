@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use deploy::manual::code_blocks;
-use deploy::tool;
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, LIMIT, free_address, wait_for};
 use test_tools::http;
 use tokio::net::TcpStream;
 
 use crate::around::Nginx;
+use crate::support::manual::code_blocks;
+use crate::support::tool;
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 

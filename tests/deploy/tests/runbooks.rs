@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use deploy::{names, object, read, render, run, tool};
 use harness::{Broker, BrokerOptions};
 use serde_json::json;
+
+use crate::support::{names, object, read, render, run, tool};
 
 /// Lets promtool fire all alerts without any labels, while `node` is up and another one is down.
 /// Each link must be `base` followed by the page of its alert.

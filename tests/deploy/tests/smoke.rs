@@ -6,10 +6,10 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use deploy::{render, run_with, tool};
 use harness::{Broker, BrokerOptions, passwd, program};
 
 use crate::gitops::job_object;
+use crate::support::{render, run_with, tool};
 
 const TOKEN: &str = "write-0123456789abcdef0123456789a";
 

@@ -5,9 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use deploy::{read, root, run, run_with};
 use harness::program;
 use tempfile::TempDir;
+
+use crate::support::{read, root, run, run_with};
 
 /// A compiler wrapper that answers Cargo's questions, and ends the build at its first crate.
 const STOP_AT_FIRST_CRATE: &str = r#"#!/bin/sh

@@ -1,11 +1,11 @@
 //! Streams in the values of the chart, and the example that scales workers on their backlog.
 
 use anyhow::{Result, ensure};
-use deploy::{broker_config, object, read, render, tool};
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
 
 use crate::chart::refused;
 use crate::prometheus::{LIMIT, Prometheus};
+use crate::support::{broker_config, object, read, render, tool};
 
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use deploy::{names, object, read, render_case, root, run, tool};
 use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message};
 use serde_json::Value;
 
 use crate::prometheus::Prometheus;
+use crate::support::{names, object, read, render_case, root, run, tool};
 
 const ALERTS: &str = "deploy/prometheus/alerts.yml";
 const DASHBOARD: &str = "deploy/grafana/flotilla.json";

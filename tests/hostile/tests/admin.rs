@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use hostile::{CLOSED_TIMEOUT, Scene, all_closed, crowd};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+use crate::support::{CLOSED_TIMEOUT, Scene, all_closed, crowd};
 
 /// More connections than the listener accepts at a time.
 const CROWD: usize = 300;

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use harness::{BrokerOptions, Client, ConnectOptions};
-use hostile::{CLOSED_TIMEOUT, Scene, all_closed, crowd, served_within};
 use rustix::process::{Resource, getrlimit};
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
+
+use crate::support::{CLOSED_TIMEOUT, Scene, all_closed, crowd, served_within};
 
 /// More connections than each listener accepts at a time.
 const CROWD: usize = 120;

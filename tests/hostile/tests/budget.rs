@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, Message, number_from_env};
-use hostile::Scene;
 use mqtt_codec::ReasonCode;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+
+use crate::support::Scene;
 
 const BUDGET_MIB: u64 = 256;
 /// Bytes that a rollout delivers, and its most devices, at the usual size.

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, encoded};
-use hostile::Scene;
 use mqtt_codec::{Packet, PacketId, ProtocolVersion};
+
+use crate::support::Scene;
 
 const PUBLISHERS: usize = 100;
 /// Messages of each publisher.

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{BrokerOptions, Client, ConnectOptions, wait_for};
-use hostile::Scene;
 use tokio::time::Instant;
 
 use asking::Pinging;
 use carried::carried;
 use publishers::{Publishers, Taken};
 use subscribers::{Keeper, Slow};
+
+use crate::support::Scene;
 
 /// Bytes of each payload.
 const PAYLOAD: usize = 1024;

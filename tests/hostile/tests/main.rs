@@ -12,4 +12,5 @@ mod peers;
 mod publishing;
 mod storm;
 mod subscribing;
+mod support;
 mod websocket;

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::{Broker, Client, ConnectOptions, Message, subscription_options, wait_for};
-use hostile::{CLOSED_TIMEOUT, Scene};
 use mqtt_codec::ReasonCode;
+
+use crate::support::{CLOSED_TIMEOUT, Scene};
 
 const LARGE: usize = 512 * 1024;
 /// A larger packet could end its connection: under memory pressure the node drops unfinished ones.

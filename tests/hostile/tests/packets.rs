@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::wait_for;
-use hostile::{CLOSED_TIMEOUT, Scene};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+use crate::support::{self, CLOSED_TIMEOUT, Scene};
 
 const CONNACK_OF_3: [u8; 4] = [0x20, 2, 0, 0];
 
@@ -122,7 +123,7 @@ async fn nonsense_after_connect_ends_the_connection() -> Result<()> {
             streams.push(stream);
         }
     }
-    hostile::all_closed(&mut streams, CLOSED_TIMEOUT).await?;
+    support::all_closed(&mut streams, CLOSED_TIMEOUT).await?;
     let counted = scene.metric("flotilla_connections_closed_total{reason=\"protocol_error\"}")?;
     ensure!(counted == 100.0, "{counted}");
     scene.ends_well().await

@@ -2,8 +2,9 @@
 
 use anyhow::{Result, ensure};
 use harness::{Client, ConnectOptions, Message};
-use hostile::Scene;
 use mqtt_codec::{Packet, PacketId, ReasonCode};
+
+use crate::support::Scene;
 
 async fn newcomer(scene: &Scene, options: ConnectOptions) -> Result<Client> {
     Client::connect(scene.broker.mqtt_addr(), options).await

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, number_from_env};
-use hostile::Scene;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::Scene;
 
 const FLEET: u64 = 2_000;
 /// File descriptors reserved for other uses of this process.

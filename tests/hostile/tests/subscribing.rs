@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message, subscription_options, wait_for};
-use hostile::{CLOSED_TIMEOUT, Scene};
 use mqtt_codec::{FILTERS_MAX, Packet, ReasonCode};
+
+use crate::support::{CLOSED_TIMEOUT, Scene};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscription_bomb_ends_at_the_limit_of_its_client() -> Result<()> {

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use hostile::{CLOSED_TIMEOUT, Scene, all_closed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+use crate::support::{CLOSED_TIMEOUT, Scene, all_closed};
 
 const LIMITS: &str = "[limits]\nconnect_timeout = \"2s\"\n";
 const REQUEST: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\

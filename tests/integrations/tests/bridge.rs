@@ -5,10 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use clients::Daemon;
 use harness::{
-    Broker, BrokerOptions, Client, ConnectOptions, Cut, Link, Message, free_address, subscription_options,
-    wait_for,
+    Broker, BrokerOptions, Client, ConnectOptions, Cut, Daemon, Link, Message, free_address,
+    subscription_options, wait_for,
 };
 use tempfile::TempDir;
 use tokio::task::block_in_place;

@@ -7,8 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use clients::Daemon;
-use harness::{Message, free_address, wait_for, write_peer_certificate};
+use harness::{Daemon, Message, free_address, wait_for, write_peer_certificate};
 use tempfile::TempDir;
 use tokio::task::block_in_place;
 

@@ -136,7 +136,7 @@ async fn recipe(fcm: Arc<Mutex<Fcm>>, key_file: &Path) -> Result<String> {
         axum::routing::post(handler),
     );
     tokio::spawn(axum::serve(listener, router).into_future());
-    let blocks = clients::code_blocks(&std::fs::read_to_string(PAGE)?);
+    let blocks = harness::code_blocks(&std::fs::read_to_string(PAGE)?);
     let block = blocks
         .iter()
         .find(|block| block.text.contains(ORIGIN))

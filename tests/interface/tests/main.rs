@@ -1,10 +1,13 @@
 //! Names that users rely on. Each list is derived from the product and compared with the promised
 //! one.
 
+mod support;
+
 use anyhow::{Context, Result, ensure};
 use broker::config::Config;
-use interface::{Difference, Names, add_schema, check, judge, read};
 use serde_json::Value;
+
+use crate::support::{Difference, Names, add_schema, check, judge, read};
 
 #[test]
 fn commands_and_flags_stay() -> Result<()> {

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use harness::{Broker, BrokerOptions, Certificate};
-use operator::{complained, printed};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
+
+use crate::support::{complained, printed};
 
 /// Runs the three commands. They have to succeed, or else to fail with this message.
 fn check(admin: &str, trusted: Option<&Certificate>, failure: Option<&str>) -> Result<()> {

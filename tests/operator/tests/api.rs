@@ -5,8 +5,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
-use operator::Api;
 use serde_json::{Value, json};
+
+use crate::support::Api;
 
 const READ: &str = "read-0123456789abcdef0123456789ab";
 const WRITE: &str = "write-0123456789abcdef0123456789a";

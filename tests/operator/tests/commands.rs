@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, Client, Cluster, ClusterOptions, ConnectOptions, Message, ctl, wait_for};
-use operator::{Api, complained, printed};
 use serde_json::{Value, json};
+
+use crate::support::{Api, complained, printed};
 
 const CONFIG: &str = "[mqtt]\nreceipts = ['doors/#']\ndelayed_messages = true\n";
 const LIMIT: Duration = Duration::from_secs(20);

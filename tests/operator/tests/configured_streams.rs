@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
-use operator::Api;
 use serde_json::{Value, json};
+
+use crate::support::Api;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const UNDECLARED: &str = "flotilla_config_streams_undeclared";

@@ -3,8 +3,9 @@
 use std::os::unix::fs::PermissionsExt;
 
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
-use operator::{Node, complained, printed};
 use serde_json::Value;
+
+use crate::support::{Node, complained, printed};
 
 const WRITE: &str = "write-0123456789abcdef0123456789a";
 

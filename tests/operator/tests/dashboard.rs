@@ -12,7 +12,8 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message};
-use operator::{Api, Browser, Page};
+
+use crate::support::{Api, Browser, Page};
 
 const WRITE: &str = "write-0123456789abcdef0123456789a";
 

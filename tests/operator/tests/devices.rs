@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
 use mqtt_codec::ReasonCode;
-use operator::Api;
 use serde_json::{Value, json};
+
+use crate::support::Api;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const PASSWORD: &str = "a long password";

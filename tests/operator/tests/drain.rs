@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
 use mqtt_codec::{ProtocolVersion, ReasonCode};
-use operator::{Api, Member, Node, printed};
 use serde_json::{Value, json};
+
+use crate::support::{Api, Member, Node, printed};
 
 const LIMIT: Duration = Duration::from_secs(60);
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
 use mqtt_codec::ReasonCode::QuotaExceeded;
-use operator::Api;
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
+
+use crate::support::Api;
 
 const LIMIT: Duration = Duration::from_secs(30);
 

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use harness::{Broker, Client, ConnectOptions, Message, wait_for};
-use operator::{Api, Node, printed};
 use serde_json::json;
+
+use crate::support::{Api, Node, printed};
 
 const LIMIT: Duration = Duration::from_secs(60);
 

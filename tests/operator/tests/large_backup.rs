@@ -2,7 +2,8 @@
 
 use anyhow::{Result, ensure};
 use harness::{Broker, Client, ConnectOptions, Message, ctl};
-use operator::Api;
+
+use crate::support::Api;
 
 const CONFIG: &str = "[mqtt]\ndelayed_messages = true\n";
 

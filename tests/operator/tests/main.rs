@@ -17,6 +17,7 @@ mod refusals;
 mod reload;
 mod roles;
 mod streams;
+mod support;
 mod systemd;
 mod three_nodes;
 mod trace;

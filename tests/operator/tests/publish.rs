@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::{Broker, Client, ConnectOptions, wait_for};
-use operator::Api;
 use serde_json::{Value, json};
+
+use crate::support::{self, Api};
 
 /// The status of a request with one message, and the reason if it is not done.
 fn send(broker: &Broker, path: &str, message: &Value) -> Result<(u16, String)> {
@@ -126,7 +127,7 @@ async fn wait_for_counts_only_the_named_receiver() -> Result<()> {
         archiver.receive().await?;
         let output = running.await??;
         ensure!(output.status.code() == Some(code), "{output:?}");
-        ensure!(operator::printed(&output).contains(text), "{output:?}");
+        ensure!(support::printed(&output).contains(text), "{output:?}");
     }
     let message = json!({"topic": "commands/door", "qos": 1, "wait_for": "door"});
     let answer = Api::at(admin).ask("POST", "/api/v1/publish", Some(&message))?;

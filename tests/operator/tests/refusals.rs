@@ -7,9 +7,10 @@ use futures_util::SinkExt;
 use harness::{
     Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, LIMIT, Message, wait_for,
 };
-use operator::{Api, Node, complained, printed};
 use serde_json::Value;
 use tokio_tungstenite::tungstenite::ClientRequestBuilder;
+
+use crate::support::{Api, Node, complained, printed};
 
 fn broker(config: &str) -> Result<(Broker, Api)> {
     let broker = Broker::start(BrokerOptions {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, Client, ConnectOptions, is_audited, wait_for};
 use mqtt_codec::ReasonCode;
-use operator::{Api, Node, printed};
 use serde_json::json;
+
+use crate::support::{Api, Node, printed};
 
 const LIMIT: Duration = Duration::from_secs(20);
 

@@ -1,9 +1,10 @@
 //! Roles of API tokens: a back end may only publish to its topics, and a reader gets no hashes.
 
 use harness::{Broker, BrokerOptions, Client, ConnectOptions};
-use operator::Api;
 use serde_json::json;
 use tempfile::NamedTempFile;
+
+use crate::support::Api;
 
 const READ: &str = "read-0123456789abcdef0123456789ab";
 const WRITE: &str = "write-0123456789abcdef0123456789a";

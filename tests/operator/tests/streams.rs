@@ -9,8 +9,9 @@ mod rewind;
 use std::net::SocketAddr;
 
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, LIMIT, Message, wait_for};
-use operator::Api;
 use serde_json::Value;
+
+use crate::support::Api;
 
 const GROUP: &str = "$share/billing/orders/#";
 

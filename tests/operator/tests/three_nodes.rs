@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
 use mqtt_codec::ReasonCode;
-use operator::{Api, Member, Node, printed};
 use serde_json::{Value, json};
+
+use crate::support::{Api, Member, Node, printed};
 
 async fn three() -> Cluster {
     tokio::task::spawn_blocking(|| Cluster::start(ClusterOptions::default()).unwrap())

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, wait_for};
-use operator::{Api, Node, printed};
 use serde_json::{Value, json};
+
+use crate::support::{Api, Node, printed};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Anna's password hash, made by `mosquitto_passwd`.

@@ -80,7 +80,7 @@ async fn away_and_back(world: &World) -> Result<()> {
         let reason = publisher.publish(Message::new(&topic, "kept").qos(1)).await?;
         ensure!((reason as u8) < 0x80, "{reason:?}");
     }
-    let state = Message::new("state", crash::payload_of(7)).qos(1).retain();
+    let state = Message::new("state", promises::payload_of(7)).qos(1).retain();
     publisher.publish(state).await?;
     drop(publisher);
     replace_founders(world, &founders, &others).await?;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use broker::config::AckLevel;
-use crash::Stream;
 use harness::{ConnectOptions, Message};
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
+use promises::Stream;
 use simulator::{Fault, Load, Options, World, connect, for_seeds, is_caught, look, run, wait_until};
 use tokio::time::{Instant, sleep};
 
@@ -151,7 +151,7 @@ async fn one_loss(world: &World) -> Result<()> {
     world.fault(Fault::Partition(vec![leader], vec![behind]));
     sleep(Duration::from_millis(5)).await;
     for topic in &topics {
-        let message = Message::new(topic, crash::payload_of(7)).qos(1).retain();
+        let message = Message::new(topic, promises::payload_of(7)).qos(1).retain();
         let reason = writer.publish(message).await?;
         ensure!((reason as u8) < 0x80, "{reason:?}");
     }

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crash::Stream;
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
+use promises::Stream;
 use simulator::{Fault, Load, Options, for_seeds_up_to, is_caught, run, wait_until};
 use tokio::time::sleep;
 

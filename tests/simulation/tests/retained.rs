@@ -22,7 +22,7 @@ async fn write_and_look(world: &World, round: u64, between: impl AsyncFnOnce() -
     let mut writer = connect_at_last(1 + (round % nodes) as usize, ConnectOptions::v5("writer")).await?;
     for number in 0..10 {
         // These payloads contain a number that `look` can read.
-        let payload = crash::payload_of(round);
+        let payload = promises::payload_of(round);
         let reason = writer
             .publish(Message::new(&topic(number), payload).qos(1).retain())
             .await?;
@@ -98,7 +98,7 @@ async fn contest(world: &World) -> Result<()> {
     }
     let writing = writers.iter_mut().enumerate().map(async |(place, writer)| {
         for round in 0..ROUNDS {
-            let payload = crash::payload_of(round * 100 + place as u64);
+            let payload = promises::payload_of(round * 100 + place as u64);
             let message = Message::new(&format!("contest/{}", round % TOPICS), payload);
             let reason = writer.publish(message.qos(1).retain()).await?;
             ensure!((reason as u8) < 0x80, "refused: {reason:?}");
@@ -113,7 +113,7 @@ async fn contest(world: &World) -> Result<()> {
         let mut last = BTreeMap::new();
         for publish in watcher.receive_all().await? {
             let topic = publish.publication.topic().to_string();
-            last.insert(topic, crash::number_of(publish.publication.payload_slice()));
+            last.insert(topic, promises::number_of(publish.publication.payload_slice()));
         }
         for number in 0..TOPICS {
             let topic = format!("contest/{number}");

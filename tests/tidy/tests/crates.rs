@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use tidy::root;
+
+use crate::support::{self, root};
 
 /// Crates without tokio, clocks, randomness and files. Their dev-dependencies are not restricted.
 const PURE: [&str; 6] = [
@@ -140,7 +141,7 @@ fn pure_crates_do_not_use_clocks_files_or_sockets() {
         "std::env",
     ];
     for folder in PURE {
-        for file in tidy::files(&root().join("crates").join(folder).join("src"), "rs") {
+        for file in support::files(&root().join("crates").join(folder).join("src"), "rs") {
             let text = std::fs::read_to_string(&file).unwrap();
             for word in impure {
                 assert!(
@@ -155,7 +156,7 @@ fn pure_crates_do_not_use_clocks_files_or_sockets() {
 
 #[test]
 fn all_packages_use_the_lints_and_versions_of_the_workspace() {
-    for folder in ["crates", "tests"] {
+    for folder in ["benchmarks", "crates", "test-support", "tests"] {
         for manifest in manifests(folder).unwrap() {
             let text = std::fs::read_to_string(&manifest).unwrap();
             let parsed: toml::Table = text.parse().unwrap();
@@ -192,7 +193,7 @@ fn all_packages_use_the_lints_and_versions_of_the_workspace() {
 /// to build.
 #[test]
 fn exactly_the_libraries_with_unit_tests_are_built_as_tests() -> Result<()> {
-    for manifest in [manifests("crates")?, manifests("tests")?].concat() {
+    for manifest in [manifests("crates")?, manifests("test-support")?].concat() {
         let source = manifest.with_file_name("src");
         if !source.join("lib.rs").exists() {
             continue;
@@ -200,7 +201,7 @@ fn exactly_the_libraries_with_unit_tests_are_built_as_tests() -> Result<()> {
         let parsed: toml::Table = std::fs::read_to_string(&manifest)?.parse()?;
         let setting = parsed.get("lib").and_then(|lib| lib.get("test")?.as_bool());
         let mut has_tests = false;
-        for file in tidy::files(&source, "rs") {
+        for file in support::files(&source, "rs") {
             let text = std::fs::read_to_string(file)?;
             has_tests |= text.contains("#[test]") || text.contains("#[tokio::test");
         }

@@ -3,14 +3,16 @@
 
 use std::path::Path;
 
-use tidy::root;
+use crate::support::{self, root};
 
 /// Folders with Rust source code of this project.
-const SOURCES: [&str; 4] = ["crates", "tests", "xtask", "fuzz"];
+const SOURCES: [&str; 6] = ["benchmarks", "crates", "test-support", "tests", "xtask", "fuzz"];
 
 /// Folders and files whose text is checked, of any kind.
-const TREE: [&str; 15] = [
+const TREE: [&str; 17] = [
+    "benchmarks",
     "crates",
+    "test-support",
     "tests",
     "xtask",
     "fuzz",
@@ -32,7 +34,7 @@ fn every_source_file_starts_with_a_description() {
     let mut wrong = Vec::new();
     for file in SOURCES
         .iter()
-        .flat_map(|folder| tidy::files(&root().join(folder), "rs"))
+        .flat_map(|folder| support::files(&root().join(folder), "rs"))
     {
         let text = std::fs::read_to_string(&file).unwrap();
         let first = text.lines().next().unwrap_or_default();
@@ -50,7 +52,7 @@ fn every_source_file_starts_with_a_description() {
 
 #[test]
 fn every_protobuf_file_starts_with_a_description() {
-    for file in tidy::files(&root().join("proto"), "proto") {
+    for file in support::files(&root().join("proto"), "proto") {
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(
             text.starts_with("// "),
@@ -111,7 +113,7 @@ fn exceptions_to_lints_have_a_reason() {
     let mut wrong = Vec::new();
     for file in SOURCES
         .iter()
-        .flat_map(|folder| tidy::files(&root().join(folder), "rs"))
+        .flat_map(|folder| support::files(&root().join(folder), "rs"))
     {
         let text = std::fs::read_to_string(&file).unwrap();
         let opening = [
@@ -139,7 +141,7 @@ fn for_each_line(mut check: impl FnMut(&Path, usize, &str)) {
         let files = if path.is_file() {
             vec![path]
         } else {
-            tidy::files(&path, "")
+            support::files(&path, "")
         };
         for file in files
             .iter()

@@ -5,10 +5,12 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
+use crate::support;
+
 #[test]
 fn generated_code_matches_the_proto_files() -> Result<()> {
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
-    let mut files = tidy::files(&proto, "proto");
+    let mut files = support::files(&proto, "proto");
     files.sort();
     let descriptors = protox::compile(files, [&proto])?;
     let (messages, service) = (tempfile::tempdir()?, tempfile::tempdir()?);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use tidy::root;
+use crate::support::{self, root};
 
 /// Modules outside the layers, which may use all of them: the crate's interface, and helpers of
 /// fuzzers and tests.
@@ -114,7 +114,7 @@ fn modules(name: &str) -> Vec<(Vec<String>, PathBuf)> {
         let is_test = names.last()?.ends_with("tests") || names.last()? == "testing";
         (!is_test && !OUTSIDE.contains(&names[0].as_str())).then_some((names, file))
     };
-    tidy::files(&source, "rs")
+    support::files(&source, "rs")
         .into_iter()
         .filter_map(module)
         .collect()

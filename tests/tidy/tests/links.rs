@@ -3,10 +3,19 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Component, Path, PathBuf};
 
-use tidy::root;
+use crate::support::{self, root};
 
 /// Folders whose files refer to pages of the manual by path, in errors, templates and comments.
-const SOURCES: [&str; 6] = ["crates", "deploy", "helm", "proto", "tests", "xtask"];
+const SOURCES: [&str; 8] = [
+    "benchmarks",
+    "crates",
+    "deploy",
+    "helm",
+    "proto",
+    "test-support",
+    "tests",
+    "xtask",
+];
 
 #[test]
 fn links_between_pages_are_valid() {
@@ -34,7 +43,7 @@ fn pages_that_source_files_refer_to_exist() {
     let mut broken = Vec::new();
     for file in SOURCES
         .iter()
-        .flat_map(|folder| tidy::files(&root().join(folder), ""))
+        .flat_map(|folder| support::files(&root().join(folder), ""))
     {
         // An archived file names the pages of its own version.
         if file.iter().any(|part| part == "last-release") {
@@ -62,7 +71,7 @@ fn pages() -> BTreeMap<PathBuf, String> {
         let text = std::fs::read_to_string(&file).unwrap();
         (file.strip_prefix(root()).unwrap().to_owned(), without_code(&text))
     };
-    tidy::files(&root(), "md").into_iter().map(read).collect()
+    support::files(&root(), "md").into_iter().map(read).collect()
 }
 
 fn target_exists(pages: &BTreeMap<PathBuf, String>, target: &Path, heading: &str) -> bool {

@@ -6,4 +6,5 @@ mod files;
 mod generated;
 mod layers;
 mod links;
+mod support;
 mod switches;

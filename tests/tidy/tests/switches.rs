@@ -2,14 +2,14 @@
 
 use std::fs::read_to_string;
 
-use tidy::root;
+use crate::support::{self, root};
 
 /// The lines of all Rust files in some folders, without indentation.
 fn lines(folders: &[&str]) -> Vec<String> {
     let mut lines = Vec::new();
     for file in folders
         .iter()
-        .flat_map(|folder| tidy::files(&root().join(folder), "rs"))
+        .flat_map(|folder| support::files(&root().join(folder), "rs"))
     {
         lines.extend(
             read_to_string(file)
@@ -40,7 +40,7 @@ fn every_fault_switch_is_one_marked_line_that_a_simulation_uses() {
         );
     }
     let product = product.concat().replace("faults()", "faults");
-    let simulations = lines(&["tests/simulation"]).join("\n");
+    let simulations = lines(&["tests/simulation", "test-support/simulator"]).join("\n");
     for flag in flags {
         assert!(
             marked.iter().any(|line| line.contains(&format!(", {flag} =>"))),

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use harness::{Cluster, ClusterOptions, ctl, wait_for};
+use test_cluster::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use tokio::task::block_in_place;
-use upgrade_tests::{old_program, protocol_of, raises_qos_0};
+
+use crate::support::{old_program, protocol_of, raises_qos_0};
 
 const KEPT: &str = "$share/kept/jobs";
 const SWITCHED: &str = "$share/switched/jobs";

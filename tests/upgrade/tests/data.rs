@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
-use upgrade_tests::{Away, Examples, Webhook, old_program, pack, protocol_of, unpack};
+
+use crate::support::{Away, Examples, Webhook, old_program, pack, protocol_of, unpack};
 
 /// The folders with archives, and the protocol of the version that wrote each.
 const LAYOUTS: [(&str, u32); 4] = [

@@ -1,10 +1,11 @@
 //! Nodes of two versions found a cluster together, and fill each other's empty disks.
 
 use anyhow::Result;
-use cluster_tests::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use harness::{Cluster, ClusterOptions};
+use test_cluster::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use tokio::task::block_in_place;
-use upgrade_tests::old_program;
+
+use crate::support::old_program;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]

@@ -7,3 +7,4 @@ mod missing_member;
 mod queries;
 mod rolling;
 mod shared;
+mod support;

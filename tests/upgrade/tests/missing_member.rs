@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Cluster, ClusterOptions, ctl, wait_for};
 use tokio::task::block_in_place;
-use upgrade_tests::{Away, Examples, Webhook, check, unpack};
+
+use crate::support::{Away, Examples, Webhook, check, unpack};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const CONFIG: &str = "[limits]\nsession_expiry_max = '49710d6h28m14s'\n[[streams]]\nname = '$queue/other'\n";

@@ -1,9 +1,10 @@
 //! Queries of operators in a cluster with nodes of two versions.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{RECOVERY, connect_consumers, ctl, expect_consumers};
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions};
-use upgrade_tests::old_program;
+use test_cluster::{RECOVERY, connect_consumers, ctl, expect_consumers};
+
+use crate::support::old_program;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]

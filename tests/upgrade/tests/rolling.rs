@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{Load, RECOVERY};
 use harness::{Broker, BrokerOptions, Client, Cluster, is_audited, wait_for};
+use test_cluster::{Load, RECOVERY};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
-use upgrade_tests::{Away, Examples, Webhook, old_program, protocol_of, roam, roamer_options};
+
+use crate::support::{Away, Examples, Webhook, old_program, protocol_of, roam, roamer_options};
 
 /// Acknowledged messages between two steps.
 const PROGRESS: usize = 1000;

@@ -3,10 +3,11 @@
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use harness::{Cluster, ClusterOptions};
+use test_cluster::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use tokio::task::block_in_place;
-use upgrade_tests::old_program;
+
+use crate::support::old_program;
 
 const GROUP: &str = "$share/workers/jobs";
 const WORKERS: [&str; 2] = ["worker 1", "worker 2"];

@@ -202,7 +202,7 @@ pub(crate) static FULL: [Part; 12] = [
 ];
 
 /// The feature that gives the broker and its tests the target `kafka`.
-pub(crate) const KAFKA: &str = "integration-tests/kafka";
+pub(crate) const KAFKA: &str = "integration-tests/kafka,clients/kafka";
 
 /// How a test uses the machine. There are two slots for each core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

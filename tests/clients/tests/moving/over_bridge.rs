@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
-use clients::{OldBroker, example, retained_becomes};
-use harness::{Broker, Client, ConnectOptions, Message, ctl, wait_for};
+use harness::{Broker, Client, ConnectOptions, Message, ctl, example, wait_for};
 use tempfile::TempDir;
 
 use super::{RETAINED, STEP_LIMIT, expect_retained, publish_retained};
+use crate::support::{OldBroker, retained_becomes};
 
 #[tokio::test]
 #[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]

@@ -7,13 +7,13 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
-use clients::{OldBroker, output_within};
 use harness::{Broker, Client, ConnectOptions, Message, ctl, program, wait_for};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 use super::device::Device;
 use super::{STEP_LIMIT, expect_retained, publish_retained};
+use crate::support::{OldBroker, output_within};
 
 const DEVICES: usize = 1000;
 const PUBLISHERS: usize = 4;

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use crash::{Clients, Run, Stream, look};
-use deploy::sandbox::{PATIENCE, Sandbox, eventually};
 use harness::Client;
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
+use promises::{Clients, Run, Stream, look};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
+
+use crate::support::sandbox::{PATIENCE, Sandbox, eventually};
 
 const STREAMS: [Stream; 2] = [("load/one", 1, V3_1_1), ("load/two", 2, V5)];
 const RETAINED: &str = "load/state";

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use deploy::sandbox::{self, Sandbox};
 use harness::program;
 
 use super::load::{Load, expect_queued, queue_messages};
 use super::release::blocks;
+use crate::support::sandbox::{self, Sandbox};
 
 const ADDRESS: &str = "127.0.0.1:1883";
 const CONFIG: &str = "etc/flotilla.toml";

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail, ensure};
-use deploy::manual::code_blocks;
-use deploy::sandbox::{self, Sandbox, eventually};
-use deploy::{kubernetes, root};
 use harness::program;
 use serde_json::Value;
+
+use crate::support::manual::code_blocks;
+use crate::support::sandbox::{self, Sandbox, eventually};
+use crate::support::{kubernetes, root};
 
 pub(super) const PAGES: [&str; 2] = ["docs/operation/kubernetes.md", "docs/operation/backup.md"];
 pub(super) const UPGRADE: &str = "helm upgrade flotilla helm/flotilla -n mqtt --values my.yaml";

@@ -1,10 +1,10 @@
 //! Upgrades with wrong values, with pods that are held back, and from the last release.
 
 use anyhow::{Context, Result, ensure};
-use deploy::{kubernetes, run};
 
 use super::load::Load;
 use super::release::{Release, UPGRADE, with_release};
+use crate::support::{kubernetes, run};
 
 /// Values that no pod could run with, and a part of the refusal.
 const HARMFUL: [(&str, &str); 7] = [

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions};
-use hostile::{Scene, served_within};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::{Scene, served_within};
 
 const CLIENTS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(100);

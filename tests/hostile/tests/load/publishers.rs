@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message, encoded};
-use hostile::crowd;
 use mqtt_codec::{Packet, PacketId, ProtocolVersion, ReasonCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -15,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::PAYLOAD;
+use crate::support::crowd;
 
 /// Number of publishers with QoS 0, and with QoS 1.
 const COUNTS: [usize; 2] = [10, 20];

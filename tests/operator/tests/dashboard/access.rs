@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::Result;
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
-use operator::Api;
 use serde_json::{Value, json};
 
 use super::{WRITE, browser, fits, open};
+use crate::support::Api;
 
 const READ: &str = "read-0123456789abcdef0123456789ab";
 

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Result, ensure};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
-use operator::Page;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::streams::cell_is;
 use super::{WRITE, browser, fits, looks_well, open};
+use crate::support::Page;
 
 const READ: &str = "read-0123456789abcdef0123456789ab";
 const ANSWER: &str = "<b>no `such` field";

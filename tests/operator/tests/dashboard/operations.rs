@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
-use operator::Api;
 
 use super::{WRITE, browser, fits, open};
+use crate::support::Api;
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, wait_for};
-use operator::Api;
 
 use super::{browser, looks_well, open};
+use crate::support::Api;
 
 const GROUP: &str = "$share/<b>workers/jobs/#";
 const MEMBER: &str = "<img src=x>";

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 use harness::{Broker, Cluster, ClusterOptions, Message};
 use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
-use operator::Api;
 use serde_json::{Value, json};
 
 use super::{
     GROUP, connect, ctl, ctl_json, poison, publish, receive, start, start_alone, subscriber, wait_until,
 };
+use crate::support::Api;
 
 fn restore(admin: SocketAddr, backup: &str) -> anyhow::Result<Value> {
     let results = harness::ctl(admin, "sessions restore --output json", backup)?;

@@ -1,12 +1,12 @@
 //! An operator lists, reads, requeues and discards dead letters.
 
 use harness::{Broker, Message};
-use operator::Api;
 use serde_json::{Value, json};
 
 use super::{
     GROUP, assert_fails, ctl, ctl_json, poison, receive, start, start_alone, subscriber, wait_until,
 };
+use crate::support::Api;
 
 fn listed(broker: &Broker) -> Vec<Value> {
     ctl_json(broker, "shares dead-letters list GROUP")["items"]

@@ -1,12 +1,12 @@
 //! Streams and groups are declared, shown and deleted.
 
 use harness::{Broker, BrokerOptions, Cluster, ClusterOptions};
-use operator::Api;
 use serde_json::json;
 
 use super::{
     GROUP, assert_fails, ctl, ctl_json, publish, receive, start, start_alone, subscriber, wait_until,
 };
+use crate::support::Api;
 
 /// The lines of a table, with single blanks between the cells.
 fn rows(table: &str) -> Vec<String> {

@@ -1,0 +1,257 @@
+//! Publishers and subscribers behind a simulated load balancer that record every promise.
+
+mod backlog;
+mod commands;
+mod expiry;
+mod export;
+mod group;
+mod limits;
+mod mistake;
+mod order;
+mod patterns;
+mod picky;
+mod rollout;
+mod streams;
+mod twins;
+mod visits;
+mod wills;
+mod workers;
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use futures_util::future::OptionFuture;
+use promises::{Clients, Run, Stream};
+use tokio::sync::watch;
+
+use crate::World;
+use crate::dial::{dial_any, look, nowhere};
+use backlog::Backlog;
+use commands::Commands;
+pub(crate) use commands::configure_commands;
+use expiry::Expiry;
+use export::Export;
+pub(crate) use export::Warehouse;
+use group::GroupLoad;
+use limits::Limits;
+pub use limits::QueueLimits;
+use mistake::Mistake;
+use order::Order;
+use patterns::Patterns;
+pub use patterns::{patterns_are_found, subscribe_to_many};
+use picky::Picky;
+use rollout::Rollout;
+use streams::Streams;
+use twins::Twins;
+use visits::Visits;
+pub(crate) use visits::{STEP_TIMEOUT, visit_all};
+use wills::Wills;
+use workers::Workers;
+
+const RETAINED: [&str; 2] = ["state/0", "state/1"];
+
+/// The features that a load uses besides persistent sessions and retained messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Features {
+    /// Workers that come and go share QoS 2 messages.
+    pub workers: bool,
+    /// Devices with a will lose their connections.
+    pub wills: bool,
+    /// Messages wait for absent sessions until the end.
+    pub backlog: bool,
+    /// New clients connect, subscribe and get a message from another node.
+    pub visits: bool,
+    /// Connections take a client id over from each other.
+    pub twins: bool,
+    /// Sessions, messages and wills have time limits.
+    pub expiry: bool,
+    /// Devices get retained messages page by page, across connections.
+    pub rollout: bool,
+    /// The workers of a durable group hang, crash, and return under other names.
+    pub group: bool,
+    /// A member has a small window and packet size, and refuses jobs.
+    pub picky: bool,
+    /// A declared stream and a declared group collect messages for readers that come late.
+    pub streams: bool,
+    /// Groups without workers exceed their own limit and the disk budget.
+    pub limits: bool,
+    /// An integration exports messages to a target with outages. Presence events are on.
+    pub export: bool,
+    /// A device mixes QoS 0 with QoS 1 and wills, for a slow subscriber.
+    pub order: bool,
+    /// Wrong access rules deny a device its subscription until the end.
+    pub mistake: bool,
+    /// Route patterns are found, so that the routes of the other features become keyed.
+    pub patterns: bool,
+    /// Commands have receipts, and timers are set, replaced and cancelled.
+    pub commands: bool,
+}
+
+impl Features {
+    /// All features.
+    pub const ALL: Self = Self {
+        workers: true,
+        wills: true,
+        backlog: true,
+        visits: true,
+        twins: true,
+        expiry: true,
+        rollout: true,
+        group: true,
+        picky: true,
+        streams: true,
+        limits: true,
+        export: true,
+        order: true,
+        mistake: true,
+        patterns: true,
+        commands: true,
+    };
+}
+
+/// A running load. `judge` ends it.
+pub struct Load {
+    world: Arc<World>,
+    clients: Clients,
+    workers: Option<Workers>,
+    wills: Option<Wills>,
+    backlog: Option<Backlog>,
+    visits: Option<Visits>,
+    twins: Option<Twins>,
+    expiry: Option<Expiry>,
+    rollout: Option<Rollout>,
+    group: Option<GroupLoad>,
+    picky: Option<Picky>,
+    streams: Option<Streams>,
+    limits: Option<Limits>,
+    export: Option<Export>,
+    order: Option<Order>,
+    mistake: Option<Mistake>,
+    patterns: Option<Patterns>,
+    commands: Option<Commands>,
+}
+
+/// A run behind the load balancer, and the sender that ends it.
+fn balanced_run(world: &Arc<World>) -> (Run, watch::Sender<bool>) {
+    let (stop, over) = watch::channel(false);
+    let (_, address) = watch::channel(nowhere());
+    let run = Run {
+        dial: dial_any(world),
+        pause: world.options.pause,
+        ..Run::new(address, over)
+    };
+    (run, stop)
+}
+
+/// Starts a feature if it is chosen.
+async fn start_if<T>(is_chosen: bool, start: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+    match is_chosen {
+        true => start.await.map(Some),
+        false => Ok(None),
+    }
+}
+
+impl Load {
+    /// Starts subscribers to all streams, one publisher for each stream, and a publisher of
+    /// retained messages.
+    pub async fn start(world: &Arc<World>, streams: &[Stream]) -> Result<Self> {
+        let (run, stop) = balanced_run(world);
+        let clients = Clients::start(|_| run.clone(), stop, streams, &RETAINED).await?;
+        // The sessions of an earlier load may still exist.
+        let (features, name) = (world.options.features, world.elapsed_ms());
+        Ok(Self {
+            world: world.clone(),
+            clients,
+            expiry: start_if(features.expiry, Expiry::start(world, name))
+                .await
+                .context("starting the time limits")?,
+            workers: start_if(features.workers, Workers::start(world, name))
+                .await
+                .context("starting the workers")?,
+            wills: start_if(features.wills, Wills::start(world, name))
+                .await
+                .context("starting the devices")?,
+            backlog: start_if(features.backlog, Backlog::fill(world, name))
+                .await
+                .context("filling the backlog")?,
+            rollout: start_if(features.rollout, Rollout::start(world, name))
+                .await
+                .context("starting the rollout")?,
+            group: start_if(features.group, GroupLoad::start(world, name))
+                .await
+                .context("starting the group")?,
+            picky: start_if(features.picky, Picky::start(world, name))
+                .await
+                .context("starting the picky member")?,
+            streams: start_if(features.streams, Streams::start(world, name))
+                .await
+                .context("starting the streams")?,
+            limits: start_if(features.limits, Limits::start(world, name))
+                .await
+                .context("declaring the limited groups")?,
+            export: start_if(features.export, Export::start(world, name))
+                .await
+                .context("starting the export")?,
+            order: start_if(features.order, Order::start(world, name))
+                .await
+                .context("starting the slow subscriber")?,
+            mistake: start_if(features.mistake, Mistake::start(world, name))
+                .await
+                .context("setting the wrong rules")?,
+            patterns: start_if(features.patterns, Patterns::start(world, name))
+                .await
+                .context("subscribing the gateway")?,
+            commands: start_if(features.commands, Commands::start(world, name))
+                .await
+                .context("starting the commands")?,
+            visits: features.visits.then(|| Visits::start(world)),
+            twins: features.twins.then(|| Twins::start(world, name)),
+        })
+    }
+
+    /// The time from which on all visits between these nodes were served within a second.
+    pub(crate) fn prompt_since_ms(&self, nodes: &[usize]) -> Option<u64> {
+        self.visits.as_ref().map(|visits| visits.prompt_since_ms(nodes))
+    }
+
+    /// Ends the load and checks every promise.
+    pub async fn judge(self) -> Result<()> {
+        let run = self.clients.run().clone();
+        let (acknowledged, _) = run.history().totals();
+        self.world
+            .note(format_args!("the load ends with {acknowledged} acknowledged"));
+        let look_at_retained = async |run: &Run| -> Result<()> {
+            for topic in RETAINED {
+                for node in self.world.installed() {
+                    let found = look(node, topic).await?;
+                    run.history().found_retained(topic, found);
+                }
+            }
+            Ok(())
+        };
+        self.visits.map(Visits::judge).transpose()?;
+        self.twins.map(Twins::judge).transpose()?;
+        tokio::try_join!(
+            biased;
+            async { OptionFuture::from(self.commands.map(Commands::judge)).await.transpose() },
+            async { OptionFuture::from(self.expiry.map(Expiry::judge)).await.transpose() },
+            self.clients.judge(look_at_retained),
+            async { OptionFuture::from(self.workers.map(Workers::judge)).await.transpose() },
+            async { OptionFuture::from(self.wills.map(Wills::judge)).await.transpose() },
+            async { OptionFuture::from(self.backlog.map(Backlog::judge)).await.transpose() },
+            async { OptionFuture::from(self.rollout.map(Rollout::judge)).await.transpose() },
+            async { OptionFuture::from(self.group.map(GroupLoad::judge)).await.transpose() },
+            async { OptionFuture::from(self.picky.map(Picky::judge)).await.transpose() },
+            async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
+            async { OptionFuture::from(self.limits.map(Limits::judge)).await.transpose() },
+            async { OptionFuture::from(self.export.map(Export::judge)).await.transpose() },
+            async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
+            async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },
+            async { OptionFuture::from(self.patterns.map(Patterns::judge)).await.transpose() },
+        )?;
+        let (acknowledged, received) = run.history().totals();
+        self.world
+            .note(format_args!("{acknowledged} acknowledged, {received} delivered"));
+        Ok(())
+    }
+}

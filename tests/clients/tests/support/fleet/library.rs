@@ -1,0 +1,152 @@
+//! The commands that build, lint and run the device program of each client library.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use test_tools::tool;
+
+use super::devices::TOPIC;
+use crate::support::{mosquitto, output_within};
+
+/// Longest time for a compiler or linter. Go's first build includes its standard library.
+const BUILD_LIMIT: Duration = Duration::from_secs(300);
+
+/// An MQTT client library.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Library {
+    /// MQTT.js on Node.js.
+    MqttJs,
+    /// libmosquitto, as `mosquitto_sub`.
+    Mosquitto,
+    /// Paho for Python.
+    PahoPython,
+    /// Paho for Java: `mqttv3` and `mqttv5`.
+    PahoJava,
+    /// Paho for Go: `paho.mqtt.golang` for MQTT 3.1.1, and `autopaho` for 5.0.
+    PahoGo,
+    /// HiveMQ's client for Java.
+    HiveMq,
+}
+
+impl Library {
+    /// Compiles the program into a directory, if its language needs that.
+    pub(super) fn build(self, directory: &Path) -> Result<()> {
+        match self {
+            Self::MqttJs | Self::Mosquitto | Self::PahoPython => Ok(()),
+            Self::PahoGo => run(go("build").arg("-o").arg(directory).arg(source("device.go"))),
+            Self::PahoJava | Self::HiveMq => {
+                let mut javac = Command::new(tool("javac"));
+                javac.args(["-Xlint", "-Werror", "-cp", &class_path(directory)]);
+                javac.arg("-sourcepath").arg(source(""));
+                run(javac.arg("-d").arg(directory).arg(source("Device.java")))
+            }
+        }
+    }
+
+    /// The command that runs these clients. `mosquitto_sub` can run only one.
+    pub(super) fn command(
+        self,
+        directory: &Path,
+        port: u16,
+        version: &str,
+        client_ids: &[String],
+    ) -> Command {
+        let mut command = match self {
+            Self::Mosquitto => return mosquitto_sub(port, version, &client_ids[0]),
+            Self::MqttJs => {
+                let mut node = Command::new("node");
+                node.arg(source("device.js"))
+                    .env("NODE_PATH", folder_of("mqttjs"));
+                node
+            }
+            Self::PahoPython => {
+                let mut python = Command::new(tool("paho"));
+                python.arg("-u").arg(source("device.py"));
+                python
+            }
+            Self::PahoGo => Command::new(directory.join("device")),
+            Self::PahoJava => java(directory, "paho"),
+            Self::HiveMq => java(directory, "hivemq"),
+        };
+        command.args([&port.to_string(), version]).args(client_ids);
+        command
+    }
+}
+
+/// Checks the programs in Go, Python and JavaScript. The lints of Java are part of its build.
+pub(crate) fn lint_device_programs() -> Result<()> {
+    run(go("vet").arg(source("device.go")))?;
+    let gofmt = tool("go").canonicalize()?.with_file_name("gofmt");
+    run(Command::new(gofmt).arg("-d").arg(source("device.go")))?;
+
+    let mut mypy = Command::new(tool("mypy"));
+    mypy.args(["--strict", "--no-error-summary", "--cache-dir=/dev/null"]);
+    // Parts of Paho have no annotations.
+    mypy.arg("--untyped-calls-exclude=paho");
+    run(mypy
+        .arg("--python-executable")
+        .arg(tool("paho"))
+        .arg(source("device.py")))?;
+
+    let modules = folder_of("mqttjs");
+    let mut tsc = Command::new(tool("tsc"));
+    tsc.args("--noEmit --allowJs --checkJs --strict --skipLibCheck --module node16 --baseUrl .".split(' '));
+    run(tsc.arg(source("device.js")).current_dir(modules))
+}
+
+fn mosquitto_sub(port: u16, version: &str, client_id: &str) -> Command {
+    // Debian 12 has libmosquitto 2.0.11, which never reconnects after a server's DISCONNECT.
+    let mut command = if version == "5" {
+        mosquitto(&tool("mosquitto-recent").to_string_lossy())
+    } else {
+        mosquitto("mosquitto_sub")
+    };
+    command.args(["-h", "127.0.0.1", "-p", &port.to_string()]);
+    command.args(["-V", &version.replace('.', ""), "-i", client_id, "-c"]);
+    command.args(["-t", TOPIC, "-q", "1", "-F", &format!("{client_id} received %p")]);
+    command
+}
+
+fn java(directory: &Path, library: &str) -> Command {
+    let mut java = Command::new(tool("javac").with_file_name("java"));
+    java.args(["-cp", &class_path(directory), "Device", library]);
+    java
+}
+
+fn class_path(directory: &Path) -> String {
+    format!("{}:{}/*", directory.display(), tool("java-clients").display())
+}
+
+/// A Go command in the module that requires Paho. It downloads nothing.
+fn go(subcommand: &str) -> Command {
+    let mut go = Command::new(tool("go"));
+    go.arg(subcommand).current_dir(folder_of("paho-go"));
+    go.env("GOPROXY", "off").env("CGO_ENABLED", "0");
+    go
+}
+
+/// The folder that contains the file of a tool.
+fn folder_of(name: &str) -> PathBuf {
+    let mut path = tool(name);
+    path.pop();
+    path
+}
+
+fn source(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("devices").join(name)
+}
+
+/// Runs a compiler or linter, which must succeed and report nothing.
+fn run(command: &mut Command) -> Result<()> {
+    let output = output_within(command, BUILD_LIMIT)?;
+    ensure!(
+        output.status.success() && output.stdout.is_empty(),
+        "{command:?}: {}\n{}{}",
+        output.status,
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
+}
