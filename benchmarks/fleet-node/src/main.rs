@@ -8,7 +8,7 @@ mod wire;
 use std::net::IpAddr;
 use std::process::ExitCode;
 
-use admin::SharedBroker;
+use admin::{BuildInfo, Manual, SharedBroker};
 use cluster::ShardId;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
@@ -18,7 +18,13 @@ use tokio::net::TcpListener;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    flotilla_server::main_with(|broker| {
+    let build = BuildInfo {
+        version: env!("CARGO_PKG_VERSION"),
+        commit: "unknown",
+        rustc: "unknown",
+        manual: Manual::default(),
+    };
+    flotilla_server::main_with(build, |broker| {
         let first = broker.with(|broker| broker.addresses()[0].clone());
         let (name, address) = first.expect("the broker has just started");
         tokio::spawn(serve_links(broker.clone(), name, address.ip()));

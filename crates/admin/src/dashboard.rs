@@ -20,7 +20,7 @@ macro_rules! files {
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 /// Name, content type and content of each file.
-pub(crate) const FILES: &[(&str, &str, &str)] = files!(
+const FILES: &[(&str, &str, &str)] = files!(
     "api.js" => JAVASCRIPT,
     "app.js" => JAVASCRIPT,
     "bans.js" => JAVASCRIPT,

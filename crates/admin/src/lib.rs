@@ -42,6 +42,7 @@ pub use health::{Health, Probe};
 use node::NodeCell;
 pub use node::{Node, Process, SharedBroker};
 pub use routes::document as openapi_document;
+pub use runbooks::Manual;
 pub use tls::TlsCertificate;
 
 /// Interval for checking the rules of the alarms, and for moving histogram samples into buckets.
@@ -51,7 +52,8 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 const STOP_LIMIT: Duration = Duration::from_secs(1);
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4";
 
-/// The labels of the metric `flotilla_build_info`.
+/// The parts of a program that its build decides. Its `main` passes them in, so that a new commit or
+/// page rebuilds no library.
 #[derive(Debug, Clone, Copy)]
 pub struct BuildInfo {
     /// Version of Flotilla.
@@ -60,6 +62,8 @@ pub struct BuildInfo {
     pub commit: &'static str,
     /// Version of the Rust compiler.
     pub rustc: &'static str,
+    /// The pages at `/docs` and `/runbooks`.
+    pub manual: Manual,
 }
 
 /// A running admin listener.
@@ -137,7 +141,7 @@ impl Admin {
             .layer(middleware::from_fn_with_state(access.clone(), access::guard));
         let router = router(shared)
             .merge(api)
-            .merge(runbooks::routes())
+            .merge(runbooks::routes(build.manual))
             .merge(dashboard::routes(Arc::clone(&node)))
             .layer(middleware::from_fn(tls::guard));
         let service = router.into_make_service_with_connect_info::<connection::Caller>();

@@ -19,6 +19,7 @@ pub(crate) fn write_build_info(text: &mut String, build: &BuildInfo) {
         version,
         commit,
         rustc,
+        ..
     } = build;
     // Writing to a String cannot fail.
     let _ = writeln!(

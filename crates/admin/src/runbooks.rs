@@ -1,15 +1,14 @@
-//! Runbooks at `/runbooks/NAME`, and the manual that they link to at `/docs/NAME`. `build.rs`
-//! renders both. They contain no data of the node, so they need no token.
+//! Runbooks at `/runbooks/NAME`, and the manual that they link to at `/docs/NAME`. They contain no
+//! data of the node, so they need no token.
 
 use axum::Router;
+use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 
 use crate::dashboard;
 
-/// Path and HTML of each page, sorted by path.
-const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));
 const TEMPLATE: &str = include_str!("dashboard/document.html");
 /// Maximum number of folders that a relative link climbs.
 const DEPTH_MAX: usize = 8;
@@ -20,53 +19,63 @@ const MOVED: [(&str, &str); 3] = [
     ("/docs/testing", "/docs/internals/testing"),
 ];
 
-pub(crate) fn routes() -> Router {
-    let manual = get(async |uri: Uri| Redirect::temporary(&format!("{}docs/README", root(&uri))));
+/// The manual and the runbooks, as the build script of the program has rendered them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Manual {
+    /// Path and HTML of each page, sorted by path.
+    pub pages: &'static [(&'static str, &'static str)],
+}
+
+impl Manual {
+    /// Finds a page. The name may end in `.md`, so that alert rules can link to a node or to a copy of
+    /// the repository with the same names.
+    pub fn find(self, path: &str) -> Option<&'static str> {
+        let path = path.strip_suffix(".md").unwrap_or(path);
+        let moved = MOVED.iter().find(|(old, _)| *old == path);
+        let path = moved.map_or(path, |(_, new)| new);
+        self.pages
+            .iter()
+            .find_map(|(known, html)| (*known == path).then_some(*html))
+    }
+
+    /// Links to all runbooks, each with its first paragraph.
+    fn runbook_list(self) -> String {
+        let entries = self.pages.iter().filter_map(|(path, html)| {
+            let name = path.strip_prefix("/runbooks/")?;
+            let summary = first_element(html, "p").unwrap_or_default();
+            Some(format!(
+                "<dt><a href=\"{path}\">{name}</a></dt><dd>{summary}</dd>"
+            ))
+        });
+        format!("<dl>{}</dl>", entries.collect::<String>())
+    }
+}
+
+pub(crate) fn routes(manual: Manual) -> Router {
+    let first_page = get(async |uri: Uri| Redirect::temporary(&format!("{}docs/README", root(&uri))));
     Router::new()
         .route("/runbooks", get(index))
         .route("/runbooks/", get(index))
         .route("/runbooks/{name}", get(page))
-        .route("/docs", manual.clone())
-        .route("/docs/", manual)
+        .route("/docs", first_page.clone())
+        .route("/docs/", first_page)
         .route("/docs/{*name}", get(page))
+        .with_state(manual)
 }
 
-async fn index(uri: Uri) -> Response {
-    document(&uri, &format!("<h1>Runbooks</h1>{}", runbook_list()))
+async fn index(State(manual): State<Manual>, uri: Uri) -> Response {
+    document(&uri, &format!("<h1>Runbooks</h1>{}", manual.runbook_list()))
 }
 
-async fn page(uri: Uri) -> Response {
-    match find(uri.path()) {
+async fn page(State(manual): State<Manual>, uri: Uri) -> Response {
+    match manual.find(uri.path()) {
         Some(html) => document(&uri, html),
         None => {
-            let list = runbook_list();
+            let list = manual.runbook_list();
             let html = format!("<h1>Page not found</h1><p>This node has these runbooks:</p>{list}");
             (StatusCode::NOT_FOUND, document(&uri, &html)).into_response()
         }
     }
-}
-
-/// Finds a page. The name may end in `.md`, so that alert rules can link to a node or to a copy of
-/// the repository with the same names.
-fn find(path: &str) -> Option<&'static str> {
-    let path = path.strip_suffix(".md").unwrap_or(path);
-    let moved = MOVED.iter().find(|(old, _)| *old == path);
-    let path = moved.map_or(path, |(_, new)| new);
-    PAGES
-        .iter()
-        .find_map(|(known, html)| (*known == path).then_some(*html))
-}
-
-/// Links to all runbooks, each with its first paragraph.
-fn runbook_list() -> String {
-    let entries = PAGES.iter().filter_map(|(path, html)| {
-        let name = path.strip_prefix("/runbooks/")?;
-        let summary = first_element(html, "p").unwrap_or_default();
-        Some(format!(
-            "<dt><a href=\"{path}\">{name}</a></dt><dd>{summary}</dd>"
-        ))
-    });
-    format!("<dl>{}</dl>", entries.collect::<String>())
 }
 
 /// The content of the first element with this tag.
@@ -94,61 +103,4 @@ fn document(uri: &Uri, content: &str) -> Response {
         .replace("{title}", &title)
         .replace("{content}", &content);
     dashboard::html_response(html, dashboard::policy("", std::iter::empty()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn links(html: &str) -> impl Iterator<Item = &str> {
-        let starts = html.split("<a href=\"").skip(1);
-        starts.filter_map(|rest| rest.split('"').next())
-    }
-
-    fn assert_served(link: &str, source: &str) {
-        let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-        let target = find(if path.is_empty() { source } else { path });
-        let has_anchor = |html: &str| anchor.is_empty() || html.contains(&format!("id=\"{anchor}\""));
-        assert!(target.is_some_and(has_anchor), "{source} links to {link}");
-    }
-
-    #[test]
-    fn every_link_leads_to_a_served_page_and_heading() {
-        for (path, html) in PAGES {
-            for link in links(html).filter(|link| !link.starts_with("https://")) {
-                assert_served(link, path);
-            }
-        }
-        for (name, _, script) in dashboard::FILES {
-            for link in script.split('\'').filter(|text| text.starts_with("/docs/")) {
-                assert_served(link, name);
-            }
-        }
-    }
-
-    #[test]
-    fn addresses_of_the_last_release_still_work() {
-        let pages = "README access-rules api audit-log authentication backup benchmarks bridges \
-                     certificates configuration containers ctl dashboard devices full-disk \
-                     getting-started guarantees install integrations kafka kubernetes metrics \
-                     migrating operations overload postgresql presence pub-sub refusals rollouts \
-                     routes scaling security sick-nodes streams sys-topics tenants testing tls \
-                     upgrades users webhooks access-rules#rule-syntax users#import-and-export";
-        for page in pages.split(' ') {
-            assert_served(&format!("/docs/{page}"), "version 0.2.0");
-        }
-    }
-
-    #[test]
-    fn runbooks_keep_all_their_links() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbooks");
-        for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
-            let path = format!("/runbooks/{}", entry.file_name().display());
-            let written = std::fs::read_to_string(entry.path())
-                .unwrap()
-                .matches("](")
-                .count();
-            assert_eq!(links(find(&path).unwrap()).count(), written, "{path}");
-        }
-    }
 }

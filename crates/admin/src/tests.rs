@@ -30,6 +30,7 @@ impl Node {
             version: "1.2.3",
             commit: "abc",
             rustc: "1.95.0",
+            manual: crate::Manual::default(),
         };
         let bind = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let admin = Admin::start(bind, Arc::clone(&health), recorder.handle(), build, access, None)

@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use flotilla_server::{BuildInfo, Manual};
+
 /// Unlike the system allocator, jemalloc returns memory to the system after many sessions or
 /// messages were removed.
 #[cfg(all(feature = "jemalloc", target_arch = "x86_64"))]
@@ -9,5 +11,12 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    flotilla_server::main()
+    flotilla_server::main(BuildInfo {
+        version: env!("CARGO_PKG_VERSION"),
+        commit: env!("FLOTILLA_COMMIT"),
+        rustc: env!("FLOTILLA_RUSTC"),
+        manual: Manual {
+            pages: include!(concat!(env!("OUT_DIR"), "/pages.rs")),
+        },
+    })
 }

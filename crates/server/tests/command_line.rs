@@ -3,6 +3,7 @@
 mod configuration_files;
 mod failed_backups;
 mod imported_sessions;
+mod manual;
 mod restore_once;
 
 use std::io::{BufRead, BufReader};

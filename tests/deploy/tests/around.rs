@@ -37,9 +37,11 @@ fn actionlint_accepts_the_workflows() -> Result<()> {
 #[cfg_attr(missing = "openapi-spec-validator", ignore = "needs openapi-spec-validator")]
 fn the_description_of_the_api_is_valid_openapi() -> Result<()> {
     let validator = tool("openapi-spec-validator");
-    let (files, document) = (tempfile::tempdir()?, admin::openapi_document());
+    let broker = harness::Broker::start(harness::BrokerOptions::default())?;
+    let document = broker.admin_get("/api/v1/openapi.json")?;
+    let files = tempfile::tempdir()?;
     let (right, wrong) = (files.path().join("right.json"), files.path().join("wrong.json"));
-    std::fs::write(&right, document)?;
+    std::fs::write(&right, &document)?;
     let said = run(&validator, [&right])?;
     ensure!(said.success, "{}{}", said.out, said.err);
     std::fs::write(&wrong, document.replace("\"operationId\"", "\"operation\""))?;

@@ -175,7 +175,7 @@ mod tests {
         };
         assert_eq!(count("crates/cluster/src/membership/actions.rs", true), 2);
         assert_eq!(count("crates/cluster/src/membership/actions.rs", false), 0);
-        assert_eq!(count("crates/server/src/start.rs", false), 1);
+        assert_eq!(count("crates/command-line/src/start.rs", false), 1);
     }
 
     #[test]

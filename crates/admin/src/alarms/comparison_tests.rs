@@ -3,7 +3,7 @@
 use super::rules::{RULES, Rule, Subject, Test};
 
 const ALERTS: &str = include_str!("../../../../deploy/prometheus/alerts.yml");
-const METRICS: &str = include_str!("../../../../docs/reference/metrics.md");
+const METRICS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
 /// The source of the alarms about the cluster's state. It names the runbook of each.
 const STATE_ALARMS: &str = include_str!("../alarms.rs");
 
@@ -93,6 +93,7 @@ fn a_new_or_changed_alert_is_noticed() {
 
 #[test]
 fn every_rule_has_an_alert_and_a_metric_that_nodes_export() {
+    let metrics = std::fs::read_to_string(METRICS_PAGE).unwrap();
     for rule in RULES {
         assert!(
             ALERTS.contains(&format!("- alert: {}\n", rule.alert)),
@@ -100,7 +101,7 @@ fn every_rule_has_an_alert_and_a_metric_that_nodes_export() {
             rule.name
         );
         assert!(
-            METRICS.contains(&format!("`{}`", rule.metric.trim_end_matches("_bucket"))),
+            metrics.contains(&format!("`{}`", rule.metric.trim_end_matches("_bucket"))),
             "{}",
             rule.name
         );

@@ -5,7 +5,6 @@
 extern crate terminal;
 
 mod arguments;
-mod build;
 mod check_config;
 mod completions;
 mod config;
@@ -26,11 +25,13 @@ mod smoke_test;
 mod start;
 mod streams;
 mod tokens;
+mod version;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use admin::SharedBroker;
+pub use admin::{BuildInfo, Manual};
 use clap::{CommandFactory, FromArgMatches};
 use terminal::EXIT_WRONG_CONFIGURATION;
 
@@ -47,8 +48,9 @@ pub fn check_configuration(path: &Path, text: &str) -> anyhow::Result<broker::co
 }
 
 /// Exits if the command line is wrong.
-fn parse_command_line() -> Command {
-    let matches = command().get_matches();
+fn parse_command_line(commit: &str) -> Command {
+    let long_version: &str = version::long_version(commit).leak();
+    let matches = command().long_version(long_version).get_matches();
     let parsed = Arguments::from_arg_matches(&matches);
     let mut parsed = parsed.unwrap_or_else(|error| error.format(&mut command()).exit());
     if let (Command::Ctl(arguments), Some((_, matches))) = (&mut parsed.command, matches.subcommand()) {
@@ -67,15 +69,15 @@ fn parse_command_line() -> Command {
 /// - 4: the node, client, topic or other object does not exist
 /// - 5: the API token is missing or not sufficient
 /// - 101: a panic
-pub fn main() -> ExitCode {
-    main_with(drop)
+pub fn main(build: BuildInfo) -> ExitCode {
+    main_with(build, drop)
 }
 
 /// Like [`main`], for programs that add to a node. `flotilla start` calls `on_start` within its
 /// runtime, before the node reports that it is ready.
-pub fn main_with(on_start: fn(SharedBroker)) -> ExitCode {
-    let result = match parse_command_line() {
-        Command::Start(flags) => start::run(&flags, on_start).map(|()| ExitCode::SUCCESS),
+pub fn main_with(build: BuildInfo, on_start: fn(SharedBroker)) -> ExitCode {
+    let result = match parse_command_line(build.commit) {
+        Command::Start(flags) => start::run(&flags, build, on_start).map(|()| ExitCode::SUCCESS),
         Command::CheckConfig(arguments) => check_config::run(&arguments),
         Command::Certs(arguments) => certs::run(&arguments),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),

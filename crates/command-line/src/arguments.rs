@@ -15,7 +15,6 @@ use crate::create_secret::CreateSecretArguments;
 #[command(
     name = "flotilla",
     version,
-    long_version = crate::build::LONG_VERSION.as_str(),
     about = "A clustered MQTT broker",
     arg_required_else_help = true
 )]

@@ -7,7 +7,7 @@ use broker::config::{Admin, Config, Listener, Protocol, ProxyProtocol};
 use pem_file::{PemFile, quoted};
 
 use super::security::{self, ClusterAccess, Login};
-use crate::build;
+use crate::version::VERSION;
 use certs::{Directory, Entry};
 use terminal::plain;
 
@@ -51,11 +51,7 @@ impl Screen {
         let age = if self.is_data_new { " (new)" } else { "" };
         rows.push(("Data", format!("{}{age}", data.display())));
         let name = plain(&config.node.shown_name());
-        format!(
-            "Flotilla {}: node {name} is {state}\n{}",
-            build::VERSION,
-            columns(&rows)
-        )
+        format!("Flotilla {VERSION}: node {name} is {state}\n{}", columns(&rows))
     }
 
     /// The second part. Blocks while it looks at certificates.

@@ -1,5 +1,5 @@
 //! Renders the runbooks, and the manual that they link to, from `docs/` to HTML. The result is a
-//! table in `OUT_DIR` that `src/runbooks.rs` includes.
+//! table in `OUT_DIR` that `src/main.rs` includes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
@@ -25,7 +25,7 @@ const FOLDERS: [(&str, &str); 7] = [
     ("/runbooks", "runbooks"),
 ];
 
-fn main() {
+pub(crate) fn write_pages() {
     let mut sources = Sources::new();
     println!("cargo::rerun-if-changed={MANUAL}");
     for (prefix, folder) in FOLDERS {

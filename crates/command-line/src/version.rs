@@ -1,26 +1,14 @@
 //! Version information of this build.
 
-use std::sync::LazyLock;
-
 use cluster::{LAYOUT, PROTOCOL};
 
 /// Version of Flotilla.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Git commit, or `unknown`.
-pub(crate) const COMMIT: &str = env!("FLOTILLA_COMMIT");
-/// Version of the Rust compiler.
-const RUSTC: &str = env!("FLOTILLA_RUSTC");
-
-/// The same for the API and the metrics.
-pub(crate) const BUILD: admin::BuildInfo = admin::BuildInfo {
-    version: VERSION,
-    commit: COMMIT,
-    rustc: RUSTC,
-};
 
 /// The output of `--version` after the program's name. `-V` prints only the first line.
-pub(crate) static LONG_VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{VERSION}\ncommit: {COMMIT}\nprotocol: {PROTOCOL}\nlayout: {LAYOUT}"));
+pub(crate) fn long_version(commit: &str) -> String {
+    format!("{VERSION}\ncommit: {commit}\nprotocol: {PROTOCOL}\nlayout: {LAYOUT}")
+}
 
 #[cfg(test)]
 mod tests {
@@ -29,7 +17,8 @@ mod tests {
     /// An error that names a needed protocol or layout thereby names a version.
     #[test]
     fn the_latest_protocol_and_layout_have_a_version_of_their_own() {
-        let page = include_str!("../../../docs/operation/upgrades.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operation/upgrades.md");
+        let page = std::fs::read_to_string(path).unwrap();
         let rows = page
             .lines()
             .map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());

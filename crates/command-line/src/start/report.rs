@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use admin::Admin;
+use admin::{Admin, BuildInfo, SharedBroker};
 use broker::Broker;
 use broker::config::LogFormat;
 use tracing::{Level, debug, enabled, info, warn};
@@ -13,9 +13,7 @@ use tracing::{Level, debug, enabled, info, warn};
 use super::screen::Screen;
 use super::security::{self, ClusterAccess};
 use crate::arguments::ConfigFlags;
-use crate::build;
 use crate::config::Loaded;
-use admin::SharedBroker;
 
 /// A node that is not ready after this time shows its addresses ahead of the rest.
 const ADDRESSES_AFTER: Duration = Duration::from_secs(2);
@@ -31,11 +29,11 @@ pub(super) struct StartReport {
 
 impl StartReport {
     /// Logs the start and the warnings about the configuration.
-    pub(super) fn begin(flags: &ConfigFlags, loaded: &Loaded) -> Self {
+    pub(super) fn begin(flags: &ConfigFlags, loaded: &Loaded, build: BuildInfo) -> Self {
         let config = &loaded.config;
         let is_interactive =
             config.log.format == LogFormat::Text && io::stdout().is_terminal() && io::stderr().is_terminal();
-        let (version, commit) = (build::VERSION, build::COMMIT);
+        let BuildInfo { version, commit, .. } = build;
         let configuration = loaded.file.as_ref().map(|file| file.display().to_string());
         if is_interactive {
             debug!(version, commit, configuration, "starting");

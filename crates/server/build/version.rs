@@ -5,8 +5,7 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
-fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
+pub(crate) fn set_variables() {
     println!("cargo::rerun-if-env-changed=FLOTILLA_COMMIT");
     let rustc = output(
         &env::var("RUSTC").unwrap_or_else(|_| "rustc".into()),

@@ -14,7 +14,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use admin::{Admin, Health, Node, Process, SharedBroker, TlsCertificate};
+use admin::{Admin, BuildInfo, Health, Node, Process, SharedBroker, TlsCertificate};
 use anyhow::Context;
 use api::ListenerView;
 use broker::config::Config;
@@ -26,7 +26,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{debug, error, info, warn};
 
 use crate::arguments::ConfigFlags;
-use crate::build::BUILD;
 use crate::log::LogControl;
 use crate::notify::Notifier;
 use crate::reload::{self, Reloader, Stamps, read_integrations};
@@ -42,22 +41,22 @@ const COMMON_QUEUE_INTERVAL: u32 = 3;
 /// Time for which the start waits until new integrations collect messages.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(flags: &ConfigFlags, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
-    run_node(flags, on_start).inspect_err(|_| {
+pub(crate) fn run(flags: &ConfigFlags, build: BuildInfo, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
+    run_node(flags, build, on_start).inspect_err(|_| {
         if let Some(hint) = config::system_file_hint(flags) {
             eprintln!("flotilla: {hint}");
         }
     })
 }
 
-fn run_node(flags: &ConfigFlags, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
+fn run_node(flags: &ConfigFlags, build: BuildInfo, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
     // Each file is stamped before it is read, so that a change in between causes a reload.
     let stamps = Stamps::of(config::file_to_read(flags).as_slice());
     let loaded = config::load(flags)?;
     let stamps = stamps.with(&reload::files(loaded.file.as_deref(), &loaded.config));
     let log = log::init(&loaded.config.log)?;
     panics::exit_on_panic();
-    let report = StartReport::begin(flags, &loaded);
+    let report = StartReport::begin(flags, &loaded, build);
     files_limit::raise(&loaded, report.is_interactive);
     let runtime = runtime(loaded.config.node.worker_threads)?;
     // A reload reads the same file as this start, whichever files appear later.
@@ -66,7 +65,15 @@ fn run_node(flags: &ConfigFlags, on_start: fn(SharedBroker)) -> anyhow::Result<(
         no_config: true,
         ..flags.clone()
     };
-    let result = runtime.block_on(serve(flags, loaded, stamps, report, Arc::new(log), on_start));
+    let result = runtime.block_on(serve(
+        flags,
+        loaded,
+        stamps,
+        report,
+        Arc::new(log),
+        build,
+        on_start,
+    ));
     // Only connection tasks can be left, and they hold nothing that must be saved. Their
     // timers may panic while the runtime shuts down.
     panics::stop_exiting_on_panic();
@@ -116,6 +123,7 @@ async fn serve(
     stamps: Stamps,
     mut report: StartReport,
     log: Arc<LogControl>,
+    build: BuildInfo,
     on_start: fn(SharedBroker),
 ) -> anyhow::Result<AfterStop> {
     let systemd = Notifier::from_environment();
@@ -129,7 +137,7 @@ async fn serve(
     // meanwhile.
     let health = Arc::new(Health::new());
     let certificate = TlsCertificate::open(&loaded.config.admin)?;
-    let admin = start_admin(&loaded, &health, certificate.as_ref()).await?;
+    let admin = start_admin(&loaded, build, &health, certificate.as_ref()).await?;
     report.admin_listens(&admin);
     let settings = loaded.settings();
     let mut config = loaded.config;
@@ -159,7 +167,7 @@ async fn serve(
         config,
         listeners,
         process: process(&log, &reloader, &integrations),
-        build: BUILD,
+        build,
         started,
     });
     report.finish(broker.clone());
@@ -284,6 +292,7 @@ async fn release_idle_hash_memory() {
 /// Starts the HTTP listener for health checks, metrics, API and dashboard.
 async fn start_admin(
     loaded: &config::Loaded,
+    build: BuildInfo,
     health: &Arc<Health>,
     certificate: Option<&Arc<TlsCertificate>>,
 ) -> anyhow::Result<Admin> {
@@ -297,7 +306,7 @@ async fn start_admin(
             address,
             Arc::clone(health),
             metrics.clone(),
-            BUILD,
+            build,
             access.clone(),
             certificate.cloned(),
         )
