@@ -4,6 +4,10 @@ use cluster::{LAYOUT, PROTOCOL};
 
 /// Version of Flotilla.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// Whether this is the build of plain `cargo run`, which also checks its invariants.
+pub(crate) const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
+/// The warning of such a build at its start.
+pub(crate) const NOT_OPTIMIZED: &str = "not optimized: for real loads, build with `cargo build --release`";
 
 /// The output of `--version` after the program's name. `-V` prints only the first line.
 pub(crate) fn long_version(commit: &str) -> String {

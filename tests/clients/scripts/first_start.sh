@@ -4,6 +4,7 @@
 python3 -c 'import pty; pty.spawn(["flotilla", "start"])' > terminal.log &
 eventually grep -q 'Not secured yet' terminal.log
 grep 'Dashboard  *http://127.0.0.1:9100/' terminal.log
+grep 'Build  *not optimized' terminal.log
 $(grep -o 'flotilla pub .* hi' terminal.log) -q 1 -r
 [ "$($(grep -o 'flotilla sub .* hello' terminal.log) -C 1)" = hi ]
 
@@ -29,7 +30,7 @@ export FLOTILLA__LOG__FORMAT=json
 command flotilla start --data-dir third --mqtt 0.0.0.0:1885 --insecure 2> json.log &
 eventually grep -q 'ready for clients' json.log
 eventually flotilla health --admin 127.0.0.1:9102
-for warning in 'anonymous clients' 'not encrypted' 'admin port 9100'; do
+for warning in 'anonymous clients' 'not encrypted' 'admin port 9100' 'not optimized'; do
     grep "WARN.*$warning" json.log
 done
 fails grep -v '^{' json.log

@@ -14,6 +14,7 @@ use super::screen::Screen;
 use super::security::{self, ClusterAccess};
 use crate::arguments::ConfigFlags;
 use crate::config::Loaded;
+use crate::version::{IS_DEBUG_BUILD, NOT_OPTIMIZED};
 
 /// A node that is not ready after this time shows its addresses ahead of the rest.
 const ADDRESSES_AFTER: Duration = Duration::from_secs(2);
@@ -39,6 +40,9 @@ impl StartReport {
             debug!(version, commit, configuration, "starting");
         } else {
             info!(version, commit, configuration, data_dir = %config.node.data_dir.display(), "starting");
+            if IS_DEBUG_BUILD {
+                warn!("this build is {NOT_OPTIMIZED}");
+            }
             security::log_network_risks(config);
         }
         for warning in loaded.warnings() {

@@ -7,7 +7,7 @@ use broker::config::{Admin, Config, Listener, Protocol, ProxyProtocol};
 use pem_file::{PemFile, quoted};
 
 use super::security::{self, ClusterAccess, Login};
-use crate::version::VERSION;
+use crate::version::{IS_DEBUG_BUILD, NOT_OPTIMIZED, VERSION};
 use certs::{Directory, Entry};
 use terminal::plain;
 
@@ -50,6 +50,9 @@ impl Screen {
         let data = std::path::absolute(&config.node.data_dir).unwrap_or(config.node.data_dir.clone());
         let age = if self.is_data_new { " (new)" } else { "" };
         rows.push(("Data", format!("{}{age}", data.display())));
+        if IS_DEBUG_BUILD {
+            rows.push(("Build", NOT_OPTIMIZED.to_owned()));
+        }
         let name = plain(&config.node.shown_name());
         format!("Flotilla {VERSION}: node {name} is {state}\n{}", columns(&rows))
     }
