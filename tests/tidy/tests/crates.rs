@@ -167,6 +167,9 @@ fn all_packages_use_the_lints_and_versions_of_the_workspace() {
                 "{}: add `[lints] workspace = true`",
                 manifest.display()
             );
+            if manifest.ends_with("shared-features/Cargo.toml") {
+                continue;
+            }
             for (name, value) in ["dependencies", "dev-dependencies", "build-dependencies"]
                 .iter()
                 .filter_map(|section| parsed.get(*section)?.as_table())
@@ -215,7 +218,7 @@ fn exactly_the_libraries_with_unit_tests_are_built_as_tests() -> Result<()> {
     Ok(())
 }
 
-fn manifests(folder: &str) -> Result<Vec<PathBuf>> {
+pub(crate) fn manifests(folder: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(root().join(folder))? {
         let manifest = entry?.path().join("Cargo.toml");

@@ -7,33 +7,6 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-/// `cargo run` unifies the features of all default members.
-#[test]
-fn default_members_add_no_feature_to_the_broker() -> Result<()> {
-    let crates = |packages: &[&str]| -> Result<Vec<String>> {
-        let mut tree = Command::new(env!("CARGO"));
-        tree.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-        tree.args([
-            "tree",
-            "--locked",
-            "--edges=normal",
-            "--prefix=none",
-            "--format={p} {f}",
-        ]);
-        let listed = String::from_utf8(tree.args(packages).output()?.stdout)?;
-        Ok(listed.lines().map(|line| line.replace(" (*)", "")).collect())
-    };
-    let changed_with = |packages: &[&str]| -> Result<Vec<String>> {
-        let (mut alone, together) = (crates(&["--package=flotilla"])?, crates(packages)?);
-        alone.retain(|line| !together.contains(line));
-        Ok(alone)
-    };
-    assert_eq!(changed_with(&[])?, [""; 0]);
-    let with_simulator = changed_with(&["--workspace"])?;
-    ensure!(with_simulator.iter().any(|line| line.starts_with("cluster ")));
-    Ok(())
-}
-
 /// The allowed licences, and the banned crates, each with the crates that may still use it.
 struct Rules {
     allowed: Vec<String>,

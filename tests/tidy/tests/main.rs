@@ -1,5 +1,6 @@
 //! The rules for the source tree. One module for each kind.
 
+mod builds;
 mod crates;
 mod dependencies;
 mod files;

@@ -1,10 +1,8 @@
 //! Fault injection for tests: each flag disables one safeguard, and a test has to notice that it is
 //! missing.
 //!
-//! The flags exist only with the Cargo feature `fault-injection`, which the simulator enables. It
-//! is no default member of the workspace, so in `cargo build` every flag reads as a constant
-//! `false`. A build with `--workspace` compiles the flags in, but no option of the server sets
-//! them.
+//! Only simulations set the flags: no option of the server does. They need debug assertions, so in a
+//! release build every flag reads as a constant `false`.
 
 /// Runs a statement if a flag is set: `fault!(faults, flag => statement);`. Flags are read only in
 /// such lines, so a reader of the product can skip them.
@@ -25,7 +23,6 @@ macro_rules! flags {
     ($($(#[$doc:meta])+ $flag:ident,)+) => {
         /// The safeguards that a node runs without.
         #[doc(hidden)]
-        #[cfg(feature = "fault-injection")]
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct FaultInjection {
             $($(#[$doc])+ pub $flag: bool,)+
@@ -34,26 +31,13 @@ macro_rules! flags {
         impl FaultInjection {
             $(
                 $(#[$doc])+
-                #[cfg(feature = "fault-injection")]
                 pub const fn $flag(self) -> bool {
-                    self.$flag
-                }
-
-                $(#[$doc])+
-                #[cfg(not(feature = "fault-injection"))]
-                pub const fn $flag(self) -> bool {
-                    false
+                    cfg!(debug_assertions) && self.$flag
                 }
             )+
         }
     };
 }
-
-/// The safeguards that a node runs without: none, since the feature `fault-injection` is off.
-#[doc(hidden)]
-#[cfg(not(feature = "fault-injection"))]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FaultInjection {}
 
 flags! {
     /// SUBACK does not wait until the other nodes have applied the subscription's route.
