@@ -22,4 +22,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       # The tests install packages, and make namespaces and mounts.
-      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask ci
+      - run: sudo --preserve-env env "PATH=$PATH" bash .ci/run

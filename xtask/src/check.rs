@@ -1,22 +1,25 @@
-//! The three tiers of checks: `cargo xtask test`, `ci` and `full`. Each run reports all failures.
+//! The checks beyond `cargo test`: `cargo xtask ci`, `full`, `lint`, and tests by name. Each run
+//! reports all failures.
 
 mod job;
 mod lints;
 mod plan;
 mod report;
 mod schedule;
+mod sources;
+mod targets;
 mod tests;
 
 use std::ffi::OsString;
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 
 use self::job::{EndedJob, Job};
 pub(crate) use self::lints::fix;
 pub(crate) use self::plan::UPGRADES;
-use self::plan::{CI, FULL, Load, Part, PartKind, TEST};
+use self::plan::{CI, FULL, Load, Part, PartKind};
 use self::report::Report;
 use self::tests::Executable;
 use crate::{fuzz, measure, step, tools, upgrade};
@@ -24,16 +27,14 @@ use crate::{fuzz, measure, step, tools, upgrade};
 /// CPU time of the fuzzer in `cargo xtask full`.
 const FUZZ_SECONDS: u64 = 300;
 
-/// `cargo xtask test`: the tests that need no tool, or those whose full names contain one of the
-/// arguments.
+/// `cargo xtask test`: the tests whose full names contain one of the arguments.
 pub(crate) fn test(args: &[String]) -> Result<()> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let jobs = match &args[..] {
-        ["--show", names @ ..] => return show(names, &[]),
-        [] => jobs_of_parts(&tests::build(&[])?, &[&TEST])?,
-        names => jobs(&tests::build_named(names)?, |_| true),
-    };
-    run(jobs, Vec::new(), false)
+    match &args[..] {
+        [] | ["--show"] => bail!("name a test, or run `cargo test`"),
+        ["--show", names @ ..] => show(names, &[]),
+        names => run(jobs(&tests::build_named(names)?, |_| true), Vec::new(), false),
+    }
 }
 
 /// Runs the tests whose full names contain one of `names`, one by one, and shows their output. This
@@ -58,11 +59,11 @@ pub(crate) fn lint() -> Result<()> {
     run(jobs, skipped, false)
 }
 
-/// `cargo xtask ci`: the lints, and the tests of the first two tiers.
+/// `cargo xtask ci`: the lints, and the tests that CI adds to `cargo test`.
 pub(crate) fn ci() -> Result<()> {
     let (installed, executables) = install_and_build(&CI)?;
     let (mut jobs, skipped) = lints::jobs()?;
-    jobs.extend(jobs_of_parts(&executables, &[&TEST, &CI])?);
+    jobs.extend(jobs_of_part(&executables, &CI)?);
     step::all_of([installed, run(jobs, skipped, true)])
 }
 
@@ -96,7 +97,7 @@ fn run_part(part: &Part) -> Result<()> {
         return fuzz::all(FUZZ_SECONDS);
     }
     let (installed, executables) = install_and_build(part)?;
-    let mut jobs = jobs_of_parts(&executables, &[part])?;
+    let mut jobs = jobs_of_part(&executables, part)?;
     if part.kind == PartKind::Upgrade {
         let program = upgrade::build(upgrade::LAST_RELEASE)?;
         for job in &mut jobs {
@@ -113,17 +114,19 @@ fn run_part(part: &Part) -> Result<()> {
 /// be installed, so that result is returned beside the executables.
 fn install_and_build(part: &Part) -> Result<(Result<()>, Vec<Executable>)> {
     let names = part.tool_names();
+    let targets = targets::with_test(|test| part.runs(test))?;
     let installed = std::thread::scope(|scope| -> Result<Result<()>> {
         let installing = scope.spawn(|| tools::install(&names));
         // Features may need tools to be built.
         if part.features.is_empty() {
-            tests::compile(&[])?;
+            let mut early = targets.clone();
+            early.retain(|target| !target.looks_for_tools());
+            tests::build(&early, &[])?;
         }
         let joined = installing.join();
         Ok(joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })?;
-    // This compiles the tests again whose tools were missing.
-    Ok((installed, tests::build(part.features)?))
+    Ok((installed, tests::build(&targets, part.features)?))
 }
 
 fn run(jobs: Vec<Job>, skipped: Vec<EndedJob>, has_tools: bool) -> Result<()> {
@@ -140,25 +143,22 @@ fn run(jobs: Vec<Job>, skipped: Vec<EndedJob>, has_tools: bool) -> Result<()> {
     report.finish(has_tools)
 }
 
-/// The jobs for the tests of these parts and for their repetitions, the heaviest first.
-fn jobs_of_parts(executables: &[Executable], parts: &[&Part]) -> Result<Vec<Job>> {
-    let mut all = Vec::new();
-    for part in parts {
-        for pattern in part.tests {
-            let is_used = executables.iter().any(|executable| executable.has(pattern));
-            ensure!(
-                is_used,
-                "no test matches `{pattern}`: correct xtask/src/check/plan.rs"
-            );
-        }
-        all.extend(jobs(executables, |test| plan::part_of(test) == part.name));
-        for repeat in part.repeats {
-            for mut job in jobs(executables, |test| repeat.has(test)) {
-                job.suite = format!("{} {}", job.suite, repeat.title);
-                job.load = repeat.load.unwrap_or(job.load);
-                job.command.envs(repeat.env.iter().copied());
-                all.push(job);
-            }
+/// The jobs for the tests of a part and for its repetitions, the heaviest first.
+fn jobs_of_part(executables: &[Executable], part: &Part) -> Result<Vec<Job>> {
+    for pattern in part.tests {
+        let is_used = executables.iter().any(|executable| executable.has(pattern));
+        ensure!(
+            is_used,
+            "no test matches `{pattern}`: correct xtask/src/check/plan.rs"
+        );
+    }
+    let mut all = jobs(executables, |test| plan::part_of(test) == part.name);
+    for repeat in part.repeats {
+        for mut job in jobs(executables, |test| repeat.has(test)) {
+            job.suite = format!("{} {}", job.suite, repeat.title);
+            job.load = repeat.load.unwrap_or(job.load);
+            job.command.envs(repeat.env.iter().copied());
+            all.push(job);
         }
     }
     all.sort_by_key(|job| job.load);

@@ -33,13 +33,9 @@ pub(crate) fn budget(args: &[String]) -> Result<()> {
 /// `cargo xtask storm --restart`: a fleet that reconnects at once. The clients are optimized, too.
 pub(crate) fn restart_storm(args: &[String]) -> Result<()> {
     let env = numbers(args, &[("--clients", "FLOTILLA_STORM_CLIENTS", 20_000)])?;
-    let targets = "--workspace --locked --release --test hostile-stories".split(' ');
-    step::run(
-        "build",
-        cargo().args(["build", "--bin", "flotilla"]).args(targets.clone()),
-    )?;
     let mut test = cargo();
-    test.arg("test").args(targets).envs(env);
+    test.args("test --workspace --locked --release --test hostile-stories".split(' '))
+        .envs(env);
     step::run(
         "storm",
         test.args(["--", "--nocapture", "storm::a_fleet_reconnects_after_a_restart"]),

@@ -7,6 +7,11 @@ use anyhow::{Context, Result};
 
 use crate::step::cargo;
 
+/// The tasks whose options `measure` parses and explains.
+pub(crate) const TASKS: [&str; 8] = [
+    "cluster", "compare", "fleet", "growth", "scale", "storm", "streams", "train",
+];
+
 /// Replaces this process with `measure`, so that its servers end when the task is killed.
 pub(crate) fn run(task: &str, args: &[String]) -> Result<()> {
     Err(command(task).args(args).exec()).context("starting cargo")

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
+pub(crate) use test_tools::cargo::command as cargo;
 
 /// Top of the source tree.
 pub(crate) fn root() -> PathBuf {
@@ -17,24 +18,6 @@ pub(crate) fn target_dir() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(dir) => root().join(dir),
         None => root().join("target"),
-    }
-}
-
-/// The cargo program that started this task.
-pub(crate) fn cargo() -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    hide_own_package(&mut command);
-    command
-}
-
-/// Removes the variables by which cargo describes this package. Some build scripts watch them, and
-/// would run again whenever a developer changes between a task and plain cargo.
-pub(crate) fn hide_own_package(command: &mut Command) {
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            command.env_remove(&name);
-        }
     }
 }
 

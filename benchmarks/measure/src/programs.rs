@@ -72,7 +72,7 @@ pub(crate) fn sibling(program: &Path, name: &str) -> Command {
 }
 
 fn cargo() -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut command = test_tools::cargo::command();
     command.current_dir(root());
     command
 }

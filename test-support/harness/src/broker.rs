@@ -15,7 +15,8 @@ use tempfile::TempDir;
 use crate::LIMIT;
 use crate::certificate::Certificate;
 use crate::companions;
-use crate::process::{PAUSE, Process, program, tail};
+use crate::process::{PAUSE, Process, tail};
+use crate::program::program;
 use crate::wait::wait_for;
 
 const START_LIMIT: Duration = Duration::from_secs(30);

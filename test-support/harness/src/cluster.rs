@@ -15,7 +15,8 @@ use tempfile::TempDir;
 use crate::broker::{UNFINISHED, series_value};
 use crate::certificate::write_peer_certificate;
 use crate::link::{Cut, Link};
-use crate::process::{PAUSE, Process, program, tail};
+use crate::process::{PAUSE, Process, tail};
+use crate::program::program;
 
 const START_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(30);

@@ -16,6 +16,7 @@ mod link;
 mod memory;
 mod options;
 mod process;
+mod program;
 mod users;
 mod wait;
 
@@ -35,6 +36,7 @@ pub use link::{Cut, Link};
 pub use memory::{resident, resident_peak};
 pub use mqtt_codec::{Packet, PacketId, QoS};
 pub use options::{ConnectOptions, Message};
-pub use process::{Process, flotilla, program};
+pub use process::Process;
+pub use program::{flotilla, program};
 pub use users::{Scram, passwd};
 pub use wait::wait_for;

@@ -1,14 +1,12 @@
 //! A `flotilla` process of a test: signals, its end, and a guard that kills it if the test process
 //! dies.
 
-use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 /// Pause between two checks of a condition.
 pub(crate) const PAUSE: Duration = Duration::from_millis(10);
@@ -116,50 +114,6 @@ impl Process {
     }
 }
 
-/// Path of the built `flotilla` program: one folder above the test executables. An error if it is
-/// older than its sources.
-pub fn program() -> Result<PathBuf> {
-    let test = std::env::current_exe().context("finding the test executable")?;
-    let found = test
-        .ancestors()
-        .skip(1)
-        .take(2)
-        .map(|dir| dir.join("flotilla"))
-        .find(|path| path.is_file());
-    let found = found.with_context(|| {
-        format!(
-            "no flotilla binary next to {}: build it first with `cargo build`",
-            test.display()
-        )
-    })?;
-    static CHANGED: OnceLock<Option<String>> = OnceLock::new();
-    match CHANGED.get_or_init(|| changed_source(&found)) {
-        Some(source) => bail!("{source} has changed since flotilla was built: run `cargo build --workspace`"),
-        None => Ok(found),
-    }
-}
-
-/// A source file that is newer than the program. Cargo lists the sources beside it.
-fn changed_source(program: &Path) -> Option<String> {
-    let modified = |path: &Path| path.metadata().and_then(|about| about.modified()).ok();
-    let (built, rule) = (
-        modified(program)?,
-        std::fs::read_to_string(program.with_extension("d")).ok()?,
-    );
-    let mut sources = rule.split_whitespace().skip(1);
-    sources
-        .find(|source| modified(source.as_ref()) > Some(built))
-        .map(str::to_owned)
-}
-
-/// The `flotilla` program, set up for commands that ask the node at this admin address.
-pub fn flotilla(admin: SocketAddr) -> Result<Command> {
-    let mut command = Command::new(program()?);
-    command.env("FLOTILLA_ADMIN", admin.to_string());
-    command.env("FLOTILLA_NO_CONFIG", "1");
-    Ok(command)
-}
-
 /// The end of a log, for an error message.
 pub(crate) fn tail(log: &str) -> &str {
     let mut start = log.len().saturating_sub(LOG_TAIL_BYTES);
@@ -190,32 +144,5 @@ mod tests {
         let stopped = sleeping(files.path());
         stopped.signal("STOP").unwrap();
         assert!(stopped.ended(Duration::ZERO).unwrap().is_none());
-    }
-}
-
-#[cfg(test)]
-mod staleness {
-    use std::fs::File;
-    use std::time::SystemTime;
-
-    use super::*;
-
-    #[test]
-    fn a_source_that_is_newer_than_the_program_is_found() -> Result<()> {
-        let folder = tempfile::tempdir()?;
-        let (program, source) = (folder.path().join("flotilla"), folder.path().join("main.rs"));
-        let date = |path: &Path, seconds| {
-            File::create(path)?.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
-        };
-        std::fs::write(
-            program.with_extension("d"),
-            format!("{}: {}\n", program.display(), source.display()),
-        )?;
-        date(&program, 2)?;
-        date(&source, 1)?;
-        assert_eq!(changed_source(&program), None);
-        date(&source, 3)?;
-        assert_eq!(changed_source(&program), Some(source.display().to_string()));
-        Ok(())
     }
 }

@@ -9,7 +9,7 @@ use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::process::program;
+use crate::program::program;
 
 /// Runs `flotilla passwd` with the password on standard input.
 pub fn passwd(file: &Path, user: &str, password: &str, flags: &[&str]) -> Result<()> {

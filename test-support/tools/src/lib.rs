@@ -3,6 +3,7 @@
 //! The build script of a test crate calls `ignore_missing`, which sets `cfg(missing = "NAME")`.
 //! Each test names what it needs: `#[cfg_attr(missing = "helm", ignore = "needs helm")]`.
 
+pub mod cargo;
 pub mod catalog;
 pub mod http;
 

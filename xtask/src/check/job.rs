@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use test_tools::cargo::PROGRAM_IS_BUILT;
 
 use super::plan::Load;
 use super::tests::Executable;
@@ -35,7 +36,7 @@ impl Job {
         command.args(["--color=never", &format!("--test-threads={threads}"), "--exact"]);
         let folder = step::root().join(&executable.package);
         command.args(&tests).env("CARGO_MANIFEST_DIR", &folder);
-        command.current_dir(folder);
+        command.env(PROGRAM_IS_BUILT, "1").current_dir(folder);
         Self {
             suite: executable.package.clone(),
             tests,

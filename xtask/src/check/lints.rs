@@ -17,7 +17,7 @@ pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
     let mut skipped = Vec::new();
     let mut clippy = cargo_job("clippy", "clippy --workspace --all-targets --locked");
     if tools::find("libssl").and(tools::find("pkg-config")).is_some() {
-        clippy.command.args(["--features", KAFKA]);
+        clippy.command.args(["--features", &KAFKA.join(",")]);
         let host = step::host()?;
         for library in KAFKA_LIBRARIES {
             clippy
@@ -62,7 +62,7 @@ fn cargo_job(name: &str, arguments: &str) -> Job {
 
 fn job(name: &str, program: impl AsRef<std::ffi::OsStr>, arguments: &str) -> Job {
     let mut command = Load::Background.command(program);
-    step::hide_own_package(&mut command);
+    test_tools::cargo::hide_own_package(&mut command);
     command.args(arguments.split(' '));
     Job {
         suite: name.to_owned(),

@@ -55,32 +55,27 @@ const BROKEN_VARIANTS: &str = "tests/simulation::*_caught";
 /// The tests that run an older program beside this one.
 pub(crate) const UPGRADES: &[&str] = &["tests/upgrade::*one_by_one", "tests/upgrade::queries::"];
 
-/// The tests of `cargo xtask test`.
-pub(crate) static TEST: Part = Part {
+/// The tests of plain `cargo test`: those of the default members in `Cargo.toml`.
+static TEST: Part = Part {
     name: "test",
-    tests: &[""],
+    tests: &[
+        "crates/",
+        "tests/access::",
+        "tests/conformance::",
+        "tests/crash::",
+        "tests/interface::",
+    ],
     ..EMPTY
 };
 
-/// The tests that `cargo xtask ci` adds.
+/// The tests of `cargo xtask ci`: all that no other part names.
 pub(crate) static CI: Part = Part {
     name: "ci",
     tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream \
             mosquitto mosquitto_pub mosquitto-recent paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
             helm kubernetes-validate readme-generator prometheus promtool actionlint \
             kubernetes containerd cni-plugins iptables curl clickhouse-server influxd victoria-metrics",
-    tests: &[
-        "tests/clients::",
-        "tests/cluster::",
-        "tests/deploy::",
-        "tests/integrations::",
-        "tests/simulation::everything::elections_",
-        "tests/simulation::everything::power_failures_",
-        "tests/simulation::everything::the_others_serve_",
-        "tests/simulation::procedures::",
-        "tests/simulation::storm::",
-        "tests/simulation::streams::",
-    ],
+    tests: &[""],
     repeats: &[Repeat {
         title: "on five nodes",
         tests: &["tests/conformance::"],
@@ -148,7 +143,7 @@ pub(crate) static FULL: [Part; 12] = [
     Part {
         name: "kafka",
         tools: "c++ pkg-config libssl kcat ip openssl javac apache-kafka",
-        features: &[KAFKA],
+        features: KAFKA,
         tests: &[
             "tests/integrations::kafka::",
             "tests/clients::manual::kafka_",
@@ -201,8 +196,8 @@ pub(crate) static FULL: [Part; 12] = [
     },
 ];
 
-/// The feature that gives the broker and its tests the target `kafka`.
-pub(crate) const KAFKA: &str = "integration-tests/kafka,clients/kafka";
+/// The features that give the broker and its tests the target `kafka`.
+pub(crate) const KAFKA: &[&str] = &["integration-tests/kafka", "clients/kafka"];
 
 /// How a test uses the machine. There are two slots for each core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -262,6 +257,11 @@ impl Load {
 }
 
 impl Part {
+    /// Whether it runs or repeats the test with this full name.
+    pub(crate) fn runs(&self, test: &str) -> bool {
+        part_of(test) == self.name || self.repeats.iter().any(|repeat| repeat.has(test))
+    }
+
     /// The tools that its tests need.
     pub(crate) fn tool_names(&self) -> Vec<&'static str> {
         self.tools.split_whitespace().collect()
@@ -276,13 +276,13 @@ impl Repeat {
 }
 
 fn parts() -> impl DoubleEndedIterator<Item = &'static Part> {
-    [&TEST, &CI].into_iter().chain(&FULL)
+    [&CI, &TEST].into_iter().chain(&FULL)
 }
 
 /// The name of the part of the test with this full name.
 pub(crate) fn part_of(test: &str) -> &'static str {
     let found = parts().rfind(|part| matches_any(part.tests, test));
-    found.unwrap_or(&TEST).name
+    found.unwrap_or(&CI).name
 }
 
 fn matches_any(patterns: &[&str], test: &str) -> bool {
@@ -307,6 +307,7 @@ mod tests {
     #[test]
     fn a_test_belongs_to_the_last_part_that_names_it() {
         assert_eq!(part_of("crates/new::a"), "test");
+        assert_eq!(part_of("tests/new::a"), "ci");
         assert_eq!(part_of("tests/deploy::chart::a"), "ci");
         assert_eq!(part_of("tests/deploy::packages::a"), "packages");
         assert_eq!(part_of("tests/deploy::kubernetes::a"), "ci");
@@ -319,6 +320,19 @@ mod tests {
         assert!(matches("*b*d", "abcde"));
         assert!(!matches("*d*b", "abcde"));
         assert!(!matches("b*d", "abcde"));
+    }
+
+    /// Otherwise `ci` would leave out tests that `cargo test` does not run.
+    #[test]
+    fn the_first_part_has_the_default_members() {
+        let member = |pattern: &&str| {
+            pattern
+                .strip_suffix("::")
+                .map_or(format!("{pattern}*"), str::to_owned)
+        };
+        let members: Vec<String> = TEST.tests.iter().map(member).collect();
+        let line = format!("default-members = {members:?}");
+        assert!(include_str!("../../../Cargo.toml").contains(&line), "{line}");
     }
 
     #[test]

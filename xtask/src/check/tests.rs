@@ -1,12 +1,13 @@
 //! Builds the test executables, and lists their tests.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::plan;
+use super::targets::{self, Target};
 use crate::step::{self, cargo};
 
 /// A test executable.
@@ -31,26 +32,13 @@ impl Executable {
     }
 }
 
-/// Builds the broker and all tests, without listing them.
-pub(crate) fn compile(features: &[&str]) -> Result<()> {
-    step::run("build", &mut build_command(features))
-}
-
-/// It always builds the whole workspace, so that each dependency is built with one set of features.
-fn build_command(features: &[&str]) -> Command {
-    let mut command = cargo();
-    command.args("build --workspace --locked --bin flotilla --tests --timings".split(' '));
-    command.args(features.iter().flat_map(|feature| ["--features", feature]));
-    command
-}
-
-/// Like `build`, but lists only the tests whose full names contain one of `names`.
+/// Builds and lists the tests whose full names contain one of `names`.
 pub(crate) fn build_named(names: &[&str]) -> Result<Vec<Executable>> {
-    let is_named = |test: String| names.iter().any(|name| plan::matches(&format!("*{name}"), &test));
-    let mut executables = build(&[])?;
+    let is_named = |test: &str| names.iter().any(|name| plan::matches(&format!("*{name}"), test));
+    let mut executables = build(&targets::with_test(is_named)?, &[])?;
     for executable in &mut executables {
         let mut tests = std::mem::take(&mut executable.tests);
-        tests.retain(|test| is_named(executable.full_name(test)));
+        tests.retain(|test| is_named(&executable.full_name(test)));
         executable.tests = tests;
     }
     executables.retain(|executable| !executable.tests.is_empty());
@@ -62,34 +50,85 @@ pub(crate) fn build_named(names: &[&str]) -> Result<Vec<Executable>> {
     Ok(executables)
 }
 
-/// Builds the broker and all tests, and lists the tests.
-pub(crate) fn build(features: &[&str]) -> Result<Vec<Executable>> {
-    compile(features)?;
-    // Nothing is compiled now. Cargo only says where the executables are.
-    let mut command = build_command(features);
-    command.arg("--message-format=json").stderr(Stdio::null());
+/// Builds these targets, and the broker if they run it. Lists their tests.
+pub(crate) fn build(targets: &[Target], features: &[&str]) -> Result<Vec<Executable>> {
+    if targets.iter().any(|target| target.runs_program) {
+        let mut command = cargo_with(&["build", "--workspace", "--bin=flotilla"], features);
+        step::run("build the broker", &mut command)?;
+    }
     let mut executables = Vec::new();
-    for line in step::output_of(&mut command)?.lines() {
-        let message: Value = serde_json::from_str(line).context("the output of cargo")?;
-        if let Some(path) = message["executable"].as_str()
-            && message["profile"]["test"] == true
-        {
-            let manifest = message["manifest_path"].as_str().context("a manifest")?;
-            executables.push(list(path.into(), Path::new(manifest))?);
+    for selection in selections(targets, features) {
+        let mut command = cargo_with(&["test", "--no-run", "--timings"], features);
+        step::run("build the tests", command.args(selection))?;
+        // Nothing is compiled now. Cargo only says where the executables are.
+        command.arg("--message-format=json").stderr(Stdio::null());
+        for line in step::output_of(&mut command)?.lines() {
+            let message: Value = serde_json::from_str(line).context("the output of cargo")?;
+            let root_file = message["target"]["src_path"].as_str();
+            if let Some(path) = message["executable"].as_str()
+                && message["profile"]["test"] == true
+                && let Some(target) = targets
+                    .iter()
+                    .find(|target| target.root_file.to_str() == root_file)
+            {
+                executables.push(list(path.into(), target)?);
+            }
         }
     }
     executables.sort_by(|one, other| (&one.package, &one.path).cmp(&(&other.package, &other.path)));
     Ok(executables)
 }
 
-fn list(path: PathBuf, manifest: &Path) -> Result<Executable> {
-    let folder = manifest.parent().context("the folder of a manifest")?;
-    let package = folder.strip_prefix(step::root())?.display().to_string();
+fn cargo_with(arguments: &[&str], features: &[&str]) -> Command {
+    let mut command = cargo();
+    command.args(arguments).arg("--locked");
+    command.args(features.iter().flat_map(|feature| ["--features", feature]));
+    command
+}
+
+/// The arguments that select these targets, for each call of Cargo. Libraries need a call of their
+/// own, since only their packages can select them.
+fn selections(targets: &[Target], features: &[&str]) -> Vec<Vec<String>> {
+    let (libraries, others): (Vec<_>, Vec<_>) = targets.iter().partition(|target| target.kind == "lib");
+    let mut selections = Vec::new();
+    if !libraries.is_empty() {
+        // Neither `flotilla` nor a suite has a library. They only add their features.
+        let suites = features.iter().filter_map(|feature| feature.split('/').next());
+        let packages = libraries
+            .iter()
+            .map(|target| target.package.as_str())
+            .chain(suites);
+        let mut arguments = vec!["--lib".to_owned(), "--package=flotilla".to_owned()];
+        arguments.extend(packages.map(|package| format!("--package={package}")));
+        selections.push(arguments);
+    }
+    if !others.is_empty() {
+        let mut arguments = vec!["--workspace".to_owned()];
+        arguments.extend(
+            others
+                .iter()
+                .map(|target| format!("--{}={}", target.kind, target.name)),
+        );
+        selections.push(arguments);
+    }
+    selections
+}
+
+fn list(path: PathBuf, target: &Target) -> Result<Executable> {
     let listed = step::output_of(Command::new(&path).args(["--list", "--format=terse"]))?;
     let tests = listed.lines().filter_map(|line| line.strip_suffix(": test"));
-    Ok(Executable {
-        package,
+    let executable = Executable {
+        package: target.folder.clone(),
         path,
         tests: tests.map(str::to_owned).collect(),
-    })
+    };
+    for test in &executable.tests {
+        let name = executable.full_name(test);
+        ensure!(
+            target.tests.contains(&name),
+            "{name} was not found in the sources, so a run could miss it: run `cargo fmt`, or extend \
+             xtask/src/check/sources.rs"
+        );
+    }
+    Ok(executable)
 }

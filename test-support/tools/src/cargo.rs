@@ -1,0 +1,24 @@
+//! Runs Cargo from a task or a test that Cargo has started.
+
+use std::process::Command;
+
+/// Environment variable by which `cargo xtask` tells tests that it has built `flotilla` for them.
+pub const PROGRAM_IS_BUILT: &str = "XTASK_PROGRAM_IS_BUILT";
+
+/// The Cargo that started this process.
+pub fn command() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    hide_own_package(&mut command);
+    command
+}
+
+/// Removes the variables by which Cargo describes the running package. Some build scripts watch
+/// them, and would run again in the next plain `cargo build`.
+pub fn hide_own_package(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") || text == "OUT_DIR" {
+            command.env_remove(&name);
+        }
+    }
+}
