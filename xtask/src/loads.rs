@@ -11,7 +11,7 @@ use crate::{check, flags, tools};
 /// `cargo xtask crash`: many rounds of `kill -9` under load.
 pub(crate) fn crash(args: &[String]) -> Result<()> {
     let env = numbers(args, &[("--rounds", "FLOTILLA_CRASH_ROUNDS", 100)])?;
-    check::show(&["tests/crash::acknowledged_"], &env)
+    check::show(&["tests/crash::one_node::"], &env)
 }
 
 /// `cargo xtask hostile`: the attacks, with a short time limit for the bystander.

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use tempfile::TempDir;
 
 use crate::broker::{UNFINISHED, series_value};
-use crate::certificate::write_peer_certificate;
+use crate::certificate::{Certificate, peer_keys, write_peer_certificate};
 use crate::link::{Cut, Link};
 use crate::process::{PAUSE, Process, tail};
 use crate::program::program;
@@ -22,6 +22,7 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 const MQTT_PORT: u16 = 1883;
+const MQTTS_PORT: u16 = 8883;
 const WS_PORT: u16 = 8083;
 const ADMIN_PORT: u16 = 9100;
 pub(crate) const PEER_PORT: u16 = 7883;
@@ -59,6 +60,8 @@ pub struct ClusterOptions {
     /// Makes nodes advertise names that only their configuration resolves. Their data can then be
     /// opened at other addresses.
     pub movable: bool,
+    /// Makes nodes authenticate each other with TLS, and adds a listener for MQTT over TLS.
+    pub tls: bool,
 }
 
 impl ClusterOptions {
@@ -84,6 +87,7 @@ impl Default for ClusterOptions {
             env: Vec::new(),
             names: false,
             movable: false,
+            tls: false,
         }
     }
 }
@@ -95,6 +99,7 @@ pub struct Cluster {
     nodes: Vec<Node>,
     /// Links by connecting node, then by target node; empty without `links`.
     links: Vec<Vec<Link>>,
+    certificate: Option<Certificate>,
     /// Declared last: processes end before their files are removed.
     files: TempDir,
 }
@@ -150,12 +155,17 @@ impl Cluster {
             .collect();
         let mut cluster = Cluster {
             links: Vec::new(),
+            certificate: None,
             nodes,
             options,
             files,
         };
         if cluster.options.links {
             cluster.links = cluster.make_links()?;
+        }
+        if cluster.options.tls {
+            cluster.write_peer_certificate(cluster.files())?;
+            cluster.certificate = Some(Certificate::create(cluster.files())?);
         }
         cluster.write_hosts()?;
         for node in cluster.all() {
@@ -367,6 +377,16 @@ impl Cluster {
         (self.nodes[node].ip, MQTT_PORT).into()
     }
 
+    /// Address of a node's listener for MQTT over TLS; only with `tls`.
+    pub fn mqtts_addr(&self, node: usize) -> SocketAddr {
+        SocketAddr::from((self.nodes[node].ip, MQTTS_PORT))
+    }
+
+    /// Certificate that clients of the TLS listeners must trust.
+    pub fn certificate(&self) -> Option<&Certificate> {
+        self.certificate.as_ref()
+    }
+
     /// Address of the listener for MQTT over WebSocket.
     pub fn ws_addr(&self, node: usize) -> SocketAddr {
         (self.nodes[node].ip, WS_PORT).into()
@@ -488,6 +508,9 @@ impl Cluster {
                 )?;
             }
         }
+        if self.options.tls {
+            writeln!(text, "{}", peer_keys(self.files()))?;
+        }
         Ok(text)
     }
 
@@ -521,6 +544,11 @@ impl Cluster {
             ("--peer", self.peer_addr(node)),
         ] {
             command.arg(flag).arg(address.to_string());
+        }
+        if let Some(certificate) = &self.certificate {
+            command.arg("--mqtts").arg(self.mqtts_addr(node).to_string());
+            command.arg("--cert").arg(&certificate.chain_path);
+            command.arg("--key").arg(&certificate.key_path);
         }
         command.args(["--advertise", &self.advertised(node)]);
         // A single node gets no seeds and forms its cluster at once.

@@ -14,8 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use harness::{Client, ConnectOptions};
+use harness::{Certificate, Client, ConnectOptions};
 use mqtt_codec::{ProtocolVersion, ReasonCode};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 pub use clients::{Clients, Stream};
@@ -48,6 +49,22 @@ pub type Dial = Arc<dyn Fn(SocketAddr) -> Pin<Box<dyn Future<Output = Result<Cli
 /// Opens connections over TCP.
 pub fn over_tcp() -> Dial {
     Arc::new(|address| Box::pin(Client::open(address)))
+}
+
+/// Opens connections over TLS, to servers with this certificate.
+pub fn over_tls(certificate: &Certificate) -> Result<Dial> {
+    let connector = certificate.connector()?;
+    Ok(Arc::new(move |address| {
+        let connector = connector.clone();
+        Box::pin(async move {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            let handshake = connector.connect("localhost".try_into()?, stream);
+            Ok(Client::on(
+                tokio::time::timeout(harness::LIMIT, handshake).await??,
+            ))
+        })
+    }))
 }
 
 impl Run {

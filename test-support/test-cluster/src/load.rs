@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Cluster, wait_for};
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
-use promises::{Clients, Run, Stream, look};
+use promises::{Clients, Run, Stream, look, over_tls};
 use tokio::sync::watch;
 
 const STREAMS: [Stream; 4] = [
@@ -26,14 +26,18 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts subscribers and publishers on these nodes, and a publisher of retained messages.
+    /// Starts subscribers and publishers on these nodes, and a publisher of retained messages. They
+    /// use TLS if the cluster has it.
     pub async fn start(cluster: &Cluster, nodes: &[usize]) -> Result<Load> {
         let homes: Vec<_> = nodes
             .iter()
-            .map(|node| watch::channel(cluster.mqtt_addr(*node)).0)
+            .map(|node| watch::channel(address(cluster, *node)).0)
             .collect();
         let (stop, over) = watch::channel(false);
-        let run = Run::new(homes[0].subscribe(), over);
+        let mut run = Run::new(homes[0].subscribe(), over);
+        if let Some(certificate) = cluster.certificate() {
+            run.dial = over_tls(certificate)?;
+        }
         let run_at = |node: usize| Run {
             address: homes[node % homes.len()].subscribe(),
             ..run.clone()
@@ -44,7 +48,7 @@ impl Load {
 
     /// Makes the clients of one node connect to another from now on.
     pub fn move_clients(&self, cluster: &Cluster, of: usize, to: usize) {
-        self.homes[of].send_replace(cluster.mqtt_addr(to));
+        self.homes[of].send_replace(address(cluster, to));
     }
 
     /// Waits until this many more messages have been acknowledged.
@@ -74,5 +78,13 @@ impl Load {
             Ok(())
         };
         self.clients.judge(look_at_retained).await
+    }
+}
+
+fn address(cluster: &Cluster, node: usize) -> SocketAddr {
+    if cluster.certificate().is_some() {
+        cluster.mqtts_addr(node)
+    } else {
+        cluster.mqtt_addr(node)
     }
 }

@@ -1,0 +1,4 @@
+//! Real processes are killed under load, and must keep every promise to their clients.
+
+mod one_node;
+mod three_nodes;
