@@ -1,4 +1,3 @@
-# The values of the last release, as `helm upgrade --reuse-values` brings them. A release puts its own here.
 # `helm install flotilla helm/flotilla` works without any of these values. The tables in README.md are
 # generated from the comments here.
 
@@ -89,13 +88,14 @@ listeners:
 ## @extra listeners.NAME.tls.existingSecret Secret with `tls.crt` and `tls.key`
 ## @extra listeners.NAME.tls.certManager.issuerRef Issuer of cert-manager for the certificate, instead of a secret
 ## @extra listeners.NAME.tls.certManager.dnsNames Names in the certificate, in addition to those of the service
+## @extra listeners.NAME.tls.certManager.serviceNames Whether the certificate has the service's `.svc` names, which public CAs refuse. Default: true
 ## @extra listeners.NAME.tls.certManager.duration Validity of the certificate. Default: `2160h`
 ## @extra listeners.NAME.tls.certManager.renewBefore Time before expiry at which it is renewed. Default: `720h`
 ## @extra listeners.NAME.tls.clientCa.existingSecret Secret with the CAs of client certificates. Clients then need a certificate, unless `optional` is set
 ## @extra listeners.NAME.tls.clientCa.key Key in that secret. Default: `ca.crt`
 ## @extra listeners.NAME.tls.clientCa.crlKey Key in that secret with revocation lists. Default: none
 ## @extra listeners.NAME.tls.clientCa.optional Whether clients without a certificate can authenticate in another way, such as a password. Default: false
-## @extra listeners.NAME.allowFrom Peers (as in a NetworkPolicy) that may connect. Default: pods of the namespace; everybody for `LoadBalancer` and `NodePort`
+## @extra listeners.NAME.allowFrom Peers (as in a NetworkPolicy) that may connect. Default: pods of the namespace; everybody for `LoadBalancer`, `NodePort` and an Ingress
 ## @extra listeners.NAME.service.enabled Whether the listener has a service. Default: true
 ## @extra listeners.NAME.service.type `ClusterIP`, `LoadBalancer` or `NodePort`
 ## @extra listeners.NAME.service.exposePlainText Required to expose an unencrypted listener, for example behind a load balancer that terminates TLS
@@ -110,6 +110,34 @@ listeners:
 ## @extra listeners.NAME.service.externalTrafficPolicy `Cluster`, or `Local` to keep the address of the client
 ## @extra listeners.NAME.service.internalTrafficPolicy `Cluster` or `Local`
 ## @extra listeners.NAME.service.ipFamilyPolicy `SingleStack`, `PreferDualStack` (set `bindAddress` too) or `RequireDualStack`
+
+## @section Ingress
+
+ingress:
+  websocket:
+    ## @param ingress.websocket.enabled Creates an Ingress for MQTT over WebSocket
+    enabled: false
+    ## @param ingress.websocket.listener Listener behind it, whose `path` it uses
+    listener: ws
+    ## @param ingress.websocket.host Host name
+    host: ""
+    ## @param ingress.websocket.className Ingress class; empty: the default
+    className: ""
+    ## @param ingress.websocket.tlsSecret Secret with the certificate; empty: TLS is left to the controller
+    tlsSecret: ""
+    ## @param ingress.websocket.annotations Annotations for the controller
+    annotations: {}
+  dashboard:
+    ## @param ingress.dashboard.enabled Creates an Ingress for the admin port. Needs `admin.tokens`
+    enabled: false
+    ## @param ingress.dashboard.host Host name
+    host: ""
+    ## @param ingress.dashboard.className Ingress class; empty: the default
+    className: ""
+    ## @param ingress.dashboard.tlsSecret Secret with the certificate; empty: TLS is left to the controller
+    tlsSecret: ""
+    ## @param ingress.dashboard.annotations Annotations for the controller
+    annotations: {}
 
 ## @section Authentication and access
 ## Files come from existing secrets, and are reloaded without a restart when they change. Other settings are in
@@ -147,6 +175,7 @@ drain:
   ## @param drain.loadBalancerSeconds Time for load balancers to notice that a pod stops, before its clients are disconnected
   loadBalancerSeconds: 8
   ## @param drain.stopSeconds Time for a node to disconnect its clients, hand over its shards and write a checkpoint
+  ## A large node needs 15 seconds, and one more for each 2,500 connections and each 25,000 sessions on it.
   stopSeconds: 30
   ## @param drain.terminationGracePeriodSeconds Default: the sum of both plus 20. Lower values are refused
   terminationGracePeriodSeconds: null
@@ -193,6 +222,12 @@ backup:
   resources: {}
   ## @param backup.restore File on the volume to restore, or `latest`. While it is set, services lead no clients to the nodes and backups pause (docs/operation/kubernetes.md)
   restore: ""
+  ## @param backup.restoreId A cluster restores each name once. Another id repeats the restore
+  restoreId: ""
+  ## @param backup.restoreAllTimers Also restore timers that may have fired or been cancelled
+  restoreAllTimers: false
+## @extra recover.from Ordinals of the pods whose claims survive. Only for `helm template` (docs/operation/backup.md)
+## @extra recover.into Ordinal of a lost pod, which gets a new claim for the merged data
 
 ## @section Image
 
@@ -229,6 +264,18 @@ updatePartition: 0
 upgradeHook:
   ## @param upgradeHook.enabled Runs a Job before upgrades and rollbacks that checks the values and moves data off surplus pods
   enabled: true
+scaleGuard:
+  ## @param scaleGuard.enabled Installs an admission policy that refuses to remove pods unprepared. Needs cluster-wide rights
+  enabled: false
+  ## @param scaleGuard.scaleInTo Confirms a lower `replicaCount` where Helm does not run the hook itself; 0: none
+  scaleInTo: 0
+jobs:
+  ## @param jobs.resources Resources of hooks, tests and backups. Default: small requests, and the CPU limit of the nodes
+  resources: {}
+  ## @param jobs.podLabels Labels of all pods but the nodes, in addition to `podLabels`
+  podLabels: {}
+  ## @param jobs.podAnnotations Annotations of all pods but the nodes, instead of `podAnnotations`
+  podAnnotations: {}
 podDisruptionBudget:
   ## @param podDisruptionBudget.enabled Permits as many evictions at once as a shard can lose copies. With one or two nodes there is no budget
   enabled: true

@@ -7,6 +7,7 @@ mod contents;
 mod declined;
 mod examples;
 mod receipts;
+mod requeued;
 mod roamer;
 mod timers;
 mod version;

@@ -15,17 +15,22 @@ fn topic(batch: &str) -> String {
 }
 
 pub(crate) async fn write(cluster: &Cluster, batch: &str) -> Result<()> {
-    ctl(cluster, &format!("shares declare {GROUP}"))?;
+    decline(cluster, GROUP, &topic(batch), batch).await
+}
+
+/// Publishes a message for a group, and makes it a dead letter.
+pub(crate) async fn decline(cluster: &Cluster, group: &str, topic: &str, payload: &str) -> Result<()> {
+    ctl(cluster, &format!("shares declare {group}"))?;
     let mut shop = connect_to_last(cluster, "shop").await?;
-    publish(&mut shop, Message::new(&topic(batch), batch).qos(1)).await?;
+    publish(&mut shop, Message::new(topic, payload).qos(1)).await?;
     let mut worker = connect_to_last(cluster, "strict").await?;
-    worker.subscribe(GROUP, 1).await?;
+    worker.subscribe(group, 1).await?;
     let packet_id = worker.expect_publish().await?.packet_id.context("no packet id")?;
     let refusal = Acknowledgement::new(packet_id, ReasonCode::PayloadFormatInvalid);
     worker.send(&Packet::PubAck(refusal)).await?;
     let is_dead = async || {
-        let letters = dead_letters(cluster, GROUP).unwrap_or_default();
-        letters.iter().any(|letter| letter["topic"] == topic(batch))
+        let letters = dead_letters(cluster, group).unwrap_or_default();
+        letters.iter().any(|letter| letter["topic"] == topic)
     };
     wait_for(is_dead, WITHIN).await?;
     worker.disconnect().await

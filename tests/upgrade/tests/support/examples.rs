@@ -6,7 +6,7 @@ use harness::{Client, Cluster, ClusterOptions};
 use crate::support::additions::{self, GROUP, ctl};
 use crate::support::contents::{self, Away};
 use crate::support::webhook::Webhook;
-use crate::support::{declined, receipts, timers};
+use crate::support::{declined, receipts, requeued, timers};
 
 /// Names the examples that are in checkpoints.
 const EARLY: &str = "early";
@@ -41,10 +41,16 @@ impl Examples {
             ctl(cluster, &format!("shares declare {GROUP} --raise-qos-0 false"))?;
             write_batch(cluster, EARLY).await?;
         }
+        if self.protocol >= 6 {
+            requeued::write(cluster, EARLY).await?;
+        }
         let connected = contents::write(cluster).await?;
         additions::write_late_additions(cluster).await?;
         if self.protocol >= 5 {
             write_batch(cluster, LATE).await?;
+        }
+        if self.protocol >= 6 {
+            requeued::write(cluster, LATE).await?;
         }
         Ok(connected)
     }
@@ -58,6 +64,9 @@ impl Examples {
             timers::check(cluster, away).await.context("timers")?;
             receipts::check(cluster, away).await.context("receipts")?;
             declined::check(cluster).await.context("declined messages")?;
+        }
+        if self.protocol >= 6 {
+            requeued::check(cluster).await.context("requeued messages")?;
         }
         contents::check(cluster, away).await
     }
