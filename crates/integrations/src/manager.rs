@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use broker::operator::Operator;
 use cluster::proto::Publication;
+use futures_util::future::BoxFuture;
 use futures_util::future::join;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -125,45 +126,51 @@ impl Integrations {
     }
 
     /// Sends one message straight to the target of this node's entry. `None`: there is none.
-    pub async fn try_message(&self, name: &str, publication: Publication) -> Option<TryResult> {
-        let definition = Arc::clone(&self.entries.lock().get(name)?.definition.borrow());
-        let context = Context {
-            operator: self.operator.clone(),
-            stream: None,
-            health: Arc::new(Health::new(name, Counters::new(name), 0)),
-            closing: CancellationToken::new(),
-        };
-        // Offsets of stored messages never get that high.
-        let offset = u64::MAX - u64::from(self.operator.cluster().node_id().0 as u16);
-        let mut id = String::new();
-        let mut sent = String::new();
-        let mut hints = Vec::new();
-        let sending = async {
-            let _turn = self.try_turns.acquire().await;
-            let message = Arc::new(Message::unstored(publication, offset, self.operator.now_ms()));
-            id = message.id();
-            hints = definition.hints.lock().for_message(&message, &definition.each);
-            if !definition.selects(&message) {
-                return Some(Arc::new(Failure::new(
-                    Kind::Rejected,
-                    "the message does not meet `when`, or its list is empty",
-                )));
-            }
-            let target = (definition.open)();
-            // Sending reports a message that does not fit.
-            sent = target.preview(&message).unwrap_or_default();
-            let (failure, ()) = join(send_one(&*target, &context, message), target.serve(&context)).await;
-            failure
-        };
-        let failure = timeout(TRY_TIMEOUT, sending).await.unwrap_or_else(|_| {
-            let text = format!("no answer within {TRY_TIMEOUT:?}");
-            Some(Arc::new(Failure::new(Kind::Retry, text)))
-        });
-        Some(TryResult {
-            id,
-            failure,
-            sent,
-            hints,
+    pub fn try_message<'a>(
+        &'a self,
+        name: &'a str,
+        publication: Publication,
+    ) -> BoxFuture<'a, Option<TryResult>> {
+        Box::pin(async move {
+            let definition = Arc::clone(&self.entries.lock().get(name)?.definition.borrow());
+            let context = Context {
+                operator: self.operator.clone(),
+                stream: None,
+                health: Arc::new(Health::new(name, Counters::new(name), 0)),
+                closing: CancellationToken::new(),
+            };
+            // Offsets of stored messages never get that high.
+            let offset = u64::MAX - u64::from(self.operator.cluster().node_id().0 as u16);
+            let mut id = String::new();
+            let mut sent = String::new();
+            let mut hints = Vec::new();
+            let sending = async {
+                let _turn = self.try_turns.acquire().await;
+                let message = Arc::new(Message::unstored(publication, offset, self.operator.now_ms()));
+                id = message.id();
+                hints = definition.hints.lock().for_message(&message, &definition.each);
+                if !definition.selects(&message) {
+                    return Some(Arc::new(Failure::new(
+                        Kind::Rejected,
+                        "the message does not meet `when`, or its list is empty",
+                    )));
+                }
+                let target = (definition.open)();
+                // Sending reports a message that does not fit.
+                sent = target.preview(&message).unwrap_or_default();
+                let (failure, ()) = join(send_one(&*target, &context, message), target.serve(&context)).await;
+                failure
+            };
+            let failure = timeout(TRY_TIMEOUT, sending).await.unwrap_or_else(|_| {
+                let text = format!("no answer within {TRY_TIMEOUT:?}");
+                Some(Arc::new(Failure::new(Kind::Retry, text)))
+            });
+            Some(TryResult {
+                id,
+                failure,
+                sent,
+                hints,
+            })
         })
     }
 

@@ -9,6 +9,7 @@ use cluster_proto::{
     AdoptRequest, AdoptResponse, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId, Opening,
     Sighting, call_request, call_response,
 };
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
@@ -216,34 +217,38 @@ impl Peers {
     ///
     /// # Errors
     /// There was no answer in time.
-    pub async fn hello(
-        &self,
-        address: &str,
+    pub fn hello<'a>(
+        &'a self,
+        address: &'a str,
         request: HelloRequest,
         within: Duration,
-    ) -> Result<HelloResponse, PeerError> {
-        with_deadline(within, async {
-            let mut client = client(connect(&*self.inner.net, address).await?);
-            client.hello(request).await.map_err(lost)
+    ) -> BoxFuture<'a, Result<HelloResponse, PeerError>> {
+        Box::pin(async move {
+            with_deadline(within, async {
+                let mut client = client(connect(&*self.inner.net, address).await?);
+                client.hello(request).await.map_err(lost)
+            })
+            .await
         })
-        .await
     }
 
     /// Asks the node at an address to join a cluster that is being founded.
     ///
     /// # Errors
     /// There was no answer in time.
-    pub async fn adopt(
-        &self,
-        address: &str,
+    pub fn adopt<'a>(
+        &'a self,
+        address: &'a str,
         request: AdoptRequest,
         within: Duration,
-    ) -> Result<AdoptResponse, PeerError> {
-        with_deadline(within, async {
-            let mut client = client(connect(&*self.inner.net, address).await?);
-            client.adopt(request).await.map_err(lost)
+    ) -> BoxFuture<'a, Result<AdoptResponse, PeerError>> {
+        Box::pin(async move {
+            with_deadline(within, async {
+                let mut client = client(connect(&*self.inner.net, address).await?);
+                client.adopt(request).await.map_err(lost)
+            })
+            .await
         })
-        .await
     }
 
     /// Calls a node. The call is enqueued before this returns, so the calls of a channel are sent

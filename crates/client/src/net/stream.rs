@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use anyhow::Context as _;
+use futures_util::future::BoxFuture;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -56,16 +57,18 @@ pub(super) enum Stream {
 
 impl Stream {
     /// Connects, including the handshakes of TLS and WebSocket.
-    pub(super) async fn connect(target: &Target) -> anyhow::Result<Self> {
-        let stream = Self::connect_socket(target).await?;
-        let Some(path) = &target.websocket_path else {
-            return Ok(stream);
-        };
-        // The box keeps the handshake's state out of the many tasks of the load generator.
-        let socket = Box::pin(WebSocket::upgrade(stream, &target.address, path))
-            .await
-            .with_context(|| format!("WebSocket handshake with {} failed", target.address))?;
-        Ok(Self::WebSocket(Box::new(socket)))
+    pub(super) fn connect(target: &Target) -> BoxFuture<'_, anyhow::Result<Self>> {
+        Box::pin(async move {
+            let stream = Self::connect_socket(target).await?;
+            let Some(path) = &target.websocket_path else {
+                return Ok(stream);
+            };
+            // The box keeps the handshake's state out of the many tasks of the load generator.
+            let socket = Box::pin(WebSocket::upgrade(stream, &target.address, path))
+                .await
+                .with_context(|| format!("WebSocket handshake with {} failed", target.address))?;
+            Ok(Self::WebSocket(Box::new(socket)))
+        })
     }
 
     pub(super) fn socket(&self) -> &TcpStream {

@@ -11,6 +11,7 @@ use cluster_proto::{
 };
 use cluster_state::MetaState;
 use foldhash::HashMap;
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use prost::Message;
@@ -225,23 +226,25 @@ impl MetaGroup {
 
     /// Commits a command of the meta group. It is proposed again until `within` is over, so it may
     /// be applied twice.
-    pub(crate) async fn propose(
+    pub(crate) fn propose(
         &self,
         command: Command,
         within: Duration,
-    ) -> Result<(LogIndex, MetaResponse), ProposeError> {
-        let command = MetaCommand {
-            command: Some(command),
-        };
-        let entry = Bytes::from(command.encode_to_vec());
-        let attempt = || async {
-            let committed = self.propose_once(entry.clone()).await;
-            match committed {
-                None if self.local.lifecycle.is_stopping() => Some(Err(ProposeError::Stopping)),
-                committed => committed.map(Ok),
-            }
-        };
-        retry(within, META_PAUSE, attempt).await?
+    ) -> BoxFuture<'_, Result<(LogIndex, MetaResponse), ProposeError>> {
+        Box::pin(async move {
+            let command = MetaCommand {
+                command: Some(command),
+            };
+            let entry = Bytes::from(command.encode_to_vec());
+            let attempt = || async {
+                let committed = self.propose_once(entry.clone()).await;
+                match committed {
+                    None if self.local.lifecycle.is_stopping() => Some(Err(ProposeError::Stopping)),
+                    committed => committed.map(Ok),
+                }
+            };
+            retry(within, META_PAUSE, attempt).await?
+        })
     }
 
     async fn propose_once(&self, entry: Bytes) -> Option<(LogIndex, MetaResponse)> {

@@ -10,6 +10,7 @@ use cluster_proto::{
 };
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
 use cluster_state::protocol;
+use futures_util::future::BoxFuture;
 
 use super::dead_letters::block_body;
 use super::requests::shard_of;
@@ -250,21 +251,23 @@ impl Streams {
     }
 
     /// Commits a change, and waits until every node that serves clients has applied it.
-    async fn change(&self, name: &str, change: Change) -> Result<(), StreamError> {
-        let command = Command::ChangeStream(ChangeStream {
-            name: name.to_owned(),
-            change: Some(change),
-        });
-        let (index, response) = self.meta.propose(command, COMMIT_TIMEOUT).await?;
-        match response.reason.as_str() {
-            _ if response.accepted => Ok(self
-                .routes
-                .barrier
-                .wait(&self.meta, &self.local.links, index)
-                .await?),
-            NO_SUCH_STREAM => Err(StreamError::NotFound),
-            reason => Err(StreamError::Conflict(format!("{name:?}: {reason}"))),
-        }
+    fn change<'a>(&'a self, name: &'a str, change: Change) -> BoxFuture<'a, Result<(), StreamError>> {
+        Box::pin(async move {
+            let command = Command::ChangeStream(ChangeStream {
+                name: name.to_owned(),
+                change: Some(change),
+            });
+            let (index, response) = self.meta.propose(command, COMMIT_TIMEOUT).await?;
+            match response.reason.as_str() {
+                _ if response.accepted => Ok(self
+                    .routes
+                    .barrier
+                    .wait(&self.meta, &self.local.links, index)
+                    .await?),
+                NO_SUCH_STREAM => Err(StreamError::NotFound),
+                reason => Err(StreamError::Conflict(format!("{name:?}: {reason}"))),
+            }
+        })
     }
 
     /// Returns when the shards of a stream follow its settings.

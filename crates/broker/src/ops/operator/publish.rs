@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::proto::{self, shard_command::Command};
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
@@ -163,34 +164,38 @@ impl Operator {
     }
 
     /// Publishes the messages that `validate` has admitted, and replaces their outcomes.
-    async fn send_all(
-        &self,
-        publisher: &str,
+    fn send_all<'a>(
+        &'a self,
+        publisher: &'a str,
         live: Vec<Option<LiveMessage>>,
         mut outcomes: Vec<Outcome>,
-    ) -> Vec<Outcome> {
-        let mut live = live.into_iter().enumerate().peekable();
-        while let Some(retain) = live.peek().map(|(_, message)| is_retained(message)) {
-            let mut indexes = Vec::new();
-            let mut batch = Vec::new();
-            while let Some((index, message)) = live.next_if(|(_, message)| is_retained(message) == retain) {
-                if let Some(message) = message {
-                    indexes.push(index);
-                    batch.push(message);
+    ) -> BoxFuture<'a, Vec<Outcome>> {
+        Box::pin(async move {
+            let mut live = live.into_iter().enumerate().peekable();
+            while let Some(retain) = live.peek().map(|(_, message)| is_retained(message)) {
+                let mut indexes = Vec::new();
+                let mut batch = Vec::new();
+                while let Some((index, message)) = live.next_if(|(_, message)| is_retained(message) == retain)
+                {
+                    if let Some(message) = message {
+                        indexes.push(index);
+                        batch.push(message);
+                    }
+                }
+                let results =
+                    tokio::time::timeout(RESULTS_TIMEOUT, self.send(publisher, batch, retain)).await;
+                for (position, index) in indexes.into_iter().enumerate() {
+                    outcomes[index] = match &results {
+                        Ok(results) => results
+                            .get(position)
+                            .map_or_else(unanswered, |result| outcome_of(result, publisher)),
+                        Err(_) => unanswered(),
+                    };
                 }
             }
-            let results = tokio::time::timeout(RESULTS_TIMEOUT, self.send(publisher, batch, retain)).await;
-            for (position, index) in indexes.into_iter().enumerate() {
-                outcomes[index] = match &results {
-                    Ok(results) => results
-                        .get(position)
-                        .map_or_else(unanswered, |result| outcome_of(result, publisher)),
-                    Err(_) => unanswered(),
-                };
-            }
-        }
-        self.fail_without_lease(&mut outcomes);
-        outcomes
+            self.fail_without_lease(&mut outcomes);
+            outcomes
+        })
     }
 
     /// The size in bytes beyond which a message is refused.
@@ -255,53 +260,55 @@ impl Operator {
         tenant.map_or(Owner::NOBODY, |tenant| tenant.owner())
     }
 
-    async fn validate(
-        &self,
-        source: Source<'_>,
+    fn validate<'a>(
+        &'a self,
+        source: Source<'a>,
         messages: Vec<NewMessage>,
-    ) -> (Vec<Option<LiveMessage>>, Vec<Outcome>) {
-        let node = &self.node;
-        let messages: Vec<_> = messages
-            .into_iter()
-            .map(|message| self.live(source, message))
-            .collect();
-        // A backup comes back whole, also if a quota is lower by now.
-        let owner_of = |message: &LiveMessage| {
-            if source == Source::Restore {
-                Owner::NOBODY
-            } else {
-                self.owner_of(message)
-            }
-        };
-        let mut by_owner = BTreeMap::new();
-        for message in messages.iter().flatten().filter(|message| message.has_owner()) {
-            let owner = owner_of(message);
-            let (_, owned) = by_owner.entry(owner.name.clone()).or_insert((owner, Vec::new()));
-            owned.push(message);
-        }
-        let counts: Vec<_> = by_owner
-            .values()
-            .map(|(owner, owned)| node.count(node.uncounted(owned, owner)))
-            .collect();
-        join_all(counts).await;
-        let admit = |message: LiveMessage| {
-            let room = node.may_store(&message, message.has_owner().then(|| owner_of(&message)).as_ref());
-            room.map(|()| message).map_err(|limited| match limited {
-                Limited::Receipts => Outcome::Failed(Cause::limited(limited).to_string()),
-                Limited::Disk if matches!(source, Source::Bridge(_)) => {
-                    Outcome::Failed(Cause::limited(limited).to_string())
+    ) -> BoxFuture<'a, (Vec<Option<LiveMessage>>, Vec<Outcome>)> {
+        Box::pin(async move {
+            let node = &self.node;
+            let messages: Vec<_> = messages
+                .into_iter()
+                .map(|message| self.live(source, message))
+                .collect();
+            // A backup comes back whole, also if a quota is lower by now.
+            let owner_of = |message: &LiveMessage| {
+                if source == Source::Restore {
+                    Owner::NOBODY
+                } else {
+                    self.owner_of(message)
                 }
-                _ => Outcome::Refused(Cause::limited(limited).to_string()),
-            })
-        };
-        let validated =
-            messages.into_iter().map(
-                |message| match message.map_err(Outcome::Refused).and_then(admit) {
-                    Ok(live) => (Some(live), Outcome::Done(true)),
-                    Err(outcome) => (None, outcome),
-                },
-            );
-        validated.unzip()
+            };
+            let mut by_owner = BTreeMap::new();
+            for message in messages.iter().flatten().filter(|message| message.has_owner()) {
+                let owner = owner_of(message);
+                let (_, owned) = by_owner.entry(owner.name.clone()).or_insert((owner, Vec::new()));
+                owned.push(message);
+            }
+            let counts: Vec<_> = by_owner
+                .values()
+                .map(|(owner, owned)| node.count(node.uncounted(owned, owner)))
+                .collect();
+            join_all(counts).await;
+            let admit = |message: LiveMessage| {
+                let room = node.may_store(&message, message.has_owner().then(|| owner_of(&message)).as_ref());
+                room.map(|()| message).map_err(|limited| match limited {
+                    Limited::Receipts => Outcome::Failed(Cause::limited(limited).to_string()),
+                    Limited::Disk if matches!(source, Source::Bridge(_)) => {
+                        Outcome::Failed(Cause::limited(limited).to_string())
+                    }
+                    _ => Outcome::Refused(Cause::limited(limited).to_string()),
+                })
+            };
+            let validated =
+                messages.into_iter().map(
+                    |message| match message.map_err(Outcome::Refused).and_then(admit) {
+                        Ok(live) => (Some(live), Outcome::Done(true)),
+                        Err(outcome) => (None, outcome),
+                    },
+                );
+            validated.unzip()
+        })
     }
 
     fn live(&self, source: Source<'_>, message: NewMessage) -> Result<LiveMessage, String> {

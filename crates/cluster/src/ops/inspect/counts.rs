@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{Amount, Counts, CountsOf, Measure, NodeId, ShardCounts, ShardId};
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 
 use super::super::Ops;
@@ -21,33 +22,35 @@ pub(in crate::ops) struct Counted {
 impl Ops {
     /// The amounts of these measures in the whole cluster. The shards that answer stand in for
     /// those that do not. `None`: none of the measure's shards has answered.
-    pub async fn amounts(&self, measures: &[Measure]) -> Vec<Option<Amount>> {
-        let shards = measures
-            .iter()
-            .flat_map(|measure| self.shards.shards_of_measure(measure));
-        let mut question = CountsOf {
-            shards: shards.map(u32::from).collect(),
-            measures: measures.to_vec(),
-            with_backlogs: false,
-        };
-        question.shards.sort_unstable();
-        question.shards.dedup();
-        let counted = self.count(question).await;
-        let totals = sum(counted.shards.iter().filter_map(|shard| shard.totals));
-        let amounts = measures.iter().zip(&counted.amounts).map(|(measure, amount)| {
-            let amount = if measure.is_total() {
-                measure.of_totals(&totals)
-            } else {
-                *amount
-            };
-            let needed = self.shards.shards_of_measure(measure);
-            let answered = counted
-                .shards
+    pub fn amounts<'a>(&'a self, measures: &'a [Measure]) -> BoxFuture<'a, Vec<Option<Amount>>> {
+        Box::pin(async move {
+            let shards = measures
                 .iter()
-                .filter(|one| needed.contains(&(one.shard as u16)));
-            extrapolate(amount, answered.count() as u64, needed.len() as u64)
-        });
-        amounts.collect()
+                .flat_map(|measure| self.shards.shards_of_measure(measure));
+            let mut question = CountsOf {
+                shards: shards.map(u32::from).collect(),
+                measures: measures.to_vec(),
+                with_backlogs: false,
+            };
+            question.shards.sort_unstable();
+            question.shards.dedup();
+            let counted = self.count(question).await;
+            let totals = sum(counted.shards.iter().filter_map(|shard| shard.totals));
+            let amounts = measures.iter().zip(&counted.amounts).map(|(measure, amount)| {
+                let amount = if measure.is_total() {
+                    measure.of_totals(&totals)
+                } else {
+                    *amount
+                };
+                let needed = self.shards.shards_of_measure(measure);
+                let answered = counted
+                    .shards
+                    .iter()
+                    .filter(|one| needed.contains(&(one.shard as u16)));
+                extrapolate(amount, answered.count() as u64, needed.len() as u64)
+            });
+            amounts.collect()
+        })
     }
 
     /// Counts in each of the requested shards once.

@@ -8,6 +8,7 @@ use cluster_proto::{
     SessionFacts, SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason,
 };
 use cluster_state::SessionView;
+use futures_util::future::BoxFuture;
 
 use super::super::Ops;
 use crate::base::{Observer, searched_user, simulation_env};
@@ -69,80 +70,82 @@ impl Ops {
     }
 
     /// Answers a question to this node as a whole. None: the question is about one shard.
-    pub(super) async fn inspect_node(&self, question: &Question) -> Option<Inspected> {
-        let known = Inspected {
-            detailed: true,
-            ..Inspected::default()
-        };
-        Some(match question {
-            Question::Connected(query) => {
-                let query = query.clone();
-                Inspected {
-                    subscriptions: self
-                        .observed(move |observer| observer.subscriptions(&query))
-                        .await,
-                    ..known
+    pub(super) fn inspect_node<'a>(&'a self, question: &'a Question) -> BoxFuture<'a, Option<Inspected>> {
+        Box::pin(async move {
+            let known = Inspected {
+                detailed: true,
+                ..Inspected::default()
+            };
+            Some(match question {
+                Question::Connected(query) => {
+                    let query = query.clone();
+                    Inspected {
+                        subscriptions: self
+                            .observed(move |observer| observer.subscriptions(&query))
+                            .await,
+                        ..known
+                    }
                 }
-            }
-            Question::Addresses(of) => {
-                let found = of
-                    .clients
-                    .iter()
-                    .map(|client| self.local.observer.summary(client).unwrap_or_default());
-                let (addresses, subscription_counts) =
-                    found.map(|one| (one.address, one.subscriptions)).unzip();
-                Inspected {
-                    addresses,
-                    subscription_counts,
-                    ..known
+                Question::Addresses(of) => {
+                    let found = of
+                        .clients
+                        .iter()
+                        .map(|client| self.local.observer.summary(client).unwrap_or_default());
+                    let (addresses, subscription_counts) =
+                        found.map(|one| (one.address, one.subscriptions)).unzip();
+                    Inspected {
+                        addresses,
+                        subscription_counts,
+                        ..known
+                    }
                 }
-            }
-            Question::Authors(of) => {
-                let author = |client: &String| self.local.observer.author(client).unwrap_or_default();
-                Inspected {
-                    authors: of.clients.iter().map(author).collect(),
-                    ..known
+                Question::Authors(of) => {
+                    let author = |client: &String| self.local.observer.author(client).unwrap_or_default();
+                    Inspected {
+                        authors: of.clients.iter().map(author).collect(),
+                        ..known
+                    }
                 }
-            }
-            Question::Refusals(query) => {
-                let query = query.clone();
-                let page = self.observed(move |observer| observer.refusals(&query)).await;
-                let counts = page.counts.into_iter();
-                Inspected {
-                    refusals: page.items,
-                    refusal_counts: counts.map(|(kind, count)| RefusalCount { kind, count }).collect(),
-                    ..known
+                Question::Refusals(query) => {
+                    let query = query.clone();
+                    let page = self.observed(move |observer| observer.refusals(&query)).await;
+                    let counts = page.counts.into_iter();
+                    Inspected {
+                        refusals: page.items,
+                        refusal_counts: counts.map(|(kind, count)| RefusalCount { kind, count }).collect(),
+                        ..known
+                    }
                 }
-            }
-            Question::Slowest(ranking) => {
-                let limit = clamp_items(ranking.limit);
-                Inspected {
-                    slowest: self.observed(move |observer| observer.slowest(limit)).await,
-                    ..known
+                Question::Slowest(ranking) => {
+                    let limit = clamp_items(ranking.limit);
+                    Inspected {
+                        slowest: self.observed(move |observer| observer.slowest(limit)).await,
+                        ..known
+                    }
                 }
-            }
-            Question::ClientsAt(query) => {
-                let query = query.clone();
-                let clients = self.observed(move |observer| observer.clients_at(&query)).await;
-                Inspected { clients, ..known }
-            }
-            Question::ChangeSubscription(change) => Inspected {
-                reason_code: self.change_subscription_here(change).await,
-                ..known
-            },
-            Question::ForgetAnswers(_) => {
-                self.local.observer.forget_answers();
-                known
-            }
-            Question::Trace(poll) => Inspected {
-                trace: self.local.observer.poll_trace(poll),
-                ..known
-            },
-            Question::Counts(of) => Inspected {
-                counts: Some(self.shards.count_here(of)),
-                ..known
-            },
-            _ => return None,
+                Question::ClientsAt(query) => {
+                    let query = query.clone();
+                    let clients = self.observed(move |observer| observer.clients_at(&query)).await;
+                    Inspected { clients, ..known }
+                }
+                Question::ChangeSubscription(change) => Inspected {
+                    reason_code: self.change_subscription_here(change).await,
+                    ..known
+                },
+                Question::ForgetAnswers(_) => {
+                    self.local.observer.forget_answers();
+                    known
+                }
+                Question::Trace(poll) => Inspected {
+                    trace: self.local.observer.poll_trace(poll),
+                    ..known
+                },
+                Question::Counts(of) => Inspected {
+                    counts: Some(self.shards.count_here(of)),
+                    ..known
+                },
+                _ => return None,
+            })
         })
     }
 
@@ -163,29 +166,35 @@ impl Ops {
     }
 
     /// Answers from this node's replica of a shard. None: there is no complete replica here.
-    pub(super) async fn inspect(&self, shard: ShardId, question: &Question) -> Option<Inspected> {
-        self.shards.complete_replica(shard)?;
-        let slot = self.shards.slot(shard)?;
-        self.shards.catch_up(slot).await;
-        match question {
-            Question::Sessions(query) => sessions(slot, query).await,
-            Question::Session(of) => session(slot, of).await,
-            Question::Subscriptions(query) => subscriptions(slot, query).await,
-            Question::Keepers(of) => keepers(slot, of),
-            Question::Totals(_) => totals(slot),
-            Question::Timers(query) => self.timers_here(slot, query.clone()).await,
-            Question::LongestQueues(ranking) => longest_queues(slot, clamp_items(ranking.limit)).await,
-            Question::Connected(_)
-            | Question::Addresses(_)
-            | Question::Authors(_)
-            | Question::Counts(_)
-            | Question::ChangeSubscription(_)
-            | Question::ForgetAnswers(_)
-            | Question::ClientsAt(_)
-            | Question::Trace(_)
-            | Question::Refusals(_)
-            | Question::Slowest(_) => None,
-        }
+    pub(super) fn inspect<'a>(
+        &'a self,
+        shard: ShardId,
+        question: &'a Question,
+    ) -> BoxFuture<'a, Option<Inspected>> {
+        Box::pin(async move {
+            self.shards.complete_replica(shard)?;
+            let slot = self.shards.slot(shard)?;
+            self.shards.catch_up(slot).await;
+            match question {
+                Question::Sessions(query) => sessions(slot, query).await,
+                Question::Session(of) => session(slot, of).await,
+                Question::Subscriptions(query) => subscriptions(slot, query).await,
+                Question::Keepers(of) => keepers(slot, of),
+                Question::Totals(_) => totals(slot),
+                Question::Timers(query) => self.timers_here(slot, query.clone()).await,
+                Question::LongestQueues(ranking) => longest_queues(slot, clamp_items(ranking.limit)).await,
+                Question::Connected(_)
+                | Question::Addresses(_)
+                | Question::Authors(_)
+                | Question::Counts(_)
+                | Question::ChangeSubscription(_)
+                | Question::ForgetAnswers(_)
+                | Question::ClientsAt(_)
+                | Question::Trace(_)
+                | Question::Refusals(_)
+                | Question::Slowest(_) => None,
+            }
+        })
     }
 }
 
