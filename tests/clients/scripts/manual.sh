@@ -17,8 +17,8 @@ fi
 
 # The program is already built: `cargo run` runs it, and other commands of Cargo do nothing.
 cargo() {
-    if [ "${*:1:3}" = 'run --release --' ]; then
-        flotilla "${@:4}"
+    if [ "${*:1:2}" = 'run --' ]; then
+        flotilla "${@:3}"
     fi
 }
 
