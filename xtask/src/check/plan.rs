@@ -60,7 +60,6 @@ static TEST: Part = Part {
     name: "test",
     tests: &[
         "crates/",
-        "tests/access::",
         "tests/conformance::",
         "tests/crash::",
         "tests/interface::",
@@ -283,6 +282,11 @@ fn parts() -> impl DoubleEndedIterator<Item = &'static Part> {
 pub(crate) fn part_of(test: &str) -> &'static str {
     let found = parts().rfind(|part| matches_any(part.tests, test));
     found.unwrap_or(&CI).name
+}
+
+/// Whether `cargo test` runs the tests of the package in this folder.
+pub(crate) fn is_default_member(folder: &str) -> bool {
+    matches_any(TEST.tests, &format!("{folder}::"))
 }
 
 fn matches_any(patterns: &[&str], test: &str) -> bool {

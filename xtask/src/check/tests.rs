@@ -10,6 +10,9 @@ use super::plan;
 use super::targets::{self, Target};
 use crate::step::{self, cargo};
 
+/// The crates that only tests beyond `cargo test` need optimized.
+const LARGE_CRATES: [&str; 2] = ["broker", "cluster"];
+
 /// A test executable.
 pub(crate) struct Executable {
     /// Folder of its package below the top of the tree, such as `tests/access`.
@@ -52,13 +55,18 @@ pub(crate) fn build_named(names: &[&str]) -> Result<Vec<Executable>> {
 
 /// Builds these targets, and the broker if they run it. Lists their tests.
 pub(crate) fn build(targets: &[Target], features: &[&str]) -> Result<Vec<Executable>> {
+    let options = build_options(targets, features);
     if targets.iter().any(|target| target.runs_program) {
-        let mut command = cargo_with(&["build", "--workspace", "--bin=flotilla"], features);
+        let mut command = cargo();
+        command
+            .args(["build", "--workspace", "--bin=flotilla"])
+            .args(&options);
         step::run("build the broker", &mut command)?;
     }
     let mut executables = Vec::new();
     for selection in selections(targets, features) {
-        let mut command = cargo_with(&["test", "--no-run", "--timings"], features);
+        let mut command = cargo();
+        command.args(["test", "--no-run", "--timings"]).args(&options);
         step::run("build the tests", command.args(selection))?;
         // Nothing is compiled now. Cargo only says where the executables are.
         command.arg("--message-format=json").stderr(Stdio::null());
@@ -79,11 +87,29 @@ pub(crate) fn build(targets: &[Target], features: &[&str]) -> Result<Vec<Executa
     Ok(executables)
 }
 
-fn cargo_with(arguments: &[&str], features: &[&str]) -> Command {
-    let mut command = cargo();
-    command.args(arguments).arg("--locked");
-    command.args(features.iter().flat_map(|feature| ["--features", feature]));
-    command
+/// The options of Cargo. Tests of the first tier share their build with `cargo test`.
+fn build_options(targets: &[Target], features: &[&str]) -> Vec<String> {
+    let mut options = vec!["--locked".to_owned()];
+    options.extend(features.iter().map(|feature| format!("--features={feature}")));
+    if targets
+        .iter()
+        .all(|target| plan::is_default_member(&target.folder))
+    {
+        return options;
+    }
+    let mut settings = vec!["opt-level=1"];
+    // CI uses its build only once, so it needs no quick rebuilds.
+    if std::env::var_os("CI").is_some() {
+        settings.extend(["codegen-units=1", "incremental=false"]);
+    }
+    for name in LARGE_CRATES {
+        options.extend(
+            settings
+                .iter()
+                .map(|setting| format!("--config=profile.dev.package.{name}.{setting}")),
+        );
+    }
+    options
 }
 
 /// The arguments that select these targets, for each call of Cargo. Libraries need a call of their
