@@ -44,7 +44,7 @@ ci
   Installs tools, and runs the lints and the tests that CI adds to `cargo test`.
 
 full [PART..]
-  Installs tools, and runs these parts, or all: variants, seeds, five-nodes,
+  Installs tools, and runs these parts, or all: long, variants, seeds, five-nodes,
   upgrade, kubernetes, kafka, libraries, packages, browser, hostile, fleet, fuzz
 
 tools [NAME..]

@@ -87,7 +87,26 @@ pub(crate) static CI: Part = Part {
 };
 
 /// The parts of `cargo xtask full`.
-pub(crate) static FULL: [Part; 12] = [
+pub(crate) static FULL: [Part; 13] = [
+    Part {
+        name: "long",
+        tests: &[
+            "tests/cluster::changed_settings::",
+            "tests/cluster::full_disk::",
+            "tests/cluster::moved::",
+            "tests/cluster::recover::",
+            "tests/cluster::sick::",
+            "tests/cluster::snapshots::",
+            "tests/cluster::wiped::",
+            "tests/simulation::everything::elections_",
+            "tests/simulation::everything::power_failures_",
+            "tests/simulation::everything::the_others_serve_",
+            "tests/simulation::procedures::",
+            "tests/simulation::storm::",
+            "tests/simulation::streams::",
+        ],
+        ..EMPTY
+    },
     Part {
         name: "variants",
         tests: &[BROKEN_VARIANTS],
