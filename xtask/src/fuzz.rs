@@ -107,21 +107,16 @@ fn work_dir() -> PathBuf {
     step::target_dir().join("fuzz")
 }
 
-/// Builds the targets. A short run is mostly build time, so the workspace's crates are then not
-/// optimized, although that halves the number of inputs per second.
+/// Builds the targets. A short run is mostly build time, so `broker` is then not optimized,
+/// although that halves the inputs per second of its targets.
 fn build(seconds: u64) -> Result<()> {
     let mut command = cargo();
     command.args(["build", "--workspace", "--locked", "--features", "fuzz/libfuzzer"]);
     for name in TARGETS {
         command.args(["--example", &format!("fuzz_{name}")]);
     }
-    if seconds <= SHORT_SECONDS {
-        command.args([
-            "--config",
-            "profile.dev.opt-level=0",
-            "--config",
-            "profile.dev.debug=false",
-        ]);
+    if seconds > SHORT_SECONDS {
+        command.arg("--config=profile.dev.package.broker.opt-level=1");
     }
     // Named by its path, because a build of the workspace may have replaced this program's file
     // since it started.
