@@ -1,6 +1,6 @@
 # Image with a single static binary: docker build -f deploy/Dockerfile -t flotilla:0.5.0 .
 #
-# Linked statically with glibc, not musl, like the binaries measured in docs/reference/benchmarks.md.
+# Linked statically. It uses glibc, not musl, like the binaries measured in docs/reference/benchmarks.md.
 
 FROM rust:1.95-bookworm AS build
 SHELL ["/bin/bash", "-euo", "pipefail", "-c"]

@@ -5,7 +5,7 @@ use anyhow::{Error, Result, anyhow};
 use crate::measure;
 
 const OVERVIEW: &str = "\
-cargo xtask COMMAND [--help]       Plain `cargo test` runs the first tests.
+cargo xtask COMMAND [--help]    The usual tests run with plain `cargo test`.
 
 Check
   test NAME..   builds and runs the tests whose names contain a NAME

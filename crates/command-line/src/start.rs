@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use admin::{Admin, BuildInfo, Health, Node, Process, SharedBroker, TlsCertificate};
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use api::ListenerView;
 use broker::config::Config;
-use broker::{Broker, BrokerError};
+use broker::{Broker, BrokerError, ListenerError};
 use cluster::StartError;
 use integrations::{Definition, Integrations};
 use tokio::runtime::Runtime;
@@ -256,6 +256,10 @@ async fn start_broker(
                 error!(damage, "this node's files are damaged: restarting to repair them");
                 Ok(ControlFlow::Break(AfterStop::Restart))
             }
+            Err(error @ BrokerError::Listener(ListenerError::Bind { .. })) => Err(anyhow!(
+                "starting the broker: {error}: choose another address with --mqtt, --ws, --mqtts or --wss, \
+                 or with the listener's `bind`"
+            )),
             started => started.map(ControlFlow::Continue).context("starting the broker"),
         },
         name = stop_signals.next() => {

@@ -8,6 +8,10 @@ grep 'Build  *not optimized' terminal.log
 $(grep -o 'flotilla pub .* hi' terminal.log) -q 1 -r
 [ "$($(grep -o 'flotilla sub .* hello' terminal.log) -C 1)" = hi ]
 
+# A port that is in use comes with its remedy.
+fails command flotilla start --data-dir unused 2> busy.log
+grep '127.0.0.1:1883: .* --mqtt' busy.log
+
 # Port 9100 is now in use. It is changed only if nothing has set it.
 second=(start --data-dir second --mqtt 127.0.0.1:1884)
 fails command flotilla "${second[@]}" --admin 127.0.0.1:9100

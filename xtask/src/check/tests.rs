@@ -45,11 +45,15 @@ pub(crate) fn build_named(names: &[&str]) -> Result<Vec<Executable>> {
         executable.tests = tests;
     }
     executables.retain(|executable| !executable.tests.is_empty());
-    ensure!(
-        !executables.is_empty(),
-        "no test has `{}` in its name",
-        names.join("` or `")
-    );
+    for name in names {
+        let is_found = executables
+            .iter()
+            .any(|executable| executable.has(&format!("*{name}")));
+        ensure!(
+            is_found,
+            "no test has `{name}` in its name: see `cargo xtask help test`"
+        );
+    }
     Ok(executables)
 }
 
