@@ -108,7 +108,7 @@ fn work_dir() -> PathBuf {
 }
 
 /// Builds the targets. A short run is mostly build time, so `broker` is then not optimized,
-/// although that halves the inputs per second of its targets.
+/// although that slows its targets down.
 fn build(seconds: u64) -> Result<()> {
     let mut command = cargo();
     command.args(["build", "--workspace", "--locked", "--features", "fuzz/libfuzzer"]);

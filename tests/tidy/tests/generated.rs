@@ -41,13 +41,14 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         (service.path().join("flotilla.v1.rs"), "service.rs"),
     ] {
         let committed = proto.join("generated").join(name);
-        if std::env::var_os("FLOTILLA_UPDATE").is_some() {
+        // Writing an unchanged file would rebuild nearly all crates.
+        if std::fs::read(&fresh)? != std::fs::read(&committed)? {
+            ensure!(
+                std::env::var_os("FLOTILLA_UPDATE").is_some(),
+                "proto/generated/{name} is out of date: FLOTILLA_UPDATE=1 cargo xtask test generated_code"
+            );
             std::fs::copy(&fresh, &committed)?;
         }
-        ensure!(
-            std::fs::read(fresh)? == std::fs::read(committed)?,
-            "proto/generated/{name} is out of date: FLOTILLA_UPDATE=1 cargo xtask test generated_code"
-        );
     }
     Ok(())
 }
