@@ -115,17 +115,22 @@ mod tests {
     #[test]
     fn time_since_boot_advances_with_real_time() {
         let clock = SystemClock::new();
-        let (before, began) = (clock.since_boot().unwrap(), Instant::now());
+        // The thread may pause between two readings, so one span encloses them and one lies within.
+        let outer = Instant::now();
+        let before = clock.since_boot().unwrap();
+        let inner = Instant::now();
+        let mut inner_ms = 0;
         let mut after = before.clone();
         while after.ms < before.ms + 20 {
+            inner_ms = inner.elapsed().as_millis() as u64;
             after = clock.since_boot().unwrap();
         }
 
         assert_eq!(before.boot_id, after.boot_id);
-        let passed_ms = began.elapsed().as_millis() as u64;
+        let outer_ms = outer.elapsed().as_millis() as u64;
         assert!(
-            passed_ms.abs_diff(after.ms - before.ms) <= 5,
-            "{passed_ms} ms, {before:?} {after:?}"
+            (inner_ms..=outer_ms + 1).contains(&(after.ms - before.ms)),
+            "{inner_ms} to {outer_ms} ms, {before:?} {after:?}"
         );
     }
 }
