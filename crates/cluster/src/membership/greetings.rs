@@ -30,9 +30,11 @@ impl Membership {
                 self.check_other_cluster().await;
                 self.check_data();
                 self.log_hold(&mut said);
-                if !self.local.lease.is_held() {
-                    self.greet_some().await;
-                }
+            }
+            // A joining node has no log yet. Its seed may have named the leader, but not its address.
+            let knows_cluster = self.meta.is_founded() || self.meta.leader().is_some();
+            if knows_cluster && !self.is_retired() && !self.local.lease.is_held() {
+                self.greet_some().await;
             }
             sleep_until(next_tick(PAUSE)).await;
         }
