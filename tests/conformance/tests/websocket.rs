@@ -32,14 +32,14 @@ async fn mqtt_6_0_0_1_text_frames_end_the_connection() -> Result<()> {
 async fn mqtt_6_0_0_2_packets_and_frames_are_not_aligned() -> Result<()> {
     let mut socket = WebSocket::connected().await?;
     let topic = unique("ws");
-    // Several packets in one frame.
+    // Several packets in one frame. SUBSCRIBE is last, because a PINGRESP may pass a slow SUBACK.
     let subscribe = subscribe_frame(1, &[], topic.as_bytes(), 0);
     socket
-        .send(BINARY, true, &[&[0xc0, 0][..], &subscribe, &[0xc0, 0]].concat())
+        .send(BINARY, true, &[&[0xc0, 0][..], &[0xc0, 0], &subscribe].concat())
         .await?;
-    let answers = socket.receive_bytes(2 + 6 + 2).await?;
+    let answers = socket.receive_bytes(2 + 2 + 6).await?;
     ensure!(
-        answers == [&[0xd0, 0][..], &[0x90, 4, 0, 1, 0, 0], &[0xd0, 0]].concat(),
+        answers == [&[0xd0, 0][..], &[0xd0, 0], &[0x90, 4, 0, 1, 0, 0]].concat(),
         "{answers:02x?}"
     );
     // One packet in frames of one byte each, and one in a message of several fragments.
