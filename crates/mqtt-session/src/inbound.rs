@@ -26,6 +26,8 @@ struct Unreleased {
     bytes: usize,
     /// Whether the PUBREC was sent.
     is_received: bool,
+    /// Further copies of the PUBLISH that wait for their PUBREC.
+    copies: u32,
 }
 
 /// How a received PUBLISH has to be handled.
@@ -35,7 +37,7 @@ pub(crate) enum PublishStatus {
     Fresh,
     /// A QoS 2 message that was received before: repeat the PUBREC. [MQTT-4.3.3-10]
     Duplicate,
-    /// A QoS 2 message that is still being routed. Its PUBREC answers both PUBLISH packets.
+    /// A QoS 2 message that is still being routed. Each copy gets its PUBREC afterwards.
     InProgress,
     /// The packet id belongs to an unfinished QoS 2 message of this connection, but the QoS
     /// differs.
@@ -47,6 +49,8 @@ pub(crate) enum PublishStatus {
 #[derive(Debug)]
 pub(crate) struct Inbound {
     receive_maximum: u16,
+    /// Sum of the `copies` in `unreleased`.
+    copies: u32,
     /// Maximum total size of the messages in `unreleased`.
     unreleased_bytes_max: usize,
     /// Acknowledgements are sent in the order of the messages. [MQTT-4.6.0-2] [MQTT-4.6.0-3]
@@ -72,6 +76,7 @@ impl Inbound {
             unreleased_bytes_max,
             pending: VecDeque::new(),
             pending_qos_1: 0,
+            copies: 0,
             unreleased: BTreeMap::new(),
             unreleased_bytes: 0,
             earlier: earlier.into_iter().collect(),
@@ -85,7 +90,11 @@ impl Inbound {
         bytes: usize,
     ) -> Result<PublishStatus, ProtocolError> {
         if qos == QoS::ExactlyOnce {
-            if self.is_pending(packet_id) {
+            if let Some(first) = self.unreleased.get_mut(&packet_id)
+                && !first.is_received
+            {
+                first.copies += 1;
+                self.copies += 1;
                 return Ok(PublishStatus::InProgress);
             }
             if self.is_unreleased(packet_id) {
@@ -121,6 +130,7 @@ impl Inbound {
         let unreleased = Unreleased {
             bytes,
             is_received: false,
+            copies: 0,
         };
         self.unreleased.insert(packet_id, unreleased);
         Ok(true)
@@ -187,20 +197,30 @@ impl Inbound {
         {
             let (packet_id, qos, reason_code) = (*packet_id, *qos, *reason_code);
             self.pending.pop_front();
-            match qos {
-                // A PUBREC with an error ends the exchange, so the packet id is free again.
-                // [MQTT-4.3.3-9]
-                QoS::ExactlyOnce if reason_code.is_error() => drop(self.forget(packet_id)),
-                QoS::ExactlyOnce => {
-                    let unreleased = self.unreleased.get_mut(&packet_id);
-                    unreleased
-                        .into_iter()
-                        .for_each(|unreleased| unreleased.is_received = true);
-                }
-                _ => self.pending_qos_1 -= 1,
-            }
             acknowledge(packet_id, qos, reason_code);
+            if qos != QoS::ExactlyOnce {
+                self.pending_qos_1 -= 1;
+                continue;
+            }
+            for _ in 0..self.note_pubrec(packet_id, reason_code) {
+                acknowledge(packet_id, qos, reason_code);
+            }
         }
+    }
+
+    /// Records that a PUBREC was sent. Returns the number of copies that need one too. [MQTT-4.3.3-10]
+    fn note_pubrec(&mut self, packet_id: PacketId, reason_code: ReasonCode) -> u32 {
+        let Some(unreleased) = self.unreleased.get_mut(&packet_id) else {
+            return 0;
+        };
+        unreleased.is_received = true;
+        let copies = std::mem::take(&mut unreleased.copies);
+        self.copies -= copies;
+        // A PUBREC with an error ends the exchange, so the packet id is free again. [MQTT-4.3.3-9]
+        if reason_code.is_error() {
+            self.forget(packet_id);
+        }
+        copies
     }
 
     pub(crate) fn is_unreleased(&self, packet_id: PacketId) -> bool {
@@ -220,11 +240,12 @@ impl Inbound {
     fn forget(&mut self, packet_id: PacketId) -> bool {
         let forgotten = self.unreleased.remove(&packet_id);
         self.unreleased_bytes -= forgotten.as_ref().map_or(0, |forgotten| forgotten.bytes);
+        self.copies -= forgotten.as_ref().map_or(0, |forgotten| forgotten.copies);
         forgotten.is_some()
     }
 
     pub(crate) fn pending(&self) -> usize {
-        self.pending.len()
+        self.pending.len() + self.copies as usize
     }
 }
 

@@ -242,6 +242,30 @@ async fn mqtt_4_3_3_10_a_repeated_publish_is_delivered_once() -> Result<()> {
     watcher.expect_no_publish(MOMENT).await
 }
 
+/// QoS 2: a copy that arrives before the first PUBREC is answered too.
+#[tokio::test]
+async fn mqtt_4_3_3_10_each_copy_of_a_publish_gets_its_pubrec() -> Result<()> {
+    let topic = unique("copies");
+    let mut watcher = subscriber(&topic, 2).await?;
+    let mut publisher = connected(harness::ConnectOptions::v5(unique("hasty")).persistent()).await?;
+    let message = Message::new(&topic, "once").qos(2).packet_id(9).dup();
+    let copy = harness::encoded(
+        &harness::Packet::Publish(message.build()),
+        mqtt_codec::ProtocolVersion::V5,
+    )?;
+    publisher.send_raw(&copy.repeat(3)).await?;
+    let packet_id = PacketId::new(9).unwrap();
+    for _ in 0..3 {
+        publisher.expect_pubrec(packet_id).await?;
+        publisher.send_pubrel(packet_id).await?;
+    }
+    for _ in 0..3 {
+        publisher.expect_pubcomp(packet_id).await?;
+    }
+    expect_text(&mut watcher, "once").await?;
+    watcher.expect_no_publish(MOMENT).await
+}
+
 /// QoS 2: PUBREL is answered by PUBCOMP with the same identifier.
 #[tokio::test]
 async fn mqtt_4_3_3_11_pubrel_is_answered_by_pubcomp() -> Result<()> {
