@@ -109,6 +109,20 @@ async fn a_clean_session_that_leaves_has_lost_nothing() -> Result<()> {
     let closed = "flotilla_connections_closed_total{reason=\"client_disconnect\"}";
     let is_closed = async || broker.metric(closed).is_ok_and(|count| count >= 1.0);
     wait_for(is_closed, Duration::from_secs(20)).await?;
+    expect_dropped(&broker, "connection_lost", 0).await?;
+    expect_dropped(&broker, "session_ended", 0).await
+}
+
+#[tokio::test]
+async fn the_messages_of_a_broken_clean_session_are_counted_for_its_client() -> Result<()> {
+    let broker = with_config("")?;
+    drop(clean_session_with_backlog(&broker).await?);
+    expect_dropped(&broker, "connection_lost", 5).await?;
+    let _unnoticed = clean_session_with_backlog(&broker).await?;
+    let _returned = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("c")).await?;
+    expect_dropped(&broker, "connection_lost", 10).await?;
+    let listed = broker.admin_get("/api/v1/refusals?filter=connection_lost")?;
+    ensure!(listed.contains(r#":"c""#), "{listed}");
     expect_dropped(&broker, "session_ended", 0).await
 }
 

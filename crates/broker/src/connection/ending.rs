@@ -127,9 +127,15 @@ impl End {
         lived_ms >= ESTABLISHED_MS + silent_ms
     }
 
-    /// Whether the client has left by itself, and so wants no more messages.
-    fn is_by_client(&self) -> bool {
-        matches!(self, End::Left(_) | End::Lost | End::Closed(Close::TakenOver))
+    /// The reason under which a clean session's remaining messages count as dropped. A client that
+    /// says DISCONNECT wants no more of them.
+    fn drop_reason(&self) -> Option<Loss> {
+        match self {
+            End::Left(_) => None,
+            // A client often notices a broken line first, and takes its own connection over.
+            End::Lost | End::KeepAlive | End::Closed(Close::TakenOver) => Some(Loss::ConnectionLost),
+            _ => Some(Loss::SessionEnded),
+        }
     }
 
     /// Whether messages that are still in progress are delivered before the connection closes.
@@ -392,7 +398,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Settles the loans, and takes the messages that go to other members of their groups.
-    /// A clean session's other messages count as dropped if the broker ends the connection.
+    /// A clean session's other messages count as dropped, unless its client has left.
     async fn take_shared(&mut self, end: &End, left_over: Vec<Event>) -> Vec<Delivery> {
         let mut borrowed = 0;
         let mut transferred = Vec::new();
@@ -406,11 +412,8 @@ impl<S: Stream> Connection<S> {
         let (shared, discarded) = self
             .delivering
             .take_undelivered(client, borrowed, transferred, left_over);
-        if !end.is_by_client() {
-            client
-                .node
-                .metrics
-                .lost(Loss::SessionEnded, client.id(), discarded as u64);
+        if let Some(reason) = end.drop_reason() {
+            client.node.metrics.lost(reason, client.id(), discarded as u64);
         }
         shared
     }

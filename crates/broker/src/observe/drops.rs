@@ -26,6 +26,7 @@ pub(crate) enum Loss {
     QueueFull,
     Expired,
     SessionEnded,
+    ConnectionLost,
     Declined,
     TooLarge,
     RateLimited,
@@ -36,10 +37,11 @@ pub(crate) enum Loss {
 
 impl Loss {
     /// All reasons, in the order of the variants.
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::QueueFull,
         Self::Expired,
         Self::SessionEnded,
+        Self::ConnectionLost,
         Self::Declined,
         Self::TooLarge,
         Self::RateLimited,
@@ -66,6 +68,7 @@ impl Loss {
             Self::QueueFull => "queue_full",
             Self::Expired => "expired",
             Self::SessionEnded => "session_ended",
+            Self::ConnectionLost => "connection_lost",
             Self::Declined => "declined",
             Self::TooLarge => "too_large",
             Self::RateLimited => "rate_limited",
@@ -87,6 +90,10 @@ impl Loss {
             Self::SessionEnded => (
                 "the session or group ended",
                 "unless it was deleted, raise the session expiry, avoid clean starts, or declare the group",
+            ),
+            Self::ConnectionLost => (
+                "the connection of a clean session broke",
+                "let the client use a persistent session if it needs them",
             ),
             Self::Declined => (
                 "the receiver refused them, or may not read them",
