@@ -300,6 +300,10 @@ section! {
         shared_subscription_available: bool = true;
         /// Whether subscriptions can have an identifier.
         subscription_identifiers_available: bool = true;
+        /// Message Expiry Interval of messages that have none, which includes all from MQTT 3. They
+        /// then expire in queues, and in the backlogs of workers and integrations. Messages with
+        /// RETAIN never get it. 0s: none.
+        message_expiry_default: TimeSpan = TimeSpan::ZERO, TimeSpan::ZERO => TimeSpan::from_secs(4_294_967_295);
         /// Whether payloads marked as UTF-8 are checked. Invalid ones are refused with 0x99
         /// (payload format invalid).
         validate_payload_format: bool = false;

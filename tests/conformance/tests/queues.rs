@@ -169,3 +169,29 @@ async fn connections_without_a_connect_do_not_block_other_listeners() -> Result<
     let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("c")).await?;
     client.ping().await
 }
+
+#[tokio::test]
+async fn the_default_expiry_spares_retained_messages_and_those_with_their_own() -> Result<()> {
+    let broker = with_config("[mqtt]\nmessage_expiry_default = '1s'")?;
+    let sleeper = ConnectOptions::v311("sleeper").persistent();
+    let mut away = Client::connect(broker.mqtt_addr(), sleeper.clone()).await?;
+    away.subscribe("t", 1).await?;
+    away.disconnect().await?;
+    let message = |text| Message::new("t", text).qos(1);
+    let mut new = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("new")).await?;
+    new.publish(message("own").expiry(3600)).await?;
+    let mut old = Client::connect(
+        broker.mqtt_addr(),
+        ConnectOptions::v311("old").will(message("will")),
+    )
+    .await?;
+    old.publish(message("state").retain()).await?;
+    old.publish(message("command")).await?;
+    drop(old);
+    expect_dropped(&broker, "expired", 2).await?;
+
+    let mut back = Client::connect(broker.mqtt_addr(), sleeper).await?;
+    expect_text(&mut back, "own").await?;
+    expect_text(&mut back, "state").await?;
+    back.expect_no_publish(MOMENT).await
+}

@@ -81,6 +81,9 @@ impl Node {
                 &[(ID_PROPERTY, Some(&self.unique_id()))],
             );
         }
+        if !self.config.mqtt.message_expiry_default.get().is_zero() {
+            self.apply_default_expiry(message);
+        }
         let expiry_s = message.publication.message_expiry_interval();
         if let Some(timer) = &mut message.timer {
             timer.id = if timer.key.is_empty() {
@@ -97,6 +100,17 @@ impl Node {
             }
         } else if expiry_s.is_some() {
             message.expires_at = expires_at(&message.publication, self.clock.now_ms());
+        }
+    }
+
+    /// A retained message is left alone, since its expiry would delete the state of its topic.
+    fn apply_default_expiry(&self, message: &mut LiveMessage) {
+        if !message.retain && message.publication.message_expiry_interval().is_none() {
+            let seconds = self.config.mqtt.message_expiry_default.as_secs_u32().max(1);
+            message.publication = message
+                .publication
+                .clone()
+                .with_message_expiry_interval(Some(seconds));
         }
     }
 

@@ -104,7 +104,7 @@ async fn check(
     let stored = proto::Will {
         publication: Some(Position::WILL.stamp(to_owned(&message, client, &owner))),
         delay_s: will.delay_interval.min(node.live().session.will_delay_max),
-        message_expiry_s: will.publication.message_expiry_interval().unwrap_or(0),
+        message_expiry_s: message.publication.message_expiry_interval().unwrap_or(0),
         // Also without rules: the first one may be added before the will is published.
         author: author::of_will(&will, access).map(Box::new),
     };
