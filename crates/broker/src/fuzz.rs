@@ -74,3 +74,5 @@ impl AsyncWrite for Pieces {
         Poll::Ready(Ok(()))
     }
 }
+
+impl crate::net::Stream for Pieces {}

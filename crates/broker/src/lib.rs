@@ -204,7 +204,7 @@ impl Broker {
         let transport = known.map_or(config::Protocol::Tcp, |listener| listener.protocol);
         let permits_anonymous = known.is_some_and(|known| known.permits_anonymous(&self.node.config.auth));
         let origin = Origin::new(peer, listener.into(), transport, permits_anonymous);
-        self.serve_boxed(Box::new(stream), origin);
+        self.serve_boxed(Box::new(Box::pin(stream)), origin);
     }
 
     /// Waits while the node is saturated. A caller of `serve_stream` does this after every few

@@ -28,7 +28,7 @@ use crate::net::tls::ListenerTls;
 use crate::net::unsent::limit_unsent;
 use crate::net::websocket::{self, Failed};
 use crate::net::websocket_frames;
-use crate::net::{Origin, Stream};
+use crate::net::{Origin, Stream, reset};
 use crate::node::Node;
 use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
@@ -215,6 +215,7 @@ async fn pace(node: &Node) {
 
 /// Sets the socket options that accepted connections inherit.
 fn configure(socket: &TcpListener, listener: &Listener) {
+    reset::set(socket, reset::applies_to(listener));
     let probing = TcpProbes::of_listener(listener).apply(socket);
     if let Err(error) = SockRef::from(socket).set_tcp_nodelay(true).and(probing) {
         debug!(%error, "socket options were refused");
@@ -245,7 +246,8 @@ impl AcceptedSocket<'_> {
         if !self.awaits_address && !self.is_one_of_few() {
             return;
         }
-        let stream = self.place.watch(stream);
+        let mut stream = self.place.watch(stream);
+        stream.resets = reset::applies_to(self.listener);
         let Some((stream, deadline)) = self.open(stream, limit, deadline).await else {
             return;
         };

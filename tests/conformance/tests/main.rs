@@ -36,6 +36,7 @@ mod shared;
 mod streams;
 mod subscribe;
 mod topics;
+mod turned_away;
 mod unsubscribe;
 mod version3;
 mod websocket;

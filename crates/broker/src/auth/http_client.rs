@@ -22,7 +22,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
-use crate::net::Stream;
 use crate::net::tls;
 
 /// Time after which an idle connection is closed.
@@ -181,7 +180,7 @@ impl Connector {
             .await
             .map_err(|error| io::Error::other(with_sources(&error)))?
             .into_inner();
-        let stream: Box<dyn Stream> = match self.tls {
+        let stream: Box<dyn transport::Io> = match self.tls {
             _ if is_plain => Box::new(stream),
             None => return Err(io::Error::other("there are no CA certificates")),
             Some(tls) => {
@@ -208,7 +207,7 @@ impl Service<Uri> for Connector {
 }
 
 /// A connection to the service.
-struct ServiceConnection(Box<dyn Stream>);
+struct ServiceConnection(Box<dyn transport::Io>);
 
 impl Connection for ServiceConnection {
     fn connected(&self) -> Connected {

@@ -22,8 +22,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
-use crate::net::arrivals;
 use crate::net::probing::TcpProbes;
+use crate::net::{Stream, arrivals, reset};
 
 /// Silence after which a connection without any data can be replaced. Clients send their first
 /// bytes together with the connection or right after it.
@@ -176,6 +176,7 @@ impl HandshakeSlot {
         HandshakeSocket {
             stream,
             state: Some(Arc::clone(&self.state)),
+            resets: false,
         }
     }
 
@@ -320,6 +321,14 @@ pub(crate) fn was_evicted(error: &io::Error) -> bool {
 pub(crate) struct HandshakeSocket {
     stream: TcpStream,
     state: Option<Arc<Mutex<HandshakeState>>>,
+    /// The socket is [reset] if it is closed before its first write.
+    pub(crate) resets: bool,
+}
+
+impl Stream for HandshakeSocket {
+    fn tcp(&self) -> Option<&TcpStream> {
+        Some(&self.stream)
+    }
 }
 
 impl HandshakeSocket {
@@ -342,6 +351,9 @@ impl HandshakeSocket {
     }
 
     fn replied(&mut self, written: &Poll<io::Result<usize>>) {
+        if std::mem::take(&mut self.resets) {
+            reset::set(&self.stream, false);
+        }
         let Some(state) = self.state() else { return };
         let mut state = state.lock();
         state.replied();

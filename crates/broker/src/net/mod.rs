@@ -8,23 +8,51 @@ pub(crate) mod handshakes;
 pub(crate) mod peer_net;
 pub(crate) mod probing;
 pub mod proxy_protocol;
+pub(crate) mod reset;
 pub(crate) mod tls;
 pub(crate) mod unsent;
 pub(crate) mod websocket;
 pub(crate) mod websocket_frames;
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use access::Certificate;
 use config::Protocol;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
 
 use tls::PeerCertificate;
 
 /// A byte stream to a client: TCP, TLS or WebSocket.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for T {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+    /// The socket below all layers, if there is one.
+    fn tcp(&self) -> Option<&TcpStream> {
+        None
+    }
+}
+
+impl<S: Stream + ?Sized> Stream for Box<S> {
+    fn tcp(&self) -> Option<&TcpStream> {
+        S::tcp(self)
+    }
+}
+
+impl<S: Stream> Stream for TlsStream<S> {
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.get_ref().0.tcp()
+    }
+}
+
+/// A stream that was accepted elsewhere, such as in a simulation.
+impl<T: AsyncRead + AsyncWrite + Send + 'static> Stream for Pin<Box<T>> {}
+
+#[cfg(test)]
+impl Stream for TcpStream {}
+#[cfg(test)]
+impl Stream for tokio::io::DuplexStream {}
 
 /// Origin of a client connection.
 #[derive(Clone, Debug)]

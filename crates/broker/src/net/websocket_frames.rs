@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 
 use crate::net::Stream;
 
@@ -253,6 +254,12 @@ fn put_frame(out: &mut BytesMut, opcode: u8, content: &[u8]) {
         }
     }
     out.extend_from_slice(content);
+}
+
+impl<S: Stream> Stream for ByteStream<S> {
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.stream.tcp()
+    }
 }
 
 impl<S: Stream> AsyncRead for ByteStream<S> {

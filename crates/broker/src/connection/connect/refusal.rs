@@ -10,7 +10,7 @@ use crate::auth::Denial;
 use crate::connection::CLOSE_TIMEOUT;
 use crate::connection::ending::close;
 use crate::limits::refusal::Rejected;
-use crate::net::{Stream, handshakes};
+use crate::net::{Stream, handshakes, reset};
 use crate::node::Node;
 use crate::observe::cause::{Cause, UNDECIDED};
 use crate::observe::refusals::Refused;
@@ -196,7 +196,9 @@ impl<S: Stream> PendingConnection<'_, S> {
                     self.write(&connack, version).await;
                 }
             }
-            if let Some(stream) = &mut self.stream {
+            if let Some(stream) = &mut self.stream
+                && !stream.tcp().is_some_and(reset::is_set)
+            {
                 close(stream).await;
             }
         };
