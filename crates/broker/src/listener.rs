@@ -25,10 +25,9 @@ use crate::net::forwarded::ForwardedFor;
 use crate::net::handshakes::{HandshakeSlot, HandshakeSocket, Handshakes, was_evicted};
 use crate::net::proxy_protocol::ProxyCheck;
 use crate::net::tls::ListenerTls;
-use crate::net::unsent::limit_unsent;
 use crate::net::websocket::{self, Failed};
 use crate::net::websocket_frames;
-use crate::net::{Origin, Stream, reset};
+use crate::net::{Origin, Stream, reset, unsent};
 use crate::node::Node;
 use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
@@ -156,7 +155,6 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             entrance.handshakes.make_room(usize::MAX);
             continue;
         }
-        limit_unsent(&stream);
         let admitting = admit(Arc::clone(&entrance), stream, origin);
         tokio::spawn(entrance.node.crowd.in_turns(admitting));
     }
@@ -215,6 +213,7 @@ async fn pace(node: &Node) {
 
 /// Sets the socket options that accepted connections inherit.
 fn configure(socket: &TcpListener, listener: &Listener) {
+    unsent::set_limit(socket, unsent::LIMIT_MIN);
     reset::set(socket, reset::applies_to(listener));
     let probing = TcpProbes::of_listener(listener).apply(socket);
     if let Err(error) = SockRef::from(socket).set_tcp_nodelay(true).and(probing) {

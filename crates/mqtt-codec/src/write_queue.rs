@@ -35,6 +35,8 @@ pub struct WriteQueue {
     /// The length of the last buffer that was too large to keep. The next one starts at this size,
     /// so that a busy connection does not grow it again step by step.
     burst: u32,
+    /// Bytes of packets other than PUBLISH since the queue was last empty.
+    replies: u32,
     /// Packets appended since the last [`take_packets`](Self::take_packets).
     packets: PacketCounts,
 }
@@ -53,6 +55,16 @@ impl WriteQueue {
     /// The part of `len` that was copied into the queue, and not queued by reference.
     pub fn copied_len(&self) -> usize {
         self.gathered.len() - self.read
+    }
+
+    /// An upper bound for the waiting bytes of packets other than PUBLISH.
+    pub fn replies_len(&self) -> usize {
+        self.len.min(self.replies as usize)
+    }
+
+    /// Counts the bytes of a packet other than PUBLISH.
+    pub(crate) fn count_reply(&mut self, len: usize) {
+        self.replies = self.replies.saturating_add(len as u32);
     }
 
     /// Whether everything has been written.
@@ -136,6 +148,7 @@ impl WriteQueue {
     fn start_over(&mut self) {
         self.read = 0;
         self.marked = 0;
+        self.replies = 0;
         if self.gathered.capacity() > KEPT_CAPACITY_MAX {
             self.burst = std::mem::take(&mut self.gathered).len().min(BURST_MAX) as u32;
         } else {

@@ -72,12 +72,8 @@ impl<S: Stream> Connection<S> {
         Ok(())
     }
 
-    /// Handles the answers to large publishes although the socket is full, because other
-    /// connections may wait for their memory.
+    /// Handles the answers of the cluster, which do not wait behind messages.
     fn take_answers(&mut self) -> Result<bool, End> {
-        if !self.socket.has_upload() || !self.publishing.awaits_answers() {
-            return Ok(false);
-        }
         let answers = self.client.handle.mailbox.take_answers();
         let any = !answers.is_empty();
         for answer in answers {

@@ -53,8 +53,8 @@ use socket::Socket;
 use subscribing::SubscribeHandler;
 use timer::Timer;
 
-/// Bytes that may wait for the socket. Beyond that nothing is encoded for the client, and nothing
-/// is read.
+/// Bytes of deliveries that may wait for the socket of a fast line. As many bytes of replies stop the
+/// reading.
 const OUT_MAX: usize = 256 * 1024;
 /// Finished deliveries are replicated after one or two of these periods.
 const COMMIT_PERIOD_MS: u64 = 100;
@@ -206,7 +206,12 @@ impl<S: Stream> Connection<S> {
                 .delivering
                 .poll(&mut self.client, subscriptions, &self.operation, cx)?;
             progress |= self.socket.poll_upload(cx, self.publishing.is_routed());
-            let read = self.poll_input(cx);
+            // Replies pass waiting deliveries only on a line that has proved too slow for them.
+            let read = if self.client.probes_line() {
+                Ok(false)
+            } else {
+                self.poll_input(cx)
+            };
             self.settle();
             progress |= read?;
             progress |= self.poll_ping(cx)?;

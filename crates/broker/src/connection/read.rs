@@ -7,7 +7,7 @@ use mqtt_session::Action;
 use tokio::time::Instant;
 
 use super::publishing::HeldPublish;
-use super::{Answer, Connection, End, OUT_MAX, Stream};
+use super::{Answer, Connection, End, Stream};
 use crate::net::arrivals;
 use crate::routing::mailbox::Close;
 
@@ -21,7 +21,7 @@ impl<S: Stream> Connection<S> {
     pub(super) fn may_read(&self) -> bool {
         !self.operation.is_running()
             && !self.publishing.pauses_reads()
-            && self.client.out.len() < OUT_MAX
+            && !self.client.has_many_replies()
             && self.client.session.unacknowledged() < UNACKNOWLEDGED_MAX
             && (!self.socket.has_to_yield() || self.publishing.is_routed())
             && !self.socket.waits_for_memory()
@@ -56,7 +56,7 @@ impl<S: Stream> Connection<S> {
         if operation.answers_pings_from().is_none_or(|from| steady < from)
             || operation.holds_message()
             || operation.holds_connack()
-            || self.client.out.len() >= OUT_MAX
+            || self.client.has_many_replies()
         {
             return Ok(false);
         }
@@ -141,14 +141,12 @@ impl<S: Stream> Connection<S> {
         Ok(())
     }
 
-    /// The output is bounded too: a read may hold thousands of SUBSCRIBEs, each of which asks for
-    /// all retained messages.
     fn takes_packets(&mut self) -> bool {
         !self.operation.is_running()
             && !self.publishing.fills_entries()
             && self.socket.buffered() > 0
             && !self.socket.waits_for_memory()
-            && self.client.out.len() < OUT_MAX
+            && !self.client.has_many_replies()
             && self.publishing.throttled_until(self.client.steady).is_none()
     }
 

@@ -1,24 +1,55 @@
-//! The bytes that a client's socket takes before it can send them. The kernel allows megabytes, so
-//! one large message to a fleet would use up its memory for sockets, and stall them all.
-//!
-//! A limit costs a saturated connection with large messages about 15 % more CPU time. The first
-//! sockets therefore have none.
+//! The bytes that a client's socket has taken, but not sent yet. The kernel allows megabytes. Replies
+//! would wait behind them, and one large message to a fleet would use up its memory for sockets.
 
+use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::task::{Context, Poll, ready};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
+use tokio::io::Interest;
+use tokio::net::TcpStream;
 use tracing::debug;
 
-const UNSENT_BYTES_MAX: u32 = 32 << 10;
-/// The system hands out the lowest free descriptor, so fewer sockets than this are unlimited.
-const FIRST_LIMITED: RawFd = 256;
+/// The lowest limit, which sockets inherit from their listener.
+pub(crate) const LIMIT_MIN: u32 = 4 << 10;
+/// The highest limit on a node with many sockets. It costs a saturated connection with large messages
+/// about 15 % more CPU time, so the first sockets may exceed it.
+const CROWDED_LIMIT_MAX: u32 = 32 << 10;
+/// The system hands out the lowest free descriptor, so fewer sockets than this exceed that limit.
+const FIRST_CROWDED: RawFd = 256;
 
-/// Limits the unsent bytes of an accepted socket, if the node has many.
-pub(crate) fn limit_unsent(socket: &impl AsFd) {
-    if socket.as_fd().as_raw_fd() >= FIRST_LIMITED
-        && let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
-    {
+/// The limit for a socket that is written in portions of this size. It changes less often than they do.
+pub(crate) fn limit_for(socket: &impl AsFd, portion: u32) -> u32 {
+    let limit = LIMIT_MIN.max(1 << portion.ilog2());
+    if socket.as_fd().as_raw_fd() < FIRST_CROWDED {
+        limit
+    } else {
+        limit.min(CROWDED_LIMIT_MAX)
+    }
+}
+
+pub(crate) fn set_limit(socket: &impl AsFd, bytes: u32) {
+    if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
         debug!(%error, "limiting the unsent bytes of a socket failed");
+    }
+}
+
+/// Ready when less than half of the limit is unsent. A write does not show that: the kernel fills its
+/// last buffer with up to 64 KiB, whatever the limit.
+pub(crate) fn poll_sent(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    let ask_kernel = || {
+        let mut sockets = [PollFd::new(socket, PollFlags::OUT)];
+        match rustix::io::retry_on_intr(|| poll(&mut sockets, Some(&Timespec::default())))? {
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            _ => Ok(()),
+        }
+    };
+    loop {
+        match socket.try_io(Interest::WRITABLE, ask_kernel) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready!(socket.poll_write_ready(cx))?,
+            result => return Poll::Ready(result),
+        }
     }
 }
 
@@ -37,7 +68,8 @@ mod tests {
         let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
 
-        limit_unsent(&fcntl_dupfd_cloexec(&stream, FIRST_LIMITED).unwrap());
+        let one_of_many = fcntl_dupfd_cloexec(&stream, FIRST_CROWDED).unwrap();
+        set_limit(&stream, limit_for(&one_of_many, u32::MAX));
 
         stream.writable().await.unwrap();
         let taken = stream.try_write(&vec![0; 1 << 20]).unwrap();

@@ -171,6 +171,8 @@ struct MailboxState {
     held: HeldMemory,
     /// The receiver's socket has no room for more messages.
     is_stuck: bool,
+    /// `events` may have an answer. This spares a search among many messages.
+    has_answers: bool,
     flags: Flags,
     /// Address of the connection that has taken over, if known.
     taken_by: Option<Box<Successor>>,
@@ -250,6 +252,7 @@ impl Mailbox {
                 bytes: EventBytes::default(),
                 held: memory.another(),
                 is_stuck: false,
+                has_answers: false,
                 flags: Flags::default(),
                 taken_by: None,
                 waker: None,
@@ -423,6 +426,7 @@ impl Mailbox {
                 inner.events.reserve_exact(1);
             }
             inner.events.push(event);
+            inner.has_answers = true;
         });
     }
 
@@ -542,7 +546,11 @@ impl Mailbox {
     /// Removes and returns the answers, which then pass the waiting messages.
     pub(crate) fn take_answers(&self) -> Vec<Event> {
         let is_answer = |event: &mut Event| !event.is_message();
-        self.inner.lock().events.extract_if(.., is_answer).collect()
+        let mut inner = self.inner.lock();
+        if !std::mem::take(&mut inner.has_answers) {
+            return Vec::new();
+        }
+        inner.events.extract_if(.., is_answer).collect()
     }
 
     /// Stops accepting messages, and removes and returns the waiting ones. Answers stay.

@@ -22,6 +22,7 @@ use crate::routing::registry::ConnectionInfo;
 
 use super::OUT_MAX;
 use super::handle::SessionHandle;
+use super::socket::PORTION_MIN;
 use super::timer::LONGEST_SLEEP_MS;
 pub(super) use refused::unconfirmed;
 pub(super) use refused_messages::Failure;
@@ -40,6 +41,8 @@ pub(super) struct Client {
     pub(super) session: Session,
     /// Packets that wait for the socket.
     pub(super) out: WriteQueue,
+    /// Bytes that the client's line can soon carry. 0: it is still busy with earlier ones.
+    pub(super) line_room: u32,
     pub(super) tally: TurnCounts,
     /// Milliseconds since the node started, as of this turn. Rate limits and keep alive do not
     /// depend on the wall clock.
@@ -78,6 +81,7 @@ impl Client {
             facts,
             session,
             out,
+            line_room: PORTION_MIN,
             tally: TurnCounts::default(),
             steady: 0,
             now: Cell::new(0),
@@ -139,13 +143,25 @@ impl Client {
         !self.out.is_empty() && !self.node.cluster.may_acknowledge()
     }
 
-    /// Bytes that may wait for the socket. Beyond that, messages wait in the mailbox.
+    /// The length up to which deliveries are added to the output. Further ones wait in their queues.
     pub(super) fn out_max(&self) -> usize {
-        if self.node.quotas.memory.is_short() {
+        let memory_max = if self.node.quotas.memory.is_short() {
             OUT_SHORT_MAX
         } else {
             OUT_MAX
-        }
+        };
+        memory_max.min(self.line_room as usize)
+    }
+
+    /// Whether the next write will either fill the line, or raise its room.
+    pub(super) fn probes_line(&self) -> bool {
+        let room = self.line_room as usize;
+        (1..OUT_MAX).contains(&room) && self.out.len() >= room
+    }
+
+    /// Whether the client has to take its replies before more of its packets are read.
+    pub(super) fn has_many_replies(&self) -> bool {
+        self.out.replies_len() >= OUT_MAX
     }
 
     /// Adds the traffic since the last call to the node's counts.

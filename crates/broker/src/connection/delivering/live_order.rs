@@ -19,8 +19,8 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::Delivering;
+use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
-use crate::connection::{Client, OUT_MAX};
 use crate::observe::drops::Loss;
 use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, Event, Follows, LiveMessage};
@@ -256,7 +256,7 @@ impl Delivering {
         while let Some(order) = &mut self.work.live_order
             && let Some((_, first)) = order.held.first_key_value()
             && let Some(after) = first.after
-            && client.out.len() < OUT_MAX
+            && client.out.len() < client.out_max()
         {
             let is_due = if client.session.is_durable() {
                 after <= self.sent_to
@@ -284,7 +284,7 @@ impl Delivering {
         while let Some(order) = &mut self.work.live_order
             && order.first_of(publisher).is_some_and(is_earlier)
         {
-            if client.out.len() >= OUT_MAX {
+            if client.out.len() >= client.out_max() {
                 return false;
             }
             if let Some(held) = order.pop(publisher) {

@@ -11,8 +11,9 @@ use crate::connection::{Client, End, Operation, next_commit_ms};
 use crate::routing::mailbox::{Close, Event};
 use crate::routing::message::{from_stored, qos_of};
 
-/// Messages and bytes fetched from the replicated queue at once.
+/// Messages fetched from the replicated queue at once.
 const FETCH_MESSAGES: usize = 256;
+/// The most bytes in a fetch, on a fast line.
 const FETCH_BYTES: usize = 512 * 1024;
 /// The most finished deliveries that may wait.
 const FINISHED_MAX: usize = 1000;
@@ -94,7 +95,7 @@ impl Delivering {
             None => (usize::MAX, usize::MAX),
         };
         let messages_max = client.session.send_quota().min(FETCH_MESSAGES).min(messages);
-        let bytes_max = FETCH_BYTES.min(bytes);
+        let bytes_max = FETCH_BYTES.min(bytes).min(client.line_room as usize);
         let handle = &client.handle;
         if self.awaits_copies() {
             handle.shards().forget_queue_end(client.id(), handle.epoch);

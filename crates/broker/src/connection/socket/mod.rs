@@ -1,20 +1,24 @@
 //! The client's byte stream: from reads to packets, and from the output to writes. Idle connections
 //! hold no read buffer: all connections of a thread share one.
 
+mod pace;
 mod stall;
 mod upload;
+mod write;
 
 use std::cell::RefCell;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use memory::{Account, SESSION_READ_BYTES};
-use mqtt_codec::{DecodeError, Decoder, Packet, WriteQueue};
-use tokio::io::{AsyncRead, AsyncWrite};
+use mqtt_codec::{DecodeError, Decoder, Packet};
+use tokio::io::AsyncRead;
 use tokio_util::io::poll_read_buf;
 
-use super::{Client, End, OUT_MAX, Stream};
+use super::Stream;
+pub(super) use pace::PORTION_MIN;
+use pace::Pace;
 use stall::Progress;
 use upload::Upload;
 
@@ -39,6 +43,7 @@ pub(super) struct Socket<S> {
     upload: Option<Box<Upload>>,
     received_bytes: Progress,
     sent_bytes: Progress,
+    pace: Pace,
     /// A look ahead has met an error, which the stream may not repeat. The input ends there.
     has_failed_read: bool,
     has_failed_write: bool,
@@ -53,6 +58,7 @@ impl<S: Stream> Socket<S> {
             upload: None,
             received_bytes: Progress::default(),
             sent_bytes: Progress::default(),
+            pace: Pace::new(),
             has_failed_read: false,
             has_failed_write: false,
         }
@@ -173,49 +179,9 @@ impl<S: Stream> Socket<S> {
         self.upload.as_deref().is_some_and(Upload::waits)
     }
 
-    pub(super) fn has_upload(&self) -> bool {
-        self.upload.is_some()
-    }
-
     /// Whether other connections wait for the memory of this one's large packets.
     pub(super) fn has_to_yield(&self) -> bool {
         self.upload.as_deref().is_some_and(Upload::has_to_yield)
-    }
-
-    /// Writes packets to the socket.
-    pub(super) fn poll_write(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
-        if client.is_traced() {
-            client.trace_sent();
-        }
-        let mut any = false;
-        while !client.out.is_empty() {
-            match poll_write_queue(Pin::new(&mut self.stream), cx, &mut client.out) {
-                Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => return Err(self.fail_write()),
-                Poll::Ready(Ok(written)) => {
-                    client.tally.sent.bytes += written as u64;
-                    self.sent_bytes.add(written);
-                    if client.out.len() + written >= OUT_MAX {
-                        // Reading waits for this download.
-                        self.received_bytes.add(written);
-                    }
-                    any = true;
-                }
-                Poll::Pending => {
-                    client.trace_written();
-                    return Ok(any);
-                }
-            }
-        }
-        client.trace_written();
-        match Pin::new(&mut self.stream).poll_flush(cx) {
-            Poll::Ready(Err(_)) => Err(self.fail_write()),
-            _ => Ok(any),
-        }
-    }
-
-    fn fail_write(&mut self) -> End {
-        self.has_failed_write = true;
-        End::Lost
     }
 
     /// Whether a write has found the stream broken. Reads then end too, after the remaining input.
@@ -270,18 +236,4 @@ fn with_room(bytes: Bytes, room: usize) -> BytesMut {
     let mut own = BytesMut::with_capacity(bytes.len() + room);
     own.extend_from_slice(&bytes);
     own
-}
-
-/// Writes the front of the queue. A single piece takes `send`, which costs less than `writev`.
-fn poll_write_queue(
-    stream: Pin<&mut impl AsyncWrite>,
-    cx: &mut Context<'_>,
-    out: &mut WriteQueue,
-) -> Poll<std::io::Result<usize>> {
-    if out.chunk().len() < out.len() {
-        return tokio_util::io::poll_write_buf(stream, cx, out);
-    }
-    let written = ready!(stream.poll_write(cx, out.chunk()))?;
-    out.advance(written);
-    Poll::Ready(Ok(written))
 }

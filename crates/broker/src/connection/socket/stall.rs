@@ -7,7 +7,7 @@ use mqtt_session::ProtocolError;
 
 use super::Socket;
 use super::upload::Upload;
-use crate::connection::{Client, End, OUT_MAX};
+use crate::connection::{Client, End};
 use crate::limits::refusal::Limited;
 
 /// A connection has stalled if it moves fewer bytes than `PROGRESS_BYTES` in this time.
@@ -48,7 +48,7 @@ impl<S> Socket<S> {
     pub(crate) fn check_progress(&mut self, client: &Client, is_read: bool) -> Result<Option<u64>, End> {
         let memory = &client.node.quotas.memory;
         // Only a pause that the client causes counts against it.
-        let is_expected = is_read || client.out.len() >= OUT_MAX;
+        let is_expected = is_read || client.has_many_replies();
         let uploads = is_expected && self.upload.as_deref().is_some_and(Upload::is_reading);
         let is_awaited = |of: &Use| memory.account.pool(*of).waiting() > 0;
         let detail = if self.received_bytes.has_stalled(uploads, client.steady)
