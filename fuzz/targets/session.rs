@@ -112,6 +112,7 @@ fn limits() -> ServerLimits {
     ServerLimits {
         receive_maximum: 8,
         in_flight_max: 8,
+        in_flight_min: 8,
         packet_size_max: 1 << 20,
         topic_alias_maximum: 4,
         topic_levels_max: 16,

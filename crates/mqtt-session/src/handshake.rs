@@ -17,6 +17,8 @@ pub struct ServerLimits {
     pub receive_maximum: u16,
     /// Messages that the server has in flight to a client, even if the client allows more.
     pub in_flight_max: u16,
+    /// The first and smallest window of a client that states no Receive Maximum.
+    pub in_flight_min: u16,
     /// Maximum size of a packet in bytes.
     pub packet_size_max: u32,
     /// Maximum number of topic aliases, in each direction.
@@ -72,6 +74,8 @@ pub struct Handshake {
     pub keep_alive: u16,
     /// Send quota: the client's Receive Maximum, limited by the server's `in_flight_max`.
     pub window: u16,
+    /// The same, or less if the client has stated no Receive Maximum.
+    pub window_min: u16,
     /// The client's Maximum Packet Size; `u32::MAX` if it has none.
     pub client_packet_size_max: u32,
     /// Number of topic aliases that the server may set.
@@ -146,6 +150,10 @@ impl Handshake {
             session_expiry_interval,
             keep_alive,
             window,
+            window_min: properties
+                .receive_maximum
+                .map_or(limits.in_flight_min, u16::from)
+                .min(window),
             client_packet_size_max: properties.maximum_packet_size.unwrap_or(u32::MAX),
             client_topic_alias_maximum: properties
                 .topic_alias_maximum

@@ -10,6 +10,7 @@ mod inbound;
 mod keep_alive;
 mod outbound;
 mod publish_check;
+mod send_window;
 mod session;
 mod subscribe;
 

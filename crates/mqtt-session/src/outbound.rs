@@ -16,6 +16,7 @@ use std::ops::Range;
 use mqtt_codec::{Acknowledgement, PacketId, Publication, QoS};
 use smallvec::SmallVec;
 
+use crate::send_window::SendWindow;
 use apart::Apart;
 
 /// Number of deliveries after which packet ids repeat.
@@ -129,8 +130,8 @@ pub(crate) enum DeliveryStage {
 /// Deliveries that the client has not finished, within its send quota.
 #[derive(Debug)]
 pub(crate) struct Outbound {
-    /// The client's Receive Maximum, limited by the server. [MQTT-3.3.4-9]
-    window: usize,
+    /// It never exceeds the client's Receive Maximum. [MQTT-3.3.4-9]
+    pub(crate) window: SendWindow,
     /// The number of the delivery in `stages[0]`.
     base: u64,
     /// Fewer than `PACKET_IDS`. Deliveries that are apart count as done here.
@@ -162,7 +163,7 @@ struct Lent {
 }
 
 impl Outbound {
-    pub(crate) fn new(window: usize, first_sequence: u64, durable: bool) -> Self {
+    pub(crate) fn new(window: SendWindow, first_sequence: u64, durable: bool) -> Self {
         Self {
             window,
             base: first_sequence,
@@ -181,7 +182,7 @@ impl Outbound {
 
     /// Number of deliveries with QoS 1 or 2 that may be sent now.
     pub(crate) fn send_quota(&self) -> usize {
-        self.window.saturating_sub(self.in_flight)
+        self.window.size().saturating_sub(self.in_flight)
     }
 
     pub(crate) fn is_lent(&self, packet_id: PacketId) -> bool {
@@ -203,6 +204,7 @@ impl Outbound {
         lent.packet_ids.remove(&puback.packet_id.get());
         lent.acknowledged.push(puback);
         self.in_flight -= 1;
+        self.window.acknowledged();
     }
 
     pub(crate) fn take_acknowledged(&mut self) -> impl Iterator<Item = Acknowledgement> {
@@ -355,6 +357,7 @@ impl Outbound {
         };
         if is_in_flight && stage == DeliveryStage::Done {
             self.in_flight -= 1;
+            self.window.acknowledged();
             self.apart.take_if(|apart| apart.is_empty());
             self.forget_shared(sequence);
             self.finish(sequence, end);
@@ -464,7 +467,7 @@ mod tests {
 
     #[test]
     fn a_delivery_is_found_by_its_packet_id_across_the_wrap() {
-        let mut outbound = Outbound::new(100, 65_530, true);
+        let mut outbound = Outbound::new(SendWindow::new(100, 100), 65_530, true);
         for sequence in 65_530..65_540 {
             send(&mut outbound, sequence);
         }
@@ -492,7 +495,7 @@ mod tests {
 
     #[test]
     fn open_messages_keep_their_packet_ids_and_hold_up_no_others() {
-        let mut outbound = Outbound::new(3, 0, true);
+        let mut outbound = Outbound::new(SendWindow::new(3, 3), 0, true);
         let open = send(&mut outbound, 0);
         outbound.lend(packet_id_of(7));
         for sequence in 1..140_000 {
@@ -517,7 +520,7 @@ mod tests {
 
     #[test]
     fn a_gap_of_dropped_messages_does_not_reuse_packet_ids_in_flight() {
-        let mut outbound = Outbound::new(10, 0, true);
+        let mut outbound = Outbound::new(SendWindow::new(10, 10), 0, true);
         let sequences = [0, 65_533, 65_534, 65_535, 3 * 65_535, 200_000];
         let packet_ids = sequences.map(|sequence| send(&mut outbound, sequence));
         assert_eq!(outbound.next_sequence(), 200_001);
@@ -528,7 +531,7 @@ mod tests {
 
     #[test]
     fn finished_deliveries_are_reported_as_ranges_and_once() {
-        let mut outbound = Outbound::new(10, 5, true);
+        let mut outbound = Outbound::new(SendWindow::new(10, 10), 5, true);
         for sequence in 5..9 {
             send(&mut outbound, sequence);
         }

@@ -1,6 +1,7 @@
 //! The protocol of one client after the CONNACK. Packets go in; packets and actions come out.
 
 mod lent;
+mod window;
 
 use bytestring::ByteString;
 use mqtt_codec::{
@@ -18,6 +19,7 @@ use crate::outbound::{
     Delivery, DeliveryEnd, DeliveryOutcome, DeliveryRef, DeliveryStage, Outbound, packet_id_of,
 };
 use crate::publish_check::has_valid_payload_format;
+use crate::send_window::SendWindow;
 use crate::subscribe::{self, SubscribeRequest};
 
 /// A task for the broker.
@@ -109,7 +111,11 @@ impl Session {
             is_bridge: handshake.is_bridge,
             durable,
             inbound: Inbound::new(limits.receive_maximum, unreleased_bytes_max, resumed.unreleased),
-            outbound: Outbound::new(usize::from(handshake.window), resumed.first_sequence, durable),
+            outbound: Outbound::new(
+                SendWindow::new(handshake.window_min, handshake.window),
+                resumed.first_sequence,
+                durable,
+            ),
             inbound_aliases: InboundAliases::new(limits.topic_alias_maximum),
             outbound_aliases: OutboundAliases::new(handshake.client_topic_alias_maximum),
             client_packet_size_max: handshake.client_packet_size_max,
@@ -526,11 +532,21 @@ impl Session {
         }
     }
 
-    /// Whether the queue is full. An empty queue accepts a message of any size.
+    /// Whether the queue is full. It also holds what the largest window would have in flight.
     fn has_no_room_for(&self, delivery: &Delivery) -> bool {
+        let held_back = if self.outbound.window.is_fixed() {
+            0
+        } else {
+            self.send_quota_max()
+        };
+        self.queued().0 >= self.limits.queue_messages_max.saturating_add(held_back)
+            || self.lacks_bytes_for(delivery)
+    }
+
+    /// Whether a message exceeds the queue's limit of bytes. An empty queue accepts any size.
+    pub fn lacks_bytes_for(&self, delivery: &Delivery) -> bool {
         let (messages, bytes) = self.outbound.queued();
-        let too_many = messages >= self.limits.queue_messages_max;
-        too_many || (messages > 0 && bytes + delivery.publication.size() > self.limits.queue_bytes_max)
+        messages > 0 && bytes + delivery.publication.size() > self.limits.queue_bytes_max
     }
 
     /// Sends the oldest queued message if the send quota allows. Returns the outcome, the QoS, the

@@ -19,6 +19,7 @@ fn limits() -> Arc<ServerLimits> {
     Arc::new(ServerLimits {
         receive_maximum: 4,
         in_flight_max: 2,
+        in_flight_min: 2,
         packet_size_max: 1 << 20,
         topic_alias_maximum: 2,
         topic_levels_max: 8,

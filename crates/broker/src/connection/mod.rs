@@ -214,6 +214,8 @@ impl<S: Stream> Connection<S> {
             };
             self.settle();
             progress |= read?;
+            let client = &mut self.client;
+            progress |= client.session.follow_client(client.line_room > 0, client.steady);
             progress |= self.poll_ping(cx)?;
             if self.client.is_fenced() {
                 return self.pause(cx);

@@ -257,6 +257,7 @@ fn server_limits(config: &Config) -> ServerLimits {
     let mqtt = &config.mqtt;
     ServerLimits {
         receive_maximum: limits.receive_maximum,
+        in_flight_min: limits.in_flight_min,
         in_flight_max: limits.in_flight_max,
         packet_size_max: limits.packet_size_max.as_u32(),
         topic_alias_maximum: limits.topic_alias_maximum,

@@ -159,6 +159,7 @@ impl Delivering {
         };
         let deadlines = [
             paced,
+            client.session.window_deadline(),
             work.acknowledge_at,
             work.behind.as_ref().map(|period| period.ends_at),
         ];
@@ -304,6 +305,9 @@ impl Delivering {
             client.node.metrics.lost(Loss::RateLimited, client.id(), 1);
             return false;
         }
+        if self.has_to_wait(client, qos) {
+            self.make_room(client, &delivery);
+        }
         let waits = self.has_to_wait(client, qos);
         let mailbox = &client.handle.mailbox;
         if waits
@@ -325,6 +329,31 @@ impl Delivering {
         };
         self.note(client, outcome, "", qos, payload, size);
         matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued)
+    }
+
+    /// Opens a window that follows its client, before holding messages back would lose one.
+    fn make_room(&mut self, client: &mut Client, delivery: &Delivery) {
+        if client.node.quotas.memory.is_short() {
+            client.session.open_window();
+        }
+        while client.session.lacks_bytes_for(delivery) && client.session.open_window() && self.held() == 0 {
+            if !self.send_next(client) {
+                return;
+            }
+        }
+    }
+
+    /// Sends the oldest queued message. False: window or rate limits allow none.
+    fn send_next(&mut self, client: &mut Client) -> bool {
+        if self.paced_until(client).is_some() {
+            return false;
+        }
+        let Some((outcome, qos, payload, size)) = client.session.send_next(client.now(), &mut client.out)
+        else {
+            return false;
+        };
+        self.note(client, outcome, "", qos, payload, size);
+        true
     }
 
     /// When the client may be sent the next message; `None`: now.
@@ -367,15 +396,7 @@ impl Delivering {
     pub(super) fn send_waiting(&mut self, client: &mut Client) {
         let out_max = client.out_max();
         self.release_held(client);
-        while client.out.len() < out_max
-            && client.session.queued().0 > 0
-            && self.paced_until(client).is_none()
-        {
-            let Some((outcome, qos, payload, size)) = client.session.send_next(client.now(), &mut client.out)
-            else {
-                break;
-            };
-            self.note(client, outcome, "", qos, payload, size);
+        while client.out.len() < out_max && client.session.queued().0 > 0 && self.send_next(client) {
             self.release_held(client);
         }
         self.send_retained(client, out_max);

@@ -240,7 +240,7 @@ fn take_acknowledgements(client: &mut Client) -> proto::ShardCommand {
 /// Whether finished deliveries have to be stored at once. They take up room in the queue until then.
 fn has_many_finished(client: &Client) -> bool {
     let messages_max = client.node.live().session.queue_messages_max;
-    let room = messages_max.saturating_add(client.session.send_quota());
+    let room = messages_max.saturating_add(client.session.send_quota_max());
     client.session.finished_count() >= (room / 2).clamp(1, FINISHED_MAX) as u64
 }
 

@@ -136,7 +136,7 @@ impl Delivering {
             (
                 client
                     .session
-                    .send_quota()
+                    .send_quota_max()
                     .clamp(PAGE_MESSAGES_MIN, PAGE_MESSAGES),
                 PAGE_BYTES,
             )

@@ -1,0 +1,32 @@
+//! The calls that let a session's window follow its client.
+
+use super::Session;
+
+impl Session {
+    /// Adapts the window. Call it after deliveries and acknowledgements, and at `window_deadline`.
+    /// `takes_all`: nothing waits for the client's line. True: the window has grown.
+    #[inline]
+    pub fn follow_client(&mut self, takes_all: bool, now_ms: u64) -> bool {
+        let in_flight = self.in_flight();
+        let window = &mut self.outbound.window;
+        let before = window.size();
+        window.follow(in_flight, takes_all, now_ms);
+        window.size() > before
+    }
+
+    /// The time at which the window of a silent client grows.
+    pub fn window_deadline(&self) -> Option<u64> {
+        self.outbound.window.doubles_at(self.in_flight())
+    }
+
+    /// Gives the window its largest size until the next acknowledgement. False: its size is fixed.
+    pub fn open_window(&mut self) -> bool {
+        self.outbound.window.open();
+        !self.outbound.window.is_fixed()
+    }
+
+    /// The send quota that the largest window would leave.
+    pub fn send_quota_max(&self) -> usize {
+        self.outbound.window.max().saturating_sub(self.in_flight())
+    }
+}
