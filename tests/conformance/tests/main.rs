@@ -33,6 +33,7 @@ mod retain;
 mod session_model;
 mod sessions;
 mod shared;
+mod slow_devices;
 mod streams;
 mod subscribe;
 mod topics;
