@@ -1503,6 +1503,10 @@ pub struct Append {
     /// A tracked message without a receiver here is reported as dropped. Since protocol 6.
     #[prost(bool, tag = "12")]
     pub is_only_destination: bool,
+    /// A session gets one delivery for each subscription identifier. Only the first is tracked. Since
+    /// protocol 7.
+    #[prost(bool, tag = "13")]
+    pub copy_per_identifier: bool,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.

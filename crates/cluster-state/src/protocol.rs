@@ -30,6 +30,8 @@ pub const DIGEST_BANS: u32 = 6;
 pub const RENEWED_TOKENS: u32 = 6;
 /// A follower asks for the commits that it waits for, so its leader may report the others later.
 pub const LATE_NOTICES: u32 = 6;
+/// A queue can have one copy of a message for each subscription identifier.
+pub const COPIES_PER_IDENTIFIER: u32 = 7;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///
@@ -42,4 +44,4 @@ pub const OLDEST: u32 = 5;
 ///
 /// Add a version for each command or field that older nodes would ignore, and name it above.
 /// Propose the command only if `MetaGroup::uses_protocol` is true for that name.
-pub const LATEST: u32 = 6;
+pub const LATEST: u32 = 7;

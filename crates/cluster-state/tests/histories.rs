@@ -153,7 +153,7 @@ fn append() -> impl Strategy<Value = Command> {
         prop::option::weighted(0.98, publication()),
         only,
         source,
-        any::<[bool; 4]>(),
+        any::<[bool; 5]>(),
         0..3i32,
     )
         .prop_map(
@@ -161,11 +161,18 @@ fn append() -> impl Strategy<Value = Command> {
                 publication,
                 (only_client, share_filter),
                 (source_shard, source_number),
-                [retained, allows_window, times_waiting, is_only_destination],
+                [
+                    retained,
+                    allows_window,
+                    times_waiting,
+                    is_only_destination,
+                    copy_per_identifier,
+                ],
                 tracking,
             )| {
                 Command::Append(Append {
                     is_borrowed: false,
+                    copy_per_identifier,
                     allows_window,
                     times_waiting,
                     is_only_destination,

@@ -394,3 +394,24 @@ fn a_restarted_replica_gives_receipts_the_same_numbers() {
     });
     assert_eq!(digests[0], digests[1]);
 }
+
+#[test]
+fn a_command_with_a_copy_for_each_identifier_has_one_receipt() {
+    let (mut shard, epoch) = subscribed(persistent("c"));
+    for (identifier, filter) in [(1, "#"), (2, "+")] {
+        let mut identified = subscription(filter, 1);
+        identified.subscription_id = identifier;
+        shard.subscribe("c", epoch, identified);
+    }
+    shard.apply(Command::Append(Append {
+        publication: Some(message("t", "open", 1)),
+        tracking: Tracking::Outcome.into(),
+        copy_per_identifier: true,
+        ..Append::default()
+    }));
+    shard.acknowledge("c", epoch, 0, 0);
+    assert_eq!(shard.drain_outbox(), ["c open Delivered"]);
+    assert!(!shard.bodies.is_empty(), "the second copy needs the body");
+    shard.acknowledge("c", epoch, 1, 1);
+    assert!(shard.drain_outbox().is_empty() && shard.bodies.is_empty());
+}

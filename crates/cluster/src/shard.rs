@@ -25,7 +25,7 @@ mod retained_questions;
 mod slot;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use cluster_proto::ShardId;
 use cluster_state::{protocol, shard_of};
@@ -68,7 +68,7 @@ pub struct Shards {
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
-    has_command_outcomes: AtomicBool,
+    known_protocol: AtomicU32,
 }
 
 impl Shards {
@@ -92,18 +92,28 @@ impl Shards {
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),
-            has_command_outcomes: AtomicBool::new(false),
+            known_protocol: AtomicU32::new(0),
         }
     }
 
-    /// Whether an `Append` may have the flags of protocol 6. Once true, it takes no lock.
+    /// Whether an `Append` may have the flags of protocol 6.
     pub fn has_command_outcomes(&self) -> bool {
-        if self.has_command_outcomes.load(Ordering::Relaxed) {
+        self.has_reached(protocol::COMMAND_OUTCOMES)
+    }
+
+    /// Whether an `Append` may ask for one copy for each subscription identifier.
+    pub fn has_copies_per_identifier(&self) -> bool {
+        self.has_reached(protocol::COPIES_PER_IDENTIFIER)
+    }
+
+    /// Whether the cluster uses a version of the protocol. Once true, it takes no lock.
+    fn has_reached(&self, version: u32) -> bool {
+        if self.known_protocol.load(Ordering::Relaxed) >= version {
             return true;
         }
-        let is_used = self.meta.uses_protocol(protocol::COMMAND_OUTCOMES);
+        let is_used = self.meta.uses_protocol(version);
         if is_used {
-            self.has_command_outcomes.store(true, Ordering::Relaxed);
+            self.known_protocol.fetch_max(version, Ordering::Relaxed);
         }
         is_used
     }

@@ -304,6 +304,10 @@ section! {
         shared_subscription_available: bool = true;
         /// Whether subscriptions can have an identifier.
         subscription_identifiers_available: bool = true;
+        /// Whether a client with overlapping subscriptions gets one copy of a message for each of
+        /// their identifiers, up to 32. Otherwise it gets one copy with all identifiers, which
+        /// Node-RED discards.
+        copy_per_subscription_identifier: bool = false;
         /// Message Expiry Interval of messages that have none, which includes all from MQTT 3. They
         /// then expire in queues, and in the backlogs of workers and integrations. Messages with
         /// RETAIN never get it. 0s: none.

@@ -121,8 +121,8 @@ async fn the_messages_of_a_broken_clean_session_are_counted_for_its_client() -> 
     let _unnoticed = clean_session_with_backlog(&broker).await?;
     let _returned = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("c")).await?;
     expect_dropped(&broker, "connection_lost", 10).await?;
-    let listed = broker.admin_get("/api/v1/refusals?filter=connection_lost")?;
-    ensure!(listed.contains(r#":"c""#), "{listed}");
+    let listed = broker.admin_get("/api/v1/refusals?client=c")?;
+    ensure!(listed.contains("connection_lost"), "{listed}");
     expect_dropped(&broker, "session_ended", 0).await
 }
 
@@ -194,4 +194,37 @@ async fn the_default_expiry_spares_retained_messages_and_those_with_their_own() 
     expect_text(&mut back, "own").await?;
     expect_text(&mut back, "state").await?;
     back.expect_no_publish(MOMENT).await
+}
+
+#[tokio::test]
+async fn each_identifier_can_get_a_copy_of_its_own() -> Result<()> {
+    let broker = with_config("[mqtt]\ncopy_per_subscription_identifier = true")?;
+    let mut door = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("door")).await?;
+    for is_persistent in [false, true] {
+        let options = ConnectOptions::v5("flow")
+            .persistent_if(is_persistent)
+            .receive_maximum(1);
+        let mut flow = Client::connect(broker.mqtt_addr(), options).await?;
+        for (filter, identifier) in [
+            ("house/door", Some(1)),
+            ("house/#", Some(2)),
+            ("+/door", Some(2)),
+            ("#", None),
+        ] {
+            flow.subscribe_with(filter, harness::subscription_options(2), identifier)
+                .await?;
+        }
+        for qos in 0..=2 {
+            door.publish(Message::new("house/door", "open").qos(qos)).await?;
+            for identifier in [1, 2] {
+                let copy = flow.receive().await?;
+                ensure!(
+                    copy.subscription_ids == [identifier] && copy.qos as u8 == qos,
+                    "{copy:?}"
+                );
+            }
+        }
+        flow.expect_no_publish(MOMENT).await?;
+    }
+    Ok(())
 }

@@ -33,7 +33,7 @@ use crate::node::sys_topics::SysTopics;
 use crate::observe::audit::Audit;
 use crate::observe::logins::Logins;
 use crate::observe::metrics::Metrics;
-use crate::routing::dispatcher::{Dispatcher, SharePolicy};
+use crate::routing::dispatcher::Dispatcher;
 use crate::routing::receipts::TrackedTopics;
 use crate::routing::registry::Registry;
 use crate::routing::router::Router;
@@ -109,7 +109,7 @@ impl Node {
             cluster.clone(),
             Arc::clone(&metrics),
             Arc::clone(&overload),
-            SharePolicy::new(&config.mqtt),
+            &config.mqtt,
             TrackedTopics::new(filters_of(&config.mqtt.receipts), &config.mqtt),
         );
         Self {

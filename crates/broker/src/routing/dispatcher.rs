@@ -37,6 +37,8 @@ pub(crate) struct Dispatcher {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) overload: Arc<Overload>,
     pub(crate) share_policy: SharePolicy,
+    /// The value of `mqtt.copy_per_subscription_identifier`.
+    pub(crate) copy_per_identifier: bool,
     pub(crate) tracked: TrackedTopics,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) outbox_dedup: OutboxDedup,
@@ -50,7 +52,7 @@ impl Dispatcher {
         cluster: Cluster,
         metrics: Arc<Metrics>,
         overload: Arc<Overload>,
-        share_policy: SharePolicy,
+        mqtt: &Mqtt,
         tracked: TrackedTopics,
     ) -> Self {
         Self {
@@ -60,7 +62,8 @@ impl Dispatcher {
             cluster,
             metrics,
             overload,
-            share_policy,
+            share_policy: SharePolicy::new(mqtt),
+            copy_per_identifier: mqtt.copy_per_subscription_identifier,
             tracked,
             incoming: Incoming::default(),
             retained_order: RetainedOrder::default(),

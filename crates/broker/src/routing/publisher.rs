@@ -301,6 +301,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             tracking: tracking.into(),
             times_waiting: tracking != Tracking::None && dispatcher.cluster.shards().has_command_outcomes(),
             is_only_destination,
+            copy_per_identifier: dispatcher.copy_per_identifier
+                && dispatcher.cluster.shards().has_copies_per_identifier(),
             ..self.append(dispatcher, pending)
         }));
         self.propose(pending, shard, |_| Some(append));

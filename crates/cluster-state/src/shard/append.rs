@@ -26,6 +26,7 @@ pub(crate) struct Match {
 /// Result of appending a message.
 #[derive(Clone, Copy, Default)]
 struct AppendCounts {
+    /// Queued deliveries. A session counts once for each of its copies.
     sessions: u32,
     /// Deliveries dropped because a queue was full: new ones, or older ones that made room for
     /// them.
@@ -73,6 +74,7 @@ impl ShardState {
             retained: command.retained,
             is_borrowed: command.is_borrowed,
             allows_window: command.allows_window,
+            copy_per_identifier: command.copy_per_identifier,
             times_waiting: command.times_waiting,
             tracking,
         };
@@ -212,7 +214,22 @@ impl ShardState {
         };
         let (client, session) = self.sessions.get_mut(id)?;
         let sequence = session.queue.next_sequence();
-        session.queue.push(context.message(), size, &delivery);
+        if selection.copy_per_identifier && ids.len() > 1 {
+            // The copies share the room that was made for one, so that a client gets all or none.
+            for subscription_ids in mqtt_topic::copies_per_identifier(&ids) {
+                session.queue.push(
+                    context.message(),
+                    size,
+                    &DeliveryOptions {
+                        subscription_ids,
+                        ..delivery
+                    },
+                );
+            }
+        } else {
+            session.queue.push(context.message(), size, &delivery);
+        }
+        let copies = session.queue.next_sequence() - sequence;
         if selection.tracking != Tracking::None {
             session.queue.set_tracking(sequence, selection.tracking);
         }
@@ -226,8 +243,10 @@ impl ShardState {
         if selection.times_waiting && selection.tracking != Tracking::None {
             self.time_waiting(context, id, sequence, counts.dropped > dropped_before);
         }
-        counts.sessions += 1;
-        self.queued(id, publication.expires_at_ms, size);
+        for _ in 0..copies {
+            counts.sessions += 1;
+            self.queued(id, publication.expires_at_ms, size);
+        }
         Some(sequence)
     }
 
@@ -310,6 +329,7 @@ struct Selection<'a> {
     is_borrowed: bool,
     allows_window: bool,
     times_waiting: bool,
+    copy_per_identifier: bool,
     tracking: Tracking,
 }
 

@@ -11,6 +11,7 @@ mod tests;
 mod undelivered;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Context;
@@ -196,9 +197,38 @@ impl Delivering {
 
     /// Delivers the messages of one publisher.
     pub(super) fn deliver_batch(&mut self, client: &mut Client, batch: &Arc<Batch>, grant: &DeliveryOptions) {
+        let all = 0..batch.messages.len();
+        if grant.subscription_ids.len() > 1 && client.node.dispatcher.copy_per_identifier {
+            let copies = mqtt_topic::copies_per_identifier(&grant.subscription_ids);
+            for number in all {
+                for identifiers in &copies {
+                    let grant = DeliveryOptions {
+                        subscription_ids: (*identifiers).into(),
+                        ..*grant
+                    };
+                    self.deliver_part(client, batch, number..number + 1, &grant);
+                }
+            }
+        } else {
+            self.deliver_part(client, batch, all, grant);
+        }
+        if let Some(from) = batch.measured_from {
+            client.node.metrics.delivery_duration.record(from.elapsed());
+        }
+    }
+
+    /// Delivers the messages of a batch that have these numbers.
+    fn deliver_part(
+        &mut self,
+        client: &mut Client,
+        batch: &Arc<Batch>,
+        numbers: Range<usize>,
+        grant: &DeliveryOptions,
+    ) {
         let goes_as_it_is =
             client.access.tenant.is_none() && self.limiter.is_none() && !client.access.judges_each;
-        for (number, message) in batch.messages.iter().enumerate() {
+        for number in numbers {
+            let message = &batch.messages[number];
             let LiveMessage {
                 publication,
                 qos,
@@ -260,9 +290,6 @@ impl Delivering {
             } else {
                 self.deliver_live(client, delivery, is_value);
             }
-        }
-        if let Some(from) = batch.measured_from {
-            client.node.metrics.delivery_duration.record(from.elapsed());
         }
     }
 

@@ -1,0 +1,30 @@
+//! The copies of a message for a client whose subscriptions overlap.
+
+/// With more identifiers, a client gets a single copy. Otherwise it could multiply each message at will.
+const COPIES_MAX: usize = 32;
+
+/// The subscription identifiers of each copy, if a client gets one copy for each different identifier.
+/// There is at least one copy. [MQTT-3.3.4-5]
+pub fn copies_per_identifier(identifiers: &[u32]) -> Vec<&[u32]> {
+    if identifiers.is_empty() || identifiers.len() > COPIES_MAX {
+        return vec![identifiers];
+    }
+    let mut copies: Vec<&[u32]> = identifiers.chunks(1).collect();
+    copies.sort_unstable();
+    copies.dedup();
+    copies
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_different_identifier_has_a_copy_up_to_the_limit() {
+        assert_eq!(copies_per_identifier(&[7, 2, 7]), [[2], [7]]);
+        let many: Vec<u32> = (1..=33).collect();
+        for (identifiers, copies) in [(0, 1), (32, 32), (33, 1)] {
+            assert_eq!(copies_per_identifier(&many[..identifiers]).len(), copies);
+        }
+    }
+}
