@@ -76,7 +76,6 @@ async fn replies_pass_a_long_queue_on_a_slow_line() -> Result<()> {
 
         device.send_publish(Message::new("alarms", "fire").qos(1)).await?;
         expect_text(&mut office, "fire").await?;
-        // One read of the publisher has up to 16 messages, which stay together.
         let ahead = messages_before_reply(&mut device).await?;
         ensure!(ahead < 40, "{name}: the PUBACK came after {ahead} messages");
     }
@@ -139,11 +138,7 @@ async fn a_small_window_drops_no_burst_that_the_largest_would_take() -> Result<(
         let mut device = Client::connect(broker.mqtt_addr(), ConnectOptions::v311("device")).await?;
         device.subscribe("burst", 1).await?;
         let mut office = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("office")).await?;
-        for message in numbered("burst", 200, 0) {
-            office.publish(message).await?;
-            // This keeps the mailbox empty, which has the same limit of bytes.
-            device.ping().await?;
-        }
+        office.publish_pipelined(numbered("burst", 200, 0)).await?;
         for number in 0..200 {
             expect_text(&mut device, &number.to_string())
                 .await

@@ -9,23 +9,48 @@ impl<S: Stream> Connection<S> {
     /// Handles events from the mailbox, as long as the socket has room for messages.
     pub(super) fn poll_mailbox(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let out_max = self.client.out_max();
-        if self.client.out.len() >= out_max {
-            let flags = self.client.handle.mailbox.peek(cx.waker());
-            self.follow(flags)?;
-            return self.take_answers();
+        let mut any = false;
+        while self.client.out.len() < out_max {
+            // No more messages than bytes can be sent. So a slow line leaves most of a long backlog
+            // untouched.
+            let count_max = out_max;
+            let count = self.take_events(count_max, out_max, cx)?;
+            any |= count > 0;
+            if count < count_max {
+                return Ok(any);
+            }
         }
+        let flags = self.client.handle.mailbox.peek(cx.waker());
+        self.follow(flags)?;
+        Ok(self.take_answers()? || any)
+    }
+
+    /// Takes events, and puts those back that find the output full. Returns how many it has taken.
+    fn take_events(&mut self, count_max: usize, out_max: usize, cx: &mut Context<'_>) -> Result<usize, End> {
         let mut events = std::mem::take(&mut self.events);
-        let flags = self.client.handle.mailbox.take(&mut events, cx.waker());
-        let any = !events.is_empty();
+        let flags = self
+            .client
+            .handle
+            .mailbox
+            .take_first(count_max, &mut events, cx.waker());
+        let count = events.len();
         let mut failed = false;
+        let mut begun = None;
         let mut waiting = events.drain(..);
         while self.client.out.len() < out_max
             && let Some(event) = waiting.next()
         {
-            failed |= self.event(event).is_err();
+            if event.is_message() {
+                begun = self.delivering.deliver_event(&mut self.client, event, out_max);
+            } else {
+                failed |= self.event(event).is_err();
+            }
         }
-        if waiting.len() > 0 {
-            self.client.handle.mailbox.put_back(waiting);
+        if begun.is_some() || waiting.len() > 0 {
+            self.client
+                .handle
+                .mailbox
+                .put_back(begun.into_iter().chain(waiting));
         } else {
             drop(waiting);
         }
@@ -37,7 +62,7 @@ impl<S: Stream> Connection<S> {
         if flags.queue_grew {
             self.delivering.queue_grew();
         }
-        Ok(any)
+        Ok(count)
     }
 
     /// Waits for the node's lease without reading or writing. The connection can still be closed.
@@ -85,8 +110,7 @@ impl<S: Stream> Connection<S> {
     pub(super) fn event(&mut self, event: Event) -> Result<(), End> {
         let client = &mut self.client;
         match event {
-            Event::Deliver { batch, grant } => self.delivering.deliver_batch(client, &batch, &grant),
-            Event::DeliverOne(delivery) => self.delivering.deliver_shared(client, *delivery),
+            Event::Deliver { .. } | Event::DeliverOne(_) => self.delivering.deliver_whole(client, event),
             Event::Committed {
                 packet_ids,
                 reason_code,

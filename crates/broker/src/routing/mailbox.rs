@@ -62,6 +62,8 @@ pub(crate) enum Event {
     Deliver {
         batch: Arc<Batch>,
         grant: Arc<DeliveryOptions>,
+        /// The number of its messages that the connection has taken, before its line was full.
+        taken: usize,
     },
     /// A message of a shared subscription that chose this client.
     DeliverOne(Box<Delivery>),
@@ -107,6 +109,13 @@ impl EventBytes {
         self.all += other.all;
         self.own += other.own;
     }
+
+    fn subtract(&mut self, events: &[Event]) {
+        for size in events.iter().map(Event::bytes) {
+            self.all -= size.all;
+            self.own -= size.own;
+        }
+    }
 }
 
 impl Event {
@@ -122,14 +131,14 @@ impl Event {
         }
     }
 
-    fn is_message(&self) -> bool {
+    pub(crate) fn is_message(&self) -> bool {
         matches!(self, Event::Deliver { .. } | Event::DeliverOne(_))
     }
 
     /// Whether the receiver gets the event's messages above QoS 0.
     fn is_acknowledged(&self) -> bool {
         match self {
-            Event::Deliver { batch, grant } => batch.qos.min(grant.qos) > QoS::AtMostOnce,
+            Event::Deliver { batch, grant, .. } => batch.qos.min(grant.qos) > QoS::AtMostOnce,
             Event::DeliverOne(delivery) => delivery.qos > QoS::AtMostOnce,
             _ => false,
         }
@@ -282,6 +291,7 @@ impl Mailbox {
         inner.push(Event::Deliver {
             batch,
             grant: Arc::clone(grant),
+            taken: 0,
         });
         wakers.extend(inner.waker.take());
         true
@@ -408,10 +418,7 @@ impl Mailbox {
     fn take_if(&self, mut goes: impl FnMut(&Event) -> bool) -> Vec<Event> {
         let inner = &mut *self.inner.lock();
         let taken: Vec<Event> = inner.events.extract_if(.., |event| goes(event)).collect();
-        for size in taken.iter().map(Event::bytes) {
-            inner.bytes.all -= size.all;
-            inner.bytes.own -= size.own;
-        }
+        inner.bytes.subtract(&taken);
         inner.events.shrink_to_fit();
         inner.held.set(inner.bytes.own);
         taken
@@ -494,14 +501,24 @@ impl Mailbox {
 
     /// Moves all events into `events`, which has to be empty. `waker` is woken by the next change.
     pub(crate) fn take(&self, events: &mut Vec<Event>, waker: &Waker) -> Flags {
+        self.take_first(usize::MAX, events, waker)
+    }
+
+    /// Like `take`, for at most `count` events.
+    pub(crate) fn take_first(&self, count: usize, events: &mut Vec<Event>, waker: &Waker) -> Flags {
         if events.capacity() > EVENTS_KEPT {
             *events = Vec::new();
         }
         let mut inner = self.inner.lock();
-        std::mem::swap(&mut inner.events, events);
-        inner.bytes = EventBytes::default();
-        inner.is_stuck = false;
-        inner.held.set(0);
+        if inner.events.len() > count {
+            events.extend(inner.events.drain(..count));
+            inner.bytes.subtract(events);
+        } else {
+            std::mem::swap(&mut inner.events, events);
+            inner.bytes = EventBytes::default();
+            inner.is_stuck = false;
+            inner.held.set(0);
+        }
         let flags = Flags {
             queue_grew: std::mem::take(&mut inner.flags.queue_grew),
             recheck: std::mem::take(&mut inner.flags.recheck),
@@ -532,14 +549,13 @@ impl Mailbox {
     /// Puts events back in front of the others, because the connection cannot take them yet. Their
     /// memory is counted while they wait here.
     pub(crate) fn put_back(&self, events: impl Iterator<Item = Event>) {
-        let mut inner = self.inner.lock();
-        let later = std::mem::take(&mut inner.events);
-        for mut event in events {
+        let inner = &mut *self.inner.lock();
+        let counted = events.map(|mut event| {
             event.compact(&inner.held);
             inner.bytes.add(event.bytes());
-            inner.events.push(event);
-        }
-        inner.events.extend(later);
+            event
+        });
+        inner.events.splice(..0, counted);
         inner.note_stuck();
     }
 

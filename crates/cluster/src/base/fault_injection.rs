@@ -129,6 +129,8 @@ flags! {
     deletes_denied,
     /// A resumed session forgets which retained messages it still has to get.
     forgets_retained,
+    /// Deliveries fill a client's output, however slow its line is.
+    ignores_lines,
     /// A partition's leader takes the messages that a member has returned for finished.
     forgets_loans,
     /// A QoS 2 message of a group that is finished already is given to a member again.

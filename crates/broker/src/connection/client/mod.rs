@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bytestring::ByteString;
+use cluster::fault;
 use mqtt_codec::{PacketCounts, ProtocolVersion, WriteQueue};
 use mqtt_session::{Delivery, Session};
 use tokio::time::Instant;
@@ -150,6 +151,7 @@ impl Client {
         } else {
             OUT_MAX
         };
+        fault!(self.node.cluster.faults(), ignores_lines => return memory_max);
         memory_max.min(self.line_room as usize)
     }
 

@@ -19,7 +19,7 @@ use tracing::{debug, info};
 
 use crate::auth::client_access::ClientAccess;
 use crate::connection::handle::SessionHandle;
-use crate::connection::{AccessState, Attachment, Client, Connection, Socket};
+use crate::connection::{AccessState, Attachment, Client, Connection, OUT_MAX, Socket};
 use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
 use crate::limits::session_quota::PendingSession;
 use crate::net::Stream;
@@ -203,11 +203,12 @@ impl<S: Stream> PendingConnection<'_, S> {
             access,
             ..
         } = &*connect;
+        // The limits leave out what a fast line would have in its output.
         let mailbox = Mailbox::new(
             node.next_connection(),
             client.clone(),
-            queues.live_bytes_max.as_usize(),
-            queues.bytes_max.as_usize(),
+            queues.live_bytes_max.as_usize() + OUT_MAX,
+            queues.bytes_max.as_usize() + OUT_MAX,
             &node
                 .quotas
                 .memory

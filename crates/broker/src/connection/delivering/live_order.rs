@@ -23,7 +23,7 @@ use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
 use crate::observe::drops::Loss;
 use crate::observe::metrics::Overtaking;
-use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, Event, Follows, LiveMessage};
+use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
 use crate::routing::position::{Position, key_of};
 
 /// QoS 0 messages that wait for the session's queue.
@@ -298,11 +298,7 @@ impl Delivering {
     /// those just fetched from the replicated queue or a stream.
     pub(super) fn catch_up_with_mailbox(&mut self, client: &mut Client) {
         for event in client.handle.mailbox.take_live() {
-            match event {
-                Event::Deliver { batch, grant } => self.deliver_batch(client, &batch, &grant),
-                Event::DeliverOne(delivery) => self.deliver_shared(client, *delivery),
-                _ => {}
-            }
+            self.deliver_whole(client, event);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Delivery: from the mailbox, the replicated queue and retained messages to the client's output.
 
 mod behind;
+mod live;
 mod live_order;
 mod queue;
 mod retained;
@@ -11,25 +12,23 @@ mod tests;
 mod undelivered;
 
 use std::collections::VecDeque;
-use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Context;
 
 use mqtt_codec::QoS;
-use mqtt_session::{Delivery, DeliveryOutcome, DeliveryRef};
+use mqtt_session::{Delivery, DeliveryOutcome};
 
 use crate::auth::client_access::Denied;
-use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
+use crate::limits::queue_memory::HeldMemory;
 use crate::node::Node;
 use crate::observe::drops::Loss;
-use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, DeliveryOptions, LiveMessage};
+use crate::routing::mailbox::BUFFER_OVERHEAD;
 
 use super::client::Failure;
 use super::subscribing::Subscriptions;
 use super::throttle::DeliveryLimiter;
 use super::{Client, End, Operation};
-use live_order::{LiveOrder, Precedence};
+use live_order::LiveOrder;
 use retained::Cursors;
 use superseded_topics::SupersededTopics;
 pub(super) use undelivered::{hand_over, shed};
@@ -177,120 +176,6 @@ impl Delivering {
         client.handle.mailbox.note_session(bytes, is_caught_up);
         let in_flight = u32::try_from(client.session.in_flight()).unwrap_or(u32::MAX);
         client.facts.in_flight.store(in_flight, Relaxed);
-    }
-
-    /// Delivers a message of a shared subscription that chose this client.
-    pub(super) fn deliver_shared(&mut self, client: &mut Client, mut delivery: Delivery) {
-        let is_held = self.note_shared(client, &delivery);
-        if is_held
-            || self.has_to_wait(client, delivery.qos)
-            || delivery.publication.payload_len() >= LARGE_BYTES
-        {
-            delivery.publication = self.memory.keep(&delivery.publication);
-        }
-        if is_held {
-            self.hold(client, delivery, false, Precedence::default());
-        } else {
-            self.deliver(client, delivery);
-        }
-    }
-
-    /// Delivers the messages of one publisher.
-    pub(super) fn deliver_batch(&mut self, client: &mut Client, batch: &Arc<Batch>, grant: &DeliveryOptions) {
-        let all = 0..batch.messages.len();
-        if grant.subscription_ids.len() > 1 && client.node.dispatcher.copy_per_identifier {
-            let copies = mqtt_topic::copies_per_identifier(&grant.subscription_ids);
-            for number in all {
-                for identifiers in &copies {
-                    let grant = DeliveryOptions {
-                        subscription_ids: (*identifiers).into(),
-                        ..*grant
-                    };
-                    self.deliver_part(client, batch, number..number + 1, &grant);
-                }
-            }
-        } else {
-            self.deliver_part(client, batch, all, grant);
-        }
-        if let Some(from) = batch.measured_from {
-            client.node.metrics.delivery_duration.record(from.elapsed());
-        }
-    }
-
-    /// Delivers the messages of a batch that have these numbers.
-    fn deliver_part(
-        &mut self,
-        client: &mut Client,
-        batch: &Arc<Batch>,
-        numbers: Range<usize>,
-        grant: &DeliveryOptions,
-    ) {
-        let goes_as_it_is =
-            client.access.tenant.is_none() && self.limiter.is_none() && !client.access.judges_each;
-        for number in numbers {
-            let message = &batch.messages[number];
-            let LiveMessage {
-                publication,
-                qos,
-                retain,
-                ..
-            } = message;
-            let expires_at = message.expires_at.map(u64::from);
-            let qos = (*qos).min(grant.qos);
-            // A persistent session gets messages above QoS 0 from its replicated queue.
-            if client.session.is_durable() && qos > QoS::AtMostOnce {
-                continue;
-            }
-            let is_value = *retain && self.awaits_copies();
-            let retain = *retain && grant.retain_as_published;
-            let precedence = Precedence::of(batch, message);
-            let is_held = qos == QoS::AtMostOnce && self.would_overtake(client, precedence);
-            // Fast path: most messages are encoded without being copied.
-            if goes_as_it_is && !is_held && !self.has_to_wait(client, qos) {
-                let sending = DeliveryRef {
-                    publication,
-                    qos,
-                    retain,
-                    subscription_ids: &grant.subscription_ids,
-                    expires_at,
-                };
-                let outcome = client
-                    .session
-                    .send_now(sending, client.now_for(expires_at), &mut client.out);
-                let topic = publication.topic().as_str();
-                self.note(
-                    client,
-                    outcome,
-                    topic,
-                    qos,
-                    publication.payload_len(),
-                    publication.size(),
-                );
-                if is_value && outcome == DeliveryOutcome::Sent {
-                    let payload = publication.payload_slice();
-                    self.work.superseded.note(topic, payload, &client.node.metrics);
-                }
-                continue;
-            }
-            let kept = if is_held || self.has_to_wait(client, qos) {
-                batch.compact(&self.memory)
-            } else {
-                batch
-            };
-            let delivery = Delivery {
-                publication: kept.messages[number].publication.clone(),
-                qos,
-                retain,
-                subscription_ids: grant.subscription_ids.clone(),
-                expires_at,
-                share: None,
-            };
-            if is_held {
-                self.hold(client, delivery, is_value, precedence);
-            } else {
-                self.deliver_live(client, delivery, is_value);
-            }
-        }
     }
 
     /// Delivers a message from a publisher. `is_value`: it replaces a retained one on its way here.

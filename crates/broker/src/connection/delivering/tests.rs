@@ -1,5 +1,7 @@
 //! Tests the order of retained messages and the values that replace them.
 
+use std::sync::Arc;
+
 use cluster::proto::{self, shard_command::Command};
 use mqtt_codec::{DecodeLimits, Decoder, Packet, ProtocolVersion};
 use smallvec::SmallVec;
@@ -8,6 +10,7 @@ use tokio::io::DuplexStream;
 use super::*;
 use crate::connection::Connection;
 use crate::connection::testing::connect;
+use crate::routing::mailbox::{Batch, Event, LiveMessage};
 use crate::routing::message::from_stored;
 use crate::testing::{grant, message, node};
 
@@ -16,6 +19,14 @@ fn value(topic: &str, payload: &str, retain: bool) -> LiveMessage {
     LiveMessage {
         retain,
         ..from_stored(&stored).unwrap()
+    }
+}
+
+fn event(batch: Arc<Batch>) -> Event {
+    Event::Deliver {
+        batch,
+        grant: Arc::new(grant(QoS::AtMostOnce)),
+        taken: 0,
     }
 }
 
@@ -64,7 +75,7 @@ async fn a_copy_of_a_retained_message_does_not_come_behind_the_value_that_replac
 
     connection
         .delivering
-        .deliver_batch(&mut connection.client, &batch, &grant(QoS::AtMostOnce));
+        .deliver_whole(&mut connection.client, event(batch));
     connection.delivering.work.superseded.begin_reading();
     connection.delivering.work.superseded.read_anew("t/3", 1);
     connection.delivering.send_waiting(&mut connection.client);
@@ -88,7 +99,7 @@ async fn who_asks_again_for_a_retained_message_gets_it_again() {
     ));
     connection
         .delivering
-        .deliver_batch(&mut connection.client, &batch, &grant(QoS::AtMostOnce));
+        .deliver_whole(&mut connection.client, event(batch));
 
     connection.delivering.work.superseded.begin_reading();
     connection.delivering.work.superseded.read_anew("t/2", 1);

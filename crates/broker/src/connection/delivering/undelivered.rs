@@ -40,8 +40,8 @@ pub(crate) fn shed(client: &mut Client, [kept_qos_0, kept_acknowledged]: Waiting
         match event {
             Event::DeliverOne(delivery) if delivery.qos > QoS::AtMostOnce => shared.push(*delivery),
             Event::DeliverOne(_) => lost_qos_0 += 1,
-            Event::Deliver { batch, grant } => {
-                for message in &batch.messages {
+            Event::Deliver { batch, grant, taken } => {
+                for message in &batch.messages[taken..] {
                     if message.qos.min(grant.qos) == QoS::AtMostOnce {
                         lost_qos_0 += 1;
                     } else if !client.session.is_durable() {
@@ -82,7 +82,7 @@ impl Delivering {
         for event in left_over.into_iter().chain(client.handle.mailbox.drain()) {
             match event {
                 Event::DeliverOne(delivery) => messages.push(*delivery),
-                Event::Deliver { batch, .. } => discarded += batch.messages.len(),
+                Event::Deliver { batch, taken, .. } => discarded += batch.messages.len() - taken,
                 _ => {}
             }
         }

@@ -54,6 +54,11 @@ fn events_that_are_put_back_are_counted_and_stay_first() {
         !mailbox.deliver(&batch(QoS::AtLeastOnce, 150_000), &grant(), &mut wakers),
         "the limit of the mailbox holds, too"
     );
+    mailbox.take_first(1, &mut events, Waker::noop());
+    assert_eq!((events.len(), mailbox.len()), (1, 2));
+    let used = memory.used();
+    mailbox.put_back(events.drain(..));
+    assert_eq!(memory.used(), used);
     mailbox.take(&mut events, Waker::noop());
     let payloads = events.drain(..).map(|event| match event {
         Event::Deliver { batch, .. } => batch.messages[0].publication.payload_len(),
