@@ -22,7 +22,11 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Opens a connection to a node and sends nothing.
 pub async fn open(node: usize) -> Result<Client> {
-    let connecting = TcpStream::connect((name(node), MQTT_PORT));
+    open_port(node, MQTT_PORT).await
+}
+
+pub(crate) async fn open_port(node: usize, port: u16) -> Result<Client> {
+    let connecting = TcpStream::connect((name(node), port));
     let stream = timeout(CONNECT_TIMEOUT, connecting)
         .await
         .context("connecting timed out")?;

@@ -21,6 +21,7 @@ mod operator;
 mod recorder;
 mod seeds;
 mod simulation;
+mod slow_line;
 mod world;
 
 pub use dial::{connect, connect_at_last, dial_any, look, open};

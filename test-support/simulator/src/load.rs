@@ -11,6 +11,7 @@ mod order;
 mod patterns;
 mod picky;
 mod rollout;
+mod slow_devices;
 mod streams;
 mod twins;
 mod visits;
@@ -41,6 +42,7 @@ use patterns::Patterns;
 pub use patterns::{patterns_are_found, subscribe_to_many};
 use picky::Picky;
 use rollout::Rollout;
+use slow_devices::SlowDevices;
 use streams::Streams;
 use twins::Twins;
 use visits::Visits;
@@ -85,6 +87,8 @@ pub struct Features {
     pub patterns: bool,
     /// Commands have receipts, and timers are set, replaced and cancelled.
     pub commands: bool,
+    /// Long queues wait for a device on a slow line, and for one with little memory.
+    pub slow_devices: bool,
 }
 
 impl Features {
@@ -106,6 +110,7 @@ impl Features {
         mistake: true,
         patterns: true,
         commands: true,
+        slow_devices: true,
     };
 }
 
@@ -129,6 +134,7 @@ pub struct Load {
     mistake: Option<Mistake>,
     patterns: Option<Patterns>,
     commands: Option<Commands>,
+    slow_devices: Option<SlowDevices>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -204,6 +210,9 @@ impl Load {
             commands: start_if(features.commands, Commands::start(world, name))
                 .await
                 .context("starting the commands")?,
+            slow_devices: start_if(features.slow_devices, SlowDevices::start(world, name))
+                .await
+                .context("filling the queues of slow devices")?,
             visits: features.visits.then(|| Visits::start(world)),
             twins: features.twins.then(|| Twins::start(world, name)),
         })
@@ -248,6 +257,7 @@ impl Load {
             async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
             async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },
             async { OptionFuture::from(self.patterns.map(Patterns::judge)).await.transpose() },
+            async { OptionFuture::from(self.slow_devices.map(SlowDevices::judge)).await.transpose() },
         )?;
         let (acknowledged, received) = run.history().totals();
         self.world

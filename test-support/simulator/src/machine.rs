@@ -30,6 +30,7 @@ use crate::firewall::Firewall;
 use crate::load::{Warehouse, configure_commands};
 use crate::net::SimulatedNet;
 use crate::simulation::Options;
+use crate::slow_line;
 
 /// Port for MQTT clients.
 pub(crate) const MQTT_PORT: u16 = 1883;
@@ -252,6 +253,7 @@ impl Machine {
         *self.cluster.lock() = Some(broker.cluster());
         self.id.store(broker.node_id().0, Ordering::Relaxed);
         let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), MQTT_PORT)).await?;
+        let slow_listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), slow_line::PORT)).await?;
         let integrations = Integrations::new(broker.operator());
         integrations.configure(Vec::from_iter(
             self.options.features.export.then(|| self.warehouse.definition()),
@@ -267,6 +269,10 @@ impl Machine {
                 accepted = listener.accept() => {
                     let (stream, peer) = accepted?;
                     broker.serve_stream(stream, peer, "simulated");
+                }
+                accepted = slow_listener.accept() => {
+                    let (stream, peer) = accepted?;
+                    broker.serve_stream(slow_line::before(stream), peer, "simulated");
                 }
                 () = tokio::time::sleep(LOOK) => {}
                 () = &mut restart => {
@@ -294,6 +300,9 @@ impl Machine {
         config.storage.shards = self.options.shards.into();
         config.durability.ack = self.options.ack;
         config.mqtt.shared_prefer_connected = self.options.prefers_connected;
+        if let Some(messages) = self.options.in_flight_min {
+            config.limits.in_flight_min = messages;
+        }
         config.mqtt.presence_events = self.options.features.export;
         if self.options.features.commands {
             configure_commands(&mut config.mqtt);

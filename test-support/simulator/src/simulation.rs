@@ -61,6 +61,8 @@ pub struct Options {
     /// `mqtt.shared_prefer_connected`. Without it, shared messages wait in the members' sessions
     /// and not in a group's backlog.
     pub prefers_connected: bool,
+    /// Replaces the default of `limits.in_flight_min`.
+    pub in_flight_min: Option<u16>,
     /// The limits of queues and streams.
     pub queues: QueueLimits,
     /// The features that a [`Load`](crate::Load) uses.
@@ -96,6 +98,7 @@ impl Options {
             checkpoint_interval: Duration::from_secs(10),
             verify_interval: Duration::from_secs(60),
             prefers_connected: true,
+            in_flight_min: None,
             queues: QueueLimits::default(),
             features: Features::default(),
             pause: Duration::from_millis(40),

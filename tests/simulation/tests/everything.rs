@@ -32,6 +32,7 @@ fn three(seed: u64) -> Options {
             export: false,
             mistake: false,
             commands: false,
+            slow_devices: false,
             // Patterns would let visits bypass a sick node even if a safeguard is missing.
             patterns: false,
             ..Features::ALL
@@ -73,6 +74,7 @@ fn everything(seed: u64) -> Result<()> {
             mistake: seed % 3 != 2,
             patterns: !seed.is_multiple_of(5),
             commands: seed % 7 != 4,
+            slow_devices: seed % 5 != 4,
         },
         // A quiet cluster has faults of its own: nothing repeats a lost wake-up.
         pause: Duration::from_millis([40, 150, 150, 600, 600][random.random_range(0..5)]),
@@ -188,6 +190,26 @@ fn keyed_routes_that_a_power_failure_loses_are_caught() {
     };
     catches("has no keyed route", patterns, &[PowerLoss], |options| {
         options.faults.holds_without_filling = true
+    });
+}
+
+fn slow_devices(seed: u64) -> Options {
+    let mut options = plain(seed);
+    options.features.slow_devices = true;
+    options
+}
+
+#[test]
+fn replies_behind_the_queue_of_a_slow_line_are_caught() {
+    catches("a reply has waited behind", slow_devices, &[], |options| {
+        options.faults.ignores_lines = true
+    });
+}
+
+#[test]
+fn a_window_that_overruns_a_small_device_is_caught() {
+    catches("makes no progress", slow_devices, &[], |options| {
+        options.in_flight_min = Some(1024)
     });
 }
 
