@@ -23,6 +23,7 @@ fn main() {
         "paho-1.6",
         "paho-go",
         "postgresql",
+        "ruff",
         "strace",
         "tsc",
     ]);

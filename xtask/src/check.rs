@@ -89,8 +89,8 @@ pub(crate) fn full(names: &[String]) -> Result<()> {
 }
 
 fn run_part(part: &Part) -> Result<()> {
-    if part.kind == PartKind::Fleet {
-        return step::run("fleet", measure::command("fleet").args(["--devices", "100000"]));
+    if let PartKind::Measurement(arguments) = part.kind {
+        return step::run(part.name, measure::command(part.name).args(arguments));
     }
     if part.kind == PartKind::Fuzz {
         tools::install(&part.tool_names())?;

@@ -19,7 +19,7 @@ Try harder
   simulate, crash, upgrade, fuzz, hostile, budget
 
 Measure
-  compare, fleet, growth, scale, storm, streams, integrations, users
+  compare, field, fleet, growth, scale, storm, streams, integrations, users
 
 Run and ship
   cluster       runs three nodes and HAProxy on this machine
@@ -45,7 +45,8 @@ ci
 
 full [PART..]
   Installs tools, and runs these parts, or all: long, variants, seeds, five-nodes,
-  upgrade, kubernetes, kafka, libraries, packages, browser, hostile, fleet, fuzz
+  upgrade, kubernetes, kafka, libraries, packages, browser, hostile, field,
+  fleet, fuzz
 
 tools [NAME..]
   Installs these tools of the tests, or all of them.

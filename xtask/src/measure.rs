@@ -8,8 +8,8 @@ use anyhow::{Context, Result};
 use crate::step::cargo;
 
 /// The tasks whose options `measure` parses and explains.
-pub(crate) const TASKS: [&str; 8] = [
-    "cluster", "compare", "fleet", "growth", "scale", "storm", "streams", "train",
+pub(crate) const TASKS: [&str; 9] = [
+    "cluster", "compare", "field", "fleet", "growth", "scale", "storm", "streams", "train",
 ];
 
 /// Replaces this process with `measure`, so that its servers end when the task is killed.

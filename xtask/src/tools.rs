@@ -70,7 +70,7 @@ fn folder() -> PathBuf {
 /// Installs the Debian packages of these tools, and of the programs that install the others.
 fn debian_packages(names: &[&str]) -> Result<()> {
     let needed = names.iter().flat_map(|name| match catalog::known(name).source {
-        Source::Python(_) => vec!["python3"],
+        Source::Python(_) | Source::MicroPython(_) => vec!["python3"],
         Source::Npm(_) => vec!["node", "npm"],
         Source::Maven(_) => vec!["javac", "mvn"],
         _ => vec![*name],
@@ -114,6 +114,7 @@ fn in_own_folder(name: &str) -> Result<()> {
     let result = match catalog::known(name).source {
         Source::Machine | Source::Debian(_) => return Ok(()),
         Source::Python(package) => python_package(package, &folder),
+        Source::MicroPython(packages) => micropython_packages(name, packages, &folder),
         Source::Npm(package) => npm_package(package, &folder),
         Source::Conda(package) => conda_package(package, &folder),
         Source::Maven(artifacts) => maven_artifacts(artifacts, &folder),
@@ -136,6 +137,29 @@ fn python_package(package: &str, folder: &Path) -> Result<()> {
     let mut pip = Command::new(folder.join("bin/python"));
     pip.args("-m pip install --quiet --disable-pip-version-check --no-input --no-compile".split(' '));
     step::run(package, pip.arg(package))
+}
+
+/// These packages have no build script. So pip only unpacks them, and then reports an error.
+fn micropython_packages(module: &str, packages: &str, folder: &Path) -> Result<()> {
+    python_package("pip", folder)?;
+    std::fs::create_dir_all(folder.join(module))?;
+    for package in packages.split(' ') {
+        let unpacked = folder.join(package);
+        std::fs::create_dir_all(&unpacked)?;
+        let mut pip = Command::new(folder.join("bin/python"));
+        pip.args("-m pip download --no-clean --no-deps --no-build-isolation --no-input".split(' '));
+        let output = pip
+            .arg(package)
+            .env("TMPDIR", &unpacked)
+            .current_dir(&unpacked)
+            .output()?;
+        let pattern = format!("*/micropython-*/{module}/*.py");
+        let mut find = Command::new("find");
+        let files = step::output_of(find.arg(&unpacked).args(["-type", "f", "-path", &pattern]))?;
+        ensure!(!files.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
+        step::output_of(Command::new("cp").args(files.lines()).arg(folder.join(module)))?;
+    }
+    Ok(())
 }
 
 fn npm_package(package: &str, folder: &Path) -> Result<()> {

@@ -62,7 +62,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 fn start_haproxy(nodes: usize, directory: &Path) -> Result<Server> {
     fs::write(directory.join("haproxy.cfg"), haproxy_config(nodes))?;
-    let mut command = Command::new(programs::installed_server("haproxy")?);
+    let mut command = Command::new(programs::installed("haproxy")?);
     command.args(["-db", "-f", "haproxy.cfg"]).current_dir(directory);
     Server::start("haproxy", &mut command, directory)
 }

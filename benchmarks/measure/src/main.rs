@@ -3,6 +3,7 @@
 mod bench;
 mod cluster;
 mod compare;
+mod field;
 mod fleet;
 mod growth;
 mod nodes;
@@ -23,6 +24,8 @@ enum Task {
     Cluster(cluster::Options),
     /// Measures Flotilla and other brokers under the same load.
     Compare(compare::Options),
+    /// Runs real client libraries on slow lines, beside Mosquitto.
+    Field(field::Options),
     /// Connects a large fleet, and drains, kills and restarts its nodes.
     Fleet(fleet::Options),
     /// Measures time, memory and waiting clients while a node's state grows.
@@ -47,6 +50,7 @@ fn main() -> Result<()> {
     match task {
         Task::Cluster(options) => cluster::run(&options),
         Task::Compare(options) => compare::run(&options),
+        Task::Field(options) => field::run(&options),
         Task::Fleet(options) => fleet::run(&options),
         Task::Growth(options) => growth::run(&options),
         Task::Scale(options) => scale::run(&options),

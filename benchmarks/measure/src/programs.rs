@@ -49,8 +49,8 @@ pub(crate) fn given_or_built(
     Ok(target_dir().join(profile).join(binary))
 }
 
-/// The path of a server in `test_tools::catalog`, which is installed first if it is missing.
-pub(crate) fn installed_server(name: &str) -> Result<PathBuf> {
+/// The path of a tool in `test_tools::catalog`, which is installed first if it is missing.
+pub(crate) fn installed(name: &str) -> Result<PathBuf> {
     // Debian's servers are not in the PATH of ordinary users.
     let in_sbin = Path::new("/usr/sbin").join(name);
     let find = || test_tools::find(name, &target_dir().join("tools"));

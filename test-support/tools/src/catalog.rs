@@ -19,6 +19,8 @@ pub enum Source {
     Debian(&'static str),
     /// A Python package, which gets an environment of its own.
     Python(&'static str),
+    /// Python packages for MicroPython, separated by spaces. Each has one module of the tool's name.
+    MicroPython(&'static str),
     /// An npm package.
     Npm(&'static str),
     /// Packages of conda-forge, separated by spaces.
@@ -83,6 +85,8 @@ pub const TOOLS: &[Tool] = &[
     tool("openapi-spec-validator", "bin/openapi-spec-validator", Source::Python("openapi-spec-validator==0.9.*")),
     tool("paho", "bin/python", Source::Python("paho-mqtt>=2,<3")),
     tool("paho-1.6", "bin/python", Source::Python("paho-mqtt==1.6.*")),
+    tool("ruff", "bin/ruff", Source::Python("ruff==0.14.*")),
+    tool("umqtt", "umqtt", Source::MicroPython("micropython-umqtt.simple==1.3.4 micropython-umqtt.robust==1.0")),
     tool("mqttjs", "node_modules/mqtt", Source::Npm("mqtt@^5.16")),
     tool("node-red", "node_modules/node-red/red.js", Source::Npm("node-red@4.1")),
     tool("readme-generator", "node_modules/.bin/readme-generator", Source::Npm("@bitnami/readme-generator-for-helm@2")),
@@ -92,6 +96,7 @@ pub const TOOLS: &[Tool] = &[
     tool("helm", "bin/helm", Source::Conda("kubernetes-helm>=4,<5")),
     tool("kubernetes", "bin/kubelet", Source::Conda("kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns")),
     tool("llvm-profdata", "bin/llvm-profdata", Source::Conda("llvm-tools=22")),
+    tool("micropython", "bin/micropython", Source::Conda("micropython")),
     tool("mosquitto-recent", "bin/mosquitto_sub", Source::Conda("mosquitto>=2.0.20")),
     tool("rabbitmq", "bin/rabbitmq-server", Source::Conda("rabbitmq-server=4.2")),
     tool("apache-kafka", "jars", Source::Maven("org.apache.kafka:kafka_2.13:4.4.0 org.slf4j:slf4j-simple:1.7.36")),

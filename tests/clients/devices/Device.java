@@ -3,7 +3,7 @@ import java.util.Arrays;
 
 /**
  * Devices that use a Java library. The first argument is "paho" or "hivemq".
- * ../src/fleet/devices.rs describes the other arguments and the output.
+ * ../tests/support/fleet/devices.rs describes the other arguments and the output.
  */
 final class Device {
     public static void main(String[] arguments) throws Exception {

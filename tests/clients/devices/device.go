@@ -1,4 +1,4 @@
-// Devices that use Paho for Go. ../src/fleet/devices.rs describes the arguments and the output.
+// Devices that use Paho for Go. ../tests/support/fleet/devices.rs describes the arguments and the output.
 package main
 
 import (

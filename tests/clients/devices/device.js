@@ -1,4 +1,4 @@
-// Devices that use MQTT.js. ../src/fleet/devices.rs describes the arguments and the output.
+// Devices that use MQTT.js. ../tests/support/fleet/devices.rs describes the arguments and the output.
 "use strict";
 
 const mqtt = require("mqtt");

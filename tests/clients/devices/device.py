@@ -1,4 +1,4 @@
-"""Devices that use Paho. ../src/fleet/devices.rs describes the arguments and the output."""
+"""Devices that use Paho. ../tests/support/fleet/devices.rs describes the arguments and the output."""
 
 import sys
 import threading

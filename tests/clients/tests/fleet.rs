@@ -70,10 +70,11 @@ mod libraries {
             missing = "paho-go",
             missing = "paho",
             missing = "mypy",
+            missing = "ruff",
             missing = "mqttjs",
             missing = "tsc"
         ),
-        ignore = "needs paho-go, paho, mypy, mqttjs and tsc"
+        ignore = "needs paho-go, paho, mypy, ruff, mqttjs and tsc"
     )]
     fn the_device_programs_pass_their_linters() -> Result<()> {
         crate::support::lint_device_programs()

@@ -24,8 +24,8 @@ pub(crate) enum PartKind {
     Tests,
     /// The tests get the program and the commit of the last release, and also run if ignored.
     Upgrade,
-    /// It runs `cargo xtask fleet` instead of tests.
-    Fleet,
+    /// It runs the measurement of its name instead of tests, with these arguments.
+    Measurement(&'static [&'static str]),
     /// It runs the fuzzer instead of tests.
     Fuzz,
 }
@@ -87,7 +87,7 @@ pub(crate) static CI: Part = Part {
 };
 
 /// The parts of `cargo xtask full`.
-pub(crate) static FULL: [Part; 13] = [
+pub(crate) static FULL: [Part; 14] = [
     Part {
         name: "long",
         tests: &[
@@ -171,7 +171,7 @@ pub(crate) static FULL: [Part; 13] = [
     },
     Part {
         name: "libraries",
-        tools: "haproxy paho mypy node mqttjs tsc javac java-clients go paho-go",
+        tools: "haproxy paho mypy ruff node mqttjs tsc javac java-clients go paho-go",
         tests: &["tests/clients::fleet::libraries::"],
         ..EMPTY
     },
@@ -202,8 +202,13 @@ pub(crate) static FULL: [Part; 13] = [
         ..EMPTY
     },
     Part {
+        name: "field",
+        kind: PartKind::Measurement(&[]),
+        ..EMPTY
+    },
+    Part {
         name: "fleet",
-        kind: PartKind::Fleet,
+        kind: PartKind::Measurement(&["--devices", "100000"]),
         ..EMPTY
     },
     Part {

@@ -42,14 +42,14 @@ impl Peer {
     /// Reads the value of `--peer`.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         if text == "mosquitto" {
-            let program = programs::installed_server(text)?;
+            let program = programs::installed(text)?;
             // Mosquitto prints its version only with its help, and then exits with an error.
             let help = String::from_utf8(Command::new(&program).arg("-h").output()?.stdout)?;
             let name = format!("Mosquitto {}", help.split_whitespace().nth(2).unwrap_or_default());
             return Ok(Self::new(&name, &program, "-c {mosquitto.conf}"));
         }
         if text == "rabbitmq" {
-            let program = programs::installed_server(text)?;
+            let program = programs::installed(text)?;
             let version = rabbitmq_version(&program)?;
             let peer = Self::new(&format!("RabbitMQ {version}"), &program, "");
             return Ok(Self {
@@ -58,7 +58,7 @@ impl Peer {
             });
         }
         if text == "nats" {
-            let program = programs::installed_server("nats-recent")?;
+            let program = programs::installed("nats-recent")?;
             let version = programs::output(Command::new(&program).arg("--version"))?;
             let peer = Self::new(&version.replace("nats-server: v", "NATS "), &program, "");
             return Ok(Self {

@@ -10,7 +10,7 @@ use crate::programs;
 use crate::server::{self, Server};
 
 fn nats_server() -> Result<Command> {
-    Ok(Command::new(programs::installed_server("nats-server")?))
+    Ok(Command::new(programs::installed("nats-server")?))
 }
 
 /// The name and version of the installed server.

@@ -81,19 +81,21 @@ pub(crate) fn lint_device_programs() -> Result<()> {
     let gofmt = tool("go").canonicalize()?.with_file_name("gofmt");
     run(Command::new(gofmt).arg("-d").arg(source("device.go")))?;
 
+    run(Command::new(tool("ruff"))
+        .args(["check", "--quiet", "--no-cache"])
+        .arg(source("")))?;
     let mut mypy = Command::new(tool("mypy"));
     mypy.args(["--strict", "--no-error-summary", "--cache-dir=/dev/null"]);
     // Parts of Paho have no annotations.
     mypy.arg("--untyped-calls-exclude=paho");
-    run(mypy
-        .arg("--python-executable")
-        .arg(tool("paho"))
-        .arg(source("device.py")))?;
+    run(mypy.arg("--python-executable").arg(tool("paho")).arg(source("")))?;
 
     let modules = folder_of("mqttjs");
     let mut tsc = Command::new(tool("tsc"));
     tsc.args("--noEmit --allowJs --checkJs --strict --skipLibCheck --module node16 --baseUrl .".split(' '));
-    run(tsc.arg(source("device.js")).current_dir(modules))
+    run(tsc
+        .args(["device.js", "field/with_mqttjs.js"].map(source))
+        .current_dir(modules))
 }
 
 fn mosquitto_sub(port: u16, version: &str, client_id: &str) -> Command {

@@ -1,0 +1,108 @@
+//! `cargo xtask field`: real client libraries return to long queues, on slow lines that break.
+//!
+//! Each case runs once for each broker, and all runs take place at the same time. They use the kernel's
+//! TCP, in a network namespace of their own.
+
+mod broker;
+mod cases;
+mod device;
+mod line;
+mod nat;
+mod results;
+mod run;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
+
+use crate::compare::peer::Peer;
+use crate::{page, programs};
+use broker::Broker;
+use cases::Case;
+use results::Comparison;
+use run::Run;
+
+/// Names the program under test, once this process runs in its namespace.
+const ISOLATED: &str = "FIELD_PROGRAM";
+const SECONDS: u64 = 180;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    flotilla: programs::Flotilla,
+    /// Runs only the cases whose names contain this text
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    only: String,
+    /// The length of each run
+    #[arg(long, default_value_t = SECONDS)]
+    seconds: u64,
+}
+
+pub(crate) fn run(options: &Options) -> Result<()> {
+    if let Some(flotilla) = std::env::var_os(ISOLATED) {
+        return compare(options, Path::new(&flotilla));
+    }
+    // The namespace has no network from which to install them.
+    for tool in [
+        "ip",
+        "mosquitto",
+        "paho",
+        "node",
+        "mqttjs",
+        "micropython",
+        "umqtt",
+    ] {
+        programs::installed(tool)?;
+    }
+    let mut isolated = test_tools::isolated().context("network namespaces are not permitted: run as root")?;
+    isolated
+        .arg(std::env::current_exe()?)
+        .args(std::env::args_os().skip(1));
+    let status = isolated.env(ISOLATED, options.flotilla.program()?).status()?;
+    ensure!(status.success(), "the runs have failed");
+    Ok(())
+}
+
+fn compare(options: &Options, flotilla: &Path) -> Result<()> {
+    let mut cases = cases::all();
+    cases.retain(|case| case.to_string().contains(&options.only));
+    ensure!(!cases.is_empty(), "no case contains `{}`", options.only);
+    line::prepare_loopback()?;
+    let mosquitto = Peer::parse("mosquitto")?;
+    let brokers = [
+        Broker::start(&Peer::flotilla(flotilla))?,
+        Broker::start(&mosquitto)?,
+    ];
+    let length = Duration::from_secs(options.seconds);
+    let comparisons = tokio::runtime::Runtime::new()?.block_on(measure(&cases, &brokers, length))?;
+
+    let behind = comparisons.iter().filter(|one| !one.keeps_up()).count();
+    let is_complete = options.only.is_empty() && options.seconds == SECONDS;
+    page::publish(
+        "field",
+        flotilla,
+        &results::table(&comparisons, &mosquitto.name),
+        is_complete,
+    )?;
+    ensure!(behind == 0, "Flotilla is behind in {behind} cases");
+    Ok(())
+}
+
+async fn measure(cases: &[Case], brokers: &[Broker; 2], length: Duration) -> Result<Vec<Comparison>> {
+    let mut comparisons = Vec::new();
+    for (number, &case) in (0..).zip(cases) {
+        let ours = Run::prepare(case, &brokers[0], 2 * number).await?;
+        let theirs = Run::prepare(case, &brokers[1], 2 * number + 1).await?;
+        comparisons.push(async move {
+            // Interpreters that start together would wait for the CPU.
+            tokio::time::sleep(Duration::from_secs(number.into())).await;
+            let both = tokio::try_join!(ours.measure(length), theirs.measure(length));
+            let (ours, theirs) = both.context(case)?;
+            Ok(Comparison { case, ours, theirs })
+        });
+    }
+    println!("{} cases run for {length:?}", cases.len());
+    try_join_all(comparisons).await
+}
