@@ -16,7 +16,8 @@ pub(crate) use api::KubernetesApi;
 pub(crate) use test_tools::tool;
 
 /// Longest time that a tool may take, enforced by coreutils' `timeout`.
-const LIMIT_SECONDS: &str = "120";
+/// The tests of the alerts take two minutes on a busy machine.
+const LIMIT_SECONDS: &str = "600";
 
 /// Result of a program.
 #[derive(Debug)]
