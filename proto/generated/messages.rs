@@ -1503,7 +1503,7 @@ pub struct Append {
     /// A tracked message without a receiver here is reported as dropped. Since protocol 6.
     #[prost(bool, tag = "12")]
     pub is_only_destination: bool,
-    /// A session gets one delivery for each subscription identifier. Only the first is tracked. Since
+    /// A session gets one delivery for each subscription identifier. Only the last is tracked. Since
     /// protocol 7.
     #[prost(bool, tag = "13")]
     pub copy_per_identifier: bool,

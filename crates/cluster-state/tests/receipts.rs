@@ -410,8 +410,8 @@ fn a_command_with_a_copy_for_each_identifier_has_one_receipt() {
         ..Append::default()
     }));
     shard.acknowledge("c", epoch, 0, 0);
-    assert_eq!(shard.drain_outbox(), ["c open Delivered"]);
-    assert!(!shard.bodies.is_empty(), "the second copy needs the body");
+    assert!(shard.drain_outbox().is_empty());
     shard.acknowledge("c", epoch, 1, 1);
-    assert!(shard.drain_outbox().is_empty() && shard.bodies.is_empty());
+    assert_eq!(shard.drain_outbox(), ["c open Delivered"]);
+    assert!(shard.bodies.is_empty());
 }

@@ -309,7 +309,7 @@ section! {
         /// Node-RED discards.
         copy_per_subscription_identifier: bool = false;
         /// Message Expiry Interval of messages that have none, which includes all from MQTT 3. They
-        /// then expire in queues, and in the backlogs of workers and integrations. Messages with
+        /// then expire in queues, streams, and the backlogs of workers and integrations. Those with
         /// RETAIN never get it. 0s: none.
         message_expiry_default: TimeSpan = TimeSpan::ZERO, TimeSpan::ZERO => TimeSpan::from_secs(4_294_967_295);
         /// Whether payloads marked as UTF-8 are checked. Invalid ones are refused with 0x99

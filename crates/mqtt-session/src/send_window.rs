@@ -25,8 +25,8 @@ pub(crate) struct SendWindow {
     /// The time that the client last took from an empty window to its first acknowledgement.
     response_ms: u32,
     period_began_ms: u64,
-    /// The start of the client's silence, moved forward by each doubling.
-    silent_since_ms: u64,
+    /// The time at which the second rule applies next.
+    doubles_at_ms: u64,
     flight: Flight,
 }
 
@@ -51,7 +51,7 @@ impl SendWindow {
             in_last_period: 0,
             response_ms: 0,
             period_began_ms: 0,
-            silent_since_ms: 0,
+            doubles_at_ms: 0,
             flight: Flight::Empty,
         }
     }
@@ -77,9 +77,9 @@ impl SendWindow {
         self.size = self.max;
     }
 
-    /// Applies both rules. `takes_all`: nothing waits for the client's line.
+    /// Applies the first rule.
     #[inline]
-    pub(crate) fn follow(&mut self, in_flight: usize, takes_all: bool, now_ms: u64) {
+    pub(crate) fn follow(&mut self, in_flight: usize, now_ms: u64) {
         if self.new_acknowledgements > 0 {
             self.follow_acknowledgements(now_ms);
         }
@@ -87,18 +87,21 @@ impl SendWindow {
             self.flight = Flight::Empty;
         } else if self.flight == Flight::Empty {
             self.flight = Flight::Unanswered(now_ms as u32);
-            self.silent_since_ms = now_ms;
-        } else if !takes_all {
-            self.silent_since_ms = now_ms;
-        } else if self.doubles_at(in_flight).is_some_and(|at_ms| at_ms <= now_ms) {
-            self.size = self.size.saturating_mul(2).min(self.max);
-            self.silent_since_ms += DOUBLING_MS;
+            self.doubles_at_ms = now_ms + SILENCE_MS;
         }
+    }
+
+    /// Applies the second rule, once the time of `doubles_at` has come.
+    pub(crate) fn pass_deadline(&mut self, is_silent: bool, now_ms: u64) {
+        if is_silent {
+            self.size = self.size.saturating_mul(2).min(self.max);
+        }
+        self.doubles_at_ms = now_ms + DOUBLING_MS;
     }
 
     /// The time at which a full window doubles, unless the client acknowledges something.
     pub(crate) fn doubles_at(&self, in_flight: usize) -> Option<u64> {
-        (in_flight >= self.size() && self.size < self.max).then_some(self.silent_since_ms + SILENCE_MS)
+        (in_flight >= self.size() && self.size < self.max).then_some(self.doubles_at_ms)
     }
 
     fn follow_acknowledgements(&mut self, now_ms: u64) {
@@ -106,7 +109,7 @@ impl SendWindow {
             self.response_ms = (now_ms as u32).wrapping_sub(sent_ms);
         }
         self.flight = Flight::Answered;
-        self.silent_since_ms = now_ms;
+        self.doubles_at_ms = now_ms + SILENCE_MS;
         if now_ms >= self.period_began_ms + u64::from(self.response_ms.max(PERIOD_MIN_MS)) {
             self.period_began_ms = now_ms;
             self.in_last_period = std::mem::take(&mut self.in_period);
@@ -139,9 +142,12 @@ mod tests {
             for _ in sent.drain(..client(now_ms, &sent)) {
                 window.acknowledged();
             }
-            window.follow(sent.len(), takes_all, now_ms);
+            window.follow(sent.len(), now_ms);
+            if window.doubles_at(sent.len()).is_some_and(|at_ms| at_ms <= now_ms) {
+                window.pass_deadline(takes_all, now_ms);
+            }
             sent.resize(window.size().max(sent.len()), now_ms);
-            window.follow(sent.len(), takes_all, now_ms);
+            window.follow(sent.len(), now_ms);
             most = most.max(sent.len());
         }
         most
@@ -166,6 +172,14 @@ mod tests {
                 "{round_trip_ms}"
             );
         }
+    }
+
+    #[test]
+    fn a_long_silence_before_a_burst_doubles_the_window_only_once() {
+        let mut window = SendWindow::new(20, 1024);
+        window.follow(1, 0);
+        window.pass_deadline(true, 60_000);
+        assert_eq!((window.size(), window.doubles_at(40)), (40, Some(61_000)));
     }
 
     #[test]

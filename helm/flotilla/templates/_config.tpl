@@ -206,6 +206,7 @@ limits:
   - filters_per_packet_max
   - receive_maximum
   - in_flight_max
+  - in_flight_min
   - topic_alias_maximum
   - user_properties_max
   - client_id_bytes_max

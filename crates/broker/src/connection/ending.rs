@@ -392,6 +392,10 @@ impl<S: Stream> Connection<S> {
         // Frees the client id before the last packet is written.
         drop(self.attachment);
         hand_over(node, shared_messages);
+        if !self.client.out.is_empty() {
+            // The kernel goes on sending to a slow line after the socket is closed.
+            self.socket.limit_unsent(mqtt_codec::PACKET_SIZE_MAX);
+        }
         let farewell = write_rest(self.socket.stream(), &mut self.client.out, committed);
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
         node.farewells.fetch_sub(1, Relaxed);

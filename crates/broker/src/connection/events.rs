@@ -9,6 +9,8 @@ impl<S: Stream> Connection<S> {
     /// Handles events from the mailbox, as long as the socket has room for messages.
     pub(super) fn poll_mailbox(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let out_max = self.client.out_max();
+        // These are older. A steady flow of new messages must not keep them from a slow line.
+        self.delivering.send_session_queue(&mut self.client, out_max);
         let mut any = false;
         while self.client.out.len() < out_max {
             // No more messages than bytes can be sent. So a slow line leaves most of a long backlog
@@ -21,7 +23,7 @@ impl<S: Stream> Connection<S> {
             }
         }
         let flags = self.client.handle.mailbox.peek(cx.waker());
-        self.follow(flags)?;
+        self.follow_after_burst(flags)?;
         Ok(self.take_answers()? || any)
     }
 
@@ -58,7 +60,7 @@ impl<S: Stream> Connection<S> {
         if failed && flags.close.is_none() {
             return Err(End::Unavailable);
         }
-        self.follow(flags)?;
+        self.follow_after_burst(flags)?;
         if flags.queue_grew {
             self.delivering.queue_grew();
         }
@@ -78,6 +80,17 @@ impl<S: Stream> Connection<S> {
         // The lease may have returned before the mailbox had the waker.
         if cluster.may_acknowledge() {
             cx.waker().wake_by_ref();
+        }
+        self.follow(flags)
+    }
+
+    /// Like `follow`, but an orderly close waits while the line takes messages as fast as they are written.
+    fn follow_after_burst(&mut self, mut flags: Flags) -> Result<(), End> {
+        if matches!(flags.close, Some(Close::ShuttingDown | Close::Moving))
+            && self.client.probes_line()
+            && !self.operation.holds_connack()
+        {
+            flags.close = None;
         }
         self.follow(flags)
     }

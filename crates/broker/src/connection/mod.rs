@@ -170,6 +170,7 @@ impl<S: Stream> Connection<S> {
         let began = self.client.begin_turn();
         self.client.follow_traces(self.client.out.len());
         self.client.report_due_repeats();
+        self.socket.forget_old_pace(&mut self.client);
         let result = self.work(cx, began);
         self.operation.count_first_subscribes(&self.client);
         self.publishing.expect_reply(&self.client);
@@ -214,8 +215,7 @@ impl<S: Stream> Connection<S> {
             };
             self.settle();
             progress |= read?;
-            let client = &mut self.client;
-            progress |= client.session.follow_client(client.line_room > 0, client.steady);
+            progress |= self.adapt_window();
             progress |= self.poll_ping(cx)?;
             if self.client.is_fenced() {
                 return self.pause(cx);
@@ -234,6 +234,20 @@ impl<S: Stream> Connection<S> {
                 return Ok(());
             }
         }
+    }
+
+    /// Lets the window follow the client. True: it has grown.
+    fn adapt_window(&mut self) -> bool {
+        let steady = self.client.steady;
+        let has_grown = self.client.session.follow_client(steady);
+        if self.client.session.window_deadline().is_none_or(|at| steady < at) {
+            return has_grown;
+        }
+        // A full line or paused reads would explain why no acknowledgement has come.
+        let is_silent =
+            self.client.line_room > 0 && self.may_read() && self.publishing.throttled_until(steady).is_none();
+        self.client.session.pass_window_deadline(is_silent, steady);
+        has_grown || is_silent
     }
 
     fn poll_operation(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {

@@ -213,9 +213,9 @@ impl ShardState {
             subscription_ids: &ids,
         };
         let (client, session) = self.sessions.get_mut(id)?;
-        let sequence = session.queue.next_sequence();
+        let first = session.queue.next_sequence();
         if selection.copy_per_identifier && ids.len() > 1 {
-            // The copies share the room that was made for one, so that a client gets all or none.
+            // The copies share the room that was made for one.
             for subscription_ids in mqtt_topic::copies_per_identifier(&ids) {
                 session.queue.push(
                     context.message(),
@@ -229,7 +229,8 @@ impl ShardState {
         } else {
             session.queue.push(context.message(), size, &delivery);
         }
-        let copies = session.queue.next_sequence() - sequence;
+        // The receipt is about the last copy, since a full queue drops the others first.
+        let sequence = session.queue.next_sequence() - 1;
         if selection.tracking != Tracking::None {
             session.queue.set_tracking(sequence, selection.tracking);
         }
@@ -243,7 +244,7 @@ impl ShardState {
         if selection.times_waiting && selection.tracking != Tracking::None {
             self.time_waiting(context, id, sequence, counts.dropped > dropped_before);
         }
-        for _ in 0..copies {
+        for _ in first..=sequence {
             counts.sessions += 1;
             self.queued(id, publication.expires_at_ms, size);
         }

@@ -3,20 +3,25 @@
 use super::Session;
 
 impl Session {
-    /// Adapts the window. Call it after deliveries and acknowledgements, and at `window_deadline`.
-    /// `takes_all`: nothing waits for the client's line. True: the window has grown.
+    /// Adapts the window. Call it after deliveries and acknowledgements.
+    /// True: the window has grown.
     #[inline]
-    pub fn follow_client(&mut self, takes_all: bool, now_ms: u64) -> bool {
+    pub fn follow_client(&mut self, now_ms: u64) -> bool {
         let in_flight = self.in_flight();
         let window = &mut self.outbound.window;
         let before = window.size();
-        window.follow(in_flight, takes_all, now_ms);
+        window.follow(in_flight, now_ms);
         window.size() > before
     }
 
     /// The time at which the window of a silent client grows.
     pub fn window_deadline(&self) -> Option<u64> {
         self.outbound.window.doubles_at(self.in_flight())
+    }
+
+    /// Sets the next deadline. `is_silent`: the client could have acknowledged, so the window doubles.
+    pub fn pass_window_deadline(&mut self, is_silent: bool, now_ms: u64) {
+        self.outbound.window.pass_deadline(is_silent, now_ms);
     }
 
     /// Gives the window its largest size until the next acknowledgement. False: its size is fixed.

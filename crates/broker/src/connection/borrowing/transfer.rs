@@ -45,7 +45,7 @@ impl Borrowing {
             .is_some_and(|transfer| transfer.commit.is_some())
     }
 
-    /// Transfers the leading QoS 2 messages of a membership, as far as the window has room.
+    /// Transfers the leading QoS 2 messages of a membership, as far as window and line have room.
     pub(super) fn begin_transfer(
         &mut self,
         client: &Client,
@@ -56,11 +56,14 @@ impl Borrowing {
         let (mut loans, mut deliveries, mut commands) = (Vec::new(), Vec::new(), Vec::new());
         let name: Arc<str> = (*membership.name).into();
         let persistent = client.session.is_durable();
-        while let Some(next) = membership
-            .peek()
-            .filter(|_| loans.len() < count_max.min(client.session.lend_quota()))
+        let mut bytes = 0;
+        // A persistent session's messages wait for the line in its queue.
+        while loans.len() < count_max.min(client.session.lend_quota())
+            && (persistent || bytes < client.line_room as usize)
+            && let Some(next) = membership.peek()
         {
             let stored = decode(&next.record)?;
+            bytes += stored.topic.len() + stored.payload.len();
             let shard = membership
                 .stream
                 .as_ref()

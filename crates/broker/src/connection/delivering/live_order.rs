@@ -19,8 +19,8 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::Delivering;
-use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
+use crate::connection::{Client, OUT_MAX};
 use crate::observe::drops::Loss;
 use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
@@ -177,7 +177,8 @@ impl Delivering {
     ) {
         let order = self.work.live_order.get_or_insert_default();
         let bytes = order.bytes + size(&delivery);
-        let is_within = order.held.is_empty() || bytes <= client.node.live().queues.live_bytes_max.as_usize();
+        let is_within =
+            order.held.is_empty() || bytes <= client.node.live().queues.live_bytes_max.as_usize() + OUT_MAX;
         if !is_within
             || !self
                 .memory

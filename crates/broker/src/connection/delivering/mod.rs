@@ -172,7 +172,7 @@ impl Delivering {
         let (messages, bytes) = client.session.queued();
         let slots = (messages + self.held()) * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
         self.memory.set(slots + client.out.copied_len());
-        let is_caught_up = messages == 0 && client.out.is_empty();
+        let is_caught_up = messages == 0 && client.out.is_empty() && client.line_room > 0;
         client.handle.mailbox.note_session(bytes, is_caught_up);
         let in_flight = u32::try_from(client.session.in_flight()).unwrap_or(u32::MAX);
         client.facts.in_flight.store(in_flight, Relaxed);
@@ -221,13 +221,7 @@ impl Delivering {
             self.make_room(client, &delivery);
         }
         let waits = self.has_to_wait(client, qos);
-        let mailbox = &client.handle.mailbox;
-        if waits
-            && !self
-                .memory
-                .has_room(client.session.queued().1 + size, qos, mailbox.caused_shortage())
-        {
-            // The queue memory of the node is used up.
+        if waits && !self.has_memory_for(client, &delivery) {
             client.node.metrics.lost(Loss::QueueFull, client.id(), 1);
             return false;
         }
@@ -243,12 +237,19 @@ impl Delivering {
         matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued)
     }
 
+    /// Whether the node's queue memory lets another message wait in the session.
+    fn has_memory_for(&self, client: &Client, delivery: &Delivery) -> bool {
+        let bytes = client.session.queued().1 + delivery.publication.size();
+        self.memory
+            .has_room(bytes, delivery.qos, client.handle.mailbox.caused_shortage())
+    }
+
     /// Opens a window that follows its client, before holding messages back would lose one.
     fn make_room(&mut self, client: &mut Client, delivery: &Delivery) {
-        if client.node.quotas.memory.is_short() {
-            client.session.open_window();
-        }
-        while client.session.lacks_bytes_for(delivery) && client.session.open_window() && self.held() == 0 {
+        while (client.session.lacks_bytes_for(delivery) || !self.has_memory_for(client, delivery))
+            && self.held() == 0
+            && client.session.open_window()
+        {
             if !self.send_next(client) {
                 return;
             }
@@ -308,9 +309,14 @@ impl Delivering {
     pub(super) fn send_waiting(&mut self, client: &mut Client) {
         let out_max = client.out_max();
         self.release_held(client);
+        self.send_session_queue(client, out_max);
+        self.send_retained(client, out_max);
+    }
+
+    /// Sends the messages that wait in a clean session.
+    pub(super) fn send_session_queue(&mut self, client: &mut Client, out_max: usize) {
         while client.out.len() < out_max && client.session.queued().0 > 0 && self.send_next(client) {
             self.release_held(client);
         }
-        self.send_retained(client, out_max);
     }
 }

@@ -13,6 +13,8 @@ const PORTION_MS: u64 = 500;
 /// The first and smallest portion. It fits into one TCP segment, also with TLS and WebSocket.
 pub(in crate::connection) const PORTION_MIN: u32 = 1400;
 const PORTION_MAX: u32 = 4 << 20;
+/// A measurement holds for this long. A device may have moved to a slower network since.
+const VALID_MS: u64 = 10_000;
 
 pub(super) struct Pace {
     /// The size of the current portion in bytes.
@@ -41,6 +43,10 @@ impl Pace {
         if bytes >= self.portion as usize / 2 {
             self.began_ms = now_ms;
         }
+    }
+
+    pub(super) fn is_outdated(&self, now_ms: u64) -> bool {
+        now_ms > self.began_ms + VALID_MS
     }
 
     /// Records a write of at most one portion.

@@ -10,7 +10,7 @@ use mqtt_codec::WriteQueue;
 use tokio::io::AsyncWrite;
 use tokio_util::io::poll_write_buf;
 
-use super::Socket;
+use super::{PORTION_MIN, Pace, Socket};
 use crate::connection::{Client, End};
 use crate::net::{Stream, unsent};
 
@@ -48,6 +48,22 @@ impl<S: Stream> Socket<S> {
             self.received_bytes.add(written);
         }
         Ok(written > 0 || was_full != sent.is_pending())
+    }
+
+    /// Begins with the smallest portion again, if the line has not been busy for some time.
+    pub(in crate::connection) fn forget_old_pace(&mut self, client: &mut Client) {
+        if client.line_room > PORTION_MIN && self.pace.is_outdated(client.steady) {
+            self.pace = Pace::new();
+            client.line_room = PORTION_MIN;
+            self.limit_unsent(PORTION_MIN);
+        }
+    }
+
+    /// Lets the kernel take about this many bytes before it can send them.
+    pub(in crate::connection) fn limit_unsent(&self, bytes: u32) {
+        if let Some(tcp) = self.stream.tcp() {
+            unsent::set_limit(tcp, unsent::limit_for(tcp, bytes));
+        }
     }
 
     /// Ready when all output is written, and the line has room for more.
