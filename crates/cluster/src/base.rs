@@ -1,5 +1,6 @@
 //! Types that all layers use: configuration, errors, and the interface to the broker.
 
+mod calls;
 mod config;
 mod ending;
 mod errors;
@@ -15,6 +16,7 @@ mod status_log;
 pub(crate) mod times;
 mod view;
 
+pub(crate) use calls::{Ask, Call, PreVote};
 pub(crate) use cluster_state::protocol;
 pub(crate) use config::STATE_CACHE_BYTES;
 pub use config::{AckLevel, Config, PeerConfig};

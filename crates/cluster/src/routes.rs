@@ -19,7 +19,7 @@ mod table;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{KeyedRoutesRequest, LogIndex, ShardId, call_request, keyed_routes_request};
+use cluster_proto::{LogIndex, ShardId};
 use cluster_state::meta::Patterns;
 use futures_util::future::join_all;
 use mqtt_topic::FilterChanges;
@@ -167,12 +167,6 @@ impl Routes {
         let removals = self.meta.group.machine.run_removals();
         futures_util::future::join4(removals, self.run_tables(), corrections, self.run_retirement()).await;
     }
-}
-
-fn keyed_request(request: keyed_routes_request::Request) -> call_request::Body {
-    call_request::Body::KeyedRoutes(KeyedRoutesRequest {
-        request: Some(request),
-    })
 }
 
 async fn within(

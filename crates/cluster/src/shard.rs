@@ -25,7 +25,7 @@ mod retained_questions;
 mod slot;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cluster_proto::ShardId;
 use cluster_state::{protocol, shard_of};
@@ -44,7 +44,7 @@ pub use named_bodies::NamedBody;
 pub use outbox::OUTBOX_BATCH_MAX;
 pub use proposals::{Done, command};
 pub use publish_order::{ForwardedRetained, retained_source};
-pub(crate) use reads::{PAUSE, READ, READ_TIMEOUT, voters_in};
+pub(crate) use reads::{PAUSE, READ_TIMEOUT, voters_in};
 pub(crate) use remote_queues::RemoteQueues;
 pub use retained_barrier::RetainedBarrier;
 pub use retained_pages::{RetainedRead, RetainedRoom};
@@ -68,7 +68,7 @@ pub struct Shards {
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
-    known_protocol: AtomicU32,
+    has_copies: AtomicBool,
 }
 
 impl Shards {
@@ -92,28 +92,18 @@ impl Shards {
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),
-            known_protocol: AtomicU32::new(0),
+            has_copies: AtomicBool::new(false),
         }
     }
 
-    /// Whether an `Append` may have the flags of protocol 6.
-    pub fn has_command_outcomes(&self) -> bool {
-        self.has_reached(protocol::COMMAND_OUTCOMES)
-    }
-
-    /// Whether an `Append` may ask for one copy for each subscription identifier.
+    /// Whether an `Append` may ask for one copy for each subscription identifier. Once true, it takes no lock.
     pub fn has_copies_per_identifier(&self) -> bool {
-        self.has_reached(protocol::COPIES_PER_IDENTIFIER)
-    }
-
-    /// Whether the cluster uses a version of the protocol. Once true, it takes no lock.
-    fn has_reached(&self, version: u32) -> bool {
-        if self.known_protocol.load(Ordering::Relaxed) >= version {
+        if self.has_copies.load(Ordering::Relaxed) {
             return true;
         }
-        let is_used = self.meta.uses_protocol(version);
+        let is_used = self.meta.uses_protocol(protocol::COPIES_PER_IDENTIFIER);
         if is_used {
-            self.known_protocol.fetch_max(version, Ordering::Relaxed);
+            self.has_copies.store(true, Ordering::Relaxed);
         }
         is_used
     }

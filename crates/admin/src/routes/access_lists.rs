@@ -88,10 +88,8 @@ impl Lists {
     /// Finds the ways in which a change widens access. It may take bans out of the change, and
     /// replaces their tokens by digests.
     async fn review(&self, mut change: ChangeAccess) -> Result<(ChangeAccess, Review), AdminError> {
-        if self.cluster.uses_protocol(cluster::protocol::DIGEST_BANS) {
-            for ban in &mut change.bans {
-                ban.value = bans::shown_value(ban).into_owned();
-            }
+        for ban in &mut change.bans {
+            ban.value = bans::shown_value(ban).into_owned();
         }
         let now_ms = self.now_ms();
         let around = self.around.clone();

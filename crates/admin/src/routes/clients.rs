@@ -273,10 +273,6 @@ async fn disconnect(
 async fn delete_sessions(this: ThisNode, Json(request): Json<SessionIds>) -> Reply<DeletedSessions> {
     check_count(request.client_ids.len(), "client ids")?;
     let operator = this.ready()?;
-    if !operator.cluster().sessions().can_end_offline_sessions() {
-        let reason = "deleting offline sessions needs a newer cluster protocol: complete the upgrade first";
-        return Err(AdminError::Conflict(reason.to_owned()));
-    }
     let mut client_ids = Vec::new();
     let mut outcome = Ok(());
     for some in request.client_ids.chunks(LOOKUPS_AT_ONCE) {

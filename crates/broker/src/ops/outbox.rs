@@ -127,8 +127,7 @@ async fn send_batch(
     let shards = node.cluster.shards();
     let path_of = |message: &OutboxMessage| Path::of(message, shards.count());
     // Ascending numbers are cheaper for shards to remember, and a single path keeps them so.
-    let is_unordered =
-        shards.has_outbox_windows() && messages.iter().any(|message| path_of(message) != Path::Direct);
+    let is_unordered = messages.iter().any(|message| path_of(message) != Path::Direct);
     let role = shards.outbox_role(shard);
     let has_chosen = assign(&node.dispatcher, shard, &messages).await?;
     // A chosen member without a session does not recognize a repetition.

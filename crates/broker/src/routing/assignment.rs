@@ -63,7 +63,7 @@ async fn choose_destinations(
             && outboxed.publication.timer.is_none()
             && let Some(message) = from_stored(&outboxed.publication)
             && dispatcher.tracked.tracking(&message) != Tracking::None
-            && reports_unmatched(dispatcher, &message)
+            && reports_unmatched(&message)
         {
             topics.push(message.publication.topic().clone());
             tracked.push((outboxed.number, message));

@@ -299,16 +299,16 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     ) {
         let append = cluster::command(Command::Append(proto::Append {
             tracking: tracking.into(),
-            times_waiting: tracking != Tracking::None && dispatcher.cluster.shards().has_command_outcomes(),
+            times_waiting: tracking != Tracking::None,
             is_only_destination,
             copy_per_identifier: dispatcher.copy_per_identifier
                 && dispatcher.cluster.shards().has_copies_per_identifier(),
-            ..self.append(dispatcher, pending)
+            ..self.append(pending)
         }));
         self.propose(pending, shard, |_| Some(append));
     }
 
-    fn append(&self, dispatcher: &Dispatcher, pending: &PendingRoute<T>) -> proto::Append {
+    fn append(&self, pending: &PendingRoute<T>) -> proto::Append {
         let stored = to_stored(&pending.message, &self.client);
         proto::Append {
             publication: Some(self.local.position().stamp(stored)),
@@ -316,7 +316,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             source_number: pending
                 .source
                 .map_or(0, |source| cluster::source_number(source.number)),
-            allows_window: dispatcher.cluster.shards().has_command_outcomes(),
+            allows_window: true,
             ..proto::Append::default()
         }
     }
@@ -483,7 +483,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             source_floor: pending
                 .source
                 .map(|source| dispatcher.cluster.shards().source_floor(source.number)),
-            ..self.append(dispatcher, pending)
+            ..self.append(pending)
         };
         let handover = self.handover(pending, group, Some(client));
         self.propose(pending, shard, |_| {
@@ -628,7 +628,7 @@ fn reporting_shard(
 ) -> Option<ShardId> {
     match source {
         Some(source) => ShardId::decode(dispatcher.outbox_dedup.assigned(source, &Arc::default())?.shard?),
-        None if reports_unmatched(dispatcher, message) => only_destination(dispatcher, message, route),
+        None if reports_unmatched(message) => only_destination(dispatcher, message, route),
         None => None,
     }
 }

@@ -73,8 +73,8 @@ pub(crate) fn id_of(publication: &Publication) -> Option<String> {
 
 /// Whether a tracked message is reported as dropped if no subscription matches. A retained one is
 /// not, since it still reaches the next subscriber.
-pub(crate) fn reports_unmatched(dispatcher: &Dispatcher, message: &LiveMessage) -> bool {
-    !message.retain && dispatcher.cluster.shards().has_command_outcomes()
+pub(crate) fn reports_unmatched(message: &LiveMessage) -> bool {
+    !message.retain
 }
 
 /// The shard that can tell on its own whether a message above QoS 0 has a receiver. The route cannot,

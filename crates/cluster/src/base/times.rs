@@ -1,4 +1,4 @@
-//! The times of elections, leases, takeovers and health, and the relations between them. A value
+//! The times of elections, leases, takeovers, calls and health, and the relations between them. A value
 //! that follows from others is derived here. Every other relation is asserted at compile time.
 
 use std::time::Duration;
@@ -103,6 +103,26 @@ pub const ANNOUNCE_TIMEOUT: Duration = PAUSE_MAX;
 pub const DOWN_AFTER_MAX: Duration = ANNOUNCE_TIMEOUT.saturating_sub(FAILOVER).saturating_sub(OVERLAP);
 
 const _: () = assert!(is_shorter(DEFAULT_DOWN_AFTER, DOWN_AFTER_MAX));
+
+// Time limits of calls, by what the peer has to do. `calls.rs` gives each request one of them.
+
+/// The peer answers from its memory.
+pub(crate) const PROMPT_CALL: Duration = ms(1000);
+/// The peer may first wait for up to two seconds: for messages, its log, or silent nodes.
+pub(crate) const POLLING_CALL: Duration = ms(2500);
+/// The peer needs its disk, which may be slow.
+pub(crate) const DISK_CALL: Duration = ms(3000);
+/// The peer waits for a commit.
+pub(crate) const COMMIT_CALL: Duration = ms(5000);
+/// The peer reads a page of stored data.
+pub(crate) const READ_CALL: Duration = ms(10_000);
+/// The peer waits until messages have reached all their destinations.
+pub(crate) const ROUTING_CALL: Duration = ms(20_000);
+/// The peer writes a chunk of a snapshot, which may have to wait for a checkpoint.
+pub(crate) const CHUNK_CALL: Duration = ms(30_000);
+
+// A commit may wait for an election, and a message until a silent node is declared down.
+const _: () = assert!(is_shorter(FAILOVER, COMMIT_CALL) && is_shorter(DOWN_AFTER_MAX, ROUTING_CALL));
 
 // Health
 

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{Barrier, HealthReport, Member, NodeId, Symptom, call_request, call_response};
+use cluster_proto::{Barrier, HealthReport, Member, NodeId, Symptom};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::Instant;
-use transport::{Channel, Peers};
+use transport::Peers;
 
 use super::Health;
 use super::diagnosis::is_slower;
 use super::lag::Lag;
-use crate::base::fault;
 use crate::base::times::{PROBE_TIMEOUT, WATCH_INTERVAL};
+use crate::base::{Ask, fault};
 use crate::meta::MetaGroup;
 use crate::raft::{META_GROUP, Machine};
 use crate::shard::Shards;
@@ -243,12 +243,8 @@ impl Watch {
 /// An empty barrier, which every version answers at once. It takes the stream of real barriers and
 /// proposals.
 fn probe(peers: &Peers, node: NodeId) -> BoxFuture<'static, Probed> {
-    let body = call_request::Body::Barrier(Barrier::default());
     let begun = Instant::now();
-    let call = peers.call(node, Channel::Data, body, PROBE_TIMEOUT);
-    let probed = move |answer| match answer {
-        Ok(call_response::Body::Barrier(answer)) => (node, Some((begun.elapsed(), answer.serves))),
-        _ => (node, None),
-    };
-    call.map(probed).boxed()
+    let call = peers.ask_within(node, Barrier::default(), PROBE_TIMEOUT);
+    call.map(move |answer| (node, answer.ok().map(|answer| (begun.elapsed(), answer.serves))))
+        .boxed()
 }

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use cluster_proto::{Failed, NodeId, call_request, call_response, failed::Reason};
+use cluster_proto::{Failed, NodeId, call_response, failed::Reason};
 use tokio::time::{Instant, sleep};
-use transport::{Channel, PeerError};
+use transport::PeerError;
 
 use super::links::Links;
-use crate::base::ProposeError;
+use crate::base::{Ask, Call, ProposeError};
 
 /// A group whose leader can be asked.
 pub(crate) trait KnowsLeader {
@@ -19,27 +19,27 @@ pub(crate) trait KnowsLeader {
     fn learn_leader(&self, leader: Option<NodeId>);
 }
 
-/// Delivery of one request.
-#[derive(Clone, Copy)]
-pub(crate) struct Delivery {
-    pub(crate) channel: Channel,
-    /// Time limit for the answer.
-    pub(crate) within: Duration,
-}
-
 impl Links {
-    /// Sends one request to the presumed leader of a group. Without an answer that `accept` takes,
+    /// Sends one request to the presumed leader of a group. Without an answer,
     /// the next request goes to the leader that the refusal names, or to another node.
     ///
     /// # Errors
     /// The refusal, if the node sent one.
-    pub(crate) async fn ask_leader<T>(
+    pub(crate) async fn ask_leader<C: Call>(
         &self,
         group: &impl KnowsLeader,
-        delivery: Delivery,
-        body: call_request::Body,
-        accept: impl FnOnce(call_response::Body) -> Option<T>,
-    ) -> Result<T, Option<Failed>> {
+        request: C,
+    ) -> Result<C::Answer, Option<Failed>> {
+        self.ask_leader_within(group, request, C::TIMEOUT).await
+    }
+
+    /// The same with another time limit.
+    pub(crate) async fn ask_leader_within<C: Call>(
+        &self,
+        group: &impl KnowsLeader,
+        request: C,
+        within: Duration,
+    ) -> Result<C::Answer, Option<Failed>> {
         let (Some(leader), Some(peers)) = (group.leader(), &self.peers) else {
             return Err(None);
         };
@@ -48,8 +48,8 @@ impl Links {
             group.learn_leader(None);
             return Err(None);
         }
-        let answer = peers.call(leader, delivery.channel, body, delivery.within).await;
-        leader_answer(group, leader, answer, accept)
+        let answer = peers.ask_within(leader, request, within).await;
+        leader_answer(group, leader, answer)
     }
 }
 
@@ -60,14 +60,10 @@ impl Links {
 fn leader_answer<T>(
     group: &impl KnowsLeader,
     asked: NodeId,
-    answer: Result<call_response::Body, PeerError>,
-    accept: impl FnOnce(call_response::Body) -> Option<T>,
+    answer: Result<T, PeerError>,
 ) -> Result<T, Option<Failed>> {
     let refusal = match answer {
-        Ok(answer) => match accept(answer) {
-            Some(accepted) => return Ok(accepted),
-            None => None,
-        },
+        Ok(answer) => return Ok(answer),
         Err(PeerError::Failed(failed)) => Some(failed),
         // The request has not left this node.
         Err(PeerError::Busy | PeerError::TooLarge(_)) => return Err(None),
@@ -132,7 +128,7 @@ mod tests {
     fn only_its_own_failure_discards_a_leader() {
         let keeps_leader = |asked, error| {
             let group = Cell::new(Some(NodeId(1)));
-            assert!(leader_answer(&group, NodeId(asked), Err(error), Some).is_err());
+            assert!(leader_answer::<()>(&group, NodeId(asked), Err(error)).is_err());
             group.get().is_some()
         };
         assert!(keeps_leader(1, PeerError::Busy));

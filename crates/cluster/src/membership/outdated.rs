@@ -1,6 +1,6 @@
 //! Members that keep a cluster on a protocol with which this program serves no clients.
 //!
-//! Nodes before version 0.3.0 and those of this version refuse each other's calls, but answer
+//! Nodes before version 0.4.0 and those of this version refuse each other's calls, but answer
 //! greetings.
 
 use std::collections::BTreeMap;
@@ -19,8 +19,10 @@ pub(super) struct OutdatedPeers(Mutex<BTreeMap<NodeId, String>>);
 fn version_with(protocol: u32) -> &'static str {
     if protocol < protocol::SEGMENTS {
         "0.1.0"
-    } else {
+    } else if protocol < protocol::PATTERN_RETIREMENT {
         "0.2.0"
+    } else {
+        "0.3.0"
     }
 }
 

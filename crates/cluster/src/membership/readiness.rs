@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use cluster_proto::{Barrier, LogIndex, NodeId, call_request, call_response};
+use cluster_proto::{Barrier, LogIndex, NodeId};
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use transport::Channel;
 
 use super::Membership;
-use crate::base::{fault, protocol};
+use crate::base::{Ask, fault, protocol};
 use crate::local::{CatchUp, LifeEvent};
 use crate::shard::Slot;
 
@@ -51,14 +50,14 @@ impl Membership {
             return true;
         };
         let asking = self.meta.live_members().into_iter().map(|node| {
-            let body = call_request::Body::Barrier(Barrier {
+            let barrier = Barrier {
                 meta_index: self.meta.applied_index().0,
                 announced: true,
-            });
-            peers.call(node, Channel::Data, body, CATCH_UP_TIMEOUT)
+            };
+            peers.ask_within(node, barrier, CATCH_UP_TIMEOUT)
         });
         for answer in join_all(asking).await {
-            let Ok(call_response::Body::Barrier(answer)) = answer else {
+            let Ok(answer) = answer else {
                 return false;
             };
             if !self

@@ -6,19 +6,17 @@ use std::time::Duration;
 
 use cluster_proto::{
     JoinAnswer, JoinCluster, Lease as Granted, LogIndex, Member, NodeId, RenewLease, Restriction,
-    call_request, call_response, failed::Reason,
+    failed::Reason,
 };
 use tokio::time::{Instant, sleep_until};
 use tracing::{error, warn};
-use transport::Channel;
 
 use super::Membership;
-use crate::base::times::{BEAT, DEFAULT_LEASE, RENEW_INTERVAL, RENEW_RETRY_DELAY, RENEW_TIMEOUT};
-use crate::base::{fault, simulation_env};
-use crate::local::{Delivery, KnowsLeader, LifeEvent, Renewal, RenewalStep, first_series};
+use crate::base::times::{BEAT, DEFAULT_LEASE, RENEW_INTERVAL, RENEW_RETRY_DELAY};
+use crate::base::{Call, fault, simulation_env};
+use crate::local::{KnowsLeader, LifeEvent, Renewal, RenewalStep, first_series};
 use crate::time::{Ticks, next_tick};
 
-const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const LAPSE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Membership {
@@ -30,18 +28,6 @@ impl Membership {
             biased;
             () = self.run_renewals() => {}
             () = self.run_catch_up(attempts) => {}
-            () = self.run_declarations(), if !self.local.config.machine.is_empty() => {}
-        }
-    }
-
-    /// Keeps this node's machine declared. The protocol may permit that only after the catch-up.
-    async fn run_declarations(&self) {
-        let mut ticks = Ticks::new(RENEW_INTERVAL);
-        loop {
-            ticks.tick().await;
-            if self.local.is_ready() {
-                self.meta.declare_settings().await;
-            }
         }
     }
 
@@ -140,16 +126,7 @@ impl Membership {
         if let Some(lease) = self.decide_lease(&request) {
             return Some(lease);
         }
-        let delivery = Delivery {
-            channel: Channel::Raft,
-            within: RENEW_TIMEOUT,
-        };
-        let body = call_request::Body::RenewLease(request);
-        let accept = |answer| match answer {
-            call_response::Body::Lease(lease) => Some(lease),
-            _ => None,
-        };
-        self.ask_meta_leader(delivery, body, accept).await
+        self.ask_meta_leader(request).await
     }
 
     /// Asks any peer next if the leader is unknown: it may know the leader.
@@ -180,7 +157,7 @@ impl Membership {
             Some(answer) if answer.accepted => {
                 self.handle(LifeEvent::Admitted);
                 self.meta
-                    .wait_applied(LogIndex(answer.meta_index), JOIN_TIMEOUT)
+                    .wait_applied(LogIndex(answer.meta_index), JoinCluster::TIMEOUT)
                     .await;
             }
             // This node was declared down and has not applied that yet.
@@ -234,27 +211,12 @@ impl Membership {
         if self.meta.group.leads() {
             return self.admit_member(member).await;
         }
-        let delivery = Delivery {
-            channel: Channel::Data,
-            within: JOIN_TIMEOUT,
-        };
-        let body = call_request::Body::JoinCluster(JoinCluster { member: Some(member) });
-        let accept = |answer| match answer {
-            call_response::Body::Join(answer) => Some(answer),
-            _ => None,
-        };
-        self.ask_meta_leader(delivery, body, accept).await
+        self.ask_meta_leader(JoinCluster { member: Some(member) }).await
     }
 
     /// Sends one request to the meta group's leader, and acts on a refusal.
-    async fn ask_meta_leader<T>(
-        &self,
-        delivery: Delivery,
-        body: call_request::Body,
-        accept: impl FnOnce(call_response::Body) -> Option<T>,
-    ) -> Option<T> {
-        let links = &self.local.links;
-        let refusal = match links.ask_leader(&*self.meta, delivery, body, accept).await {
+    async fn ask_meta_leader<C: Call>(&self, request: C) -> Option<C::Answer> {
+        let refusal = match self.local.links.ask_leader(&*self.meta, request).await {
             Ok(answer) => return Some(answer),
             Err(refusal) => refusal?,
         };

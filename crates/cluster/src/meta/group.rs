@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_proto::{
     Failed, Incarnation, LogIndex, Member, MetaCommand, MetaResponse, NodeId, NodeSettings, Propose,
-    RaiseProtocol, ShardId, call_request, call_response, failed::Reason, meta_command::Command,
+    RaiseProtocol, ShardId, failed::Reason, meta_command::Command,
 };
 use cluster_state::MetaState;
 use foldhash::HashMap;
@@ -17,12 +17,11 @@ use openraft::errors::ClientWriteError;
 use prost::Message;
 use tokio::time::timeout;
 use tracing::info;
-use transport::Channel;
 
 use super::machine::Meta;
 use super::settings::configured_settings;
 use crate::base::{ProposeError, StartError};
-use crate::local::{Delivery, KnowsLeader, LocalNode, retry};
+use crate::local::{KnowsLeader, LocalNode, retry};
 use crate::raft::{META_GROUP, Machine, Payload, RaftGroup};
 
 /// Time limit for one command of the meta group.
@@ -251,24 +250,14 @@ impl MetaGroup {
         if self.group.leads() {
             return self.write(entry).await.ok();
         }
-        let body = call_request::Body::Propose(Propose {
+        let propose = Propose {
             group: META_GROUP,
             entry,
             ..Propose::default()
-        });
-        let delivery = Delivery {
-            channel: Channel::Data,
-            within: META_TIMEOUT,
         };
-        let accept = |answer| match answer {
-            call_response::Body::Proposed(proposed) => Some((LogIndex(proposed.index), proposed.meta?)),
-            _ => None,
-        };
-        self.local
-            .links
-            .ask_leader(self, delivery, body, accept)
-            .await
-            .ok()
+        let links = &self.local.links;
+        let proposed = links.ask_leader_within(self, propose, META_TIMEOUT).await.ok()?;
+        Some((LogIndex(proposed.index), proposed.meta?))
     }
 
     /// Commits an encoded command if this node leads the meta group.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_proto::{DeclareSettings, NodeSettings, meta_command::Command};
 
 use super::group::{META_TIMEOUT, MetaGroup};
-use crate::base::{AckLevel, Config, fault, protocol};
+use crate::base::{AckLevel, Config, fault};
 
 /// The configured values. A node without peers has one copy of everything, and no time limits.
 pub(crate) fn configured_settings(config: &Config) -> NodeSettings {
@@ -65,10 +65,7 @@ impl MetaGroup {
         fault!(self.local.config.faults, own_settings => return true);
         let mut settings = self.settings.clone();
         settings.messages = Some(Box::new(self.local.config.messages.clone()));
-        // Older nodes would drop the field, and their replicas would differ.
-        if self.uses_protocol(protocol::MACHINES) {
-            settings.machine.clone_from(&self.local.config.machine);
-        }
+        settings.machine.clone_from(&self.local.config.machine);
         let is_declared = self.read(|state| {
             let me = state.member(self.local.id.0);
             me.is_some_and(|me| me.settings.as_ref() == Some(&settings))

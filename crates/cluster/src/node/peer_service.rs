@@ -357,7 +357,6 @@ impl Node {
             Body::ReadSessions(request) => self.ops.answer_sessions(request).await,
             Body::AskCensus(request) => self.ops.answer_census(request).await,
             Body::Inspect(request) => self.ops.answer_inspect(request).await,
-            Body::FetchQueue(request) => self.shards.answer_fetch(request).await,
             Body::FetchQueues(request) => self.shards.answer_fetches(request).await,
             Body::FlushProposals(flush) => self.shards.answer_flush(flush).await,
             Body::AwaitOutbox(request) => self.shards.answer_outbox(request).await,

@@ -1,14 +1,12 @@
 //! Copies of sessions for a backup. They are read from this node's replica of a shard, or from the
 //! shard's leader.
 
-use cluster_proto::{
-    ReadSessions, SessionCopies, SessionPlace, ShardId, call_request, call_response, failed::Reason,
-};
+use cluster_proto::{ReadSessions, SessionCopies, SessionPlace, ShardId, call_response, failed::Reason};
 
 use super::Ops;
 use crate::base::{ProposeError, simulation_env};
 use crate::local::{failed, retry};
-use crate::shard::{PAUSE, READ, READ_TIMEOUT, Slot};
+use crate::shard::{PAUSE, READ_TIMEOUT, Slot};
 use crate::time::Clock;
 
 impl Ops {
@@ -39,15 +37,11 @@ impl Ops {
         from: SessionPlace,
     ) -> Result<SessionCopies, ProposeError> {
         let read = retry(READ_TIMEOUT, PAUSE, || async {
-            let body = call_request::Body::ReadSessions(ReadSessions {
+            let read = ReadSessions {
                 shard: u32::from(slot.id),
                 from: Some(from.clone()),
-            });
-            let accept = |answer| match answer {
-                call_response::Body::Sessions(copies) => Some(copies),
-                _ => None,
             };
-            self.local.links.ask_leader(slot, READ, body, accept).await.ok()
+            self.local.links.ask_leader(slot, read).await.ok()
         });
         read.await
     }

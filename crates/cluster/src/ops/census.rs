@@ -9,17 +9,14 @@ use std::time::Duration;
 
 use cluster_proto::{
     AskCensus, CensusAnswer, CountsOf, MemberNumbers, NodeId, NodeNumbers, ShardCounts, ShardId, Stream,
-    Totals, call_request, call_response,
+    Totals, call_response,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use transport::Channel;
 
 use super::Ops;
-use crate::base::sum;
+use crate::base::{Ask, sum};
 
-/// Time limit for a collector's answer. It may wait a second for a silent node, twice.
-const COLLECTOR_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Collectors that are asked before a node collects by itself.
 const COLLECTORS: usize = 2;
 
@@ -139,9 +136,7 @@ impl Ops {
             if !self.local.lease.is_held() {
                 break;
             }
-            let body = call_request::Body::AskCensus(request);
-            let answer = peers.call(node, Channel::Data, body, COLLECTOR_TIMEOUT).await;
-            if let Ok(call_response::Body::Census(answer)) = answer {
+            if let Ok(answer) = peers.ask(node, request).await {
                 return Census::decode(answer);
             }
         }

@@ -18,18 +18,14 @@ use cluster_proto::inspect::Question;
 use cluster_proto::{
     AskNumbers, AskToMove, ClientSubscription, Inspect, Inspected, Keepers, KeepersOf, NodeId, NodeNumbers,
     QueuedFacts, SessionFacts, SessionOf, SessionQuery, ShardId, Subscription, SubscriptionQuery, WillFacts,
-    call_request, call_response,
 };
 use futures_util::future::join_all;
-use transport::Channel;
 
 use super::Ops;
-use crate::base::NodeRoute;
+use crate::base::{Ask, Call, NodeRoute};
 
 pub use refusals::ClusterRefusals;
 
-/// Time limit for another node to answer. A node that does not is reported as silent.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for an answer that has to wait for further nodes.
 const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -185,13 +181,7 @@ impl Ops {
             if down {
                 return (node, None);
             }
-            match self
-                .ask(node, call_request::Body::AskNumbers(AskNumbers {}))
-                .await
-            {
-                Some(call_response::Body::Numbers(numbers)) => (node, Some(numbers)),
-                _ => (node, None),
-            }
+            (node, self.ask(node, AskNumbers {}).await)
         };
         join_all(members.into_iter().map(ask)).await
     }
@@ -202,8 +192,7 @@ impl Ops {
         if node == self.local.id {
             return self.local.observer.move_clients(count, per_second);
         }
-        let body = call_request::Body::AskToMove(AskToMove { count, per_second });
-        self.ask(node, body).await.is_some()
+        self.ask(node, AskToMove { count, per_second }).await.is_some()
     }
 
     /// Asks this node's replica of a shard, then those of other nodes, until one answers.
@@ -212,11 +201,7 @@ impl Ops {
             return Some(found);
         }
         for node in self.replica_nodes(shard) {
-            let body = call_request::Body::Inspect(Inspect {
-                shard: shard.into(),
-                question: Some(question.clone()),
-            });
-            if let Some(call_response::Body::Inspected(found)) = self.ask(node, body).await {
+            if let Some(found) = self.inspect_peer(node, shard.into(), &question).await {
                 return Some(found);
             }
         }
@@ -269,14 +254,7 @@ impl Ops {
         if node == self.local.id {
             return self.inspect_node(question).await;
         }
-        let body = call_request::Body::Inspect(Inspect {
-            shard: 0,
-            question: Some(question.clone()),
-        });
-        match self.ask(node, body).await? {
-            call_response::Body::Inspected(found) => Some(found),
-            _ => None,
-        }
+        self.inspect_peer(node, 0, question).await
     }
 
     /// The name of a member. Empty if there is none.
@@ -297,16 +275,21 @@ impl Ops {
         })
     }
 
-    async fn ask(&self, node: NodeId, body: call_request::Body) -> Option<call_response::Body> {
-        let peers = self.local.links.peers.as_ref()?;
-        let within = match &body {
-            call_request::Body::Inspect(Inspect {
-                question: Some(Question::ChangeSubscription(_) | Question::Timers(_)),
-                ..
-            }) => SLOW_REQUEST_TIMEOUT,
-            _ => REQUEST_TIMEOUT,
+    async fn inspect_peer(&self, node: NodeId, shard: u32, question: &Question) -> Option<Inspected> {
+        let within = match question {
+            Question::ChangeSubscription(_) | Question::Timers(_) => SLOW_REQUEST_TIMEOUT,
+            _ => Inspect::TIMEOUT,
         };
-        peers.call(node, Channel::Data, body, within).await.ok()
+        let question = Some(question.clone());
+        let peers = self.local.links.peers.as_ref()?;
+        peers
+            .ask_within(node, Inspect { shard, question }, within)
+            .await
+            .ok()
+    }
+
+    async fn ask<C: Call>(&self, node: NodeId, request: C) -> Option<C::Answer> {
+        self.local.links.peers.as_ref()?.ask(node, request).await.ok()
     }
 }
 

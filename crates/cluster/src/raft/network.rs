@@ -4,9 +4,8 @@
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use cluster_proto::{AppendEntries, NodeId, append_entries_answer::Answer, call_request, call_response};
+use cluster_proto::{AppendEntries, AppendEntriesAnswer, NodeId, append_entries_answer::Answer};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, Stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -19,7 +18,7 @@ use openraft::{BasicNode, OptionalSend};
 use prost::Message;
 use storage::GroupId;
 use tokio::time::Instant;
-use transport::{Channel, PeerError, Peers};
+use transport::{PeerError, Peers};
 
 use super::commit_notices::CommitNotices;
 use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
@@ -28,12 +27,11 @@ use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{HeartbeatAnswers, KeptLog, META_GROUP, ReplicaError, SnapshotData, VotePause};
 use super::{convert, rpc};
 use crate::base::times::SIGNAL_TIMEOUT;
+use crate::base::{Ask, Call, PreVote};
 use crate::local::Volume;
 
 /// Larger batches of entries are bulk data, which must not delay heartbeats.
 const SMALL_BYTES_MAX: usize = 16 << 10;
-/// Time limit for sending entries. Longer than for heartbeats, because a disk may be slow.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 const PROMISED: &str = "this replica has promised its leader not to campaign";
 
 type AppendAnswers<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
@@ -64,13 +62,8 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    async fn call(
-        &self,
-        body: call_request::Body,
-        within: Duration,
-    ) -> Result<call_response::Body, RPCError<TypeConfig>> {
-        let answer = self.peers()?.call(self.target, Channel::Raft, body, within);
-        answer.await.map_err(rpc_error)
+    async fn ask<C: Call>(&self, request: C) -> Result<C::Answer, RPCError<TypeConfig>> {
+        self.peers()?.ask(self.target, request).await.map_err(rpc_error)
     }
 
     fn peers(&self) -> Result<&Peers, Unreachable<TypeConfig>> {
@@ -82,19 +75,18 @@ impl Replica {
     async fn heartbeat(
         &mut self,
         request: AppendEntries,
-    ) -> Result<call_response::Body, RPCError<TypeConfig>> {
+    ) -> Result<AppendEntriesAnswer, RPCError<TypeConfig>> {
         let within = SIGNAL_TIMEOUT;
         if let Some(last) = self.repeatable.take().filter(|last| *last == request) {
             let repeated = self.peers()?.repeat_heartbeat(self.target, last, within);
             if repeated.await.map_err(rpc_error)? {
                 self.repeatable = Some(request);
-                let success = rpc::appended_to_proto(&AppendEntriesResponse::Success);
-                return Ok(call_response::Body::AppendEntries(success));
+                return Ok(rpc::appended_to_proto(&AppendEntriesResponse::Success));
             }
         }
-        let body = call_request::Body::AppendEntries(request.clone());
-        let answer = self.call(body, within).await?;
-        if matches!(&answer, call_response::Body::AppendEntries(answer) if answer.is_repeatable) {
+        let asked = self.peers()?.ask_within(self.target, request.clone(), within);
+        let answer = asked.await.map_err(rpc_error)?;
+        if answer.is_repeatable {
             self.repeatable = Some(request);
         }
         Ok(answer)
@@ -104,15 +96,12 @@ impl Replica {
     async fn append_in_parts(
         &self,
         mut rest: AppendEntries,
-    ) -> Result<call_response::Body, RPCError<TypeConfig>> {
+    ) -> Result<AppendEntriesAnswer, RPCError<TypeConfig>> {
         let peers = self.peers()?;
         loop {
-            let (part, bytes) = split_first(&mut rest, peers.bulk_bytes(self.target));
-            let body = call_request::Body::AppendEntries(part);
-            let answer = peers.call_bulk(self.target, body, bytes, APPEND_TIMEOUT).await;
-            let answer = answer.map_err(rpc_error)?;
-            let is_accepted = matches!(&answer, call_response::Body::AppendEntries(appended)
-                if matches!(appended.answer, Some(Answer::Success(_))));
+            let part = split_first(&mut rest, peers.bulk_bytes(self.target));
+            let answer = peers.ask_bulk(self.target, part).await.map_err(rpc_error)?;
+            let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
             if !is_accepted || rest.entries.is_empty() {
                 return Ok(answer);
             }
@@ -139,8 +128,8 @@ impl Replica {
     }
 }
 
-/// Takes the first entries of a request, up to this size but at least one. Also returns their size.
-fn split_first(rest: &mut AppendEntries, bytes_max: usize) -> (AppendEntries, usize) {
+/// Takes the first entries of a request, up to this size but at least one.
+fn split_first(rest: &mut AppendEntries, bytes_max: usize) -> AppendEntries {
     let mut count = 0;
     let mut bytes = 0;
     for size in rest.entries.iter().map(Message::encoded_len) {
@@ -152,12 +141,11 @@ fn split_first(rest: &mut AppendEntries, bytes_max: usize) -> (AppendEntries, us
     }
     let entries: Vec<_> = rest.entries.drain(..count).collect();
     let last = entries.last().and_then(|entry| entry.log_id);
-    let part = AppendEntries {
+    AppendEntries {
         previous: std::mem::replace(&mut rest.previous, last),
         entries,
         ..*rest
-    };
-    (part, bytes)
+    }
 }
 
 fn rpc_error(error: PeerError) -> RPCError<TypeConfig> {
@@ -171,10 +159,6 @@ fn rpc_error(error: PeerError) -> RPCError<TypeConfig> {
 
 fn unreachable(reason: &str) -> Unreachable<TypeConfig> {
     Unreachable::from_string(reason.to_owned())
-}
-
-fn unexpected() -> RPCError<TypeConfig> {
-    unreachable("the peer sent an unexpected answer").into()
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -203,16 +187,10 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
         let answer = match bytes {
             0 => self.heartbeat(request).await,
-            1..=SMALL_BYTES_MAX => {
-                self.call(call_request::Body::AppendEntries(request), APPEND_TIMEOUT)
-                    .await
-            }
+            1..=SMALL_BYTES_MAX => self.ask(request).await,
             _ => self.append_in_parts(request).await,
         };
-        match answer? {
-            call_response::Body::AppendEntries(answer) => rpc::appended(&answer).ok_or_else(unexpected),
-            _ => Err(unexpected()),
-        }
+        rpc::appended(&answer?).ok_or_else(|| unreachable("the peer sent an empty answer").into())
     }
 
     fn stream_append<'s, S>(
@@ -240,11 +218,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         }
         let ballot = self.network.heartbeats.ballot(request.leadership_transfer);
         let _ballot = ballot.ok_or_else(|| unreachable(PROMISED))?;
-        let body = call_request::Body::Vote(rpc::vote_request_to_proto(self.network.group, &request));
-        match self.call(body, SIGNAL_TIMEOUT).await? {
-            call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
-            _ => Err(unexpected()),
-        }
+        let request = rpc::vote_request_to_proto(self.network.group, &request);
+        Ok(rpc::voted(&self.ask(request).await?))
     }
 
     // The default implementation grants the vote, so an isolated node would believe that it has a
@@ -258,17 +233,14 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         if self.network.heartbeats.is_promised() {
             return Err(unreachable(PROMISED).into());
         }
-        let body = call_request::Body::PreVote(rpc::vote_request_to_proto(self.network.group, &request));
+        let request = PreVote(rpc::vote_request_to_proto(self.network.group, &request));
         let rival_term = self.network.rival_term.load(Ordering::Relaxed);
-        let answer = self.call(body, SIGNAL_TIMEOUT).await?;
+        let answer = self.ask(request).await?;
         // Campaigns that cross would split the vote. Yield once in a term: the rival may never win.
         if self.network.rival_term.load(Ordering::Relaxed) > rival_term {
             return Err(unreachable("this replica yields to another candidate").into());
         }
-        match answer {
-            call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
-            _ => Err(unexpected()),
-        }
+        Ok(rpc::voted(&answer))
     }
 
     async fn full_snapshot(
@@ -324,11 +296,11 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = call_request::Body::TransferLeader(rpc::transfer_to_proto(self.network.group, &request));
-        match self.call(body, SIGNAL_TIMEOUT).await? {
-            call_response::Body::TransferLeader(answer) if answer.accepted => Ok(Ok(())),
-            call_response::Body::TransferLeader(answer) => Err(unreachable(&answer.reason).into()),
-            _ => Err(unexpected()),
+        let request = rpc::transfer_to_proto(self.network.group, &request);
+        let answer = self.ask(request).await?;
+        if !answer.accepted {
+            return Err(unreachable(&answer.reason).into());
         }
+        Ok(Ok(()))
     }
 }

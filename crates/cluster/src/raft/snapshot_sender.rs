@@ -6,22 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::raft as proto;
-use cluster_proto::{NodeId, SnapshotChunk, SnapshotProgress, call_request, call_response};
+use cluster_proto::{NodeId, SnapshotChunk, SnapshotProgress};
 use metrics::counter;
 use prost::Message;
 use storage::{GroupId, StorageError};
 use tokio::time::{Instant, sleep_until};
-use transport::{Channel, Peers};
+use transport::Peers;
 
 use super::error::ReplicaError;
 use super::machine::{Machine, SnapshotBodies, StateMachine};
+use crate::base::Ask;
 
 /// A chunk gets no further data from this size on. A thin link gets smaller ones.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 /// The highest rate, which leaves the disks of both nodes time for their logs.
 const BYTES_PER_SECOND_MAX: f64 = (128 << 20) as f64;
-/// Time limit for the receiver to write a chunk. It may have to wait for a checkpoint.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for the receiver to install the snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -72,26 +71,13 @@ impl Transfer {
 
     async fn send(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, ReplicaError> {
         let bytes = chunk.encoded_len();
-        let is_last = chunk.is_last;
-        let body = call_request::Body::SnapshotChunk(chunk);
-        let answer = if is_last {
-            self.peers
-                .call(self.target, Channel::Waiting, body, INSTALL_TIMEOUT)
-                .await
+        let progress = if chunk.is_last {
+            self.peers.ask_within(self.target, chunk, INSTALL_TIMEOUT).await?
         } else {
-            self.peers
-                .call_bulk(self.target, body, bytes, CHUNK_TIMEOUT)
-                .await
+            self.peers.ask_bulk(self.target, chunk).await?
         };
-        match answer? {
-            call_response::Body::SnapshotProgress(progress) => {
-                counter!("flotilla_replication_snapshot_sent_bytes_total").increment(bytes as u64);
-                Ok(progress)
-            }
-            _ => Err(ReplicaError::Other(
-                "the peer sent an unexpected answer".to_owned(),
-            )),
-        }
+        counter!("flotilla_replication_snapshot_sent_bytes_total").increment(bytes as u64);
+        Ok(progress)
     }
 }
 

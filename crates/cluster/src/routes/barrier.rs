@@ -5,21 +5,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Barrier, LogIndex, NodeId, call_request, call_response};
+use cluster_proto::{Barrier, LogIndex, NodeId};
 use foldhash::HashMap;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use transport::Channel;
 
-use crate::base::ProposeError;
 use crate::base::times::barrier_timeout;
+use crate::base::{Ask, ProposeError};
 use crate::local::Links;
 use crate::meta::MetaGroup;
 
-/// Time limit for one request. After it, a node that was declared down meanwhile is not asked
-/// again.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The index up to which each member is known to have applied the meta group's log.
@@ -92,10 +88,6 @@ async fn ask(meta: &MetaGroup, links: &Links, node: NodeId, index: LogIndex) -> 
         meta_index: index.max(meta.applied_index()).0,
         announced: false,
     };
-    let body = call_request::Body::Barrier(barrier);
-    let peers = links.peers.as_ref()?;
-    match peers.call(node, Channel::Data, body, REQUEST_TIMEOUT).await {
-        Ok(call_response::Body::Barrier(answer)) => Some(LogIndex(answer.meta_index)),
-        _ => None,
-    }
+    let answer = links.peers.as_ref()?.ask(node, barrier).await.ok()?;
+    Some(LogIndex(answer.meta_index))
 }

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_proto::keyed_routes_request::Request;
 use cluster_proto::{
     ChangeRoutes, LogIndex, NodeId, OwnRoutes, ReadOwnRoutes, ShardId, call_response, failed::Reason,
 };
@@ -16,21 +15,16 @@ use cluster_state::MetaState;
 use cluster_state::meta::{Pattern, RouteTarget};
 use futures_util::stream::{self, StreamExt};
 use tokio::time::sleep;
-use transport::Channel;
 
+use super::Routes;
 use super::page::page_of;
 use super::shard_routes::shard_route;
 use super::table::Table;
-use super::{Routes, keyed_request};
-use crate::base::fault;
-use crate::local::{Delivery, failed, retry};
+use crate::base::{Ask, Call, fault};
+use crate::local::{failed, retry};
 
 /// Time limit for a source to catch up with the holder's meta group.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
-const READ: Delivery = Delivery {
-    channel: Channel::Data,
-    within: Duration::from_secs(2),
-};
 /// Time for which a later page is asked for again, before its source is read from the start.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
 /// Sources that are read at the same time.
@@ -152,21 +146,11 @@ impl Routes {
     }
 
     pub(super) async fn read_page(&self, source: RouteTarget, mut read: ReadOwnRoutes) -> Option<OwnRoutes> {
-        let page_in = |answer| match answer {
-            call_response::Body::OwnRoutes(page) => Some(page),
-            _ => None,
-        };
+        let page_in = ReadOwnRoutes::answer_in;
         let links = &self.local.links;
         match source {
             RouteTarget::Node(node) if NodeId(node) != self.local.id => {
-                let peers = links.peers.as_ref()?;
-                let body = keyed_request(Request::ReadOwn(read));
-                page_in(
-                    peers
-                        .call(NodeId(node), READ.channel, body, READ.within)
-                        .await
-                        .ok()?,
-                )
+                links.peers.as_ref()?.ask(NodeId(node), read).await.ok()
             }
             RouteTarget::Node(_) => page_in(self.answer_read_own(read).await),
             RouteTarget::Shard(shard) => {
@@ -175,8 +159,7 @@ impl Routes {
                 if slot.led_here().is_some() {
                     return page_in(self.answer_read_own(read).await);
                 }
-                let body = keyed_request(Request::ReadOwn(read));
-                links.ask_leader(&**slot, READ, body, page_in).await.ok()
+                links.ask_leader(&**slot, read).await.ok()
             }
         }
     }

@@ -6,17 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::found_route::Certainty;
-use cluster_proto::keyed_routes_request::Request;
-use cluster_proto::{FindRoutes, FoundRoute, FoundRoutes, ListRoutes, NodeId, ShardId, call_response};
+use cluster_proto::{FindRoutes, FoundRoute, FoundRoutes, ListRoutes, NodeId, ShardId};
 use futures_util::future::join_all;
 use metrics::counter;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use transport::{Channel, Peers};
+use transport::Peers;
 
-use super::{CHANGES_MAX, Routes, keyed_request};
-use crate::base::NodeQueues;
+use super::{CHANGES_MAX, Routes};
+use crate::base::{Ask, NodeQueues};
 
 /// Time after which the next holder is asked. It doubles each time that none has answered.
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
@@ -51,8 +50,8 @@ impl Lookups {
                 .flat_map(|question| question.filters.clone())
                 .collect();
             let patience = questions.iter().map(|question| question.patience).max();
-            let request = Request::Find(FindRoutes { filters });
-            let Some(found) = ask(&peers, holder, request, patience.unwrap_or(PATIENCE_MIN)).await else {
+            let within = patience.unwrap_or(PATIENCE_MIN);
+            let Ok(found) = peers.ask_within(holder, FindRoutes { filters }, within).await else {
                 self.silent.lock().insert(holder, Instant::now());
                 return self.waiting.abandon(holder);
             };
@@ -62,16 +61,6 @@ impl Lookups {
                 let _ = answer.send(routes.by_ref().take(filters.len()).collect());
             }
         }
-    }
-}
-
-async fn ask(peers: &Peers, holder: NodeId, request: Request, within: Duration) -> Option<FoundRoutes> {
-    match peers
-        .call(holder, Channel::Data, keyed_request(request), within)
-        .await
-    {
-        Ok(call_response::Body::FoundRoutes(found)) => Some(found),
-        _ => None,
     }
 }
 
@@ -174,7 +163,7 @@ impl Routes {
     pub(crate) async fn list(&self, list: &ListRoutes) -> Option<FoundRoutes> {
         for holder in self.holders_in_turn(ShardId::decode(list.shard)?) {
             let page = match self.local.peers_for(holder) {
-                Some(peers) => ask(peers, holder, Request::List(list.clone()), PATIENCE_MIN).await,
+                Some(peers) => peers.ask_within(holder, list.clone(), PATIENCE_MIN).await.ok(),
                 None => self.list_here(list),
             };
             if page.is_some() {

@@ -5,17 +5,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::keyed_routes_request::Request;
 use cluster_proto::{ChangeRoutes, NodeId, RouteChange};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use transport::{Channel, Peers};
+use transport::Peers;
 
-use super::{CHANGES_MAX, Routes, keyed_request};
+use super::{CHANGES_MAX, Routes};
+use crate::base::Ask;
 use crate::meta::MetaGroup;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A queue with this many changes takes no removals, which leaves useless routes. Additions are
 /// bounded by the subscriptions that can be made until a silent holder is declared down.
@@ -162,12 +161,7 @@ async fn send(pushes: Arc<Pushes>, meta: Arc<MetaGroup>, peers: Peers, node: Nod
         pushes.advance(node, holder, confirmed, is_live)
     }) {
         confirmed = batch.changes.len();
-        let body = keyed_request(Request::Change(batch));
-        if peers
-            .call(holder, Channel::Data, body, REQUEST_TIMEOUT)
-            .await
-            .is_err()
-        {
+        if peers.ask(holder, batch).await.is_err() {
             confirmed = 0;
             sleep(RETRY_DELAY).await;
         }

@@ -5,7 +5,6 @@ use cluster_proto::{
     Connect, DiscardWill, EndSession, Owner, ShardId, ShardResponse, shard_command::Command,
     shard_response::Response,
 };
-use cluster_state::protocol;
 
 use super::Sessions;
 use crate::base::{ProposeError, fault};
@@ -68,18 +67,12 @@ impl Sessions {
         self.request_end(client, false).await.map(drop)
     }
 
-    /// Whether all nodes understand [`Self::end_offline_session`].
-    pub fn can_end_offline_sessions(&self) -> bool {
-        self.meta.uses_protocol(protocol::OFFLINE_DELETION)
-    }
-
-    /// Ends a session unless its client is connected. Returns whether it has ended one. Before
-    /// protocol 6 it ends none.
+    /// Ends a session unless its client is connected. Returns whether it has ended one.
     ///
     /// # Errors
     /// As for [`Self::end_session`].
     pub async fn end_offline_session(&self, client: &str) -> Result<bool, ProposeError> {
-        Ok(self.can_end_offline_sessions() && self.request_end(client, true).await?)
+        self.request_end(client, true).await
     }
 
     async fn request_end(&self, client: &str, only_if_offline: bool) -> Result<bool, ProposeError> {

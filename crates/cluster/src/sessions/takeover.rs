@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use cluster_proto::{Empty, Kick, NodeId, Owner, call_request, call_response, kick};
+use cluster_proto::{Empty, Kick, NodeId, Owner, kick};
 use tokio::time::{Instant, timeout};
-use transport::{Channel, Peers};
+use transport::Peers;
 
 use super::Sessions;
-use crate::base::times::{LATE_AFTER, TAKEOVER_WAIT, takeover_timeout};
-use crate::base::{InUse, KickedBy, RetryGate, fault};
+use crate::base::times::{LATE_AFTER, takeover_timeout};
+use crate::base::{Ask, InUse, KickedBy, RetryGate, fault};
 
 /// Pause between two requests to a node that cannot be reached.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -75,13 +75,8 @@ impl Sessions {
     /// Asks a node until it answers. Returns the address of the closed connection.
     async fn ask_to_close(&self, peers: &Peers, node: NodeId, question: Kick) -> String {
         let attempt = || async {
-            let request = call_request::Body::Kick(question.clone());
-            match peers
-                .call_in_turn(node, Channel::Data, request, TAKEOVER_WAIT)
-                .await
-            {
-                Ok(call_response::Body::Kicked(kicked)) => Some(kicked.address),
-                Ok(_) => Some(String::new()),
+            match peers.ask_in_turn(node, question.clone()).await {
+                Ok(kicked) => Some(kicked.address),
                 // The process has exited, and its connections with it.
                 Err(error) if error.is_connection_refused() => Some(String::new()),
                 Err(_) => None,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use cluster_proto::{
     Epoch, FetchQueue, FetchQueues, Fetched, FetchedQueues, Publication, QueuedMessage, call_response,
-    failed::Reason,
 };
 use tokio::time::{Instant, sleep};
 
@@ -14,44 +13,27 @@ use super::reads::not_leader;
 use super::retained::{answer_bytes, withhold};
 use super::{Shard, Shards};
 use crate::base::{Fetch, Queued};
-use crate::local::failed;
 
 /// An answer of this size takes no further queue. Callers reserve memory by it.
 pub(super) const ANSWER_BYTES_FULL: usize = 1 << 20;
 /// The size of a message whose body is in the answer already.
 const REFERENCE_BYTES: usize = 64;
-/// Time for which a single fetch waits for bodies from disk.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for a batch in which no queue is ready. Other sessions may be waiting for its call.
-const BATCH_LOAD_TIMEOUT: Duration = Duration::from_millis(20);
+/// Time for which a batch waits for bodies from disk, if no queue is ready. Other sessions may be
+/// waiting for its call.
+const LOAD_TIMEOUT: Duration = Duration::from_millis(20);
 const LOAD_PAUSE: Duration = Duration::from_millis(5);
 
 impl Shards {
-    /// Answers with a part of one session's queue.
-    pub(crate) async fn answer_fetch(&self, request: FetchQueue) -> call_response::Body {
-        match self.read_queues(&[request], LOAD_TIMEOUT).await {
-            Ok(mut queues) => match queues.pop() {
-                Some(fetched) if !fetched.is_deferred => call_response::Body::Fetched(fetched),
-                _ => failed(Reason::Busy, Some(self.local.id)),
-            },
-            Err(refusal) => refusal,
-        }
-    }
-
     /// Answers with parts of many sessions' queues.
     pub(crate) async fn answer_fetches(&self, request: FetchQueues) -> call_response::Body {
-        match self.read_queues(&request.queues, BATCH_LOAD_TIMEOUT).await {
+        match self.read_queues(&request.queues).await {
             Ok(queues) => call_response::Body::FetchedQueues(FetchedQueues { queues }),
             Err(refusal) => refusal,
         }
     }
 
-    /// Reads queues of one shard. Returns as soon as one is ready, or after `within`.
-    async fn read_queues(
-        &self,
-        requests: &[FetchQueue],
-        within: Duration,
-    ) -> Result<Vec<Fetched>, call_response::Body> {
+    /// Reads queues of one shard. Returns as soon as one is ready, or after `LOAD_TIMEOUT`.
+    async fn read_queues(&self, requests: &[FetchQueue]) -> Result<Vec<Fetched>, call_response::Body> {
         let slot = requests
             .first()
             .and_then(|first| self.slot_of_number(first.shard));
@@ -76,7 +58,7 @@ impl Shards {
                 .iter()
                 .map(|request| writer.add_queue(&group.machine, request))
                 .collect();
-            if queues.iter().any(|queue| !queue.is_deferred) || begun.elapsed() >= within {
+            if queues.iter().any(|queue| !queue.is_deferred) || begun.elapsed() >= LOAD_TIMEOUT {
                 return Ok(queues);
             }
             sleep(LOAD_PAUSE).await;

@@ -4,41 +4,20 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use cluster_proto::{FetchQueue, FetchQueues, Fetched, Publication, call_request, call_response};
+use cluster_proto::{FetchQueue, FetchQueues, Fetched, Publication};
 use memory::SESSION_READ_BYTES;
 use prost::Message;
-use transport::Channel;
 
 use super::fetch_answers::ANSWER_BYTES_FULL;
 use super::retained::answer_bytes;
 use super::slot::Slot;
 use super::{Bodies, Shards};
-use crate::base::{Fetch, Queued, protocol};
-use crate::local::Delivery;
+use crate::base::{Fetch, Queued};
 
-const FETCH: Delivery = Delivery {
-    channel: Channel::Data,
-    within: Duration::from_secs(3),
-};
-
-/// Bounds for the calls of one `FetchLine`.
-#[derive(Clone, Copy)]
-pub(super) struct FetchLimits {
-    pub(super) calls_max: usize,
-    /// Sessions in one call.
-    pub(super) sessions_max: usize,
-}
-
-const BATCHES: FetchLimits = FetchLimits {
-    calls_max: 4,
-    sessions_max: 256,
-};
-const SINGLE_CALLS: FetchLimits = FetchLimits {
-    calls_max: 64,
-    sessions_max: 1,
-};
+/// Open calls of one `FetchLine`, and sessions in one call.
+const CALLS_MAX: usize = 4;
+const SESSIONS_MAX: usize = 256;
 
 /// Fetches that wait for a call. A connection has at most one.
 #[derive(Default)]
@@ -51,9 +30,9 @@ pub(super) struct FetchLine {
 
 impl FetchLine {
     /// Adds a fetch. True: the caller has to send batches until `take` returns none.
-    pub(super) fn add(&mut self, request: FetchQueue, limits: FetchLimits) -> bool {
+    pub(super) fn add(&mut self, request: FetchQueue) -> bool {
         self.waiting.push_back(request);
-        let is_free = self.senders < limits.calls_max;
+        let is_free = self.senders < CALLS_MAX;
         self.senders += usize::from(is_free);
         is_free
     }
@@ -63,20 +42,17 @@ impl FetchLine {
         self.halvings = if is_answered {
             self.halvings.saturating_sub(1)
         } else {
-            (self.halvings + 3).min(BATCHES.sessions_max.ilog2())
+            (self.halvings + 3).min(SESSIONS_MAX.ilog2())
         };
     }
 
     /// The next batch. The `deferred` fetches of the last one go to the end of the line.
-    pub(super) fn take(&mut self, deferred: Vec<FetchQueue>, limits: FetchLimits) -> Option<Vec<FetchQueue>> {
+    pub(super) fn take(&mut self, deferred: Vec<FetchQueue>) -> Option<Vec<FetchQueue>> {
         self.waiting.extend(deferred);
-        let count = self
-            .waiting
-            .len()
-            .min((limits.sessions_max >> self.halvings).max(1));
+        let count = self.waiting.len().min((SESSIONS_MAX >> self.halvings).max(1));
         if count == 0 {
             self.senders -= 1;
-            self.waiting.shrink_to(limits.sessions_max);
+            self.waiting.shrink_to(SESSIONS_MAX);
             return None;
         }
         Some(self.waiting.drain(..count).collect())
@@ -110,43 +86,24 @@ pub(super) fn is_large(request: &FetchQueue) -> bool {
 }
 
 impl Shards {
-    pub(super) fn fetch_limits(&self) -> FetchLimits {
-        if self.meta.uses_protocol(protocol::BATCHED_CALLS) {
-            BATCHES
-        } else {
-            SINGLE_CALLS
-        }
-    }
-
     /// Reads queues with one call. `None`: the leader has not answered.
     pub(super) async fn ask_queues(&self, slot: &Slot, requests: &[FetchQueue]) -> Option<Vec<QueuePart>> {
         let bodies = &self.context.bodies;
         // Held until the bodies count by themselves.
         let _reserved = bodies.reserve(bytes_to_reserve(requests)).await;
-        let body = if self.meta.uses_protocol(protocol::BATCHED_CALLS) {
-            call_request::Body::FetchQueues(FetchQueues {
-                queues: requests.to_vec(),
-            })
-        } else {
-            call_request::Body::FetchQueue(requests.first()?.clone())
+        let fetch = FetchQueues {
+            queues: requests.to_vec(),
         };
-        let accept = |answer| {
-            let queues = match answer {
-                call_response::Body::Fetched(fetched) => vec![fetched],
-                call_response::Body::FetchedQueues(fetched) => fetched.queues,
-                _ => return None,
-            };
-            // A leader that was replaced without knowing it lacks the latest messages.
-            let ended_terms = 1..slot.noticed_term.load(Ordering::Relaxed);
-            let is_replaced = queues.iter().any(|queue| ended_terms.contains(&queue.term));
-            (!is_replaced && queues.len() == requests.len()).then_some(queues)
-        };
-        let queues = self
-            .local
-            .links
-            .ask_leader(slot, FETCH, body, accept)
-            .await
-            .ok()?;
+        let asked = slot.leader();
+        let queues = self.local.links.ask_leader(slot, fetch).await.ok()?.queues;
+        // A leader that was replaced without knowing it lacks the latest messages.
+        let ended_terms = 1..slot.noticed_term.load(Ordering::Relaxed);
+        if queues.len() != requests.len() || queues.iter().any(|queue| ended_terms.contains(&queue.term)) {
+            if slot.leader() == asked {
+                slot.learn_leader(None);
+            }
+            return None;
+        }
         let buffer_bytes = queues.iter().map(Message::encoded_len).sum();
         let mut earlier = Vec::new();
         queues

@@ -14,7 +14,6 @@ use transport::Reply;
 
 use super::machine::Shard;
 use super::{Shards, Slot};
-use crate::base::protocol;
 use crate::local::failed;
 use crate::raft::{Callback, Payload, ProposedEntry, RaftGroup, Responses, TypeConfig, stamped};
 use crate::time::Clock;
@@ -84,9 +83,7 @@ impl Shards {
     /// Whether only the followers that wait for an entry learn of its commit at once. A quiet node
     /// reports urgent entries to all, since no later entry would do so soon.
     fn delays_notices(&self, is_in_round: bool) -> bool {
-        !self.local.is_alone()
-            && (is_in_round || self.rounds.are_on())
-            && self.meta.uses_protocol(protocol::LATE_NOTICES)
+        !self.local.is_alone() && (is_in_round || self.rounds.are_on())
     }
 
     async fn take_own(&self, slot: &Slot, entry: ProposedEntry) {

@@ -7,20 +7,18 @@ use std::time::Duration;
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use cluster_proto::{
-    Empty, KeepBodies, KeepBody, Publication, ShardCommand, ShardId, ShardResponse, call_request,
-    call_response, rejected::Reason, shard_command::Command, shard_response::Response,
+    Empty, KeepBodies, KeepBody, Publication, ShardCommand, ShardId, ShardResponse, call_response,
+    rejected::Reason, shard_command::Command, shard_response::Response,
 };
 use memory::SESSION_READ_BYTES;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Mutex as Turn;
 use tokio::time::{Instant, sleep};
-use transport::Channel;
 
 use super::reads::PAUSE;
 use super::{Shards, command};
-use crate::base::ProposeError;
-use crate::local::Delivery;
+use crate::base::{Call, ProposeError};
 
 /// Messages up to this size in total are sent without asking whether the shard has them.
 const UNASKED_BYTES_MAX: usize = 4 << 10;
@@ -30,10 +28,6 @@ const RECENT_MAX: usize = 32;
 const TURNS: usize = 256;
 /// A shard keeps a message for much longer than this after it was sent.
 const SENT_RECENTLY: Duration = Duration::from_secs(10);
-const KEEP: Delivery = Delivery {
-    channel: Channel::Waiting,
-    within: Duration::from_secs(5),
-};
 
 /// A message with its digest.
 #[derive(Clone, Debug)]
@@ -162,20 +156,12 @@ impl Shards {
             shard: shard.into(),
             bodies: lacking.iter().map(|body| body.to_proto()).collect(),
         };
-        let accept = |answer| matches!(answer, call_response::Body::Done(_)).then_some(());
         let kept = match slot.led_here() {
-            Some(_) => accept(self.answer_keep_bodies(request).await),
-            None => {
-                let body = call_request::Body::KeepBodies(request);
-                self.local
-                    .links
-                    .ask_leader(slot.as_ref(), KEEP, body, accept)
-                    .await
-                    .ok()
-            }
+            Some(_) => KeepBodies::answer_in(self.answer_keep_bodies(request).await),
+            None => self.local.links.ask_leader(slot.as_ref(), request).await.ok(),
         };
         let digests = lacking.iter().map(|body| body.digest.clone());
-        *last_sent = kept.map(|()| (digests.collect(), Instant::now()));
+        *last_sent = kept.map(|_| (digests.collect(), Instant::now()));
         kept.is_some()
     }
 
@@ -235,7 +221,7 @@ impl Shards {
         // `Busy` tells the caller that nothing has changed, which is wrong after the first
         // response.
         let has_begun = request.responses.iter().any(Option::is_some);
-        let deadline = Instant::now() + KEEP.within;
+        let deadline = Instant::now() + KeepBodies::TIMEOUT;
         let responses = loop {
             match self.request_batch(shard, commands.clone()).await {
                 Err(ProposeError::Busy) if has_begun && Instant::now() < deadline => sleep(PAUSE).await,

@@ -7,7 +7,7 @@ use cluster_proto::{OutboxDone, ShardId, shard_command::Command};
 use cluster_state::{ShardState, source_number};
 
 use super::{Shard, Shards, Slot, command};
-use crate::base::{OutboxMessage, ProposeError, protocol};
+use crate::base::{OutboxMessage, ProposeError};
 use crate::time::{LONG_ROUND, RoundRole};
 
 /// Most messages of an outbox that are sent before the first of them is marked as done.
@@ -85,7 +85,7 @@ impl Shards {
             return false;
         };
         let passed = group.machine.read(ShardState::outbox_passed);
-        if up_to > passed + UNMARKED_MAX || !self.meta.uses_protocol(protocol::LATE_NOTICES) {
+        if up_to > passed + UNMARKED_MAX {
             return false;
         }
         slot.outbox.lock().sent_to = up_to;

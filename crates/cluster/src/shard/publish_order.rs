@@ -6,20 +6,17 @@ use std::time::Duration;
 
 use cluster_proto::{
     AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, ShardId,
-    call_request, call_response, failed::Reason,
+    call_response, failed::Reason,
 };
-use cluster_state::protocol;
 use tokio::time::timeout;
-use transport::{Channel, PeerError, Reply};
+use transport::{PeerError, Reply};
 
 use super::outbox_waiters::{OutboxProgress, ProgressSource};
 use super::reads::PAUSE;
 use super::{Shards, Slot};
-use crate::base::fault;
-use crate::local::{Delivery, LocalNode, failed, retry};
+use crate::base::{Ask, fault};
+use crate::local::{LocalNode, failed, retry};
 
-/// Time limit for a forwarded message. Longer than the time until a silent node is declared down.
-const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Waiting ends if an outbox makes no progress for this long. Electing a new leader takes less.
 const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for another node to send an answer that is due.
@@ -92,16 +89,12 @@ impl ShardOutbox {
     }
 
     async fn ask(&self, number: u64, within: Duration) -> Option<OutboxProgress> {
-        let delivery = Delivery {
-            channel: Channel::Waiting,
-            within,
-        };
-        let body = call_request::Body::AwaitOutbox(AwaitOutbox {
+        let request = AwaitOutbox {
             shard: u32::from(self.slot.id),
             number,
-        });
+        };
         let links = &self.local.links;
-        match links.ask_leader(self.slot.as_ref(), delivery, body, Some).await {
+        match links.ask_leader_within(self.slot.as_ref(), request, within).await {
             Ok(_) => Some(OutboxProgress::Passed(number)),
             Err(Some(failed)) if failed.reason() == Reason::Unknown => Some(OutboxProgress::Stalled),
             Err(_) => None,
@@ -130,28 +123,17 @@ impl Shards {
     /// Forwards retained messages to another node, which stores and routes them.
     pub async fn publish_retained(&self, node: NodeId, messages: Vec<RetainedMessage>) -> ForwardedRetained {
         let count = messages.len();
-        let body = call_request::Body::PublishRetained(PublishRetained { messages });
         let Some(peers) = &self.local.links.peers else {
             return ForwardedRetained::NotDone;
         };
-        match peers
-            .call_in_turn(node, Channel::Waiting, body, PUBLISH_TIMEOUT)
-            .await
-        {
-            Ok(call_response::Body::RetainedPublished(published)) if published.answers.len() == count => {
-                ForwardedRetained::Done(published.answers)
-            }
+        match peers.ask_in_turn(node, PublishRetained { messages }).await {
+            Ok(published) if published.answers.len() == count => ForwardedRetained::Done(published.answers),
             Err(PeerError::Failed(failed)) if failed.reason() != Reason::Stopping => {
                 ForwardedRetained::NotDone
             }
             Err(error) if error.is_harmless() => ForwardedRetained::NotDone,
             _ => ForwardedRetained::Unknown,
         }
-    }
-
-    /// Whether shards take the messages of an outbox's batch in any order.
-    pub fn has_outbox_windows(&self) -> bool {
-        self.meta.uses_protocol(protocol::OUTBOX_WINDOWS)
     }
 
     /// Waits until a shard's outbox has delivered its messages up to this number. False: it has made

@@ -5,25 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AskQueueEnd, AskQueueEnds, Empty, FlushProposals, NodeId, QueueEnds, call_request, call_response,
-    failed::Reason,
+    AskQueueEnd, AskQueueEnds, Empty, FlushProposals, NodeId, QueueEnds, call_response, failed::Reason,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use transport::Channel;
 
 use super::slot::Slot;
 use super::{PAUSE, Shards};
-use crate::base::{ProposeError, protocol};
-use crate::local::{Delivery, failed, retry};
+use crate::base::{Ask, Call, ProposeError};
+use crate::local::{failed, retry};
 
 /// Time limit for each step. Electing a new leader takes less.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-const ASK: Delivery = Delivery {
-    channel: Channel::Data,
-    within: Duration::from_secs(1),
-};
 /// Clients in one call, and open calls of a shard.
 const CLIENTS_MAX: usize = 256;
 const CALLS_MAX: usize = 32;
@@ -60,11 +54,9 @@ impl Shards {
             if proposer != NO_PROPOSER {
                 self.flush_on(proposer, &slot).await;
             }
-            let is_batched = self.meta.uses_protocol(protocol::BATCHED_CALLS);
-            let clients_max = if is_batched { CLIENTS_MAX } else { 1 };
             let mut batches = Vec::new();
             while !waiting.is_empty() {
-                batches.push(waiting.split_off(waiting.len().saturating_sub(clients_max)));
+                batches.push(waiting.split_off(waiting.len().saturating_sub(CLIENTS_MAX)));
             }
             let asking = stream::iter(batches)
                 .map(Ok)
@@ -76,27 +68,16 @@ impl Shards {
 
     async fn ask_ends(&self, slot: &Slot, questions: Vec<EndQuestion>) -> Result<(), ProposeError> {
         let (clients, answers): (Vec<_>, Vec<_>) = questions.into_iter().unzip();
-        let accept = |answer| match answer {
-            call_response::Body::QueueEnd(end) => Some(vec![end]),
-            call_response::Body::QueueEnds(many) => Some(many.ends),
-            _ => None,
-        };
         let attempt = || async {
             let ask = AskQueueEnds {
                 clients: clients.clone(),
             };
             if slot.led_here().is_some() {
-                return accept(self.answer_queue_ends(&ask));
+                return AskQueueEnds::answer_in(self.answer_queue_ends(&ask));
             }
-            let body = match &clients[..] {
-                [client] => call_request::Body::AskQueueEnd(AskQueueEnd {
-                    client: client.clone(),
-                }),
-                _ => call_request::Body::AskQueueEnds(ask),
-            };
-            self.local.links.ask_leader(slot, ASK, body, accept).await.ok()
+            self.local.links.ask_leader(slot, ask).await.ok()
         };
-        let ends = retry(STEP_TIMEOUT, PAUSE, attempt).await?;
+        let ends = retry(STEP_TIMEOUT, PAUSE, attempt).await?.ends;
         for (answer, end) in answers.into_iter().zip(ends) {
             // The connection may have ended.
             let _ = answer.send(end);
@@ -110,10 +91,7 @@ impl Shards {
             shard: slot.id.into(),
         };
         match self.local.peers_for(node) {
-            Some(peers) => {
-                let body = call_request::Body::FlushProposals(flush);
-                drop(peers.call(node, Channel::Waiting, body, STEP_TIMEOUT).await);
-            }
+            Some(peers) => drop(peers.ask(node, flush).await),
             None => {
                 self.answer_flush(flush).await;
             }
@@ -127,6 +105,7 @@ impl Shards {
         call_response::Body::Done(Empty {})
     }
 
+    /// Answers a node of version 0.4.0, which has a request of its own for a single client.
     pub(crate) fn answer_queue_end(&self, ask: AskQueueEnd) -> call_response::Body {
         let clients = vec![ask.client];
         match self.answer_queue_ends(&AskQueueEnds { clients }) {

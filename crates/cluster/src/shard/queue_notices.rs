@@ -8,17 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{NodeId, QueuesGrew, ShardId, call_request};
+use cluster_proto::{NodeId, QueuesGrew, ShardId};
 use parking_lot::Mutex;
 use tokio::time::sleep;
-use transport::{Channel, PeerError, Peers};
+use transport::{PeerError, Peers};
 
 use super::slot::Slot;
 use super::{Shard, Shards};
-use crate::base::fault;
+use crate::base::{Ask, fault};
 use crate::raft::RaftGroup;
 
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Bytes of the client ids in one notice. Beyond that it is a notice for all sessions.
 const NAMED_BYTES_MAX: usize = 1 << 20;
@@ -71,12 +70,12 @@ impl Notice {
     async fn send(&mut self, peers: &Peers, owner: NodeId, shard: ShardId) -> Result<(), PeerError> {
         while !self.is_empty() {
             let clients = self.clients.iter().take(CALL_SESSIONS_MAX);
-            let grew = call_request::Body::QueuesGrew(QueuesGrew {
+            let grew = QueuesGrew {
                 shard: u32::from(shard),
                 clients: clients.map(ToString::to_string).collect(),
                 term: self.term,
-            });
-            peers.call(owner, Channel::Data, grew, NOTICE_TIMEOUT).await?;
+            };
+            peers.ask(owner, grew).await?;
             self.is_for_all = false;
             for _ in 0..self.clients.len().min(CALL_SESSIONS_MAX) {
                 self.clients.pop_first();

@@ -5,31 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    GroupMembership, LogIndex, NodeId, ReadIndex, ReadIndexAnswer, ShardId, ShardVoters, call_request,
-    call_response, failed::Reason,
+    GroupMembership, LogIndex, NodeId, ReadIndex, ReadIndexAnswer, ShardId, ShardVoters, call_response,
+    failed::Reason,
 };
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use transport::Channel;
 
 use super::Shards;
 use super::machine::Shard;
 use super::slot::Slot;
-use crate::base::ProposeError;
-use crate::local::{Delivery, failed, retry};
+use crate::base::{Ask, Call, ProposeError};
+use crate::local::{failed, retry};
 use crate::raft::{NOTICE_DELAY_MAX, RaftGroup, group_of};
 
-/// Time limit for a short request to a leader, and for applying the log before a leader answers.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-const ASK: Delivery = Delivery {
-    channel: Channel::Data,
-    within: REQUEST_TIMEOUT,
-};
+/// Time limit for applying the log before a leader answers.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for a read, with all its retries.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
-pub(crate) const READ: Delivery = Delivery {
-    channel: Channel::Data,
-    within: READ_TIMEOUT,
-};
 /// Time for this node's replica to catch up before a read goes to the leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Pause between two requests to a leader.
@@ -79,14 +70,10 @@ impl Shards {
 
     async fn ask_read_index(&self, slot: &Slot, with_membership: bool) -> Option<ReadIndexAnswer> {
         if slot.led_here().is_some() {
-            return read_index_in(answer_for(slot, with_membership).await);
+            return ReadIndex::answer_in(answer_for(slot, with_membership).await);
         }
-        let body = read_index_request(slot, with_membership);
-        self.local
-            .links
-            .ask_leader(slot, ASK, body, read_index_in)
-            .await
-            .ok()
+        let request = read_index_request(slot, with_membership);
+        self.local.links.ask_leader(slot, request).await.ok()
     }
 
     /// Answers another node's request for a read index.
@@ -106,10 +93,10 @@ impl Shards {
         // A node outside the group does not hear who leads it, and the leader may be outside the
         // placement.
         let peers = self.local.links.peers.as_ref()?;
-        let ask = |node| peers.call(node, ASK.channel, read_index_request(slot, true), ASK.within);
+        let ask = |node| peers.ask(node, read_index_request(slot, true));
         let mut answers: FuturesUnordered<_> = self.meta.live_members().into_iter().map(ask).collect();
         while let Some(answer) = answers.next().await {
-            if let Some(answer) = answer.ok().and_then(read_index_in) {
+            if let Ok(answer) = answer {
                 return Some(answer);
             }
         }
@@ -128,7 +115,7 @@ impl Shards {
         };
         let index = group.read_index().await;
         let index = index.map_err(|leader| failed(Reason::NotLeader, leader))?;
-        if group.wait_applied(index, REQUEST_TIMEOUT).await {
+        if group.wait_applied(index, APPLY_TIMEOUT).await {
             Ok(group)
         } else {
             Err(failed(Reason::NoQuorum, None))
@@ -143,17 +130,10 @@ pub(super) fn not_leader(slot: Option<&Arc<Slot>>) -> call_response::Body {
     )
 }
 
-fn read_index_request(slot: &Slot, with_membership: bool) -> call_request::Body {
-    call_request::Body::ReadIndex(ReadIndex {
+fn read_index_request(slot: &Slot, with_membership: bool) -> ReadIndex {
+    ReadIndex {
         group: group_of(slot.id),
         with_membership,
-    })
-}
-
-fn read_index_in(answer: call_response::Body) -> Option<ReadIndexAnswer> {
-    match answer {
-        call_response::Body::ReadIndex(answer) => Some(answer),
-        _ => None,
     }
 }
 

@@ -235,8 +235,7 @@ impl Shards {
             return fetched;
         }
         let is_large = is_large(&request);
-        let limits = self.fetch_limits();
-        if readers.line(is_large).lock().add(request, limits) {
+        if readers.line(is_large).lock().add(request) {
             self.spawn_until_stop(self.clone().send_fetches(slot.clone(), is_large));
         }
         Fetch::Loading
@@ -247,12 +246,7 @@ impl Shards {
         let readers = self.remote_queues.of_shard(slot.id);
         let mut deferred = Vec::new();
         loop {
-            let limits = self.fetch_limits();
-            let Some(batch) = readers
-                .line(is_large)
-                .lock()
-                .take(std::mem::take(&mut deferred), limits)
-            else {
+            let Some(batch) = readers.line(is_large).lock().take(std::mem::take(&mut deferred)) else {
                 return;
             };
             let asking = async {

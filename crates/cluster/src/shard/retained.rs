@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 
-use cluster_proto::{Publication, ReadRetained, Retained, ShardId, call_request, call_response};
+use cluster_proto::{Publication, ReadRetained, Retained, ShardId, call_response};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Shards;
-use super::reads::{PAUSE, READ, READ_TIMEOUT};
+use super::reads::{PAUSE, READ_TIMEOUT};
 use super::slot::Slot;
-use crate::base::ProposeError;
+use crate::base::{Call, ProposeError};
 use crate::local::retry;
 use crate::time::Clock;
 
@@ -133,18 +133,13 @@ impl Shards {
     /// Asks the leader of a shard for a page of its retained messages.
     pub(super) async fn ask_retained(&self, request: ReadRetained) -> Result<Retained, ProposeError> {
         let slot = self.slot_of_number(request.shard).ok_or(ProposeError::NoQuorum)?;
-        let accept = |answer| match answer {
-            call_response::Body::Retained(page) => Some(page),
-            _ => None,
-        };
         let ask = || async {
             if slot.led_here().is_some() {
-                return accept(self.answer_retained(request.clone()).await);
+                return ReadRetained::answer_in(self.answer_retained(request.clone()).await);
             }
-            let body = call_request::Body::ReadRetained(request.clone());
             self.local
                 .links
-                .ask_leader(slot.as_ref(), READ, body, accept)
+                .ask_leader(slot.as_ref(), request.clone())
                 .await
                 .ok()
         };

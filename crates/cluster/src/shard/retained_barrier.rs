@@ -7,20 +7,17 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{
-    LogIndex, NodeId, RetainedSurvey, ShardSurvey, SurveyRetained, call_request, call_response,
-};
+use cluster_proto::{LogIndex, NodeId, RetainedSurvey, ShardSurvey, SurveyRetained, call_response};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use transport::Channel;
 
 use super::Shards;
 use super::reads::{PAUSE, READ_TIMEOUT};
 use super::retained_pages::RetainedRead;
 use super::retained_questions::{Question, Surveyed};
 use super::slot::Slot;
-use crate::base::{ProposeError, fault};
+use crate::base::{Ask, Call, ProposeError, fault};
 use crate::raft::Readers;
 use crate::time::Clock;
 
@@ -34,8 +31,6 @@ const REQUEST_FILTERS_MAX: usize = 512;
 const LOOKS_MAX: usize = 64;
 /// Number of searches before other tasks may run.
 const SEARCHES_PER_BATCH: usize = 64;
-/// Time limit for a request to a node.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader that has not applied its read index within this time answers without a search, so that
 /// it does not delay the node's other shards.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(20);
@@ -226,20 +221,10 @@ impl Shards {
     }
 
     async fn send_survey(&self, node: NodeId, request: SurveyRetained) -> Option<RetainedSurvey> {
-        let answer = if node == self.local.id {
-            self.answer_survey(request).await
-        } else {
-            let peers = self.local.links.peers.as_ref()?;
-            let body = call_request::Body::SurveyRetained(request);
-            peers
-                .call(node, Channel::Data, body, REQUEST_TIMEOUT)
-                .await
-                .ok()?
-        };
-        match answer {
-            call_response::Body::RetainedSurvey(survey) => Some(survey),
-            _ => None,
+        if node == self.local.id {
+            return SurveyRetained::answer_in(self.answer_survey(request).await);
         }
+        self.local.links.peers.as_ref()?.ask(node, request).await.ok()
     }
 
     /// Answers for the shards that this node leads.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cluster_proto::{
     NodeId, Publication, ReadRetained, ReadRetainedPages, Retained, RetainedPage, RetainedPages,
-    RetainedPosition, ShardId, call_request, call_response,
+    RetainedPosition, ShardId, call_response,
 };
 use futures_util::future::{join_all, try_join_all};
 use memory::SESSION_READ_BYTES;
@@ -15,10 +15,9 @@ use prost::Message;
 
 use super::Shards;
 use super::machine::Shard;
-use super::reads::READ;
 use super::retained::{answer_bytes, topic_after};
 use super::retained_barrier::RetainedBarrier;
-use crate::base::ProposeError;
+use crate::base::{Ask, ProposeError};
 use crate::raft::{Machine, RaftGroup};
 use crate::time::Clock;
 
@@ -277,11 +276,8 @@ impl Shards {
         let Some(peers) = &self.local.links.peers else {
             return Vec::new();
         };
-        let body = call_request::Body::ReadRetainedPages(ReadRetainedPages { reads });
-        match peers.call_in_turn(node, READ.channel, body, READ.within).await {
-            Ok(call_response::Body::RetainedPages(answer)) => answer.pages,
-            _ => Vec::new(),
-        }
+        let answer = peers.ask_in_turn(node, ReadRetainedPages { reads }).await;
+        answer.unwrap_or_default().pages
     }
 
     /// Answers another node's request for pages of several shards.

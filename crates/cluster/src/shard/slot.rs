@@ -5,21 +5,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use cluster_proto::{LogIndex, NodeId, Propose, ShardId, call_request, call_response, failed::Reason};
+use cluster_proto::{LogIndex, NodeId, Propose, ShardId, call_response, failed::Reason};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use transport::{Channel, PeerError, Peers, Reply};
+use transport::{PeerError, Peers, Reply};
 
 use super::intake::{ARRIVALS_MAX, Arrival};
 use super::machine::Shard;
 use super::outbox::Sending;
-use crate::base::{FaultInjection, fault};
+use crate::base::{Ask, FaultInjection, fault};
 use crate::local::{KnowsLeader, failed};
 use crate::raft::{ProposedEntry, Proposer, RaftGroup, Target, group_of};
 use crate::time::Rounds;
 
-/// Time limit for the leader to answer an entry. Then the entry is proposed again.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for this node's replica to catch up with an entry whose effects a connection reads
 /// back.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -220,13 +218,12 @@ impl Target for ShardTarget {
             starts_rounds: entry.starts_rounds,
             is_for_leader: entry.is_for_leader,
         };
-        let body = call_request::Body::Propose(propose);
-        // `call` has queued the request when it returns, so entries arrive in order.
-        let call = peers.call(leader, Channel::Data, body, PROPOSE_TIMEOUT);
+        // `ask` has queued the request when it returns, so entries arrive in order.
+        let call = peers.ask(leader, propose);
         tokio::spawn(async move {
             let slot = &self.slot;
             let result = match call.await {
-                Ok(call_response::Body::Proposed(proposed)) => {
+                Ok(proposed) => {
                     if proposed.wants_rounds {
                         self.rounds.join();
                     }
@@ -239,7 +236,7 @@ impl Target for ShardTarget {
                     }
                     Ok(proposed.responses)
                 }
-                Ok(_) | Err(PeerError::Busy) => Err(()),
+                Err(PeerError::Busy) => Err(()),
                 Err(PeerError::Failed(failed)) => {
                     slot.learn_leader(NodeId::known(failed.leader));
                     Err(())

@@ -284,9 +284,7 @@ impl BorrowedPartition {
 
     fn propose(&mut self, attempts: Vec<Attempt>, role: RoundRole) {
         let ended = self.ended.take_entry();
-        let mut commands = self
-            .streams
-            .bury_commands(self.stream, self.rewinds, &ended.letters);
+        let mut commands = Streams::bury_commands(self.stream, self.rewinds, &ended.letters);
         let settle = Settle {
             finished: ended.finished.encode(),
             expired: ended.expired.encode(),

@@ -9,7 +9,6 @@ use cluster_proto::{
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
-use cluster_state::protocol;
 use futures_util::future::BoxFuture;
 
 use super::dead_letters::block_body;
@@ -114,15 +113,14 @@ impl Streams {
         self.change(name, Change::Integration(change)).await
     }
 
-    /// Whether an integration's backlog has the other key, and all nodes can change that.
+    /// Whether an integration's backlog has the other key.
     pub fn may_rekey(&self, name: &str, by_topic: bool) -> bool {
         self.find(name)
             .is_some_and(|stream| stream.is_keyed_by_topic != by_topic)
-            && self.meta.uses_protocol(protocol::INTEGRATION_REKEYING)
     }
 
-    /// Changes the key that selects an integration's partitions. Does nothing while the cluster has
-    /// older nodes, or while a message from before `finished_until_ms` may be unfinished.
+    /// Changes the key that selects an integration's partitions. Does nothing
+    /// while a message from before `finished_until_ms` may be unfinished.
     ///
     /// # Errors
     /// The change was not confirmed.
@@ -187,7 +185,7 @@ impl Streams {
         let Some(record) = self.unfinished(stream, partition, letter.offset).await? else {
             return Ok(false);
         };
-        let commands = self.bury_commands(stream.id, stream.rewinds, &[(letter, record)]);
+        let commands = Self::bury_commands(stream.id, stream.rewinds, &[(letter, record)]);
         let responses = self
             .shards
             .request_batch(shard_of(stream, partition)?, commands)
@@ -212,16 +210,9 @@ impl Streams {
                 "the disk is nearly full: free some space".to_owned(),
             ));
         }
-        let has_blocks = self.has_dead_letter_blocks();
-        let command = |(mut restore, mut record): (RestoreRecord, StreamRecord)| {
-            let mut failures = Vec::new();
-            if has_blocks {
-                restore.has_failure = restore.dead_letter.is_some();
-                failures.extend(restore.dead_letter.take());
-            } else {
-                // Older nodes ignore it, so the id would depend on the node.
-                record.arrival = None;
-            }
+        let command = |(mut restore, record): (RestoreRecord, StreamRecord)| {
+            restore.has_failure = restore.dead_letter.is_some();
+            let failures = Vec::from_iter(restore.dead_letter.take());
             Action::Restore(restore).command(stream.id, 0, Some(block_body(vec![record], failures)))
         };
         self.append(stream, partition, records.into_iter().map(command).collect())

@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cluster_proto::{
-    BuryBlock, DeadLetter, Publication, ReadDeadLetters, Requeue, ShardCommand, Stream, StreamBlock,
-    StreamRecord, TakeDeadLetters, partition_command::Action,
+    BuryBlock, DeadLetter, Publication, ReadDeadLetters, ShardCommand, Stream, StreamBlock, StreamRecord,
+    TakeDeadLetters, partition_command::Action,
 };
-use cluster_state::{Block, Offsets, protocol};
+use cluster_state::{Block, Offsets};
 use prost::Message;
 
-use super::{StreamError, Streams, record_body};
+use super::{StreamError, Streams};
 use crate::time::Clock;
 
 /// Most dead letters that one log entry requeues or discards.
@@ -56,17 +56,6 @@ impl Streams {
         partition: usize,
         removal: &mut Removal,
     ) -> Result<u64, StreamError> {
-        if !self.has_dead_letter_blocks() {
-            let requeue = Action::Requeue(Requeue {
-                offsets: removal.numbers.clone(),
-                discards: removal.discards,
-            });
-            let count = self
-                .append(stream, partition, vec![requeue.command(stream.id, 0, None)])
-                .await?;
-            removal.advance(u64::MAX);
-            return Ok(count);
-        }
         removal.advance(removal.left.start);
         let read = ReadDeadLetters {
             from: removal.left.start,
@@ -108,23 +97,12 @@ impl Streams {
         Ok(count)
     }
 
-    /// Whether all nodes store dead letters in blocks, with numbers that differ from their offsets.
-    pub fn has_dead_letter_blocks(&self) -> bool {
-        self.meta.uses_protocol(protocol::DEAD_LETTER_BLOCKS)
-    }
-
     /// The commands that make dead letters of these messages.
     pub(super) fn bury_commands(
-        &self,
         stream: u64,
         rewinds: u64,
         letters: &[(DeadLetter, StreamRecord)],
     ) -> Vec<ShardCommand> {
-        if letters.is_empty() || !self.has_dead_letter_blocks() {
-            let single =
-                |(letter, record)| Action::Bury(letter).command(stream, rewinds, Some(record_body(record)));
-            return letters.iter().cloned().map(single).collect();
-        }
         let mut commands = Vec::new();
         for (failures, records) in in_blocks(letters, DeadLetter::encoded_len) {
             let offsets = failures.iter().map(|failure| failure.offset).collect();

@@ -3,19 +3,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
-use cluster_proto::{AskStreams, NodeStreams, PartitionFacts, Stream, call_request, call_response};
+use cluster_proto::{AskStreams, NodeStreams, PartitionFacts, Stream};
 use cluster_state::Partition;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use transport::Channel;
 
 use super::Streams;
-use crate::base::simulation_env;
+use crate::base::{Ask, simulation_env};
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Rates are averaged over the time between the oldest and the newest of so many samples.
 const SAMPLES: usize = 6;
 /// Deleted messages may always keep this part of the disk budget in the files.
@@ -138,20 +135,13 @@ impl Streams {
         let Some(peers) = self.local.links.peers.as_ref().filter(|_| has_streams) else {
             return vec![self.local_facts()];
         };
-        let ask = |node| {
-            peers.call(
-                node,
-                Channel::Data,
-                call_request::Body::AskStreams(AskStreams {}),
-                ASK_TIMEOUT,
-            )
-        };
+        let ask = |node| peers.ask(node, AskStreams {});
         let answers = join_all(self.meta.live_members().into_iter().map(ask)).await;
-        let facts = answers.into_iter().filter_map(|answer| match answer {
-            Ok(call_response::Body::Streams(facts)) => Some(facts),
-            _ => None,
-        });
-        facts.chain([self.local_facts()]).collect()
+        answers
+            .into_iter()
+            .flatten()
+            .chain([self.local_facts()])
+            .collect()
     }
 
     /// Lets deleted messages stay in the files only as far as the disk budget has room for them.

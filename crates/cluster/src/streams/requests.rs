@@ -4,25 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    PartitionRequest, ReadDeadLetters, ReadRecords, Records, ShardId, Stream, StreamRecord, call_request,
-    call_response, failed::Reason, partition_request::Request,
+    PartitionRequest, ReadDeadLetters, ReadRecords, Records, ShardId, Stream, StreamRecord, call_response,
+    failed::Reason, partition_request::Request,
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use transport::Channel;
 
 use super::{StreamError, Streams, reads};
-use crate::local::{Delivery, failed, retry};
+use crate::base::Call;
+use crate::local::{failed, retry};
 use crate::shard::{PAUSE, READ_TIMEOUT};
 
 /// The longest time that a request waits for messages.
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// An answer ends after the record that reaches this size.
 pub(super) const ANSWER_BYTES: usize = 512 << 10;
-const ASK: Delivery = Delivery {
-    channel: Channel::Waiting,
-    within: Duration::from_millis(2500),
-};
 
 pub(super) fn shard_of(stream: &Stream, partition: usize) -> Result<ShardId, StreamError> {
     let shard = stream.shards.get(partition).copied().and_then(ShardId::decode);
@@ -39,20 +35,10 @@ impl Streams {
             stream,
             request: Some(request),
         };
-        let accept = |answer| match answer {
-            call_response::Body::Records(records) => Some(records),
-            _ => None,
-        };
         if slot.led_here().is_some() {
-            return accept(self.answer(request).await);
+            return PartitionRequest::answer_in(self.answer(request).await);
         }
-        let body = call_request::Body::Partition(request);
-        let mut answer = self
-            .local
-            .links
-            .ask_leader(slot.as_ref(), ASK, body, accept)
-            .await
-            .ok()?;
+        let mut answer = self.local.links.ask_leader(slot.as_ref(), request).await.ok()?;
         let records = answer.records.iter_mut().filter_map(|lent| lent.record.as_mut());
         for record in records {
             record.publication = self

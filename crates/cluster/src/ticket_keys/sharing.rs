@@ -3,18 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_proto::{Empty, NodeId, ShareTicketKeys, call_request, call_response, failed::Reason};
+use cluster_proto::{Empty, NodeId, ShareTicketKeys, call_response, failed::Reason};
 use futures_util::future::join_all;
-use transport::Channel;
 
 use super::TicketKeys;
+use crate::base::Ask;
 use crate::local::{LocalNode, failed};
 use crate::meta::MetaGroup;
 use crate::time::{Clock, next_tick};
 
 /// Interval for noticing restarted members, repeating failed calls and dropping keys.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The incarnation of each member, and the version of the keys that it has confirmed.
 type Confirmed = BTreeMap<NodeId, (u64, u64)>;
@@ -61,11 +60,8 @@ impl KeySharing<'_> {
         let calls = live.into_iter().filter_map(|node| {
             let state = (self.meta.member(node)?.incarnation, version);
             (confirmed.get(&node) != Some(&state)).then(|| {
-                let body = call_request::Body::ShareTicketKeys(message.clone());
-                async move {
-                    let answer = peers.call(node, Channel::Data, body, CALL_TIMEOUT).await;
-                    answer.is_ok().then_some((node, state))
-                }
+                let call = peers.ask(node, message.clone());
+                async move { call.await.is_ok().then_some((node, state)) }
             })
         });
         let calls: Vec<_> = calls.collect();

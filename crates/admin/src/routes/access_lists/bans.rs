@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use access_lists::bans;
 use api::{BanQuery, BanRequest, BanView, ListPage, ListQuery};
 use cluster::proto::{Ban, BanKind, ChangeAccess};
-use cluster::{DIGEST_PREFIX, protocol, shown_user};
+use cluster::{DIGEST_PREFIX, shown_user};
 use tracing::info;
 use utoipa_axum::routes;
 
@@ -50,7 +50,7 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
 )]
 async fn ban(lists: Lists, Query(query): Query<BanQuery>, Json(mut request): Json<BanRequest>) -> Changed {
     // Before the check, since a token may be longer than a ban's value.
-    if request.kind.eq_ignore_ascii_case("user") && lists.cluster.uses_protocol(protocol::DIGEST_BANS) {
+    if request.kind.eq_ignore_ascii_case("user") {
         request.value = shown_user(&request.value).into_owned();
     }
     let bans = vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?];

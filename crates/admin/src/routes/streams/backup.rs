@@ -90,8 +90,6 @@ async fn save_stream_messages(
         !record.is_finished || record.dead_letter.is_some() || stream.keep_for_ms != 0
     };
     let now_ms = operator.now_ms();
-    // Older nodes add nothing to the numbers, and a restore needs the parts of all nodes in one order.
-    let has_blocks = operator.cluster().streams().has_dead_letter_blocks();
     let kept = records.iter().filter(is_kept);
     let mut items = Vec::new();
     for record in kept {
@@ -100,7 +98,7 @@ async fn save_stream_messages(
         if stream.integration().is_some() {
             if query.with_arrival {
                 saved.arrival = saved_arrival(record);
-            } else if has_blocks && saved.dead_letter.is_some() {
+            } else if saved.dead_letter.is_some() {
                 saved.offset += UNUSED_OFFSETS;
             }
         }
@@ -215,12 +213,7 @@ async fn read_part(
     if at.is_in_dead_letters {
         let read = streams.dead_letters(stream, at.partition, ReadDeadLetters { from, count_max });
         let found = read.await.map_err(failed)?;
-        // A leader of version 0.3.0 reports no end.
-        let end = if found.end == 0 {
-            at.end
-        } else {
-            at.end.min(found.end)
-        };
+        let end = at.end.min(found.end);
         let next = if found.records.is_empty() || found.next >= end {
             Position::start_of(at.partition + 1)
         } else {

@@ -139,7 +139,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             return Ok(());
         };
         let owner = previous.facts.bound_user.as_deref().unwrap_or_default();
-        if !may_resume(&self.node.cluster, owner, &connect.access) {
+        if !may_resume(owner, &connect.access) {
             return Err(of_other_user(connect.handshake.version));
         }
         Ok(())
@@ -165,8 +165,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             return Some(owner);
         }
         let session = sessions.session_info(&connect.client)?;
-        let is_own =
-            session.epoch.0 == owner.epoch && may_resume(&self.node.cluster, &session.user, &connect.access);
+        let is_own = session.epoch.0 == owner.epoch && may_resume(&session.user, &connect.access);
         is_own.then_some(owner)
     }
 
@@ -467,7 +466,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let command = self.connect_command(connect, closed_epoch, refused.is_some());
         let cluster = &self.node.cluster;
         let mut answer = cluster.sessions().connect(command).await;
-        if matches!(&answer, Ok(first) if renewed_token::may_explain(cluster, first, &connect.access)) {
+        if matches!(&answer, Ok(first) if renewed_token::may_explain(first, &connect.access)) {
             let command = self.connect_command(connect, closed_epoch, refused.is_some());
             answer = Box::pin(renewed_token::connect_again(cluster, command, &connect.access)).await;
         }

@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cluster::proto::{Connect, ShardResponse, rejected::Reason, shard_response::Response};
-use cluster::{Cluster, ProposeError, is_other_user, protocol, split_at_token};
+use cluster::{Cluster, ProposeError, is_other_user, split_at_token};
 use serde_json::{Map, Value};
 
 use crate::auth::client_access::ClientAccess;
@@ -37,8 +37,8 @@ impl<'a> Identity<'a> {
         })
     }
 
-    fn vouched(cluster: &Cluster, access: &'a ClientAccess) -> Option<Self> {
-        if access.admission.by != "http" || !cluster.uses_protocol(protocol::RENEWED_TOKENS) {
+    fn vouched(access: &'a ClientAccess) -> Option<Self> {
+        if access.admission.by != "http" {
             return None;
         }
         Self::of(access.user()?)
@@ -46,14 +46,14 @@ impl<'a> Identity<'a> {
 }
 
 /// Whether a session that is bound to the user `owner` is open to a client.
-pub(super) fn may_resume(cluster: &Cluster, owner: &str, access: &ClientAccess) -> bool {
+pub(super) fn may_resume(owner: &str, access: &ClientAccess) -> bool {
     !is_other_user(owner, access.user().unwrap_or_default())
-        || Identity::vouched(cluster, access).is_some_and(|own| Identity::of(owner) == Some(own))
+        || Identity::vouched(access).is_some_and(|own| Identity::of(owner) == Some(own))
 }
 
 /// Whether the shard has refused a client that may only have renewed its token.
-pub(super) fn may_explain(cluster: &Cluster, answer: &ShardResponse, access: &ClientAccess) -> bool {
-    names_other_user(answer) && Identity::vouched(cluster, access).is_some()
+pub(super) fn may_explain(answer: &ShardResponse, access: &ClientAccess) -> bool {
+    names_other_user(answer) && Identity::vouched(access).is_some()
 }
 
 /// Repeats a refused command, as a renewal if the session has an earlier token of this client.
@@ -68,7 +68,7 @@ pub(super) async fn connect_again(
         .map(|session| session.facts);
     let is_foreign = facts
         .as_ref()
-        .is_some_and(|facts| !may_resume(cluster, &facts.user, access));
+        .is_some_and(|facts| !may_resume(&facts.user, access));
     if !is_foreign {
         command.renewed_epoch = facts.and_then(|facts| facts.owner).map_or(0, |owner| owner.epoch);
     }

@@ -33,7 +33,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let Ok(Some(session)) = session else {
             return Ok(());
         };
-        if self.binds_users() && !may_resume(&self.node.cluster, &session.facts.user, &connect.access) {
+        if self.binds_users() && !may_resume(&session.facts.user, &connect.access) {
             // The claim will be refused.
             return Ok(());
         }

@@ -6,7 +6,7 @@ use cluster::proto::{
     RestoreLimits, RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, ShareMember,
     Tracking, rejected::Reason, session_part::Part, shard_command::Command, shard_response::Response,
 };
-use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced, protocol};
+use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced};
 use foldhash::HashMap;
 use futures_util::future::join_all;
 use memory::COPIED_BYTES_MAX;
@@ -214,10 +214,9 @@ impl Operator {
             bytes_max: live.session.queue_bytes_max as u64,
             window: live.limits.in_flight_max.into(),
         };
-        let has_limits = self.node.cluster.uses_protocol(protocol::RESTORE_LIMITS);
         Ok(RestoreMessage {
             backup,
-            limits: has_limits.then_some(limits),
+            limits: Some(limits),
             tracking: tracking.into(),
             publication: Some(publication),
             ..message

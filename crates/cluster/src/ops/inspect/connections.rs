@@ -6,8 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use cluster_proto::inspect::Question;
 use cluster_proto::{
     AddressesOf, AskConnection, ChangeSubscription, ClientSubscription, ClientsAt, ConnectionFacts,
-    ForgetAnswers, NodeId, PollTrace, SessionFacts, SubscriptionQuery, TracedEvents, call_request,
-    call_response,
+    ForgetAnswers, NodeId, PollTrace, SessionFacts, SubscriptionQuery, TracedEvents,
 };
 use futures_util::future::join_all;
 
@@ -83,11 +82,7 @@ impl Ops {
             self.observed_connection(client.to_owned()).await
         } else {
             let client = client.to_owned();
-            let body = call_request::Body::AskConnection(AskConnection { client });
-            match self.ask(node, body).await? {
-                call_response::Body::Connection(facts) => facts,
-                _ => return None,
-            }
+            self.ask(node, AskConnection { client }).await?
         };
         if !facts.connected {
             return None;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::super::Ops;
-use super::REQUEST_TIMEOUT;
+use crate::base::times::PROMPT_CALL;
 
 /// Maximum number of groups whose drops are listed with one client.
 const GROUPS_MAX: usize = 32;
@@ -31,7 +31,7 @@ impl Ops {
         let mut questions = vec![Question::Refusals(query.clone())];
         if let Some(client) = &query.client {
             // The client's own refusals are needed even if its shard is unavailable.
-            let groups = timeout(2 * REQUEST_TIMEOUT, self.groups_of_client(client)).await;
+            let groups = timeout(2 * PROMPT_CALL, self.groups_of_client(client)).await;
             for group in groups.unwrap_or_default().into_iter().take(GROUPS_MAX) {
                 questions.push(Question::Refusals(RefusalQuery {
                     client: Some(group),
