@@ -41,8 +41,7 @@ impl TcpNet {
     /// # Errors
     /// The connection failed, or the certificate names another host.
     pub async fn connect_as(&self, address: &str, known_as: &str) -> io::Result<Box<dyn Io>> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+        let stream = sockets::connect(address).await?;
         let Some(certificates) = &self.certificates else {
             return Ok(Box::new(stream) as Box<dyn Io>);
         };

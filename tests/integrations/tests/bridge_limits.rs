@@ -294,20 +294,31 @@ async fn an_ignored_subscribe_holds_up_outgoing_messages_only_for_the_timeout() 
 }
 
 /// Copies about 160 kB a second.
-async fn trickle(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> Result<()> {
+async fn trickle(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, rate: u32) -> Result<()> {
     let mut bytes = [0; 8192];
     while let count @ 1.. = from.read(&mut bytes).await? {
         to.write_all(&bytes[..count]).await?;
-        tokio::time::sleep(Duration::from_micros(6 * count as u64)).await;
+        tokio::time::sleep(Duration::from_secs(count as u64) / rate).await;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_takes_longer_than_the_timeout_crosses_a_slow_line_on_one_connection() -> Result<()> {
+    crosses_in_five_seconds(160_000).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_fits_into_the_buffers_of_a_socket_crosses_a_slow_line() -> Result<()> {
+    crosses_in_five_seconds(14_000).await
+}
+
+/// Sends a message in each direction of a line with this many bytes a second.
+async fn crosses_in_five_seconds(rate: u32) -> Result<()> {
+    let size = 5 * rate as usize;
     let remote = node("")?;
     let socket = TcpSocket::new_v4()?;
-    socket.set_recv_buffer_size(16 << 10)?;
+    socket.set_recv_buffer_size(rate / 10)?;
     socket.bind("127.0.0.1:0".parse()?)?;
     let listener = socket.listen(1)?;
     let keys = "kind = 'mqtt'\nfrom = ['up']\nsubscribe = ['down']\ntimeout = '3s'";
@@ -316,18 +327,21 @@ async fn a_message_that_takes_longer_than_the_timeout_crosses_a_slow_line_on_one
     tokio::spawn(async move {
         let (from_edge, to_edge) = listener.accept().await?.0.into_split();
         let (from_remote, to_remote) = TcpStream::connect(address).await?.into_split();
-        tokio::try_join!(trickle(from_edge, to_remote), trickle(from_remote, to_edge))
+        tokio::try_join!(
+            trickle(from_edge, to_remote, rate),
+            trickle(from_remote, to_edge, rate)
+        )
     });
     let edge = node_with(&format!("{keys}\nurl = '{url}'"))?;
     // Messages go out only after the subscription.
-    publish(edge.mqtt_addr(), "camera", [Message::new("up", vec![0; 800_000])]).await?;
+    publish(edge.mqtt_addr(), "camera", [Message::new("up", vec![0; size])]).await?;
     wait_drained(edge.admin_addr()).await?;
     let mut here = connect(edge.mqtt_addr(), "here").await?;
     here.subscribe("down", 1).await?;
-    publish(address, "cloud", [Message::new("down", vec![0; 800_000])]).await?;
+    publish(address, "cloud", [Message::new("down", vec![0; size])]).await?;
     publish(edge.mqtt_addr(), "camera", numbered("up", 1)).await?;
     wait_drained(edge.admin_addr()).await?;
-    ensure!(next_message(&mut here).await?.1.len() == 800_000);
+    ensure!(next_message(&mut here).await?.1.len() == size);
     Ok(())
 }
 

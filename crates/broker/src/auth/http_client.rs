@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use hyper::header::{ACCEPT, ACCEPT_ENCODING, HeaderValue, LOCATION, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -171,15 +171,8 @@ impl Connector {
         let host = uri.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let is_plain = uri.scheme_str() == Some("http");
-        // It also tries IPv4 while an IPv6 address does not answer. (RFC 8305)
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        let stream = tcp
-            .call(uri)
-            .await
-            .map_err(|error| io::Error::other(with_sources(&error)))?
-            .into_inner();
+        let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
+        let stream = sockets::connect(&format!("{}:{port}", uri.host().unwrap_or_default())).await?;
         let stream: Box<dyn transport::Io> = match self.tls {
             _ if is_plain => Box::new(stream),
             None => return Err(io::Error::other("there are no CA certificates")),

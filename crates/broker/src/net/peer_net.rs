@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use cluster::PeerConfig;
 use config::{Cluster, Config, Problem};
-use tokio::net::lookup_host;
 use transport::{BoxFuture, Incoming, Io, Net, TcpNet, TlsFiles, TlsSettings};
 
 /// Prefix of a seed that stands for all addresses of a host name.
@@ -102,7 +101,7 @@ impl PeerNet {
         let Some((name, index)) = parse_expanded(address) else {
             return self.tcp.connect_as(self.config.dialled(address), address).await;
         };
-        let found = address_at(lookup_host(name).await?.collect(), index);
+        let found = address_at(sockets::resolve(name).await?, index);
         let found = found.ok_or_else(|| io::Error::other(format!("host name {name} has no addresses")))?;
         let found = found.to_string();
         self.tcp.connect_as(self.config.dialled(&found), name).await

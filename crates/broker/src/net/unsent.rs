@@ -1,14 +1,9 @@
 //! The bytes that a client's socket has taken, but not sent yet. The kernel allows megabytes. Replies
 //! would wait behind them, and one large message to a fleet would use up its memory for sockets.
 
-use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::task::{Context, Poll, ready};
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
-use tokio::io::Interest;
-use tokio::net::TcpStream;
 use tracing::debug;
 
 /// The lowest limit, which sockets inherit from their listener.
@@ -32,24 +27,6 @@ pub(crate) fn limit_for(socket: &impl AsFd, portion: u32) -> u32 {
 pub(crate) fn set_limit(socket: &impl AsFd, bytes: u32) {
     if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
         debug!(%error, "limiting the unsent bytes of a socket failed");
-    }
-}
-
-/// Ready when less than half of the limit is unsent. A write does not show that: the kernel fills its
-/// last buffer with up to 64 KiB, whatever the limit.
-pub(crate) fn poll_sent(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-    let ask_kernel = || {
-        let mut sockets = [PollFd::new(socket, PollFlags::OUT)];
-        match rustix::io::retry_on_intr(|| poll(&mut sockets, Some(&Timespec::default())))? {
-            0 => Err(io::ErrorKind::WouldBlock.into()),
-            _ => Ok(()),
-        }
-    };
-    loop {
-        match socket.try_io(Interest::WRITABLE, ask_kernel) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready!(socket.poll_write_ready(cx))?,
-            result => return Poll::Ready(result),
-        }
     }
 }
 

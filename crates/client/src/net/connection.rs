@@ -46,6 +46,8 @@ pub struct Connection {
     discard_len: usize,
     read_size: usize,
     out: WriteQueue,
+    /// The limit of `limit_unsent`.
+    unsent_max: Option<usize>,
 }
 
 impl Connection {
@@ -61,6 +63,7 @@ impl Connection {
             discard_len: 0,
             read_size,
             out: WriteQueue::new(),
+            unsent_max: None,
         })
     }
 
@@ -78,9 +81,10 @@ impl Connection {
         self.out.len()
     }
 
-    /// Limits the bytes that the kernel takes before it can send them. On a slow line, writes then
+    /// Limits the bytes that TLS and the kernel take before they are sent. On a slow line, writes then
     /// show the line's progress.
-    pub fn limit_unsent(&self, bytes: u32) {
+    pub fn limit_unsent(&mut self, bytes: u32) {
+        self.unsent_max = Some(bytes as usize);
         // A broken socket fails at the next read.
         let _ = socket2::SockRef::from(self.stream.socket()).set_tcp_notsent_lowat(bytes);
     }
@@ -114,8 +118,18 @@ impl Connection {
     /// Writes the queued packets.
     pub fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.out.has_remaining() {
+            if self.unsent_max.is_some() {
+                ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+                ready!(sockets::poll_sent(self.stream.socket(), context))?;
+            }
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let count = self.out.chunks_vectored(&mut slices);
+            let front = Buf::take(&mut self.out, self.unsent_max.unwrap_or(usize::MAX));
+            // `Take` passes on only 16 slices.
+            let count = if front.get_ref().len() > front.limit() {
+                front.chunks_vectored(&mut slices)
+            } else {
+                front.get_ref().chunks_vectored(&mut slices)
+            };
             let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, &slices[..count]))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io::{self, IoSlice};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -81,10 +81,9 @@ impl Stream {
 
     async fn connect_socket(target: &Target) -> anyhow::Result<Self> {
         let address = target.address.as_ref();
-        let tcp = connect_tcp(address, target.bind)
+        let tcp = sockets::connect_from(target.bind, address)
             .await
             .with_context(|| format!("cannot connect to {address}"))?;
-        tcp.set_nodelay(true)?;
         let Some(config) = &target.tls else {
             return Ok(Self::Tcp(tcp));
         };
@@ -100,23 +99,6 @@ impl Stream {
             .with_context(|| format!("TLS handshake with {address} failed"))?;
         Ok(Self::Tls(Box::new(tls)))
     }
-}
-
-async fn connect_tcp(address: &str, bind: Option<IpAddr>) -> anyhow::Result<TcpStream> {
-    let Some(local) = bind else {
-        return Ok(TcpStream::connect(address).await?);
-    };
-    let remote = lookup_host(address)
-        .await?
-        .find(|remote| remote.is_ipv4() == local.is_ipv4())
-        .context("the host name has no address of the same IP version as the local one")?;
-    let socket = if remote.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    socket.bind(SocketAddr::new(local, 0))?;
-    Ok(socket.connect(remote).await?)
 }
 
 impl AsyncRead for Stream {

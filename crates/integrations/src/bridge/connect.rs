@@ -146,7 +146,8 @@ async fn attempt(
         return result;
     }
     *is_session_unknown |= is_open;
-    let text = format!("no CONNACK from {remote} within {:?}", settings.timeout);
+    let missing = if is_open { "CONNACK from" } else { "connection to" };
+    let text = format!("no {missing} {remote} within {:?}", settings.timeout);
     Err(ConnectError::new(Kind::Retry, text))
 }
 

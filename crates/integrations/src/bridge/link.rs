@@ -26,7 +26,7 @@ use crate::target::Context;
 /// Time for the received messages at the end of a connection, and then for its last packets.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes that may wait in the kernel. Behind more, a slow line would look like a dead one.
-const UNSENT_BYTES_MAX: u32 = 64 << 10;
+const UNSENT_BYTES_MAX: u32 = 8 << 10;
 /// Pings that are answered while a message is not, after which other packets count as no progress.
 const PONGS_MAX: u32 = 2;
 
@@ -53,7 +53,7 @@ impl<'a> Link<'a> {
         context: &'a Context,
         state: &'a watch::Sender<State>,
         mirror: &'a Mutex<Mirror>,
-        connection: Connection,
+        mut connection: Connection,
         accepted: &Accepted,
         is_session_unknown: bool,
     ) -> Self {

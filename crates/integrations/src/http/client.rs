@@ -1,17 +1,21 @@
 //! One request and its response, within a time limit.
 
+use std::io;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
-use hyper::{Request, Response};
+use hyper::{Request, Response, Uri};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tower_service::Service;
 
 use crate::failure::{Failure, Kind, kind_of_connect, with_causes};
 
@@ -20,21 +24,42 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// Shorter than the time after which common servers close an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Opens the pool's TCP connections. hyper's own connector would wait minutes for a silent address.
+#[derive(Clone)]
+struct Dialer;
+
+impl Service<Uri> for Dialer {
+    type Response = TokioIo<TcpStream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let usual_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
+        let address = format!(
+            "{}:{}",
+            uri.host().unwrap_or_default(),
+            uri.port_u16().unwrap_or(usual_port)
+        );
+        Box::pin(async move { sockets::connect(&address).await.map(TokioIo::new) })
+    }
+}
+
 /// A pool of connections. It follows no redirects, which could turn a POST into a GET.
 pub(super) struct HttpClient {
-    pool: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    pool: Client<HttpsConnector<Dialer>, Full<Bytes>>,
     limit: Duration,
 }
 
 impl HttpClient {
     pub(super) fn new(tls: &Arc<ClientConfig>, limit: Duration) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
         let pool = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
-            .build(HttpsConnector::from((tcp, Arc::clone(tls))));
+            .build(HttpsConnector::from((Dialer, Arc::clone(tls))));
         Self { pool, limit }
     }
 

@@ -53,16 +53,16 @@ fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
     if server.get_application_name().is_none() {
         server.application_name("flotilla");
     }
-    match server.get_hosts().len().max(server.get_hostaddrs().len()) {
-        0 => return Err(mistake("has no host")),
-        1 => {}
-        hosts => {
-            server.target_session_attrs(TargetSessionAttrs::ReadWrite);
-            // A silent host must leave time for the others.
-            if server.get_connect_timeout().is_none() {
-                server.connect_timeout(entry.timeout.get() / (hosts as u32 + 1));
-            }
-        }
+    let hosts = server.get_hosts().len().max(server.get_hostaddrs().len());
+    if hosts == 0 {
+        return Err(mistake("has no host"));
+    }
+    if hosts > 1 {
+        server.target_session_attrs(TargetSessionAttrs::ReadWrite);
+    }
+    // A silent address must leave time for the others. Even a single host may have several.
+    if server.get_connect_timeout().is_none() {
+        server.connect_timeout(entry.timeout.get() / (hosts.max(2) as u32 + 1));
     }
     Ok((server, tls))
 }
@@ -134,9 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn several_hosts_share_the_timeout() {
-        for (query, seconds) in [("", 10), ("?connect_timeout=3", 3)] {
-            let (server, _) = settings(&entry(&format!("url = 'postgres://u@a,b/d{query}'"))).unwrap();
+    fn addresses_share_the_timeout() {
+        for (rest, seconds) in [("a/d", 10), ("a,b/d", 10), ("a,b/d?connect_timeout=3", 3)] {
+            let (server, _) = settings(&entry(&format!("url = 'postgres://u@{rest}'"))).unwrap();
             assert_eq!(
                 server.get_connect_timeout().map(|time| time.as_secs()),
                 Some(seconds)

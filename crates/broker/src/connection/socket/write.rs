@@ -99,7 +99,7 @@ impl<S: Stream> Socket<S> {
             self.pace.begin_next(now_ms);
             return Poll::Ready(Ok(()));
         };
-        ready!(unsent::poll_sent(tcp, cx))?;
+        ready!(sockets::poll_sent(tcp, cx))?;
         let old_limit = unsent::limit_for(tcp, self.pace.portion());
         self.pace.begin_next(now_ms);
         let limit = unsent::limit_for(tcp, self.pace.portion());
