@@ -1654,6 +1654,9 @@ pub struct Retain {
     pub source_shard: ::core::option::Option<u32>,
     #[prost(uint64, tag = "3")]
     pub source_number: u64,
+    /// Nobody is told that the message is stored, so a single node may sync it later. It changes no state.
+    #[prost(bool, tag = "4")]
+    pub may_sync_later: bool,
 }
 /// Advances the time: publishes delayed wills and timers, and expires sessions and messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -176,6 +176,7 @@ fn everything() -> Shard {
         publication,
         source_shard: Some(3),
         source_number: 1 << 16,
+        ..Retain::default()
     }));
     shard
 }

@@ -397,7 +397,7 @@ fn command() -> impl Strategy<Value = Command> {
         }),
         2 => (prop::option::of(publication()), prop::option::of(0..2u32), 0..20u64).prop_map(
             |(publication, source_shard, source_number)| Command::Retain(Retain {
-                publication, source_shard, source_number
+                publication, source_shard, source_number, ..Retain::default()
             })
         ),
         2 => (0..3u32).prop_map(|release_max| Command::Tick(Tick { release_max })),

@@ -168,6 +168,7 @@ fn a_retained_message_of_another_shard_is_stored_once() {
             publication,
             source_shard: Some(2),
             source_number,
+            ..Retain::default()
         })
     };
     shard.apply(from(8, "new"));

@@ -185,6 +185,11 @@ impl RaftLog {
         self.writer.note_damage(error);
     }
 
+    /// Whether a power failure could lose written entries.
+    pub fn has_unsynced(&self) -> bool {
+        self.writer.has_unsynced()
+    }
+
     /// Syncs entries even if [`LogOptions::sync`] is off, or stops doing so.
     pub fn force_sync(&self, forced: bool) {
         self.writer.force_sync(forced);

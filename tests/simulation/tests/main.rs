@@ -14,6 +14,7 @@ mod idle_groups;
 mod joint_changes;
 mod keyed_routes;
 mod lapses;
+mod late_syncs;
 mod late_wills;
 mod lost_entries;
 mod one_owner;

@@ -304,6 +304,7 @@ async fn send(
     }
     let to_retained = |message: OutboxMessage| {
         Some(RetainedPublish {
+            may_sync_later: false,
             stored: message.publication.clone(),
             published: to_published(message)?,
             role: RoundRole::Skips,

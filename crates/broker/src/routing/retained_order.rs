@@ -41,6 +41,8 @@ const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A retained message in both forms: as the shard stores it, and as subscribers get it.
 pub(crate) struct RetainedPublish {
+    /// Its publisher gets no acknowledgement.
+    pub(crate) may_sync_later: bool,
     pub(crate) role: RoundRole,
     pub(crate) stored: proto::Publication,
     pub(crate) published: PublishedMessage,
@@ -180,6 +182,7 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
     let stored = message.publication?;
     let shard = message.source_shard.and_then(ShardId::decode);
     Some(RetainedPublish {
+        may_sync_later: false,
         role: if message.may_wait {
             RoundRole::Starts
         } else {
@@ -215,7 +218,7 @@ fn publish_here(
     let mut published = Vec::with_capacity(count);
     for message in messages {
         let shard = dispatcher.cluster.shards().shard_of_topic(&message.stored.topic);
-        let command = retain(message.stored, message.published.source);
+        let command = retain(message.stored, message.published.source, message.may_sync_later);
         published.push(message.published);
         match commands.iter_mut().find(|(known, ..)| *known == shard) {
             Some((.., commands)) => commands.push(command),
@@ -254,8 +257,9 @@ fn publish_here(
     }
 }
 
-fn retain(publication: proto::Publication, source: Option<OutboxId>) -> ShardCommand {
+fn retain(publication: proto::Publication, source: Option<OutboxId>, may_sync_later: bool) -> ShardCommand {
     let retain = proto::Retain {
+        may_sync_later,
         // A copy for a new subscription has no place among the publisher's messages.
         publication: Some(Position::default().stamp(publication)),
         source_shard: source.map(|source| cluster::retained_source(source.shard)),

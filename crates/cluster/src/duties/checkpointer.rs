@@ -10,13 +10,16 @@ use super::damage::may_repair;
 use crate::base::{fault, protocol, simulation_env};
 use crate::local::{Disk, LocalNode};
 use crate::meta::{Meta, MetaGroup};
-use crate::raft::RaftGroup;
+use crate::raft::{LogStore, RaftGroup};
 use crate::shard::{Shard, Shards};
 use crate::time::Ticks;
 
 /// All groups are checkpointed when the entries that wait for it take this part of the disk. A
 /// checkpoint copies messages out of the log, so it needs as much space again.
 const UNWRITTEN_PART_OF_DISK: u64 = 16;
+
+/// A single node syncs the entries that nobody waits for at this interval.
+const LATE_SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The task that writes checkpoints.
 pub(crate) struct Checkpointer<'a> {
@@ -26,8 +29,28 @@ pub(crate) struct Checkpointer<'a> {
 }
 
 impl Checkpointer<'_> {
-    /// Checkpoints the groups one after the other, which spreads their writes and syncs.
+    /// Works until the node stops.
     pub(crate) async fn run(&self) {
+        tokio::select! {
+            biased;
+            () = self.run_checkpoints() => {}
+            () = self.run_late_syncs() => {}
+        }
+    }
+
+    async fn run_late_syncs(&self) {
+        let mut ticks = Ticks::new(LATE_SYNC_INTERVAL);
+        loop {
+            ticks.tick().await;
+            if self.local.is_alone() && self.shards.log.has_unsynced() {
+                // All groups share the log. It handles a failure itself.
+                let _ = LogStore::new(self.meta.group.log.clone()).synced().await;
+            }
+        }
+    }
+
+    /// Checkpoints the groups one after the other, which spreads their writes and syncs.
+    async fn run_checkpoints(&self) {
         let config = &self.local.config;
         let mut taken = Instant::now();
         // Groups that prevent old log files from being removed.

@@ -60,7 +60,7 @@ pub(crate) struct ProposedEntry {
     pub(crate) number: EntryNumber,
     pub(crate) encoded: Bytes,
     /// The entry's clients, if it and those in flight before it only begin and end connections that
-    /// ask the shard to keep nothing.
+    /// ask the shard to keep nothing, or retain messages that are not acknowledged.
     pub(crate) clean_clients: Option<Arc<[String]>>,
     /// All of its commands have waited for a round, so the leader may gather it with others.
     pub(crate) may_wait: bool,
@@ -477,7 +477,11 @@ impl Proposer {
             .iter()
             .all(|flight| flight.entry.clean_clients.is_some())
         {
-            clean_clients = entry.commands.into_iter().map(clean_client).collect();
+            let promised = entry
+                .commands
+                .into_iter()
+                .filter(|command| !may_sync_later(command));
+            clean_clients = promised.map(clean_client).collect();
         }
         let entry = ProposedEntry {
             number,
@@ -552,6 +556,10 @@ impl Proposer {
 /// Whether a command ends a connection.
 fn is_end(command: &ShardCommand) -> bool {
     matches!(command.command, Some(Command::Disconnect(_)))
+}
+
+fn may_sync_later(command: &ShardCommand) -> bool {
+    matches!(&command.command, Some(Command::Retain(retain)) if retain.may_sync_later)
 }
 
 /// The client of a CONNECT or DISCONNECT that asks the shard to keep nothing.

@@ -43,7 +43,8 @@ const SHARING_DELAY: Duration = Duration::from_micros(400);
 /// The time at which appended entries are synced. The variants are in order, from latest to earliest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SyncTime {
-    /// The entries need no sync of their own, because nobody misses them after a power failure.
+    /// The entries need no sync of their own, because nobody is promised that they outlast a power
+    /// failure.
     Transient,
     /// The sync waits a fraction of a millisecond for the entries of other groups.
     WithRound,
@@ -112,6 +113,8 @@ pub(super) struct Writer {
     sync: bool,
     /// Entries are synced although `sync` is off.
     forced_sync: AtomicBool,
+    /// The last write was not synced.
+    has_unsynced: AtomicBool,
     on_fatal: OnFatal,
     writing: Writing,
     watermark: Mutex<Watermark>,
@@ -163,6 +166,7 @@ impl Writer {
             files,
             sync: options.sync,
             forced_sync: AtomicBool::new(false),
+            has_unsynced: AtomicBool::new(false),
             on_fatal: options.on_fatal.clone(),
             writing: options.writing.clone(),
             opened_at: watermark.written(),
@@ -273,6 +277,10 @@ impl Writer {
 
     pub(super) fn operations(&self) -> (u64, u64) {
         (self.queue.lock().queued, self.written.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn has_unsynced(&self) -> bool {
+        self.has_unsynced.load(Ordering::Relaxed)
     }
 
     pub(super) fn force_sync(&self, forced: bool) {
@@ -457,6 +465,7 @@ impl Writer {
         let bytes = self.engine.write(&mut batch, sync)?;
         *self.spare_batch.lock() = is_small.then_some(batch);
         watermark.wrote(sync);
+        self.has_unsynced.store(!sync, Ordering::Relaxed);
         self.synced.store(watermark.synced(), Ordering::Release);
         self.measure.wrote(bytes, begun);
         Ok(())

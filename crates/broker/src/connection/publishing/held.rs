@@ -311,6 +311,7 @@ impl Publishing {
         let follows = self.order.has_earlier || self.work.publisher(client).follows_earlier();
         self.note_login(client);
         let retained = run.into_iter().map(|held| RetainedPublish {
+            may_sync_later: held.message.qos == QoS::AtMostOnce,
             stored: held.stored(&client_id),
             role: self.patience.role(),
             published: PublishedMessage {

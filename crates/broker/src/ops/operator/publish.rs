@@ -232,6 +232,7 @@ impl Operator {
             .await;
         }
         let messages = messages.map(|published| RetainedPublish {
+            may_sync_later: false,
             role: cluster::RoundRole::Skips,
             stored: to_owned(&published.message, &publisher, &self.owner_of(&published.message)),
             published,
