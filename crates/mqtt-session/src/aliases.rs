@@ -10,22 +10,14 @@ use mqtt_topic::TopicName;
 use crate::ProtocolError;
 
 /// Topic aliases set by the client.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct InboundAliases {
-    maximum: u16,
     topics: Vec<Option<TopicName>>,
 }
 
 impl InboundAliases {
-    pub(crate) fn new(maximum: u16) -> Self {
-        Self {
-            maximum,
-            topics: Vec::new(),
-        }
-    }
-
     /// Replaces an alias by its topic, or stores a new alias. [MQTT-3.3.2-7..12]
-    pub(crate) fn resolve(&mut self, publish: &mut Publish) -> Result<(), ProtocolError> {
+    pub(crate) fn resolve(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), ProtocolError> {
         let unnamed = publish.publication.topic().as_str().is_empty();
         let Some(alias) = publish.topic_alias else {
             return if unnamed {
@@ -34,7 +26,7 @@ impl InboundAliases {
                 Ok(())
             };
         };
-        if alias.get() > self.maximum {
+        if alias.get() > maximum {
             return Err(ProtocolError::beyond(
                 Limit::TopicAlias,
                 ReasonCode::TopicAliasInvalid,
@@ -77,18 +69,18 @@ pub(crate) struct OutboundAliases {
 }
 
 impl OutboundAliases {
-    pub(crate) fn new(maximum: u16) -> Self {
-        Self {
-            maximum,
-            aliases: HashMap::new(),
-        }
+    /// `None`: the client takes no aliases, as most do not.
+    pub(crate) fn new(maximum: u16) -> Option<Box<Self>> {
+        (maximum > 0).then(|| {
+            Box::new(Self {
+                maximum,
+                aliases: HashMap::new(),
+            })
+        })
     }
 
     /// Returns the alias for a topic, and whether the client already knows it.
     pub(crate) fn alias(&self, topic: &TopicName) -> Option<(NonZeroU16, bool)> {
-        if self.maximum == 0 {
-            return None;
-        }
         if let Some(alias) = self.aliases.get(topic) {
             return Some((*alias, true));
         }

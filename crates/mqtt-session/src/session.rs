@@ -64,7 +64,7 @@ pub struct Session {
     inbound: Inbound,
     outbound: Outbound,
     inbound_aliases: InboundAliases,
-    outbound_aliases: OutboundAliases,
+    outbound_aliases: Option<Box<OutboundAliases>>,
     client_packet_size_max: u32,
     problem_information: bool,
     keep_alive: KeepAlive,
@@ -116,7 +116,7 @@ impl Session {
                 resumed.first_sequence,
                 durable,
             ),
-            inbound_aliases: InboundAliases::new(limits.topic_alias_maximum),
+            inbound_aliases: InboundAliases::default(),
             outbound_aliases: OutboundAliases::new(handshake.client_topic_alias_maximum),
             client_packet_size_max: handshake.client_packet_size_max,
             problem_information: handshake.problem_information,
@@ -147,7 +147,10 @@ impl Session {
 
     /// The topic of a sent PUBLISH, resolving its alias.
     pub fn topic_sent<'a>(&'a self, publish: &'a mqtt_codec::Publish) -> Option<&'a mqtt_topic::TopicName> {
-        self.outbound_aliases.topic_of(publish)
+        match &self.outbound_aliases {
+            Some(aliases) => aliases.topic_of(publish),
+            None => Some(publish.publication.topic()),
+        }
     }
 
     /// The time in milliseconds at which the keep alive expires. `None` if there is no limit now.
@@ -221,7 +224,8 @@ impl Session {
         out: &mut WriteQueue,
     ) -> Result<Option<Action>, ProtocolError> {
         if self.version == ProtocolVersion::V5 {
-            self.inbound_aliases.resolve(&mut publish)?;
+            self.inbound_aliases
+                .resolve(&mut publish, self.limits.topic_alias_maximum)?;
         }
         self.limits.check_publish(&publish)?;
         let (qos, retain, packet_id) = (publish.qos, publish.retain, publish.packet_id);
@@ -626,7 +630,10 @@ impl Session {
             message_expiry_interval: remaining,
         };
         let topic = delivery.publication.topic();
-        let mut alias = self.outbound_aliases.alias(topic);
+        let mut alias = self
+            .outbound_aliases
+            .as_ref()
+            .and_then(|aliases| aliases.alias(topic));
         head.topic_alias = alias.map(|(alias, _)| alias);
         head.omit_topic = alias.is_some_and(|(_, known)| known);
         if !self.fits(delivery.publication, &head) {
@@ -637,8 +644,10 @@ impl Session {
                 return false;
             }
         }
-        if let Some((alias, false)) = alias {
-            self.outbound_aliases.learn(topic, alias);
+        if let Some((alias, false)) = alias
+            && let Some(aliases) = &mut self.outbound_aliases
+        {
+            aliases.learn(topic, alias);
         }
         encode_publish(delivery.publication, self.version, &head, out);
         true

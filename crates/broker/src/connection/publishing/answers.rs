@@ -42,11 +42,6 @@ impl PartialAck {
 }
 
 impl Publishing {
-    /// Whether the mailbox will get answers to publishes or PUBRELs.
-    pub(crate) fn awaits_answers(&self) -> bool {
-        self.work.batches_under_way + self.work.releases_under_way > 0
-    }
-
     /// After a read: sends messages to receivers and other nodes, and commands to shards.
     pub(crate) fn flush(&mut self, handle: &SessionHandle) {
         let Some(publisher) = &mut self.work.publisher else {
