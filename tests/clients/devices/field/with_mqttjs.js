@@ -5,12 +5,13 @@ const fs = require("fs");
 const mqtt = require("mqtt");
 
 const [scheme, host, port, clientId, qos] = process.argv.slice(2);
+// The certificate does not name the line's address.
+const tls = { ca: fs.readFileSync("cert.pem"), servername: "localhost" };
 const client = mqtt.connect(`${scheme}://${host}:${port}/mqtt`, {
   clientId,
   clean: false,
   keepalive: 60,
-  // The certificate is for localhost, and does not name the line's address.
-  wsOptions: { ca: fs.readFileSync("cert.pem"), headers: { host: "localhost" } },
+  wsOptions: tls,
 });
 client.on("message", (_topic, payload) => console.log(payload.toString().trim()));
 client.on("error", (error) => console.log(error.message));

@@ -14,7 +14,7 @@ def report(_topic: bytes, payload: bytes) -> None:
 
 
 def main() -> None:
-    _scheme, host, port, client_id, qos = sys.argv[1:]
+    _scheme, host, port, client_id, _qos = sys.argv[1:]
     client = MQTTClient(client_id, host, int(port), keepalive=60)
     client.set_callback(report)
     began = time.time()
@@ -22,8 +22,8 @@ def main() -> None:
     number = 0
     while True:
         if time.time() >= began + 5 * number:
-            # This waits for the PUBACK, and handles the messages before it.
-            client.publish(f"readings/{client_id}", str(number), qos=int(qos))
+            # With QoS 1, umqtt would wait for ever for a PUBACK that a break has lost.
+            client.publish(f"readings/{client_id}", str(number))
             number += 1
         poller = select.poll()
         poller.register(client.sock, select.POLLIN)
