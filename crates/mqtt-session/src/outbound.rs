@@ -369,8 +369,6 @@ impl Outbound {
     pub(crate) fn store_pubrec(&mut self, sequence: u64) {
         self.advance_to(sequence, DeliveryStage::StoringPubRec);
         self.storing.push_back((sequence, false));
-        // QoS 2 takes two round trips, and so needs twice the window.
-        self.window.acknowledged();
     }
 
     /// Records that the PUBREC of a delivery is stored. This may happen in any order.

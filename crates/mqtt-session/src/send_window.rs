@@ -7,9 +7,15 @@
 //!    response time if that is longer. A client that keeps up doubles its window in each round trip.
 //! 2. If the client takes all that it is sent, and acknowledges nothing for two seconds, it may be waiting
 //!    for a full batch. The window then doubles each second.
+//!
+//! A slow line brings acknowledgements in bursts, with seconds between them. A larger window would only
+//! fill its buffers, and lengthen those gaps. So a burst counts as spread over the gap before it, and
+//! after long gaps, the second rule waits longer.
 
 const PERIOD_MIN_MS: u32 = 1000;
 const SILENCE_MS: u64 = 2000;
+/// Twice the longest recent gap is added to that time, up to this gap.
+const GAP_MAX_MS: u32 = 2500;
 const DOUBLING_MS: u64 = 1000;
 
 #[derive(Debug)]
@@ -24,7 +30,12 @@ pub(crate) struct SendWindow {
     in_last_period: u16,
     /// The time that the client last took from an empty window to its first acknowledgement.
     response_ms: u32,
-    period_began_ms: u64,
+    /// The time of the last acknowledgement, or of a later message into an empty window.
+    last_event_ms: u64,
+    /// The age of the current period at that time.
+    period_age_ms: u32,
+    /// The longest wait for an acknowledgement of the current period.
+    longest_gap_ms: u16,
     /// The time at which the second rule applies next.
     doubles_at_ms: u64,
     flight: Flight,
@@ -34,8 +45,8 @@ pub(crate) struct SendWindow {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Flight {
     Empty,
-    /// None was acknowledged since the first was sent, at this time. It wraps around.
-    Unanswered(u32),
+    /// None was acknowledged since the first was sent.
+    Unanswered,
     Answered,
 }
 
@@ -50,7 +61,9 @@ impl SendWindow {
             in_period: 0,
             in_last_period: 0,
             response_ms: 0,
-            period_began_ms: 0,
+            last_event_ms: 0,
+            period_age_ms: 0,
+            longest_gap_ms: 0,
             doubles_at_ms: 0,
             flight: Flight::Empty,
         }
@@ -86,7 +99,8 @@ impl SendWindow {
         if in_flight == 0 {
             self.flight = Flight::Empty;
         } else if self.flight == Flight::Empty {
-            self.flight = Flight::Unanswered(now_ms as u32);
+            self.flight = Flight::Unanswered;
+            self.note_event(now_ms);
             self.doubles_at_ms = now_ms + SILENCE_MS;
         }
     }
@@ -104,19 +118,32 @@ impl SendWindow {
         (in_flight >= self.size() && self.size < self.max).then_some(self.doubles_at_ms)
     }
 
+    /// Returns the time since the last event.
+    fn note_event(&mut self, now_ms: u64) -> u32 {
+        let gap_ms = u32::try_from(now_ms.saturating_sub(self.last_event_ms)).unwrap_or(u32::MAX);
+        self.last_event_ms = now_ms;
+        self.period_age_ms = self.period_age_ms.saturating_add(gap_ms);
+        gap_ms
+    }
+
     fn follow_acknowledgements(&mut self, now_ms: u64) {
-        if let Flight::Unanswered(sent_ms) = self.flight {
-            self.response_ms = (now_ms as u32).wrapping_sub(sent_ms);
+        let gap_ms = self.note_event(now_ms);
+        if self.flight == Flight::Unanswered {
+            self.response_ms = gap_ms;
         }
         self.flight = Flight::Answered;
-        self.doubles_at_ms = now_ms + SILENCE_MS;
-        if now_ms >= self.period_began_ms + u64::from(self.response_ms.max(PERIOD_MIN_MS)) {
-            self.period_began_ms = now_ms;
+        let period_ms = self.response_ms.max(PERIOD_MIN_MS);
+        if self.period_age_ms >= period_ms {
+            self.period_age_ms = 0;
+            self.longest_gap_ms = 0;
             self.in_last_period = std::mem::take(&mut self.in_period);
         }
-        self.in_period = self
-            .in_period
-            .saturating_add(std::mem::take(&mut self.new_acknowledgements));
+        self.longest_gap_ms = self.longest_gap_ms.max(gap_ms.min(GAP_MAX_MS) as u16);
+        self.doubles_at_ms = now_ms + SILENCE_MS + 2 * u64::from(self.longest_gap_ms);
+
+        let burst = u64::from(std::mem::take(&mut self.new_acknowledgements));
+        let counted = burst * u64::from(period_ms) / u64::from(gap_ms.max(period_ms));
+        self.in_period = self.in_period.saturating_add(counted as u16);
         let acknowledged = self.in_period.max(self.in_last_period);
         self.size = acknowledged.saturating_mul(2).clamp(self.min, self.max);
     }
@@ -172,6 +199,16 @@ mod tests {
                 "{round_trip_ms}"
             );
         }
+    }
+
+    #[test]
+    fn bursts_from_a_slow_line_do_not_open_the_window() {
+        let client = |now_ms: u64, sent: &VecDeque<u64>| match now_ms {
+            900 => 1,
+            _ if now_ms.is_multiple_of(3000) => sent.len() - 1,
+            _ => 0,
+        };
+        assert_eq!(most_in_flight(60_000, true, client), 20);
     }
 
     #[test]
