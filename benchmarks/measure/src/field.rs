@@ -1,6 +1,6 @@
 //! `cargo xtask field`: real client libraries return to long queues, on slow lines that break.
 //!
-//! Each case runs once for each broker, and all runs take place at the same time. They use the kernel's
+//! Each case runs on both brokers, and all runs take place at the same time. They use the kernel's
 //! TCP, in a network namespace of their own.
 
 mod broker;
@@ -21,7 +21,7 @@ use crate::compare::peer::Peer;
 use crate::{page, programs};
 use broker::Broker;
 use cases::Case;
-use results::Comparison;
+use results::{Comparison, Moved};
 use run::Run;
 
 /// Names the program under test, once this process runs in its namespace.
@@ -47,7 +47,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     // The namespace has no network from which to install them.
     for tool in [
         "ip",
-        "mosquitto",
+        "mosquitto-recent",
         "paho",
         "node",
         "mqttjs",
@@ -70,7 +70,9 @@ fn compare(options: &Options, flotilla: &Path) -> Result<()> {
     cases.retain(|case| case.to_string().contains(&options.only));
     ensure!(!cases.is_empty(), "no case contains `{}`", options.only);
     line::prepare_loopback()?;
-    let mosquitto = Peer::parse("mosquitto")?;
+    // Debian 12 has version 2.0.11, which does not keep to its window.
+    let mosquitto =
+        Peer::mosquitto(&programs::installed("mosquitto-recent")?.with_file_name("../sbin/mosquitto"))?;
     let brokers = [
         Broker::start(&Peer::flotilla(flotilla))?,
         Broker::start(&mosquitto)?,
@@ -92,15 +94,26 @@ fn compare(options: &Options, flotilla: &Path) -> Result<()> {
 
 async fn measure(cases: &[Case], brokers: &[Broker; 2], length: Duration) -> Result<Vec<Comparison>> {
     let mut comparisons = Vec::new();
-    for (number, &case) in (0..).zip(cases) {
-        let ours = Run::prepare(case, &brokers[0], 2 * number).await?;
-        let theirs = Run::prepare(case, &brokers[1], 2 * number + 1).await?;
+    let mut number = 0;
+    for (delay_s, &case) in (0..).zip(cases) {
+        let mut runs = [Vec::new(), Vec::new()];
+        for (runs, broker) in runs.iter_mut().zip(brokers) {
+            for &first_break_s in case.network.first_breaks_s {
+                number += 1;
+                let run = Run::prepare(case, broker, number).await?;
+                runs.push(run.measure(Duration::from_secs(first_break_s), length));
+            }
+        }
         comparisons.push(async move {
             // Interpreters that start together would wait for the CPU.
-            tokio::time::sleep(Duration::from_secs(number.into())).await;
-            let both = tokio::try_join!(ours.measure(length), theirs.measure(length));
-            let (ours, theirs) = both.context(case)?;
-            Ok(Comparison { case, ours, theirs })
+            tokio::time::sleep(Duration::from_secs(delay_s)).await;
+            let [ours, theirs] = runs.map(try_join_all);
+            let (ours, theirs) = tokio::try_join!(ours, theirs).context(case)?;
+            Ok(Comparison {
+                case,
+                ours: Moved::mean(&ours),
+                theirs: Moved::mean(&theirs),
+            })
         });
     }
     println!("{} cases run for {length:?}", cases.len());

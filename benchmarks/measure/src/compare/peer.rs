@@ -39,14 +39,17 @@ impl Peer {
         Self::new("Flotilla", program, "start --config {flotilla.toml}")
     }
 
+    pub(crate) fn mosquitto(program: &Path) -> Result<Self> {
+        // Mosquitto prints its version only with its help, and then exits with an error.
+        let help = String::from_utf8(Command::new(program).arg("-h").output()?.stdout)?;
+        let name = format!("Mosquitto {}", help.split_whitespace().nth(2).unwrap_or_default());
+        Ok(Self::new(&name, program, "-c {mosquitto.conf}"))
+    }
+
     /// Reads the value of `--peer`.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         if text == "mosquitto" {
-            let program = programs::installed(text)?;
-            // Mosquitto prints its version only with its help, and then exits with an error.
-            let help = String::from_utf8(Command::new(&program).arg("-h").output()?.stdout)?;
-            let name = format!("Mosquitto {}", help.split_whitespace().nth(2).unwrap_or_default());
-            return Ok(Self::new(&name, &program, "-c {mosquitto.conf}"));
+            return Self::mosquitto(&programs::installed(text)?);
         }
         if text == "rabbitmq" {
             let program = programs::installed(text)?;

@@ -14,7 +14,6 @@ use crate::server::Server;
 pub(super) struct Broker {
     pub(super) plain: SocketAddr,
     tls: SocketAddr,
-    websocket: SocketAddr,
     _server: Server,
     directory: TempDir,
 }
@@ -23,7 +22,7 @@ impl Broker {
     pub(super) fn start(peer: &Peer) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         Certificate::create(directory.path())?;
-        let addresses = [free_address()?, free_address()?, free_address()?];
+        let addresses = [free_address()?, free_address()?];
         let folder = directory.path().display().to_string();
         let mut placeholders = Vec::new();
         for (name, text) in [
@@ -33,11 +32,10 @@ impl Broker {
             fs::write(directory.path().join(name), text)?;
             placeholders.push((format!("{{{name}}}"), format!("{folder}/{name}")));
         }
-        let [plain, tls, websocket] = addresses;
+        let [plain, tls] = addresses;
         Ok(Self {
             plain,
             tls,
-            websocket,
             _server: peer.start_with(directory.path(), plain, &placeholders)?,
             directory,
         })
@@ -46,7 +44,6 @@ impl Broker {
     pub(super) fn port(&self, scheme: &str) -> u16 {
         match scheme {
             "mqtts" => self.tls.port(),
-            "wss" => self.websocket.port(),
             _ => self.plain.port(),
         }
     }
@@ -57,24 +54,22 @@ impl Broker {
     }
 }
 
-fn flotilla(folder: &str, [plain, tls, websocket]: [SocketAddr; 3]) -> String {
+fn flotilla(folder: &str, [plain, tls]: [SocketAddr; 2]) -> String {
     let listener = "[[listeners]]\nallow_anonymous = true";
     let keys = format!("cert = '{folder}/cert.pem'\nkey = '{folder}/key.pem'");
     format!(
         "[node]\ndata_dir = '{folder}/data'\n[admin]\nbind = '127.0.0.1:0'\n\
          {listener}\nbind = '{plain}'\n\
-         {listener}\nbind = '{tls}'\nprotocol = 'tls'\n{keys}\n\
-         {listener}\nbind = '{websocket}'\nprotocol = 'wss'\n{keys}\n"
+         {listener}\nbind = '{tls}'\nprotocol = 'tls'\n{keys}\n"
     )
 }
 
-fn mosquitto(folder: &str, addresses: [SocketAddr; 3]) -> String {
-    let [plain, tls, websocket] = addresses.map(|address| address.port());
+fn mosquitto(folder: &str, addresses: [SocketAddr; 2]) -> String {
+    let [plain, tls] = addresses.map(|address| address.port());
     let keys = format!("certfile {folder}/cert.pem\nkeyfile {folder}/key.pem");
     format!(
         "user root\nallow_anonymous true\nmax_queued_messages 100000\n\
          listener {plain}\n\
-         listener {tls}\n{keys}\n\
-         listener {websocket}\nprotocol websockets\nsocket_domain ipv4\n{keys}\n"
+         listener {tls}\n{keys}\n"
     )
 }

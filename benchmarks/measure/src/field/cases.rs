@@ -12,17 +12,19 @@ pub(super) struct Network {
     pub(super) shape: Shape,
     pub(super) messages: usize,
     pub(super) message_bytes: usize,
+    /// One run for each of these times. On a slow line, the cost of a break depends much on its moment.
+    pub(super) first_breaks_s: &'static [u64],
 }
 
 #[rustfmt::skip]
 const NETWORKS: [Network; 4] = [
-    Network { name: "NB-IoT", messages: 1000, message_bytes: 1000,
+    Network { name: "NB-IoT", messages: 1000, message_bytes: 1000, first_breaks_s: &[20, 27, 34],
               shape: Shape { kbit: 20, round_trip_ms: 1500, buffer_bytes: 16_000 } },
-    Network { name: "2G", messages: 1000, message_bytes: 4000,
+    Network { name: "2G", messages: 1000, message_bytes: 4000, first_breaks_s: &[20, 27, 34],
               shape: Shape { kbit: 80, round_trip_ms: 600, buffer_bytes: 32_000 } },
-    Network { name: "satellite", messages: 10_000, message_bytes: 200,
+    Network { name: "satellite", messages: 10_000, message_bytes: 200, first_breaks_s: &[20],
               shape: Shape { kbit: 256, round_trip_ms: 700, buffer_bytes: 64_000 } },
-    Network { name: "LTE", messages: 10_000, message_bytes: 1000,
+    Network { name: "LTE", messages: 10_000, message_bytes: 1000, first_breaks_s: &[20],
               shape: Shape { kbit: 2000, round_trip_ms: 100, buffer_bytes: 128_000 } },
 ];
 
@@ -30,7 +32,7 @@ const NETWORKS: [Network; 4] = [
 pub(super) struct Case {
     pub(super) network: Network,
     pub(super) library: Library,
-    /// `mqtt`, `mqtts` or `wss`.
+    /// `mqtt` or `mqtts`.
     pub(super) scheme: &'static str,
     pub(super) qos: u8,
     pub(super) has_breaks: bool,
@@ -43,7 +45,7 @@ pub(super) fn all() -> Vec<Case> {
             (Library::Paho, "mqtt", 1, false),
             (Library::Paho, "mqtts", 1, true),
             (Library::Paho, "mqtt", 2, true),
-            (Library::MqttJs, "wss", 1, true),
+            (Library::MqttJs, "mqtts", 1, true),
             (Library::Umqtt, "mqtt", 1, true),
         ] {
             cases.push(Case {

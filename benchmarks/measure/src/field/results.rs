@@ -14,7 +14,19 @@ pub(super) struct Moved {
     /// Messages that the device lacks, although it has later ones.
     pub(super) skipped: usize,
     /// Messages from the device that have reached the back end.
-    pub(super) readings: u32,
+    pub(super) readings: f64,
+}
+
+impl Moved {
+    /// The mean of several runs, with the losses of all.
+    pub(super) fn mean(runs: &[Self]) -> Self {
+        let mean = |of: fn(&Self) -> f64| runs.iter().map(of).sum::<f64>() / runs.len() as f64;
+        Self {
+            per_minute: mean(|run| run.per_minute),
+            skipped: runs.iter().map(|run| run.skipped).sum(),
+            readings: mean(|run| run.readings),
+        }
+    }
 }
 
 pub(super) struct Comparison {
@@ -29,7 +41,7 @@ impl Comparison {
         let is_enough = |ours: f64, theirs: f64| ours > 0.0 && ours >= PART_MIN * theirs;
         self.ours.skipped == 0
             && is_enough(self.ours.per_minute, self.theirs.per_minute)
-            && is_enough(self.ours.readings.into(), self.theirs.readings.into())
+            && is_enough(self.ours.readings, self.theirs.readings)
     }
 }
 
@@ -42,7 +54,7 @@ pub(super) fn table(comparisons: &[Comparison], peer: &str) -> String {
         let Comparison { case, ours, theirs } = comparison;
         let verdict = page::verdict(Some(comparison.keeps_up()));
         format!(
-            "{case} | {} | {} | {} | {} | {verdict}",
+            "{case} | {} | {} | {:.0} | {:.0} | {verdict}",
             rate(ours),
             rate(theirs),
             ours.readings,
@@ -67,11 +79,11 @@ mod tests {
             readings,
         };
         let keeps_up = |ours, theirs| Comparison { case, ours, theirs }.keeps_up();
-        let theirs = moved(100.0, 0, 30);
-        assert!(keeps_up(moved(91.0, 0, 28), theirs));
-        for ours in [moved(89.0, 0, 30), moved(100.0, 1, 30), moved(100.0, 0, 26)] {
+        let theirs = moved(100.0, 0, 30.0);
+        assert!(keeps_up(moved(91.0, 0, 28.0), theirs));
+        for ours in [moved(89.0, 0, 30.0), moved(100.0, 1, 30.0), moved(100.0, 0, 26.0)] {
             assert!(!keeps_up(ours, theirs));
         }
-        assert!(!keeps_up(moved(0.0, 0, 0), moved(0.0, 0, 0)));
+        assert!(!keeps_up(moved(0.0, 0, 0.0), moved(0.0, 0, 0.0)));
     }
 }

@@ -14,7 +14,6 @@ use super::line::Line;
 use super::results::Moved;
 use crate::server::Server;
 
-const FIRST_BREAK: Duration = Duration::from_secs(20);
 const BREAK_INTERVAL: Duration = Duration::from_secs(60);
 /// The time between two looks at what has arrived.
 const LOOK: Duration = Duration::from_millis(500);
@@ -56,10 +55,10 @@ impl<'a> Run<'a> {
         })
     }
 
-    pub(super) async fn measure(mut self, length: Duration) -> Result<Moved> {
+    pub(super) async fn measure(mut self, first_break: Duration, length: Duration) -> Result<Moved> {
         let mut device = self.start_device()?;
         let began = Instant::now();
-        let mut next_break = FIRST_BREAK;
+        let mut next_break = first_break;
         let mut emptied_after = None;
         let last_line = format!("\n{}\n", self.case.network.messages - 1);
         while began.elapsed() < length {
@@ -85,7 +84,7 @@ impl<'a> Run<'a> {
         Ok(Moved {
             per_minute: numbers.len() as f64 * 60.0 / emptied_after.unwrap_or(length).as_secs_f64(),
             skipped: numbers.last().map_or(0, |last| last + 1 - numbers.len()),
-            readings: readings.len() as u32,
+            readings: readings.len() as f64,
         })
     }
 

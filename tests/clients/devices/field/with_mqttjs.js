@@ -6,12 +6,12 @@ const mqtt = require("mqtt");
 
 const [scheme, host, port, clientId, qos] = process.argv.slice(2);
 // The certificate does not name the line's address.
-const tls = { ca: fs.readFileSync("cert.pem"), servername: "localhost" };
-const client = mqtt.connect(`${scheme}://${host}:${port}/mqtt`, {
+const tls = { ca: fs.readFileSync("cert.pem"), checkServerIdentity: () => undefined };
+const client = mqtt.connect(`${scheme}://${host}:${port}`, {
   clientId,
   clean: false,
   keepalive: 60,
-  wsOptions: tls,
+  ...tls,
 });
 client.on("message", (_topic, payload) => console.log(payload.toString().trim()));
 client.on("error", (error) => console.log(error.message));
