@@ -596,6 +596,7 @@ async fn a_moved_node_is_found_despite_outdated_name_resolution() {
 async fn no_cluster_is_founded_until_an_outdated_seed_is_upgraded() {
     await_upgrade(3, "node-3 runs Flotilla 0.1.0").await;
     await_upgrade(4, "node-3 runs Flotilla 0.2.0").await;
+    await_upgrade(5, "node-3 runs Flotilla 0.3.0").await;
 }
 
 async fn await_upgrade(protocol: u32, reason: &str) {

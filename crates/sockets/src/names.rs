@@ -16,7 +16,7 @@ use tokio::time::timeout;
 /// Time that a caller waits for a new answer, if there is an earlier one.
 const PATIENCE: Duration = Duration::from_millis(300);
 /// An older answer is forgotten.
-const ANSWER_AGE_MAX: Duration = Duration::from_secs(120);
+const ANSWER_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The addresses of a name, or the resolver's error.
 type Answer = Result<Vec<SocketAddr>, String>;
@@ -116,7 +116,7 @@ mod tests {
             answer.send(port).unwrap();
         }
         drop(answer);
-        timeout(ANSWER_AGE_MAX, running.changed()).await.unwrap().unwrap();
+        timeout(100 * PATIENCE, running.changed()).await.unwrap().unwrap();
     }
 
     #[tokio::test]

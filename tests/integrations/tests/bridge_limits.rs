@@ -293,7 +293,7 @@ async fn an_ignored_subscribe_holds_up_outgoing_messages_only_for_the_timeout() 
     timeout(LIMIT, answering).await?
 }
 
-/// Copies about 160 kB a second.
+/// Copies about `rate` bytes a second.
 async fn trickle(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, rate: u32) -> Result<()> {
     let mut bytes = [0; 8192];
     while let count @ 1.. = from.read(&mut bytes).await? {

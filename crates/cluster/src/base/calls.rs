@@ -49,6 +49,7 @@ macro_rules! calls {
     )+};
 }
 
+// Look-ups of routes and waits for an outbox choose their own limits, with `ask_within`.
 calls! {
     // Raft and membership
     AppendEntries as Body::AppendEntries => AppendEntries(AppendEntriesAnswer), Raft, DISK_CALL;
@@ -132,7 +133,7 @@ pub(crate) trait Ask {
     /// Sends a request that every client may cause at once. See [`Peers::call_in_turn`].
     async fn ask_in_turn<C: Call>(&self, node: NodeId, request: C) -> CallResult<C>;
 
-    /// Sends a large request. See [`Peers::call_bulk`].
+    /// Sends a large request on the connection for bulk data. See [`Peers::call_bulk`].
     async fn ask_bulk<C: Call + Message>(&self, node: NodeId, request: C) -> CallResult<C>;
 }
 

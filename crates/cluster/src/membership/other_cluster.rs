@@ -11,12 +11,16 @@ use cluster_proto::{HelloResponse, Member};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
+use transport::PeerError;
 
 use super::Membership;
 use crate::base::simulation_env;
 use crate::base::times::CALLER_WAIT;
+use crate::local::retry;
 
 const PAUSE: Duration = Duration::from_millis(50);
+/// Time for which a silent caller is greeted. Its name takes ten seconds if two name servers are down.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(12);
 /// The file with the other cluster's address during a conflict. A restarted node asks there before
 /// it serves.
 pub(crate) const FILE: &str = "OTHER_CLUSTER";
@@ -83,7 +87,13 @@ impl Membership {
     /// Returns the latest caller's answer if its cluster misses this node, as a member or as a seed.
     pub(crate) async fn ask_caller(&self) -> Option<HelloResponse> {
         let address = self.other_cluster.caller.lock().take()?;
-        let answer = self.send_hello(&address).await.ok()?;
+        let greet = || async {
+            match self.send_hello(&address).await {
+                Err(PeerError::Late) => None,
+                answer => Some(answer),
+            }
+        };
+        let answer = retry(GREETING_TIMEOUT, PAUSE, greet).await.ok()?.ok()?;
         let is_missed = self.member_in_my_place(&answer).is_some() || self.is_seed_of(&answer);
         is_missed.then_some(answer)
     }

@@ -108,11 +108,6 @@ impl Cluster {
         self.0.local.is_alone()
     }
 
-    /// Whether all members understand this version of the protocol.
-    pub fn uses_protocol(&self, version: u32) -> bool {
-        self.0.meta.uses_protocol(version)
-    }
-
     /// The flags for `fault!`.
     #[doc(hidden)]
     #[inline]

@@ -205,6 +205,7 @@ impl Shard {
 
     /// Whether CONNECTs and DISCONNECTs of these clients need no sync: the node is alone, and they
     /// replace nothing that a restart would keep. A restart ends all connections anyway.
+    /// An entry with only unacknowledged retained messages has no clients.
     pub(crate) fn is_transient(&self, clients: &[String]) -> bool {
         if !self.node.far.is_alone() {
             return false;
