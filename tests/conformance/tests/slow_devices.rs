@@ -147,3 +147,27 @@ async fn a_small_window_drops_no_burst_that_the_largest_would_take() -> Result<(
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn retained_messages_stay_before_later_ones_on_a_slow_line() -> Result<()> {
+    let broker = Broker::start(BrokerOptions::alone())?;
+    let mut office = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("office")).await?;
+    let state = |number| Message::new(&format!("state/{number}"), [0; 300]).qos(1).retain();
+    office.publish_pipelined((0..300).map(state)).await?;
+    for qos in 0..=1 {
+        let mut device = Client::on(slow_line(broker.mqtt_addr()).await?);
+        device.handshake(ConnectOptions::v311("device")).await?;
+        device.subscribe("state/#", qos).await?;
+        for number in 0..300 {
+            ensure!(
+                device.receive().await?.retain,
+                "QoS {qos}: only {number} came first"
+            );
+            if number == 10 {
+                office.publish(Message::new("state/99", "live").qos(1)).await?;
+            }
+        }
+        expect_text(&mut device, "live").await?;
+    }
+    Ok(())
+}

@@ -12,7 +12,7 @@ impl<S: Stream> Connection<S> {
         // These are older. A steady flow of new messages must not keep them from a slow line.
         self.delivering.send_session_queue(&mut self.client, out_max);
         let mut any = false;
-        while self.client.out.len() < out_max {
+        while self.client.out.len() < out_max && !self.delivering.has_leading_retained(&self.client) {
             // No more messages than bytes can be sent. So a slow line leaves most of a long backlog
             // untouched.
             let count_max = out_max;

@@ -354,6 +354,14 @@ impl Mailbox {
         }
     }
 
+    /// Whether a waiting message has replaced a retained one.
+    pub(crate) fn has_retained(&self) -> bool {
+        self.inner.lock().events.iter().any(|event| match event {
+            Event::Deliver { batch, .. } => batch.messages.iter().any(|message| message.retain),
+            _ => false,
+        })
+    }
+
     /// Number of waiting events.
     pub(crate) fn len(&self) -> usize {
         self.inner.lock().events.len()

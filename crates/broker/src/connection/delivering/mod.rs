@@ -59,8 +59,10 @@ struct Work {
     live_order: Option<Box<LiveOrder>>,
     /// `None`: the client has room for the messages of its groups.
     behind: Option<Box<behind::Period>>,
-    /// The current page of retained messages for new subscriptions.
+    /// The current pages of retained messages for new subscriptions.
     retained: VecDeque<Delivery>,
+    /// The number of those that go before the messages in the mailbox.
+    leading: u32,
     /// `None`: no further pages follow.
     cursors: Option<Box<Cursors>>,
     superseded: SupersededTopics,
@@ -138,7 +140,9 @@ impl Delivering {
         if !is_room_kept {
             self.pull(client, operation)?;
         }
+        let leading = self.work.leading;
         self.send_waiting(client);
+        progress |= self.work.leading < leading;
         self.check_behind(client, subscriptions);
         // Messages that were handed on may have held others back.
         self.release_held(client);

@@ -1,5 +1,8 @@
 //! Retained messages for new subscriptions. The next page is read when the client has taken the
 //! previous one, so any number of them can match.
+//!
+//! Clients expect retained messages before later live ones, however slow their line is. So the first
+//! pages are read at once, and the mailbox waits behind them. Live messages may pass further pages.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll};
@@ -11,12 +14,12 @@ use cluster::{ProposeError, RetainedRoom};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mqtt_codec::QoS;
-use mqtt_session::Subscription;
+use mqtt_session::{Delivery, Subscription};
 
 use super::Delivering;
 use super::retained_page::{self, Cursor, Part};
 use crate::connection::handle::SessionHandle;
-use crate::connection::{Client, End, FILTERS_PER_BATCH};
+use crate::connection::{Client, End, FILTERS_PER_BATCH, OUT_MAX};
 
 /// Messages and bytes of a page that the connection holds.
 const PAGE_MESSAGES: usize = 64;
@@ -26,6 +29,8 @@ const QUEUED_PAGE_MESSAGES: usize = 256;
 const QUEUED_PAGE_BYTES: usize = 512 << 10;
 /// Messages of a page for a client whose window is smaller.
 const PAGE_MESSAGES_MIN: usize = 4;
+/// Pages after the first that go before live messages, and so are read without waiting for the client.
+const LEADING_PAGES: usize = 15;
 /// Pause before a page is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -38,6 +43,7 @@ pub(super) struct Cursors {
     unfetched: usize,
     /// The last page failed, or the queue had no room for it.
     is_retry: bool,
+    pages_begun: usize,
 }
 
 enum Step {
@@ -62,9 +68,55 @@ impl Delivering {
             || !self.work.retained.is_empty()
     }
 
+    /// Whether the mailbox has to wait for retained messages. It does not wait for those that a rate limit
+    /// or the largest window holds back.
+    pub(crate) fn has_leading_retained(&self, client: &Client) -> bool {
+        let fits = |next: &Delivery| {
+            next.qos == QoS::AtMostOnce && client.session.queued().0 == 0
+                || client.session.send_quota_max() > 0
+        };
+        self.work.leading > 0
+            && self.work.retained.front().is_some_and(fits)
+            && self.paced_until(client).is_none()
+    }
+
+    /// Lets the waiting retained messages go before the mailbox, unless that may have older values of them.
+    fn let_retained_lead(&mut self, client: &Client) {
+        let is_early = self
+            .work
+            .cursors
+            .as_ref()
+            .is_none_or(|cursors| cursors.pages_begun <= LEADING_PAGES);
+        if is_early && !self.work.retained.is_empty() && !client.handle.mailbox.has_retained() {
+            self.work.leading = self.work.retained.len() as u32;
+        }
+    }
+
+    fn pop_retained(&mut self) -> Option<Delivery> {
+        self.work.leading = self.work.leading.saturating_sub(1);
+        self.work.retained.pop_front()
+    }
+
+    /// Whether a fast line and the largest window would have taken the waiting retained messages.
+    fn may_read_ahead(&self, client: &Client) -> bool {
+        let waiting = &self.work.retained;
+        let fits =
+            |last: &Delivery| last.qos == QoS::AtMostOnce || waiting.len() < client.session.send_quota_max();
+        self.work
+            .cursors
+            .as_ref()
+            .is_some_and(|cursors| cursors.pages_begun < LEADING_PAGES)
+            && waiting.back().is_some_and(fits)
+            && !client.node.quotas.memory.is_short()
+            && waiting.iter().map(|one| one.publication.size()).sum::<usize>() < OUT_MAX
+    }
+
     /// Sends the current page, once no queued message is in front of it.
     pub(super) fn send_retained(&mut self, client: &mut Client, out_max: usize) {
+        // After the leading messages, the mailbox has its turn.
+        let has_led = self.work.leading > 0;
         while client.out.len() < out_max
+            && (!has_led || self.work.leading > 0)
             && client.session.queued().0 == 0
             && self.paced_until(client).is_none()
         {
@@ -81,13 +133,13 @@ impl Delivering {
                 .superseded
                 .replaces(copy.topic().as_str(), copy.payload_slice())
             {
-                self.work.retained.pop_front();
+                self.pop_retained();
                 continue;
             }
             if next.qos > QoS::AtMostOnce && client.session.send_quota() == 0 {
                 return;
             }
-            if let Some(delivery) = self.work.retained.pop_front() {
+            if let Some(delivery) = self.pop_retained() {
                 self.deliver(client, delivery);
             }
         }
@@ -120,11 +172,17 @@ impl Delivering {
             .into_iter()
             .map(|(subscription, position)| self.cursor(client, subscription, Some(position)));
         let parts = cursors.map(Part::empty).collect();
-        self.take_page(parts);
+        self.take_page(client, parts);
     }
 
     /// The room for the next page. `waits`: it may wait for memory.
     pub(crate) fn page_room(&self, client: &Client, waits: bool) -> RetainedRoom {
+        let mut room = Self::whole_page(client, waits);
+        room.messages = room.messages.saturating_sub(self.work.retained.len());
+        room
+    }
+
+    fn whole_page(client: &Client, waits: bool) -> RetainedRoom {
         let limits = &client.node.live().session;
         let (messages, bytes) = if client.session.is_durable() {
             // The other half of the queue stays for live messages.
@@ -141,7 +199,6 @@ impl Delivering {
                 PAGE_BYTES,
             )
         };
-        let messages = messages.saturating_sub(self.work.retained.len());
         RetainedRoom {
             messages,
             bytes,
@@ -160,9 +217,9 @@ impl Delivering {
     }
 
     /// Takes the first page of a SUBSCRIBE, whose copies have not been fetched.
-    pub(crate) fn take_first_page(&mut self, parts: Vec<Part>) {
+    pub(crate) fn take_first_page(&mut self, client: &Client, parts: Vec<Part>) {
         let copies: usize = parts.iter().map(|part| part.copies.len()).sum();
-        self.take_page(parts);
+        self.take_page(client, parts);
         if let Some(cursors) = &mut self.work.cursors {
             cursors.unfetched += copies;
         }
@@ -170,7 +227,7 @@ impl Delivering {
     }
 
     /// Takes the messages of a page that is read and stored, and the cursors behind it.
-    fn take_page(&mut self, parts: Vec<Part>) {
+    fn take_page(&mut self, client: &Client, parts: Vec<Part>) {
         for part in parts {
             let name = part.cursor.subscription.name.clone();
             self.work.retained.extend(part.deliveries);
@@ -183,6 +240,7 @@ impl Delivering {
             cursors.is_retry |= part.is_refused;
             cursors.by_name.insert(name, part.cursor);
         }
+        self.let_retained_lead(client);
     }
 
     /// Ends the retained messages of a subscription.
@@ -220,7 +278,7 @@ impl Delivering {
             Step::Read(parts) => self.store_page(client, parts),
             Step::Stored(parts) => {
                 let parts = self.still_wanted(parts);
-                self.take_page(parts);
+                self.take_page(client, parts);
                 // Resets the count if the copies were refused, or fetched already.
                 self.work.pull = client.session.is_durable();
             }
@@ -233,10 +291,11 @@ impl Delivering {
         Ok(true)
     }
 
-    /// Begins to read a page, if the client has taken the previous one.
+    /// Begins to read a page, if it leads or the client has taken the previous one.
     fn begin_page(&mut self, client: &Client) -> bool {
-        let mut room = self.page_room(client, true);
+        let mut room = Self::whole_page(client, true);
         let is_taken = self.work.retained.is_empty() && client.out.len() < client.out_max();
+        let is_due = is_taken || self.may_read_ahead(client);
         let Some(cursors) = self.work.cursors.as_mut() else {
             return false;
         };
@@ -244,9 +303,10 @@ impl Delivering {
             self.work.cursors = None;
             return true;
         };
-        if !is_taken || cursors.unfetched > 0 {
+        if !is_due || cursors.unfetched > 0 {
             return false;
         }
+        cursors.pages_begun += 1;
         let next = cursors.by_name.values().take(FILTERS_PER_BATCH);
         let next = next.take_while(|cursor| cursor.reading == reading);
         let parts = next.cloned().map(Part::empty).collect();
@@ -272,7 +332,7 @@ impl Delivering {
         self.note_page(&parts);
         let has_to_store = parts.iter().any(|part| part.has_to_store(&handle, false));
         if !has_to_store {
-            return self.take_page(parts);
+            return self.take_page(client, parts);
         }
         // Wanted parts have cursors.
         let Some(cursors) = &mut self.work.cursors else {

@@ -153,7 +153,7 @@ impl SubscribeHandler<'_> {
             if !self.operation.report_on_behalf(self.client, &[code]) {
                 return Err(End::Undecided);
             }
-            self.delivering.take_first_page(Vec::new());
+            self.delivering.take_first_page(self.client, Vec::new());
             return Ok(());
         };
         if decided
@@ -207,7 +207,7 @@ impl SubscribeHandler<'_> {
             return self.yield_turn(Step::Checking(check));
         }
         if self.ends_connection(&check.request) {
-            self.delivering.take_first_page(Vec::new());
+            self.delivering.take_first_page(self.client, Vec::new());
             return self.yield_turn(Step::Denied);
         }
         self.store(check.request);
@@ -251,7 +251,7 @@ impl SubscribeHandler<'_> {
                 .record_refused("subscribe", filter, ReasonCode::UnspecifiedError, unconfirmed());
             let codes = vec![ReasonCode::UnspecifiedError; request.entries.len()];
             self.answer_subscribe(request.packet_id, codes);
-            return self.delivering.take_first_page(Vec::new());
+            return self.delivering.take_first_page(self.client, Vec::new());
         };
         let unannounced = (!stored.unannounced.is_empty()).then_some(Unannounced {
             shard: self.client.handle.shard,
@@ -393,7 +393,8 @@ impl SubscribeHandler<'_> {
         }
         let codes = entering.entries.iter().map(|entry| entry.code).collect();
         self.answer_subscribe(entering.packet_id, codes);
-        self.delivering.take_first_page(page.unwrap_or_default());
+        self.delivering
+            .take_first_page(self.client, page.unwrap_or_default());
         self.delivering.send_waiting(self.client);
     }
 
