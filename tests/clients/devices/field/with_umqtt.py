@@ -4,7 +4,7 @@ import select
 import sys
 import time
 
-from umqtt.robust import MQTTClient  # type: ignore[import-not-found]
+from umqtt import robust, simple  # type: ignore[import-not-found]
 
 
 def report(_topic: bytes, payload: bytes) -> None:
@@ -15,7 +15,7 @@ def report(_topic: bytes, payload: bytes) -> None:
 
 def main() -> None:
     _scheme, host, port, client_id, _qos = sys.argv[1:]
-    client = MQTTClient(client_id, host, int(port), keepalive=60)
+    client = robust.MQTTClient(client_id, host, int(port), keepalive=60)
     client.set_callback(report)
     began = time.time()
     client.reconnect()
@@ -28,7 +28,11 @@ def main() -> None:
         poller = select.poll()
         poller.register(client.sock, select.POLLIN)
         if poller.poll(100):
-            client.wait_msg()
+            # After a reconnect, the method of `robust` would block until another message comes.
+            try:
+                simple.MQTTClient.wait_msg(client)
+            except OSError:
+                client.reconnect()
 
 
 if __name__ == "__main__":
