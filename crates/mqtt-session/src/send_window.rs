@@ -5,18 +5,19 @@
 //!
 //! 1. It is twice what the client has acknowledged in a period. A period is a second, or the client's
 //!    response time if that is longer. A client that keeps up doubles its window in each round trip.
-//! 2. If the client takes all that it is sent, and acknowledges nothing for two seconds, it may be waiting
-//!    for a full batch. The window then doubles each second.
+//! 2. If the client takes all that it is sent, and acknowledges nothing for three seconds, it may
+//!    be waiting for a full batch. The window then doubles every 0.8 seconds.
 //!
 //! A slow line brings acknowledgements in bursts, with seconds between them. A larger window would only
 //! fill its buffers, and lengthen those gaps. So a burst counts as spread over the gap before it, and
 //! after long gaps, the second rule waits longer.
 
 const PERIOD_MIN_MS: u32 = 1000;
-const SILENCE_MS: u64 = 2000;
+/// Longer than a first acknowledgement takes over NB-IoT.
+const SILENCE_MS: u64 = 3000;
 /// Twice the longest recent gap is added to that time, up to this gap.
-const GAP_MAX_MS: u32 = 2500;
-const DOUBLING_MS: u64 = 1000;
+const GAP_MAX_MS: u32 = 3000;
+const DOUBLING_MS: u64 = 800;
 
 #[derive(Debug)]
 pub(crate) struct SendWindow {
@@ -182,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_client_that_handles_one_message_after_the_other_keeps_a_small_window() {
-        for (each_ms, most) in [(100, 20), (1500, 20), (2500, 40)] {
+        for (each_ms, most) in [(100, 20), (1500, 20), (2500, 20), (3500, 40)] {
             let client = |now_ms, _: &VecDeque<u64>| usize::from(now_ms % each_ms == 0);
             assert_eq!(most_in_flight(60_000, true, client), most, "{each_ms}");
         }
@@ -216,12 +217,12 @@ mod tests {
         let mut window = SendWindow::new(20, 1024);
         window.follow(1, 0);
         window.pass_deadline(true, 60_000);
-        assert_eq!((window.size(), window.doubles_at(40)), (40, Some(61_000)));
+        assert_eq!((window.size(), window.doubles_at(40)), (40, Some(60_800)));
     }
 
     #[test]
     fn silence_opens_the_window_in_seven_seconds_unless_the_line_is_full() {
-        assert_eq!(most_in_flight(2000, true, |_, _| 0), 20);
+        assert_eq!(most_in_flight(3000, true, |_, _| 0), 20);
         assert_eq!(most_in_flight(7001, true, |_, _| 0), 1024);
         assert_eq!(most_in_flight(60_000, false, |_, _| 0), 20);
     }
