@@ -532,7 +532,8 @@ async fn devices_that_are_slow_to_begin_do_not_replace_each_other() -> Result<()
         .await?;
     let mut admitted = 0;
     for device in &mut devices {
-        device.send_connect(ConnectOptions::v5("")).await?;
+        // A device that was replaced finds its connection reset, and is not admitted below.
+        device.send_connect(ConnectOptions::v5("")).await.ok();
     }
     for device in &mut devices {
         admitted += usize::from(device.connack_code().await? == Some(ReasonCode::Success));
