@@ -92,7 +92,7 @@ fn answer(session: &mut Session, action: Action, now_ms: u64, out: &mut WriteQue
         Action::Refused(_) => {}
         Action::Subscribe(request) => {
             session.subscribed(
-                request.packet_id,
+                request.packets[0].0,
                 vec![ReasonCode::Success; request.entries.len()],
                 out,
             );

@@ -2995,6 +2995,9 @@ pub struct Borrow {
     /// Messages that the member finishes within a few milliseconds. It may get them in one run.
     #[prost(uint32, tag = "14")]
     pub run: u32,
+    /// The member's node. Since protocol 7.
+    #[prost(uint64, tag = "15")]
+    pub node: u64,
 }
 /// Reads messages without changing anything.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3286,9 +3289,11 @@ pub struct CallRequest {
     /// Chosen by the caller, and repeated in the answer.
     #[prost(uint64, tag = "1")]
     pub id: u64,
+    #[prost(message, repeated, tag = "60")]
+    pub cuts: ::prost::alloc::vec::Vec<Cut>,
     #[prost(
         oneof = "call_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 33, 36, 37, 39, 41, 42"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 33, 36, 37, 39, 41, 42, 43, 44"
     )]
     pub body: ::core::option::Option<call_request::Body>,
 }
@@ -3312,6 +3317,7 @@ pub mod call_request {
         ReadIndex(super::ReadIndex),
         #[prost(message, tag = "9")]
         ReadRetained(super::ReadRetained),
+        /// Not answered since protocol 7.
         #[prost(message, tag = "10")]
         FetchQueue(super::FetchQueue),
         #[prost(message, tag = "11")]
@@ -3366,15 +3372,21 @@ pub mod call_request {
         FetchQueues(super::FetchQueues),
         #[prost(message, tag = "42")]
         AskQueueEnds(super::AskQueueEnds),
+        #[prost(message, tag = "43")]
+        ReadBody(super::ReadBody),
+        #[prost(message, tag = "44")]
+        ClaimTopics(super::ClaimTopics),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CallResponse {
     #[prost(uint64, tag = "1")]
     pub id: u64,
+    #[prost(message, repeated, tag = "60")]
+    pub cuts: ::prost::alloc::vec::Vec<Cut>,
     #[prost(
         oneof = "call_response::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 30, 33, 36, 37, 39, 40, 41, 42"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 30, 33, 36, 37, 39, 40, 41, 42, 43"
     )]
     pub body: ::core::option::Option<call_response::Body>,
 }
@@ -3443,7 +3455,52 @@ pub mod call_response {
         FetchedQueues(super::FetchedQueues),
         #[prost(message, tag = "42")]
         QueueEnds(super::QueueEnds),
+        #[prost(bytes, tag = "43")]
+        BodyPiece(::prost::bytes::Bytes),
     }
+}
+/// A large body that was taken out of a request or an answer. A receiver that lacks it reads it from
+/// the sender. Since protocol 7.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Cut {
+    /// The position of its field among the log entries and payloads of the message.
+    #[prost(uint32, tag = "1")]
+    pub field: u32,
+    /// The position in what is left of that field.
+    #[prost(uint32, tag = "2")]
+    pub offset: u32,
+    /// A random number, which stays with the body from node to node.
+    #[prost(fixed64, tag = "3")]
+    pub body: u64,
+    #[prost(uint32, tag = "4")]
+    pub length: u32,
+}
+/// Reads a piece of the body of a `Cut`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadBody {
+    #[prost(fixed64, tag = "1")]
+    pub body: u64,
+    #[prost(uint32, tag = "2")]
+    pub offset: u32,
+    #[prost(uint32, tag = "3")]
+    pub length: u32,
+    /// The earlier pieces have taken long.
+    #[prost(bool, tag = "4")]
+    pub is_line_full: bool,
+}
+/// Asks the leader of these topics' shards to let one publisher's node store and route their retained
+/// messages. The answer is `done`, or BUSY if others use one of them. Since protocol 7.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimTopics {
+    /// A random number for the publisher. Its claims may overlap.
+    #[prost(fixed64, tag = "1")]
+    pub owner: u64,
+    /// A request with a known number renews that claim.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// Empty: the claim has ended.
+    #[prost(string, repeated, tag = "3")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Publishes retained messages through the leader of their topics' shards. It stores and routes them
 /// in that order, so that subscribers end up with the retained value. Fails as NOT_LEADER without
@@ -4209,6 +4266,9 @@ pub struct BarrierAnswer {
     /// The node serves clients.
     #[prost(bool, tag = "2")]
     pub serves: bool,
+    /// The node's data waits for its line, and moves. Since protocol 7.
+    #[prost(bool, tag = "3")]
+    pub is_line_full: bool,
 }
 /// Renews a node's lease, which allows it to serve clients. Sent to the meta group's leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

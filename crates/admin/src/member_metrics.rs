@@ -32,7 +32,7 @@ const PEER_GAUGES: [PeerGauge; 4] = [
         help: "Bytes of calls and messages sent to the peer and not yet answered",
         value: |_, link| {
             let lanes: usize = link.lanes.iter().map(|lane| lane.bytes).sum();
-            (link.raft.bytes + link.data.bytes + link.bulk.bytes + lanes) as f64
+            (link.raft.bytes + link.entries.bytes + link.data.bytes + link.bulk.bytes + lanes) as f64
         },
     },
     PeerGauge {

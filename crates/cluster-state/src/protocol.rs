@@ -9,6 +9,8 @@ pub const PATTERN_RETIREMENT: u32 = 5;
 pub const RUNS: u32 = 6;
 /// A queue can have one copy of a message for each subscription identifier.
 pub const COPIES_PER_IDENTIFIER: u32 = 7;
+/// Large bodies travel apart from their calls.
+pub const CUT_BODIES: u32 = 7;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -16,7 +16,7 @@ mod status_log;
 pub(crate) mod times;
 mod view;
 
-pub(crate) use calls::{Ask, Call, PreVote};
+pub(crate) use calls::{Ask, Call, LineProbe, PreVote, ShardEntries};
 pub(crate) use cluster_state::protocol;
 pub(crate) use config::STATE_CACHE_BYTES;
 pub use config::{AckLevel, Config, PeerConfig};

@@ -8,6 +8,7 @@
 mod diagnosis;
 mod lag;
 mod probation;
+mod probe;
 mod stalls;
 mod watch;
 

@@ -58,7 +58,7 @@ pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{
     Done, ForwardedRetained, NamedBody, OUTBOX_BATCH_MAX, RetainedBarrier, RetainedRead, RetainedRoom,
-    Shards, command, retained_source,
+    Shards, TopicClaim, TopicTurn, command, retained_source,
 };
 pub use storage::LAYOUT;
 pub use streams::{

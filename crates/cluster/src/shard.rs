@@ -23,6 +23,8 @@ mod retained_barrier;
 mod retained_pages;
 mod retained_questions;
 mod slot;
+mod topic_claims;
+mod topic_turns;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,6 +51,8 @@ pub(crate) use remote_queues::RemoteQueues;
 pub use retained_barrier::RetainedBarrier;
 pub use retained_pages::{RetainedRead, RetainedRoom};
 pub(crate) use slot::{ShardTarget, Slot};
+pub use topic_claims::TopicClaim;
+pub use topic_turns::TopicTurn;
 
 /// All shards of the cluster.
 pub struct Shards {
@@ -68,6 +72,7 @@ pub struct Shards {
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
+    topic_turns: Arc<topic_turns::TopicTurns>,
     has_copies: AtomicBool,
 }
 
@@ -92,6 +97,7 @@ impl Shards {
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),
+            topic_turns: Arc::default(),
             has_copies: AtomicBool::new(false),
         }
     }

@@ -42,7 +42,7 @@ impl Default for DecodeLimits {
 }
 
 /// Takes packets from the front of a stream, as a server or as a client.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Decoder {
     role: Role,
     /// `None` until a server has received the CONNECT.

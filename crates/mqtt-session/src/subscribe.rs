@@ -36,8 +36,8 @@ pub struct StreamChoice {
 /// A SUBSCRIBE whose filters have been checked.
 #[derive(Clone, Debug)]
 pub struct SubscribeRequest {
-    /// The packet id for the SUBACK.
-    pub packet_id: PacketId,
+    /// The packet id and the number of filters for each SUBACK. See [`Self::append`].
+    pub packets: Vec<(PacketId, usize)>,
     /// A subscription or a reason code for each filter, in the order of the packet. [MQTT-3.8.4-6]
     pub entries: Vec<Result<Subscription, ReasonCode>>,
     /// The user property `stream-offset`.
@@ -46,6 +46,23 @@ pub struct SubscribeRequest {
     pub too_deep: usize,
     /// The first refused filter, with its reason code.
     pub first_refused: Option<(ByteString, ReasonCode)>,
+}
+
+impl SubscribeRequest {
+    /// Adds the client's next SUBSCRIBE. False: handling both at once could have another result.
+    pub fn append(&mut self, next: Self) -> bool {
+        let is_new = |entry: &Result<Subscription, ReasonCode>| {
+            entry
+                .as_ref()
+                .is_ok_and(|new| self.entries.iter().flatten().all(|known| known.name != new.name))
+        };
+        if next.stream_offset != self.stream_offset || !next.entries.iter().all(is_new) {
+            return false;
+        }
+        self.packets.extend(next.packets);
+        self.entries.extend(next.entries);
+        true
+    }
 }
 
 /// The reason for refusing a valid filter.
@@ -109,7 +126,7 @@ pub(crate) fn check(
         .into_iter()
         .find(|(name, _)| name == "stream-offset");
     Ok(SubscribeRequest {
-        packet_id: packet.packet_id,
+        packets: vec![(packet.packet_id, entries.len())],
         entries,
         stream_offset: offset.map(|(_, value)| value),
         too_deep,

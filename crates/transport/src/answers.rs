@@ -1,20 +1,28 @@
 //! The server side of a stream of calls: requests are handled in order, and answered in any order.
 //! The number of unanswered calls is limited.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use cluster_proto::{CallRequest, CallResponse, Failed, Introduction, call_request, call_response, failed};
+use cluster_proto::{
+    CallRequest, CallResponse, Cut, Failed, Introduction, call_request, call_response, failed,
+};
 use futures_util::Stream;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Status, Streaming};
 
+use crate::bodies::Bodies;
+use crate::body_reads::answer_read;
+use crate::cuts::cut;
 use crate::error::failed;
-use crate::limits::{ESSENTIAL_CALLS_MAX, MESSAGE_BYTES_MAX};
+use crate::limits::{BODY_BYTES_MIN, ESSENTIAL_CALLS_MAX, MESSAGE_BYTES_MAX};
+use crate::peers::Peers;
 use crate::server::PeerService;
 
 /// Sends the answer to one call. If it is dropped without an answer, the caller is told that the
@@ -42,14 +50,20 @@ impl Reply {
         let mut response = CallResponse {
             id: self.id,
             body: Some(body),
+            cuts: Vec::new(),
         };
+        let bytes = response.encoded_len();
         // An oversized answer would end the stream, and with it all other calls.
-        if response.encoded_len() > MESSAGE_BYTES_MAX {
+        if bytes > MESSAGE_BYTES_MAX {
             let body = failed(
                 failed::Reason::Unknown,
                 "the answer exceeds the size limit of a message",
             );
             response.body = Some(call_response::Body::Failed(body));
+        } else if bytes >= BODY_BYTES_MIN
+            && let Some(body) = &mut response.body
+        {
+            (response.cuts, _) = cut(body, &answers.bodies);
         }
         answers.push(response);
     }
@@ -65,8 +79,8 @@ impl Drop for Reply {
 }
 
 /// Answers waiting to be sent. There are never more of them than unanswered calls.
-#[derive(Default)]
 struct Answers {
+    bodies: Arc<Bodies>,
     state: Mutex<Waiting>,
 }
 
@@ -105,6 +119,9 @@ struct Calls {
     requests: Streaming<CallRequest>,
     from: Introduction,
     service: Arc<dyn PeerService>,
+    peers: Peers,
+    /// The task of each group's last proposal that has had to wait for bodies, its own or earlier ones.
+    proposals: BTreeMap<u64, JoinHandle<()>>,
     answers: Arc<Answers>,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
 }
@@ -115,18 +132,25 @@ impl Answering {
         requests: Streaming<CallRequest>,
         from: Introduction,
         service: Arc<dyn PeerService>,
+        peers: Peers,
         stop: &CancellationToken,
     ) -> Self {
         Self {
             first: Some(CallResponse {
                 id: 0,
                 body: Some(call_response::Body::Done(cluster_proto::Empty {})),
+                cuts: Vec::new(),
             }),
             calls: Some(Calls {
                 requests,
                 from,
                 service,
-                answers: Arc::new(Answers::default()),
+                answers: Arc::new(Answers {
+                    bodies: Arc::clone(peers.bodies()),
+                    state: Mutex::default(),
+                }),
+                peers,
+                proposals: BTreeMap::new(),
                 stopped: Box::pin(stop.clone().cancelled_owned()),
             }),
         }
@@ -138,6 +162,7 @@ impl Answering {
             first: Some(CallResponse {
                 id: 0,
                 body: Some(call_response::Body::Failed(failed)),
+                cuts: Vec::new(),
             }),
             calls: None,
         }
@@ -185,7 +210,7 @@ impl Calls {
         }
     }
 
-    fn take(&self, request: CallRequest) {
+    fn take(&mut self, request: CallRequest) {
         self.answers.state.lock().unanswered += 1;
         let reply = Reply {
             id: request.id,
@@ -199,8 +224,42 @@ impl Calls {
                     "this version does not support the request",
                 ));
             }
-            Some(body) => self.service.call(&self.from, body, reply),
+            Some(call_request::Body::ReadBody(read)) => {
+                reply.send(answer_read(read, self.peers.bodies(), self.peers.line()))
+            }
+            Some(body) => self.pass_on(body, request.cuts, reply),
         }
+    }
+
+    /// Passes a request to the service once it is complete. Later ones overtake it meanwhile, except
+    /// proposals for the same group, which are numbered.
+    fn pass_on(&mut self, body: call_request::Body, cuts: Vec<Cut>, reply: Reply) {
+        let group = match &body {
+            call_request::Body::Propose(propose) => Some(propose.group),
+            _ => None,
+        };
+        let earlier = group.and_then(|group| self.proposals.remove(&group));
+        if cuts.is_empty() && earlier.as_ref().is_none_or(JoinHandle::is_finished) {
+            return self.service.call(&self.from, body, reply);
+        }
+        let Some(caller) = self.peers.node(self.from.node_id()) else {
+            return reply.fail(failed(
+                failed::Reason::Busy,
+                "the caller's address is not known yet",
+            ));
+        };
+        let service = Arc::clone(&self.service);
+        let from = self.from.clone();
+        let task = tokio::spawn(async move {
+            let completed = caller.complete(body, cuts).await;
+            OptionFuture::from(earlier).await;
+            match completed {
+                Ok(body) => service.call(&from, body, reply),
+                Err(error) => reply.fail(failed(failed::Reason::Busy, error.to_string())),
+            }
+        });
+        self.proposals.retain(|_, task| !task.is_finished());
+        self.proposals.extend(group.map(|group| (group, task)));
     }
 }
 

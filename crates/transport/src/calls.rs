@@ -17,10 +17,15 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
+use crate::bodies::Body;
 use crate::connection::BackOff;
+use crate::cuts::cut;
 use crate::error::{PeerError, text_of, unreachable};
 use crate::generated::peer_client::PeerClient;
-use crate::limits::{CALL_BYTES_MAX, CALLS_MAX, ESSENTIAL_CALLS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX};
+use crate::limits::{
+    BODY_BYTES_MIN, CALL_BYTES_MAX, CALLS_MAX, ESSENTIAL_CALLS_MAX, FRAME_BYTES_MAX, FULL_LINE_WAIT_MAX,
+    MESSAGE_BYTES_MAX,
+};
 use crate::peers::{LinkStats, Peer};
 
 type CallResult = Result<call_response::Body, PeerError>;
@@ -28,6 +33,8 @@ type CallResult = Result<call_response::Body, PeerError>;
 /// One stream of calls, opened on demand.
 #[derive(Default)]
 pub(crate) struct Calls {
+    /// Its calls are small, and useless if late. They make no allowance for a full line.
+    carries_signals: bool,
     state: Mutex<State>,
 }
 
@@ -58,9 +65,18 @@ struct Waiting {
     bytes: usize,
     since: Instant,
     sent: bool,
+    /// The bodies that were cut out of the request, for the peer to read.
+    _bodies: Vec<Arc<Body>>,
 }
 
 impl Calls {
+    pub(crate) fn for_signals() -> Self {
+        Self {
+            carries_signals: true,
+            ..Self::default()
+        }
+    }
+
     /// Enqueues a call immediately. The returned future only waits for the answer.
     pub(crate) fn call(
         self: &Arc<Self>,
@@ -70,9 +86,21 @@ impl Calls {
     ) -> impl Future<Output = CallResult> + Send + 'static + use<> {
         let now = Instant::now();
         let entered = self.enter(peer, body, now);
+        let peer = Arc::clone(peer);
         async move {
-            let (removal, answer) = entered?;
-            let answer = timeout_at(now + within, answer).await;
+            let (removal, mut answered) = entered?;
+            let mut deadline = now + within;
+            let last_deadline = deadline + FULL_LINE_WAIT_MAX;
+            let answer = loop {
+                let answer = timeout_at(deadline, &mut answered).await;
+                if answer.is_ok() || removal.calls.carries_signals || deadline >= last_deadline {
+                    break answer;
+                }
+                match peer.excused.end() {
+                    Some(end) => deadline = end,
+                    None => break answer,
+                }
+            };
             drop(removal);
             match answer {
                 Ok(Ok(answer)) => answer,
@@ -92,10 +120,19 @@ impl Calls {
         let mut request = CallRequest {
             id: 0,
             body: Some(body),
+            cuts: Vec::new(),
         };
         let bytes = request.encoded_len();
         if bytes > MESSAGE_BYTES_MAX {
             return Err(PeerError::TooLarge(bytes));
+        }
+        let mut bodies = Vec::new();
+        if bytes >= BODY_BYTES_MIN
+            && let Some(body) = &mut request.body
+        {
+            // A refused call is repeated soon, and must not search its bodies each time.
+            self.state.lock().check_limits(calls_max, bytes, now)?;
+            (request.cuts, bodies) = cut(body, &peer.bodies);
         }
         let (answer, answered) = oneshot::channel();
         let mut state = self.state.lock();
@@ -112,6 +149,7 @@ impl Calls {
                 bytes,
                 since: now,
                 sent: false,
+                _bodies: bodies,
             },
         );
         let waker = state.waker.take();
@@ -183,13 +221,16 @@ impl Calls {
 
     async fn session(self: &Arc<Self>, peer: &Peer) -> Ended {
         // Dropping the channel would end the stream.
-        let (_channel, mut responses) = match peer.open_stream(|channel| self.open(channel, peer)).await {
+        let (_channel, mut responses) = match peer
+            .open_stream(self.carries_signals, |channel| self.open(channel, peer))
+            .await
+        {
             Ok(opened) => opened,
             Err(error) => return Ended::Unopened(error),
         };
         loop {
             match responses.message().await {
-                Ok(Some(response)) => self.answer(response),
+                Ok(Some(response)) => self.answer(peer, response),
                 Ok(None) => return Ended::Lost("the peer ended the stream".to_owned()),
                 Err(status) => return Ended::Lost(text_of(&status)),
             }
@@ -204,6 +245,7 @@ impl Calls {
         let opening = CallRequest {
             id: 0,
             body: Some(call_request::Body::Opening(peer.opening())),
+            cuts: Vec::new(),
         };
         let outgoing = Outgoing {
             calls: Arc::clone(self),
@@ -235,7 +277,7 @@ impl Calls {
         Ok(responses)
     }
 
-    fn answer(&self, response: CallResponse) {
+    fn answer(&self, peer: &Peer, response: CallResponse) {
         let mut state = self.state.lock();
         // There is no entry if the caller has given up.
         let Some(waiting) = state.remove(response.id) else {
@@ -245,7 +287,19 @@ impl Calls {
         drop(state);
         let answer = match response.body {
             Some(call_response::Body::Failed(failed)) => Err(PeerError::Failed(failed)),
-            Some(body) => Ok(body),
+            Some(body) if response.cuts.is_empty() => Ok(body),
+            Some(body) => {
+                let Some(node) = peer.node() else { return };
+                // In a task, because other calls may wait for the same body.
+                peer.runtime.spawn(async move {
+                    let answer = node.complete(body, response.cuts).await;
+                    // The request has had its effect, whatever the error says.
+                    let _ = waiting
+                        .answer
+                        .send(answer.map_err(|error| PeerError::Lost(error.to_string())));
+                });
+                return;
+            }
             None => Err(PeerError::Lost(
                 "this version does not support the answer".to_owned(),
             )),

@@ -10,10 +10,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::error::PeerError;
 use crate::limits::{
-    CONNECT_TIMEOUT, CONNECTION_WINDOW, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
+    CONNECT_TIMEOUT, CONNECTION_WINDOW, FULL_LINE_WAIT_MAX, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL,
     RETRY_FIRST, RETRY_LAST, STREAM_WINDOW,
 };
-use crate::net::{BoxFuture, Io, Net};
+use crate::net::{Io, Net};
 
 /// Connects to an address.
 pub(crate) async fn connect(net: &dyn Net, address: &str) -> Result<Channel, PeerError> {
@@ -23,7 +23,7 @@ pub(crate) async fn connect(net: &dyn Net, address: &str) -> Result<Channel, Pee
 /// Starts HTTP/2 on a connection that is being made. Errors name its `place`. The channel never
 /// reconnects: when it ends, its streams end too.
 pub(crate) async fn start_http2(
-    connecting: BoxFuture<'_, io::Result<Box<dyn Io>>>,
+    connecting: impl Future<Output = io::Result<Box<dyn Io>>>,
     place: &str,
 ) -> Result<Channel, PeerError> {
     let unreachable = |error: &dyn std::fmt::Display| PeerError::Unreachable(format!("{place}: {error}"));
@@ -56,7 +56,7 @@ fn endpoint() -> Endpoint {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_timeout(FULL_LINE_WAIT_MAX)
         .keep_alive_while_idle(true)
 }
 

@@ -4,12 +4,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::connection::start_http2;
 use crate::error::PeerError;
 use crate::limits::{HEAD_START, OPENING_TIMEOUT};
+use crate::metered::Metered;
 use crate::net::host_of;
 use crate::peers::Peer;
 
@@ -105,11 +107,12 @@ impl Peer {
     /// Connects to the peer, and opens a stream with `open`. Dropping the channel ends the stream.
     pub(crate) async fn open_stream<T, F: Future<Output = Result<T, PeerError>>>(
         &self,
+        carries_signals: bool,
         open: impl FnOnce(Channel) -> F,
     ) -> Result<(Channel, T), PeerError> {
         let late = || PeerError::Unreachable("the peer did not accept the stream in time".to_owned());
         let opening = async {
-            let (channel, route) = self.dial().await?;
+            let (channel, route) = self.dial(carries_signals).await?;
             let opened = timeout(OPENING_TIMEOUT, open(channel.clone())).await;
             let opened = opened.unwrap_or_else(|_| Err(late()));
             self.location.lock().learn(route, opened.is_ok());
@@ -120,12 +123,12 @@ impl Peer {
 
     /// Connects to the peer. Starts again if the peer is seen at a new IP address, since the old
     /// one may never answer.
-    async fn dial(&self) -> Result<(Channel, Route), PeerError> {
+    async fn dial(&self, carries_signals: bool) -> Result<(Channel, Route), PeerError> {
         loop {
             let moved = self.moved.notified();
             tokio::select! {
                 biased;
-                dialled = self.dial_once() => return dialled,
+                dialled = self.dial_once(carries_signals) => return dialled,
                 () = moved => {}
             }
         }
@@ -133,11 +136,12 @@ impl Peer {
 
     /// Connects by the route that last worked. If it fails or takes long, the other one is tried
     /// too.
-    async fn dial_once(&self) -> Result<(Channel, Route), PeerError> {
+    async fn dial_once(&self, carries_signals: bool) -> Result<(Channel, Route), PeerError> {
         let location = self.location.lock().clone();
         let address = location.address();
+        let metered = |io| Metered::wrap(io, &self.line, !carries_signals);
         let named = async {
-            let channel = start_http2(self.net.connect(address), address).await?;
+            let channel = start_http2(self.net.connect(address).map_ok(metered), address).await?;
             Ok((channel, Route::Named))
         };
         let other = location
@@ -146,7 +150,12 @@ impl Peer {
         let Some((connecting, place)) = other else {
             return named.await;
         };
-        let seen = async { Ok((start_http2(connecting, &place).await?, Route::Seen)) };
+        let seen = async {
+            Ok((
+                start_http2(connecting.map_ok(metered), &place).await?,
+                Route::Seen,
+            ))
+        };
         match location.first {
             Route::Named => first_success(named, seen, HEAD_START).await,
             Route::Seen => first_success(seen, named, HEAD_START).await,

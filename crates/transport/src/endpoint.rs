@@ -15,12 +15,14 @@ use crate::answers::Answering;
 use crate::generated::peer_server::Peer;
 use crate::limits::OPENING_TIMEOUT;
 use crate::net::Caller;
+use crate::peers::Peers;
 use crate::received::{Acknowledging, Received};
 use crate::server::PeerService;
 
 pub(crate) struct Endpoint {
     service: Arc<dyn PeerService>,
     received: Arc<Received>,
+    peers: Peers,
     stop: CancellationToken,
 }
 
@@ -28,11 +30,13 @@ impl Endpoint {
     pub(crate) fn new(
         service: Arc<dyn PeerService>,
         received: Arc<Received>,
+        peers: Peers,
         stop: CancellationToken,
     ) -> Self {
         Self {
             service,
             received,
+            peers,
             stop,
         }
     }
@@ -73,7 +77,13 @@ impl Peer for Endpoint {
         };
         let from = introduction(&opening)?.clone();
         Ok(Response::new(match self.admit(&opening, &caller) {
-            Ok(()) => Answering::admitted(requests, from, Arc::clone(&self.service), &self.stop),
+            Ok(()) => Answering::admitted(
+                requests,
+                from,
+                Arc::clone(&self.service),
+                self.peers.clone(),
+                &self.stop,
+            ),
             Err(failed) => Answering::refused(failed),
         }))
     }

@@ -64,7 +64,7 @@ impl Peers {
         let calls = batches.into_iter().map(|(node, batch)| {
             let heartbeats = batch.heartbeats;
             let body = call_request::Body::RepeatHeartbeats(RepeatHeartbeats { heartbeats });
-            let call = self.call(node, Channel::Raft, body, batch.within);
+            let call = self.call(node, Channel::Signals, body, batch.within);
             async move { distribute(call.await, batch.answers) }
         });
         join_all(calls).await;

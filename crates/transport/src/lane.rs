@@ -204,10 +204,11 @@ impl Lane {
     /// Runs one connection until it ends. Returns the reason.
     async fn session(self: &Arc<Self>, peer: &Peer) -> PeerError {
         // Dropping the channel would end the stream.
-        let (_channel, mut responses) = match peer.open_stream(|channel| self.open(channel, peer)).await {
-            Ok(opened) => opened,
-            Err(error) => return error,
-        };
+        let (_channel, mut responses) =
+            match peer.open_stream(false, |channel| self.open(channel, peer)).await {
+                Ok(opened) => opened,
+                Err(error) => return error,
+            };
         loop {
             match responses.message().await {
                 Ok(Some(response)) if self.acknowledge(response.next_sequence) => {}

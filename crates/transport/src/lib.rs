@@ -8,8 +8,11 @@
 //! one stream.
 
 mod answers;
+mod bodies;
+mod body_reads;
 mod calls;
 mod connection;
+mod cuts;
 mod dial;
 mod endpoint;
 mod error;
@@ -18,7 +21,9 @@ mod guard;
 mod heartbeats;
 mod lane;
 mod limits;
+mod line;
 mod memory;
+mod metered;
 mod net;
 mod peers;
 mod received;
@@ -41,9 +46,10 @@ pub use answers::Reply;
 pub use error::PeerError;
 pub use lane::ForwardDone;
 pub use limits::{
-    CALL_BYTES_MAX, CALLS_MAX, LANE_BYTES_MAX, LANE_BYTES_REFUSED, LANE_MESSAGES_MAX, LANES,
-    MESSAGE_BYTES_MAX,
+    CALL_BYTES_MAX, CALLS_MAX, FULL_LINE_WAIT_MAX, LANE_BYTES_MAX, LANE_BYTES_REFUSED, LANE_MESSAGES_MAX,
+    LANES, MESSAGE_BYTES_MAX,
 };
+pub use line::Line;
 pub use memory::{MemoryNet, MemoryNode};
 pub use net::{Accepted, BoxFuture, Incoming, Io, Net, Proof, host_of};
 pub use peers::{Channel, LaneStats, LinkStats, PeerStats, Peers};

@@ -41,7 +41,7 @@ pub(crate) const JOIN_MESSAGES_MAX: usize = 512;
 /// removed.
 pub(crate) const RECEIVED_MAX: usize = 4096;
 
-/// Connections from peers, each of which opens up to eight. At the limit, others wait in the
+/// Connections from peers, each of which opens up to nine. At the limit, others wait in the
 /// operating system's queue.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
 /// Concurrent TLS handshakes. At the limit, others wait in the operating system's queue.
@@ -59,7 +59,7 @@ pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
 
 /// An idle connection is probed with a ping after this time.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Time for the answer to a ping.
+/// Time after a ping in which the connection has to move.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for connecting, including the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +85,26 @@ pub(crate) const OPEN_AHEAD_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest round trip that extends the deadlines of calls.
 pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// Bytes that a socket takes before it can send them. Later writes wait, which shows a full line.
+pub(crate) const UNSENT_BYTES_MAX: u32 = 64 << 10;
+/// The line is full if data has kept waiting for this long.
+pub(crate) const FULL_LINE_AFTER: Duration = Duration::from_millis(200);
+/// Time for which a full line is remembered. It spans several health probes.
+pub(crate) const FULL_LINE_MEMORY: Duration = Duration::from_secs(2);
+/// The most that a full line adds to a time limit.
+pub const FULL_LINE_WAIT_MAX: Duration = Duration::from_secs(120);
+/// The wanted time from a bulk request to its answer, which needs the peer's disk.
+pub(crate) const BULK_DELAY: Duration = Duration::from_millis(500);
 /// The slowest link on which bulk data arrives before its deadline, in bytes a second.
 pub(crate) const BULK_RATE_MIN: f64 = 32.0 * 1024.0;
 /// The longest that the deadline of a call is extended for its bulk data.
 pub(crate) const BULK_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// A body of this size travels apart from its call. For a smaller one, the round trip costs more.
+pub(crate) const BODY_BYTES_MIN: usize = 64 << 10;
+/// Such a body is read in pieces of this size.
+pub(crate) const PIECE_BYTES: u32 = 64 << 10;
+/// The wanted time from the request for a piece to its arrival, and the limit for it.
+pub(crate) const PIECE_DELAY: Duration = Duration::from_millis(80);
+pub(crate) const PIECE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,6 +16,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::bodies::Bodies;
 use crate::calls::{Calls, client};
 use crate::connection::connect;
 use crate::dial::PeerLocation;
@@ -23,16 +24,20 @@ use crate::error::{PeerError, text_of};
 use crate::heartbeats::Heartbeats;
 use crate::lane::{ForwardDone, Lane};
 use crate::limits::{
-    BULK_RATE_MIN, BULK_TIMEOUT_MAX, CLIENT_CALLS_MAX, LANES, OPEN_AHEAD_INTERVAL, ROUND_TRIP_MAX,
+    BULK_DELAY, BULK_RATE_MIN, BULK_TIMEOUT_MAX, CLIENT_CALLS_MAX, FULL_LINE_MEMORY, LANES,
+    OPEN_AHEAD_INTERVAL, PIECE_DELAY, ROUND_TRIP_MAX,
 };
+use crate::line::{Line, Period};
 use crate::net::Net;
 use crate::window::Window;
 
 /// The stream of a call. Calls on different streams do not delay each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channel {
-    /// Raft traffic: heartbeats, votes, small batches of log entries.
-    Raft,
+    /// Heartbeats, votes, leases and the meta group's entries. No message of a client takes it.
+    Signals,
+    /// Small batches of the shards' log entries.
+    Entries,
     /// Everything else.
     Data,
     /// Requests that are answered only after other events. They have their own limit, so that they
@@ -47,8 +52,10 @@ pub struct PeerStats {
     pub node: NodeId,
     /// The node's address.
     pub address: String,
-    /// Calls of [`Channel::Raft`].
+    /// Calls of [`Channel::Signals`].
     pub raft: LinkStats,
+    /// Calls of [`Channel::Entries`].
+    pub entries: LinkStats,
     /// Calls of [`Channel::Data`].
     pub data: LinkStats,
     /// Calls of [`Peers::call_bulk`].
@@ -97,18 +104,24 @@ struct PeerTable {
     runtime: Handle,
     nodes: Arc<Nodes>,
     heartbeats: Heartbeats,
+    line: Arc<Line>,
+    bodies: Arc<Bodies>,
 }
 
 /// One other node.
-struct Node {
-    peer: Arc<Peer>,
-    raft: Arc<Calls>,
+pub(crate) struct Node {
+    pub(crate) peer: Arc<Peer>,
+    signals: Arc<Calls>,
+    entries: Arc<Calls>,
     data: Arc<Calls>,
     waiting: Arc<Calls>,
-    bulk: Arc<Calls>,
+    pub(crate) bulk: Arc<Calls>,
     /// Permits for `call_in_turn`, by channel.
-    client_calls: [Semaphore; 3],
+    client_calls: [Semaphore; 4],
+    /// Limits the bulk requests to the node.
     window: Window,
+    /// Limits the pieces of bodies that are read from it.
+    pub(crate) body_window: Window,
     round_trip_us: AtomicU64,
     lanes: Vec<Arc<Lane>>,
     /// Permit to send a snapshot, one at a time.
@@ -120,6 +133,10 @@ pub(crate) struct Peer {
     pub(crate) id: NodeId,
     pub(crate) net: Arc<dyn Net>,
     pub(crate) runtime: Handle,
+    pub(crate) line: Arc<Line>,
+    pub(crate) bodies: Arc<Bodies>,
+    /// The time in which late answers are put down to a full line.
+    pub(crate) excused: Period,
     /// Cancelled to end all streams to the node.
     pub(crate) gone: CancellationToken,
     introduction: Introduce,
@@ -147,6 +164,8 @@ impl Peers {
                 runtime: Handle::current(),
                 nodes: Arc::default(),
                 heartbeats: Heartbeats::default(),
+                line: Arc::default(),
+                bodies: Arc::new(Bodies::new(Handle::current())),
             }),
         }
     }
@@ -263,7 +282,8 @@ impl Peers {
     ) -> impl Future<Output = Result<call_response::Body, PeerError>> + Send + 'static + use<> {
         let waiting = self.node(node).map(|node| {
             let calls = match channel {
-                Channel::Raft => &node.raft,
+                Channel::Signals => &node.signals,
+                Channel::Entries => &node.entries,
                 Channel::Data => &node.data,
                 Channel::Waiting => &node.waiting,
             };
@@ -304,6 +324,34 @@ impl Peers {
             let micros = round_trip.min(ROUND_TRIP_MAX).as_micros() as u64;
             node.round_trip_us.store(micros, Ordering::Relaxed);
         }
+    }
+
+    /// Records that a node answers, while its line or this node's is full. For a moment, calls to it
+    /// wait beyond their deadlines. Repeating them would only add to the load.
+    pub fn excuse(&self, node: NodeId) {
+        if let Some(node) = self.node(node) {
+            node.peer.excused.extend(FULL_LINE_MEMORY);
+        }
+    }
+
+    /// Whether [`Self::excuse`] is in force for a node.
+    pub fn is_excused(&self, node: NodeId) -> bool {
+        self.node(node)
+            .is_some_and(|node| node.peer.excused.end().is_some())
+    }
+
+    /// This node's line to its peers.
+    pub fn line(&self) -> &Arc<Line> {
+        &self.inner.line
+    }
+
+    /// Lets large bodies travel apart from their calls. Every peer must understand that.
+    pub fn cut_bodies(&self) {
+        self.inner.bodies.enable();
+    }
+
+    pub(crate) fn bodies(&self) -> &Arc<Bodies> {
+        &self.inner.bodies
     }
 
     /// The size of a bulk request that the link to a node carries in a fraction of a second.
@@ -397,7 +445,7 @@ impl Peers {
         &self.inner.heartbeats
     }
 
-    fn node(&self, node: NodeId) -> Option<Arc<Node>> {
+    pub(crate) fn node(&self, node: NodeId) -> Option<Arc<Node>> {
         self.inner.nodes.read().get(&node).cloned()
     }
 }
@@ -421,6 +469,9 @@ impl PeerTable {
             id,
             net: Arc::clone(&self.net),
             runtime: self.runtime.clone(),
+            line: Arc::clone(&self.line),
+            bodies: Arc::clone(&self.bodies),
+            excused: Period::default(),
             gone: CancellationToken::new(),
             introduction: Arc::clone(&self.introduction),
             nodes: Arc::clone(&self.nodes),
@@ -441,7 +492,7 @@ async fn keep_streams_open(node: Weak<Node>) {
     loop {
         tokio::time::sleep(OPEN_AHEAD_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
-        let calls = [&node.raft, &node.data, &node.waiting, &node.bulk];
+        let calls = node.streams();
         if calls.iter().any(|calls| calls.stats().connected) {
             calls.iter().for_each(|calls| calls.open_ahead(&node.peer));
             node.lanes.iter().for_each(|lane| lane.open_ahead(&node.peer));
@@ -462,28 +513,39 @@ impl Node {
     fn new(peer: Peer) -> Self {
         Self {
             peer: Arc::new(peer),
-            raft: Arc::default(),
+            signals: Arc::new(Calls::for_signals()),
+            entries: Arc::default(),
             data: Arc::default(),
             waiting: Arc::default(),
             bulk: Arc::default(),
-            client_calls: [const { Semaphore::const_new(CLIENT_CALLS_MAX) }; 3],
-            window: Window::new(),
+            client_calls: [const { Semaphore::const_new(CLIENT_CALLS_MAX) }; 4],
+            window: Window::new(BULK_DELAY),
+            body_window: Window::new(PIECE_DELAY),
             round_trip_us: AtomicU64::new(0),
             lanes: (0..LANES).map(Lane::new).collect(),
             snapshots: Arc::new(Semaphore::new(1)),
         }
     }
 
-    fn round_trip(&self) -> Duration {
+    fn streams(&self) -> [&Arc<Calls>; 5] {
+        [
+            &self.signals,
+            &self.entries,
+            &self.data,
+            &self.waiting,
+            &self.bulk,
+        ]
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed))
     }
 
     fn close(&self) {
         self.peer.gone.cancel();
-        self.raft.close();
-        self.data.close();
-        self.waiting.close();
-        self.bulk.close();
+        for calls in self.streams() {
+            calls.close();
+        }
         for lane in &self.lanes {
             lane.close();
         }
@@ -493,7 +555,8 @@ impl Node {
         PeerStats {
             node: self.peer.id,
             address: self.peer.address(),
-            raft: self.raft.stats(),
+            raft: self.signals.stats(),
+            entries: self.entries.stats(),
             data: self.data.stats(),
             bulk: self.bulk.stats(),
             lanes: self.lanes.iter().map(|lane| lane.stats()).collect(),
@@ -502,6 +565,10 @@ impl Node {
 }
 
 impl Peer {
+    pub(crate) fn node(&self) -> Option<Arc<Node>> {
+        self.nodes.read().get(&self.id).cloned()
+    }
+
     pub(crate) fn name(&self) -> String {
         self.location.lock().name.clone()
     }

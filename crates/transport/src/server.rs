@@ -19,10 +19,12 @@ use crate::endpoint::Endpoint;
 use crate::generated::peer_server::PeerServer;
 use crate::guard::Guarded;
 use crate::limits::{
-    ACCEPT_PAUSE, CONNECTION_WINDOW, CONNECTIONS_MAX, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX,
-    KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, STOP_TIMEOUT, STREAM_WINDOW, STREAMS_MAX,
+    ACCEPT_PAUSE, CONNECTION_WINDOW, CONNECTIONS_MAX, FRAME_BYTES_MAX, FULL_LINE_WAIT_MAX, HANDSHAKE_TIMEOUT,
+    HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, STOP_TIMEOUT, STREAM_WINDOW, STREAMS_MAX,
 };
+use crate::metered::Metered;
 use crate::net::{BoxFuture, Caller, Incoming, Proof};
+use crate::peers::Peers;
 use crate::received::Received;
 
 /// Handles requests of other nodes.
@@ -55,7 +57,7 @@ pub trait PeerService: Send + Sync + 'static {
 }
 
 /// Serves peers until `stop`. Then all streams end, and connections that remain after a short time
-/// are closed.
+/// are closed. The large bodies of requests are read through `peers`.
 ///
 /// # Errors
 /// The server failed.
@@ -63,28 +65,30 @@ pub fn serve(
     incoming: Box<dyn Incoming>,
     service: Arc<dyn PeerService>,
     received: Arc<Received>,
+    peers: Peers,
     stop: CancellationToken,
 ) -> BoxFuture<'static, io::Result<()>> {
     // Boxing the future compiles the server once, in this crate, instead of in each crate that
     // calls it.
-    Box::pin(serve_until(incoming, service, received, stop))
+    Box::pin(serve_until(incoming, service, received, peers, stop))
 }
 
 async fn serve_until(
     incoming: Box<dyn Incoming>,
     service: Arc<dyn PeerService>,
     received: Arc<Received>,
+    peers: Peers,
     stop: CancellationToken,
 ) -> io::Result<()> {
     // Close all connections even if this future is dropped.
     let cut = CancellationToken::new();
     let _cut_at_last = cut.clone().drop_guard();
-    let peer = PeerServer::new(Endpoint::new(service, received, stop.clone()))
+    let peer = PeerServer::new(Endpoint::new(service, received, peers.clone(), stop.clone()))
         .max_decoding_message_size(FRAME_BYTES_MAX)
         .max_encoding_message_size(FRAME_BYTES_MAX);
     let serving = server()
         .add_service(peer)
-        .serve_with_incoming_shutdown(connections(incoming, cut), stop.clone().cancelled_owned());
+        .serve_with_incoming_shutdown(connections(incoming, peers, cut), stop.clone().cancelled_owned());
     tokio::pin!(serving);
     tokio::select! {
         biased;
@@ -104,19 +108,20 @@ fn server() -> Server {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(FULL_LINE_WAIT_MAX))
 }
 
 /// Accepted connections, as a stream for tonic. At the limit, accepting waits until a connection
 /// ends.
 fn connections(
     incoming: Box<dyn Incoming>,
+    peers: Peers,
     cut: CancellationToken,
 ) -> impl Stream<Item = Result<Guarded<OwnedSemaphorePermit>, Infallible>> {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     futures_util::stream::unfold(
-        (incoming, permits, cut),
-        |(mut incoming, permits, cut)| async move {
+        (incoming, permits, peers, cut),
+        |(mut incoming, permits, peers, cut)| async move {
             let permit = Arc::clone(&permits).acquire_owned().await.ok()?;
             let (io, caller) = loop {
                 match incoming.accept().await {
@@ -130,9 +135,10 @@ fn connections(
                     }
                 }
             };
+            let io = Metered::wrap(io, peers.line(), false);
             let guarded = Guarded::new(io, &cut, permit).with_caller(caller);
             let guarded = guarded.with_preface_within(HANDSHAKE_TIMEOUT);
-            Some((Ok(guarded), (incoming, permits, cut)))
+            Some((Ok(guarded), (incoming, permits, peers, cut)))
         },
     )
 }

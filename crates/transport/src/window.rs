@@ -1,6 +1,5 @@
-//! Limit on the bulk data in flight to one peer. It follows the speed of the link, so that about
-//! half a second of data is queued. More would delay heartbeats and keep-alive pings on a thin
-//! link.
+//! Limit on the bulk data in flight to or from one peer. It follows the speed of the link, so that a
+//! fraction of a second is queued. More would delay heartbeats on a thin link.
 
 use std::time::Duration;
 
@@ -10,13 +9,14 @@ use tokio::sync::Notify;
 use crate::limits::CALL_BYTES_MAX;
 
 const BYTES_MIN: usize = 128 << 10;
-const BYTES_FIRST: usize = 1 << 20;
+/// The assumed speed of a new link, in bytes a second.
+const FIRST_RATE: f64 = 2.0 * 1024.0 * 1024.0;
 const BYTES_MAX: usize = CALL_BYTES_MAX / 2;
-/// The wanted time from sending a request to its answer, without the link's round trip.
-const DELAY: Duration = Duration::from_millis(500);
 
 /// The bytes in flight to a peer, and their limit.
 pub(crate) struct Window {
+    /// The wanted time from sending a request to its answer, without the link's round trip.
+    delay: Duration,
     state: Mutex<State>,
     /// Keeps waiting requests in order.
     turn: tokio::sync::Mutex<()>,
@@ -37,10 +37,11 @@ pub(crate) struct WindowPermit<'a> {
 }
 
 impl Window {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(delay: Duration) -> Self {
         Self {
+            delay,
             state: Mutex::new(State {
-                limit: BYTES_FIRST,
+                limit: (FIRST_RATE * delay.as_secs_f64()) as usize,
                 in_flight: 0,
             }),
             turn: tokio::sync::Mutex::default(),
@@ -83,10 +84,10 @@ impl WindowPermit<'_> {
     pub(crate) fn finish(self, took: Duration) {
         let mut state = self.window.state.lock();
         let took_if_full = took.mul_f64(state.limit as f64 / self.queued.max(1) as f64);
-        if took > 2 * DELAY {
-            let fitting = self.queued as f64 * DELAY.div_duration_f64(took);
+        if took > 2 * self.window.delay {
+            let fitting = self.queued as f64 * self.window.delay.div_duration_f64(took);
             state.limit = state.limit.min(fitting as usize).max(BYTES_MIN);
-        } else if took_if_full < DELAY && self.queued * 8 >= state.limit {
+        } else if took_if_full < self.window.delay && self.queued * 8 >= state.limit {
             state.limit = (state.limit + self.bytes).min(BYTES_MAX);
         }
     }
@@ -102,10 +103,11 @@ impl Drop for WindowPermit<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::BULK_DELAY;
 
     /// Sends full windows in four parts over a link with this many bytes a second.
     fn limit_after_rounds(rate: f64) -> usize {
-        let window = Window::new();
+        let window = Window::new(BULK_DELAY);
         for _ in 0..20 {
             let part = window.limit() / 4;
             let rooms: Vec<WindowPermit> = std::iter::from_fn(|| window.try_enter(part)).collect();
@@ -133,11 +135,11 @@ mod tests {
 
     #[test]
     fn a_request_above_the_limit_is_sent_alone() {
-        let window = Window::new();
+        let window = Window::new(BULK_DELAY);
         let small = window.try_enter(1);
-        assert!(window.try_enter(2 * BYTES_FIRST).is_none());
+        assert!(window.try_enter(2 * window.limit()).is_none());
         drop(small);
-        let large = window.try_enter(2 * BYTES_FIRST);
+        let large = window.try_enter(2 * window.limit());
         assert!(large.is_some() && window.try_enter(1).is_none());
     }
 }

@@ -22,6 +22,7 @@ mod recorder;
 mod seeds;
 mod simulation;
 mod slow_line;
+mod uplink;
 mod world;
 
 pub use dial::{connect, connect_at_last, dial_any, look, open};

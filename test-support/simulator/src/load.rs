@@ -4,6 +4,7 @@ mod backlog;
 mod commands;
 mod expiry;
 mod export;
+mod gateway;
 mod group;
 mod limits;
 mod mistake;
@@ -33,6 +34,7 @@ pub(crate) use commands::configure_commands;
 use expiry::Expiry;
 use export::Export;
 pub(crate) use export::Warehouse;
+use gateway::Gateway;
 use group::GroupLoad;
 use limits::Limits;
 pub use limits::QueueLimits;
@@ -89,6 +91,8 @@ pub struct Features {
     pub commands: bool,
     /// Long queues wait for a device on a slow line, and for one with little memory.
     pub slow_devices: bool,
+    /// A gateway sends bursts of retained and plain messages, a few of them large.
+    pub gateway: bool,
 }
 
 impl Features {
@@ -111,6 +115,7 @@ impl Features {
         patterns: true,
         commands: true,
         slow_devices: true,
+        gateway: true,
     };
 }
 
@@ -135,6 +140,7 @@ pub struct Load {
     patterns: Option<Patterns>,
     commands: Option<Commands>,
     slow_devices: Option<SlowDevices>,
+    gateway: Option<Gateway>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -213,6 +219,9 @@ impl Load {
             slow_devices: start_if(features.slow_devices, SlowDevices::start(world, name))
                 .await
                 .context("filling the queues of slow devices")?,
+            gateway: start_if(features.gateway, Gateway::start(world, name))
+                .await
+                .context("subscribing the back ends")?,
             visits: features.visits.then(|| Visits::start(world)),
             twins: features.twins.then(|| Twins::start(world, name)),
         })
@@ -258,6 +267,7 @@ impl Load {
             async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },
             async { OptionFuture::from(self.patterns.map(Patterns::judge)).await.transpose() },
             async { OptionFuture::from(self.slow_devices.map(SlowDevices::judge)).await.transpose() },
+            async { OptionFuture::from(self.gateway.map(Gateway::judge)).await.transpose() },
         )?;
         let (acknowledged, received) = run.history().totals();
         self.world

@@ -31,6 +31,7 @@ use crate::load::{Warehouse, configure_commands};
 use crate::net::SimulatedNet;
 use crate::simulation::Options;
 use crate::slow_line;
+use crate::uplink::Uplink;
 
 /// Port for MQTT clients.
 pub(crate) const MQTT_PORT: u16 = 1883;
@@ -105,6 +106,7 @@ pub(crate) struct Machine {
     copy: Mutex<Option<SimulatedDisk>>,
     pub(crate) clock: Arc<SimulatedClock>,
     pub(crate) firewall: Firewall,
+    pub(crate) sent_bytes: Arc<AtomicU64>,
     /// Time that a sync takes.
     pub(crate) sync_us: Arc<AtomicU64>,
     pub(crate) ready: AtomicBool,
@@ -143,6 +145,7 @@ impl Machine {
                 ahead_ms: AtomicI64::new(0),
             }),
             firewall: Firewall::default(),
+            sent_bytes: Arc::default(),
             sync_us: Arc::new(AtomicU64::new(SYNC.as_micros() as u64)),
             ready: AtomicBool::new(false),
             running: AtomicBool::new(false),
@@ -189,6 +192,13 @@ impl Machine {
         self.ready.store(false, Ordering::Relaxed);
         *self.cluster.lock() = None;
         self.jobs.lock().clear();
+    }
+
+    fn net(&self) -> SimulatedNet {
+        SimulatedNet {
+            firewall: self.firewall.clone(),
+            uplink: Uplink::new(self.options.line_mbit, self.sent_bytes.clone()),
+        }
     }
 
     pub(crate) fn peer_address(&self) -> String {
@@ -361,7 +371,7 @@ impl Machine {
                 down_after: setup.down_after,
                 replication_factor: setup.replication_factor,
                 replace_after: self.options.replace_after,
-                ..PeerConfig::new(Arc::new(SimulatedNet(self.firewall.clone())), &own)
+                ..PeerConfig::new(Arc::new(self.net()), &own)
             }),
             faults: cluster::FaultInjection {
                 keeps_layout_2: setup.keeps_layout_2,

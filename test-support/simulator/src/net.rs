@@ -7,15 +7,19 @@ use transport::{Accepted, BoxFuture, Incoming, Io, Net, Proof};
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::firewall::{Firewall, Guarded};
+use crate::uplink::Uplink;
 
 /// Connects and listens as the simulated host whose code is running.
-pub(crate) struct SimulatedNet(pub(crate) Firewall);
+pub(crate) struct SimulatedNet {
+    pub(crate) firewall: Firewall,
+    pub(crate) uplink: Uplink,
+}
 
 impl Net for SimulatedNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         Box::pin(async move {
             let stream = TcpStream::connect(address).await?;
-            Ok(Box::new(stream) as Box<dyn Io>)
+            Ok(self.uplink.carry(stream))
         })
     }
 
@@ -27,7 +31,8 @@ impl Net for SimulatedNet {
             let incoming = SimulatedIncoming {
                 listener,
                 address: address.to_owned(),
-                firewall: self.0.clone(),
+                firewall: self.firewall.clone(),
+                uplink: self.uplink.clone(),
             };
             Ok(Box::new(incoming) as Box<dyn Incoming>)
         })
@@ -38,6 +43,7 @@ struct SimulatedIncoming {
     listener: TcpListener,
     address: String,
     firewall: Firewall,
+    uplink: Uplink,
 }
 
 impl Incoming for SimulatedIncoming {
@@ -45,7 +51,7 @@ impl Incoming for SimulatedIncoming {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
             let stream = Guarded(stream, self.firewall.clone());
-            Ok((Box::new(stream) as Box<dyn Io>, peer.to_string(), Proof::none()))
+            Ok((self.uplink.carry(stream), peer.to_string(), Proof::none()))
         })
     }
 

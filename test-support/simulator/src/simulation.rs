@@ -46,6 +46,8 @@ pub struct Options {
     pub shards: u16,
     /// Simulated time of one step. With more than a millisecond, every message takes one step.
     pub step: Duration,
+    /// The bandwidth with which each node sends to its peers. `None`: there is no limit.
+    pub line_mbit: Option<u64>,
     /// Durability of acknowledged messages.
     pub ack: AckLevel,
     /// Time for which a node serves clients without hearing from a leader.
@@ -91,6 +93,7 @@ impl Options {
             zones: "",
             shards: 4,
             step: STEP,
+            line_mbit: None,
             ack: AckLevel::QuorumSynced,
             lease: Duration::from_secs(3),
             down_after: Duration::from_secs(5),

@@ -110,6 +110,14 @@ impl World {
         NodeId::known(self.machines[node - 1].id.load(Ordering::Relaxed))
     }
 
+    /// The bytes that all nodes have sent to each other, if their lines are limited.
+    pub fn carried_bytes(&self) -> u64 {
+        self.machines
+            .iter()
+            .map(|machine| machine.sent_bytes.load(Ordering::Relaxed))
+            .sum()
+    }
+
     /// Numbers of all machines.
     pub fn nodes(&self) -> std::ops::RangeInclusive<usize> {
         1..=self.machines.len()

@@ -33,6 +33,7 @@ fn three(seed: u64) -> Options {
             mistake: false,
             commands: false,
             slow_devices: false,
+            gateway: false,
             // Patterns would let visits bypass a sick node even if a safeguard is missing.
             patterns: false,
             ..Features::ALL
@@ -75,7 +76,9 @@ fn everything(seed: u64) -> Result<()> {
             patterns: !seed.is_multiple_of(5),
             commands: seed % 7 != 4,
             slow_devices: seed % 5 != 4,
+            gateway: seed % 6 != 5,
         },
+        line_mbit: [None, Some(10), Some(100), None, Some(20)][seed as usize % 5],
         // A quiet cluster has faults of its own: nothing repeats a lost wake-up.
         pause: Duration::from_millis([40, 150, 150, 600, 600][random.random_range(0..5)]),
         ..three(seed)
@@ -210,6 +213,18 @@ fn replies_behind_the_queue_of_a_slow_line_are_caught() {
 fn a_window_that_overruns_a_small_device_is_caught() {
     catches("makes no progress", slow_devices, &[], |options| {
         options.in_flight_min = Some(1024)
+    });
+}
+
+#[test]
+fn runs_of_a_gateway_that_overtake_each_other_are_caught() {
+    let gateway = |seed| {
+        let mut options = plain(seed);
+        options.features.gateway = true;
+        options
+    };
+    catches("has overtaken", gateway, &[Trouble], |options| {
+        options.faults.overtakes_runs = true
     });
 }
 

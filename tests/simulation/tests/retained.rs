@@ -79,8 +79,8 @@ fn a_retained_message_acknowledged_in_memory_is_caught() {
 }
 
 /// Clients on all nodes publish retained messages to the same topics, over links with different
-/// latencies.
-async fn contest(world: &World) -> Result<()> {
+/// latencies. In a burst of several messages, every second one is plain.
+async fn contest(world: &World, burst: u64) -> Result<()> {
     const TOPICS: u64 = 4;
     const ROUNDS: u64 = 10;
     world.settled(START).await?;
@@ -98,10 +98,16 @@ async fn contest(world: &World) -> Result<()> {
     }
     let writing = writers.iter_mut().enumerate().map(async |(place, writer)| {
         for round in 0..ROUNDS {
-            let payload = promises::payload_of(round * 100 + place as u64);
-            let message = Message::new(&format!("contest/{}", round % TOPICS), payload);
-            let reason = writer.publish(message.qos(1).retain()).await?;
-            ensure!((reason as u8) < 0x80, "refused: {reason:?}");
+            let message = |number: u64| {
+                let payload = promises::payload_of(round * 1000 + number * 10 + place as u64);
+                if number % 2 == 1 {
+                    return Message::new("contest/plain", payload).qos(1);
+                }
+                Message::new(&format!("contest/{}", (round + number / 2) % TOPICS), payload)
+                    .qos(1)
+                    .retain()
+            };
+            writer.publish_pipelined((0..burst).map(message)).await?;
         }
         anyhow::Ok(())
     });
@@ -130,7 +136,8 @@ async fn contest(world: &World) -> Result<()> {
 #[test]
 fn subscribers_end_on_the_retained_message() {
     for_seeds("subscribers_end_on_the_retained_message", |seed| {
-        run(&sound(seed, 7500), async |world| contest(&world).await)
+        run(&sound(seed, 7500), async |world| contest(&world, 1).await)?;
+        run(&sound(seed, 7500), async |world| contest(&world, 7).await)
     });
 }
 
@@ -139,6 +146,15 @@ fn unordered_routing_of_retained_messages_is_caught() {
     is_caught("ends on", |seed| {
         let mut options = sound(seed, 7500);
         options.faults.routes_retained_itself = true;
-        run(&options, async |world| contest(&world).await)
+        run(&options, async |world| contest(&world, 1).await)
+    });
+}
+
+#[test]
+fn two_claims_on_one_topic_are_caught() {
+    is_caught("ends on", |seed| {
+        let mut options = sound(seed, 7500);
+        options.faults.grants_all_claims = true;
+        run(&options, async |world| contest(&world, 7).await)
     });
 }

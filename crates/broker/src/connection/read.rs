@@ -226,7 +226,7 @@ impl<S: Stream> Connection<S> {
             Action::Release(packet_id) => self.publishing.release(client, packet_id),
             Action::StorePubRec(sequence) => self.delivering.store_pubrec(client, sequence),
             Action::Refused(reason_code) => client.node.audit.declined(client.id(), reason_code),
-            Action::Subscribe(request) => self.subscribe_handler().subscribe(request),
+            Action::Subscribe(request) => self.subscribe_with_next(request),
             Action::Unsubscribe(packet) => self.subscribe_handler().unsubscribe(packet)?,
             Action::Authenticate(packet) => self.access_handler().authenticate(packet)?,
             Action::Disconnect(packet) => return Err(self.attachment.end_for(packet)),

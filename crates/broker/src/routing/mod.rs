@@ -2,6 +2,7 @@
 
 pub(crate) mod assignment;
 pub(crate) mod backlog;
+pub(crate) mod claimed_run;
 pub(crate) mod dispatcher;
 pub(crate) mod distribute;
 pub(crate) mod forward;

@@ -2,16 +2,16 @@
 //! on the retained value even if several clients publish at the same time.
 //!
 //! The leader of a topic's shard stores and routes. Other nodes forward their retained messages to
-//! it.
+//! it, unless they have claimed the topics: see `claimed_run`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::{self, RetainedMessage, ShardCommand, ShardResponse, shard_command::Command};
-use cluster::{ForwardedRetained, NodeId, ProposeError, RetainedDone, RoundRole, ShardId};
+use cluster::{ForwardedRetained, NodeId, ProposeError, RetainedDone, RoundRole, ShardId, TopicTurn};
 use foldhash::HashMap;
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all};
 use mqtt_codec::{QoS, ReasonCode};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -41,7 +41,7 @@ const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A retained message in both forms: as the shard stores it, and as subscribers get it.
 pub(crate) struct RetainedPublish {
-    /// Its publisher gets no acknowledgement.
+    /// The publisher gets no acknowledgement.
     pub(crate) may_sync_later: bool,
     pub(crate) role: RoundRole,
     pub(crate) stored: proto::Publication,
@@ -80,12 +80,14 @@ struct Batch {
     /// Shards that failed to store their part, and why.
     failed: SmallVec<[(ShardId, ReasonCode); 1]>,
     routed: oneshot::Sender<Routed>,
+    turn: Option<TopicTurn>,
 }
 
 /// A batch after routing: results of messages that were not stored, and the others in flight.
 struct Routed {
     failed: Vec<Option<RoutingResult>>,
     distribution: Distribution,
+    _turn: Option<TopicTurn>,
 }
 
 /// Stores and routes retained messages of one publisher, in order for each topic. Returns when all
@@ -206,10 +208,29 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
     })
 }
 
-/// Proposes messages before it returns; the future waits for their destinations.
+/// Proposes messages before it returns, unless another publisher has claimed one of their topics.
+/// The future waits for their destinations.
 fn publish_here(
     dispatcher: &Arc<Dispatcher>,
     messages: Vec<RetainedPublish>,
+    is_repeated: bool,
+) -> impl Future<Output = Vec<RoutingResult>> + Send + use<> {
+    let topics = messages.iter().map(|message| message.stored.topic.as_str());
+    let turn = dispatcher.cluster.shards().topic_turn(topics);
+    if turn.has_come() {
+        return Either::Left(publish_in_turn(dispatcher, messages, turn, is_repeated));
+    }
+    let dispatcher = Arc::clone(dispatcher);
+    Either::Right(async move {
+        turn.wait().await;
+        publish_in_turn(&dispatcher, messages, turn, is_repeated).await
+    })
+}
+
+fn publish_in_turn(
+    dispatcher: &Arc<Dispatcher>,
+    messages: Vec<RetainedPublish>,
+    turn: TopicTurn,
     is_repeated: bool,
 ) -> impl Future<Output = Vec<RoutingResult>> + Send + use<> {
     let count = messages.len();
@@ -236,6 +257,7 @@ fn publish_here(
         shards,
         failed: SmallVec::new(),
         routed,
+        turn: Some(turn),
     });
     for (shard, role, commands) in commands {
         let later = Arc::clone(dispatcher);
@@ -257,7 +279,11 @@ fn publish_here(
     }
 }
 
-fn retain(publication: proto::Publication, source: Option<OutboxId>, may_sync_later: bool) -> ShardCommand {
+pub(super) fn retain(
+    publication: proto::Publication,
+    source: Option<OutboxId>,
+    may_sync_later: bool,
+) -> ShardCommand {
     let retain = proto::Retain {
         may_sync_later,
         // A copy for a new subscription has no place among the publisher's messages.
@@ -269,7 +295,7 @@ fn retain(publication: proto::Publication, source: Option<OutboxId>, may_sync_la
 }
 
 /// The reason code for a batch, which is committed whole or not at all.
-fn outcome(result: &Result<Vec<ShardResponse>, ProposeError>) -> ReasonCode {
+pub(super) fn outcome(result: &Result<Vec<ShardResponse>, ProposeError>) -> ReasonCode {
     match result {
         Ok(responses) if responses.iter().any(is_rejected) => REFUSED,
         Ok(_) => ReasonCode::Success,
@@ -408,7 +434,11 @@ impl Batch {
         };
         let distribution = distribute(dispatcher, lane, messages, routes, role);
         // The publisher may be gone; its messages are routed anyway.
-        drop(self.routed.send(Routed { failed, distribution }));
+        drop(self.routed.send(Routed {
+            failed,
+            distribution,
+            _turn: self.turn,
+        }));
     }
 }
 
@@ -459,6 +489,7 @@ mod tests {
             messages: Vec::new(),
             shards: shards.iter().copied().collect(),
             is_repeated: false,
+            turn: None,
             is_urgent: true,
             unstored: shards.len(),
             failed: SmallVec::new(),

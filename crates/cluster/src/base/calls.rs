@@ -11,8 +11,8 @@ use prost::Message;
 use transport::{Channel, PeerError, Peers};
 
 use super::times::{
-    CHUNK_CALL, COMMIT_CALL, DISK_CALL, POLLING_CALL, PROMPT_CALL, READ_CALL, RENEW_TIMEOUT, ROUTING_CALL,
-    SIGNAL_TIMEOUT, TAKEOVER_WAIT,
+    CHUNK_CALL, COMMIT_CALL, DISK_CALL, POLLING_CALL, PROBE_TIMEOUT, PROMPT_CALL, READ_CALL, RENEW_TIMEOUT,
+    ROUTING_CALL, SIGNAL_TIMEOUT, TAKEOVER_WAIT,
 };
 
 /// A request to a peer.
@@ -52,12 +52,14 @@ macro_rules! calls {
 // Look-ups of routes and waits for an outbox choose their own limits, with `ask_within`.
 calls! {
     // Raft and membership
-    AppendEntries as Body::AppendEntries => AppendEntries(AppendEntriesAnswer), Raft, DISK_CALL;
-    RequestVote as Body::Vote => Vote(VoteAnswer), Raft, SIGNAL_TIMEOUT;
-    PreVote as |PreVote(request)| Body::PreVote(request) => Vote(VoteAnswer), Raft, SIGNAL_TIMEOUT;
-    TransferLeader as Body::TransferLeader => TransferLeader(TransferLeaderAnswer), Raft, SIGNAL_TIMEOUT;
+    AppendEntries as Body::AppendEntries => AppendEntries(AppendEntriesAnswer), Signals, DISK_CALL;
+    ShardEntries as |ShardEntries(request)| Body::AppendEntries(request) => AppendEntries(AppendEntriesAnswer), Entries, DISK_CALL;
+    LineProbe as |_| Body::Barrier(Barrier::default()) => Barrier(BarrierAnswer), Signals, PROBE_TIMEOUT;
+    RequestVote as Body::Vote => Vote(VoteAnswer), Signals, SIGNAL_TIMEOUT;
+    PreVote as |PreVote(request)| Body::PreVote(request) => Vote(VoteAnswer), Signals, SIGNAL_TIMEOUT;
+    TransferLeader as Body::TransferLeader => TransferLeader(TransferLeaderAnswer), Signals, SIGNAL_TIMEOUT;
     SnapshotChunk as Body::SnapshotChunk => SnapshotProgress(SnapshotProgress), Waiting, CHUNK_CALL;
-    RenewLease as Body::RenewLease => Lease(Lease), Raft, RENEW_TIMEOUT;
+    RenewLease as Body::RenewLease => Lease(Lease), Signals, RENEW_TIMEOUT;
     JoinCluster as Body::JoinCluster => Join(JoinAnswer), Data, DISK_CALL;
     Propose as Body::Propose => Proposed(Proposed), Data, COMMIT_CALL;
     ReadIndex as Body::ReadIndex => ReadIndex(ReadIndexAnswer), Data, PROMPT_CALL;
@@ -75,6 +77,7 @@ calls! {
 
     // Retained messages
     PublishRetained as Body::PublishRetained => RetainedPublished(RetainedPublished), Waiting, ROUTING_CALL;
+    ClaimTopics as Body::ClaimTopics => Done(Empty), Waiting, PROMPT_CALL;
     SurveyRetained as Body::SurveyRetained => RetainedSurvey(RetainedSurvey), Data, PROMPT_CALL;
     ReadRetained as Body::ReadRetained => Retained(Retained), Data, READ_CALL;
     ReadRetainedPages as Body::ReadRetainedPages => RetainedPages(RetainedPages), Data, READ_CALL;
@@ -95,6 +98,12 @@ calls! {
     AskCensus as Body::AskCensus => Census(CensusAnswer), Data, POLLING_CALL;
     ReadSessions as Body::ReadSessions => Sessions(SessionCopies), Data, READ_CALL;
 }
+
+/// Entries of a shard's log, which must not delay signals.
+pub(crate) struct ShardEntries(pub(crate) AppendEntries);
+
+/// A health probe that waits behind no data.
+pub(crate) struct LineProbe;
 
 /// Asks whether a replica would grant this vote.
 pub(crate) struct PreVote(pub(crate) RequestVote);

@@ -181,6 +181,14 @@ flags! {
     forgets_readers,
     /// A node that has restarted counts as sick because it did not answer meanwhile.
     blames_restarts,
+    /// Time on a full line counts against calls, proposals and nodes.
+    blames_full_lines,
+    /// Each call carries its large bodies itself.
+    repeats_bodies,
+    /// Every claim on retained topics is granted.
+    grants_all_claims,
+    /// A run of a publisher's messages is routed without waiting for the one before it.
+    overtakes_runs,
     /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.
     keeps_layout_2,
 }

@@ -104,6 +104,12 @@ pub const DOWN_AFTER_MAX: Duration = ANNOUNCE_TIMEOUT.saturating_sub(FAILOVER).s
 
 const _: () = assert!(is_shorter(DEFAULT_DOWN_AFTER, DOWN_AFTER_MAX));
 
+// Claims on retained topics
+
+pub(crate) const CLAIM_RENEWAL: Duration = ms(1000);
+/// A claim ends this long after its last renewal. Its node has lost its lease by then.
+pub(crate) const CLAIM_TIME: Duration = DEFAULT_DOWN_AFTER;
+
 // Time limits of calls, by what the peer has to do. `calls.rs` gives each request one of them.
 
 /// The peer answers from its memory.
@@ -137,6 +143,9 @@ pub(crate) const PROBE_TIMEOUT: Duration = LATE_AFTER.saturating_mul(2);
 /// Time that a node waits for calls before it founds a cluster or serves alone. A cluster probes
 /// its missing members.
 pub(crate) const CALLER_WAIT: Duration = WATCH_INTERVAL.saturating_mul(4);
+/// A replica whose entries wait this long for a full line makes its node count as busy. The other
+/// follower has them, so this node's line is the thinner one.
+pub(crate) const THIN_LINE_AFTER: Duration = ms(10_000);
 /// A timer that fires this late shows a stall of the process.
 pub(crate) const STALL_MIN: Duration = WATCH_INTERVAL;
 /// A single stall counts for at most this long, so that it makes no node sick.

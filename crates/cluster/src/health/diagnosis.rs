@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_proto::{Finding, HealthReport, NodeId, Restriction, Symptom};
 
 /// Shorter round trips are never slow.
-const SLOW_ROUND_TRIP_MS: u32 = 100;
+pub(super) const SLOW_ROUND_TRIP_MS: u32 = 100;
 /// Links are slow if a majority of the members has round trips that are this many times shorter.
 const SLOW_FACTOR: u32 = 4;
 

@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{Barrier, HealthReport, Member, NodeId, Symptom};
+use cluster_proto::{HealthReport, Member, NodeId, Symptom};
+use cluster_state::protocol;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::Instant;
 use transport::Peers;
 
 use super::Health;
-use super::diagnosis::is_slower;
+use super::diagnosis::{SLOW_ROUND_TRIP_MS, is_slower};
 use super::lag::Lag;
-use crate::base::times::{PROBE_TIMEOUT, WATCH_INTERVAL};
-use crate::base::{Ask, fault};
+use super::probe::{Probe, Probed};
+use crate::base::fault;
+use crate::base::times::{THIN_LINE_AFTER, WATCH_INTERVAL};
 use crate::meta::MetaGroup;
 use crate::raft::{META_GROUP, Machine};
 use crate::shard::Shards;
@@ -24,8 +25,7 @@ use crate::time::Ticks;
 /// The round trip is the shortest of this many probes. Others may have waited for a connection.
 const ROUND_TRIPS: usize = 4;
 
-/// A probe's node, and if it was answered, its round trip and whether the node serves clients.
-type Probed = (NodeId, Option<(Duration, bool)>);
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(SLOW_ROUND_TRIP_MS as u64);
 
 /// The observations so far.
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(super) struct Watch {
     /// The delay of each group's replica.
     replicas: BTreeMap<u64, Lag>,
     links: BTreeMap<NodeId, Link>,
-    probes: FuturesUnordered<BoxFuture<'static, Probed>>,
+    probes: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Probed>)>>,
 }
 
 #[derive(Default)]
@@ -51,6 +51,11 @@ struct Link {
 }
 
 impl Health {
+    fn cuts_bodies(&self) -> bool {
+        fault!(self.local.config.faults, repeats_bodies => return false);
+        self.meta.uses_protocol(protocol::CUT_BODIES)
+    }
+
     /// Keeps this node's report up to date until the node stops.
     pub(crate) async fn run_watch(&self, shards: &Shards) {
         let mut watch = Watch::default();
@@ -58,12 +63,15 @@ impl Health {
         loop {
             tokio::select! {
                 biased;
-                Some(probed) = watch.probes.next() => watch.record_probe(probed),
+                Some((node, probed)) = watch.probes.next() => watch.record_probe(self, node, probed),
                 () = ticks.tick() => {
                     let limit = self.meta.agreed().lease;
                     watch.observe_disk(&self.meta, shards, limit);
                     watch.observe_replicas(self, shards, limit);
                     if let Some(peers) = &self.local.links.peers {
+                        if self.cuts_bodies() {
+                            peers.cut_bodies();
+                        }
                         watch.probe(&self.meta, peers, self.local.id, limit);
                         watch.round_trips().for_each(|(node, time)| peers.set_round_trip(node, time));
                     }
@@ -94,24 +102,32 @@ impl Watch {
             replica.is_voter() && replica.leader().is_none_or(|node| !late.contains(&node))
         });
         let indexes = voters.map(|replica| {
-            (
-                replica.id,
-                replica.committed_index(),
-                replica.machine.applied_index(),
-            )
+            let applied = replica.machine.applied_index();
+            let waits_for_line = replica
+                .leader()
+                .is_some_and(|leader| health.local.links.is_excused(leader))
+                && replica
+                    .log
+                    .state()
+                    .last
+                    .is_some_and(|last| last.index <= applied.0);
+            (replica.id, replica.committed_index(), applied, waits_for_line)
         });
         let committed_meta = health.committed_meta().unwrap_or_default();
-        let meta = (META_GROUP, committed_meta, health.meta.applied_index());
+        let meta = (META_GROUP, committed_meta, health.meta.applied_index(), false);
         // A node may wait long until it is added to its groups. That must not make it sick later.
-        let observe = if health.is_catching_up() {
-            Lag::observe_expected
-        } else {
-            Lag::observe
-        };
+        let is_catching_up = health.is_catching_up();
         let mut before = std::mem::take(&mut self.replicas);
-        for (group, committed, applied) in indexes.chain([meta]) {
+        for (group, committed, applied, waits_for_line) in indexes.chain([meta]) {
             let mut lag = before.remove(&group).unwrap_or_default();
-            observe(&mut lag, committed.0, applied.0, limit);
+            if is_catching_up || waits_for_line && lag.waited() < THIN_LINE_AFTER {
+                lag.observe_expected(committed.0, applied.0, limit);
+            } else {
+                lag.observe(committed.0, applied.0, limit);
+            }
+            if waits_for_line {
+                lag.note_progress();
+            }
             self.replicas.insert(group, lag);
         }
         // If the turns are stuck, the replica that has one shows it.
@@ -129,7 +145,13 @@ impl Watch {
             let link = self.links.entry(node).or_default();
             link.lag.observe(link.answered + 1, link.answered, limit);
             if !std::mem::replace(&mut link.is_asked, true) {
-                self.probes.push(probe(peers, node));
+                let probe = Probe {
+                    peers: peers.clone(),
+                    node,
+                    doubted_from: link.doubted_from(),
+                };
+                self.probes
+                    .push(probe.run().map(move |probed| (node, probed)).boxed());
             }
         }
     }
@@ -162,15 +184,22 @@ impl Watch {
         unheard.len() * 2 > self.links.len().saturating_sub(replaced)
     }
 
-    fn record_probe(&mut self, (node, answer): Probed) {
+    fn record_probe(&mut self, health: &Health, node: NodeId, probed: Option<Probed>) {
         let Some(link) = self.links.get_mut(&node) else {
             return;
         };
         link.is_asked = false;
-        link.serves = answer.is_some_and(|(_, serves)| serves);
-        if let Some((round_trip, _)) = answer {
-            link.answered += 1;
-            link.round_trips.push_front(round_trip);
+        link.serves = probed.is_some_and(|probed| probed.serves);
+        let Some(mut probed) = probed else { return };
+        fault!(health.local.config.faults, blames_full_lines => probed.is_line_full = false);
+        link.answered += 1;
+        if probed.is_line_full
+            && let Some(peers) = &health.local.links.peers
+        {
+            peers.excuse(node);
+        }
+        if !probed.is_line_full || probed.round_trip < SLOW_ROUND_TRIP {
+            link.round_trips.push_front(probed.round_trip);
             link.round_trips.truncate(ROUND_TRIPS);
         }
     }
@@ -240,11 +269,17 @@ impl Watch {
     }
 }
 
-/// An empty barrier, which every version answers at once. It takes the stream of real barriers and
-/// proposals.
-fn probe(peers: &Peers, node: NodeId) -> BoxFuture<'static, Probed> {
-    let begun = Instant::now();
-    let call = peers.ask_within(node, Barrier::default(), PROBE_TIMEOUT);
-    call.map(move |answer| (node, answer.ok().map(|answer| (begun.elapsed(), answer.serves))))
-        .boxed()
+impl Link {
+    /// The round trip with which the next probe would make this link slow.
+    fn doubted_from(&self) -> Duration {
+        let slow = self
+            .round_trips
+            .iter()
+            .take_while(|time| **time >= SLOW_ROUND_TRIP);
+        if slow.count() == ROUND_TRIPS - 1 {
+            SLOW_ROUND_TRIP
+        } else {
+            Duration::MAX
+        }
+    }
 }

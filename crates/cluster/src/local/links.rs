@@ -72,6 +72,16 @@ impl Links {
         }
     }
 
+    /// Whether this node's data waits for its line, and moves.
+    pub(crate) fn is_line_full(&self) -> bool {
+        self.peers.as_ref().is_some_and(|peers| peers.line().is_full())
+    }
+
+    /// Whether a node answers, while a full line delays its data.
+    pub(crate) fn is_excused(&self, node: NodeId) -> bool {
+        self.peers.as_ref().is_some_and(|peers| peers.is_excused(node))
+    }
+
     /// The addresses of all peers.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let addresses = self.addresses.lock();

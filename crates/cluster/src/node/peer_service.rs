@@ -301,6 +301,7 @@ impl Node {
                 }
             }
             Body::PublishRetained(request) => self.shards.answer_retained_publish(request, reply),
+            Body::ClaimTopics(claim) => reply.send(self.shards.answer_claim(&claim)),
             Body::QueuesGrew(grew) => {
                 self.shards.queues_grew(NodeId(from.node), &grew);
                 reply.send(call_response::Body::Done(Empty {}));
@@ -439,7 +440,14 @@ impl Node {
 
     async fn answer_barrier(&self, barrier: Barrier) -> call_response::Body {
         let serves = self.local.is_ready();
-        let answer = |meta_index| call_response::Body::Barrier(BarrierAnswer { meta_index, serves });
+        let is_line_full = self.local.links.is_line_full();
+        let answer = |meta_index| {
+            call_response::Body::Barrier(BarrierAnswer {
+                meta_index,
+                serves,
+                is_line_full,
+            })
+        };
         if !barrier.announced && self.membership.promise(LogIndex(barrier.meta_index)) {
             return answer(barrier.meta_index);
         }

@@ -91,8 +91,8 @@ impl Cluster {
         let incoming = listen(&config).await?;
         let clock = cluster_clock(clock, files.clock_record.as_ref());
         let (node, intakes) = assemble(files, config, clock, observer).await?;
-        if let Some(incoming) = incoming {
-            node.serve_peers(incoming);
+        if let (Some(incoming), Some(peers)) = (incoming, &node.local.links.peers) {
+            node.serve_peers(incoming, peers.clone());
         }
         for (slot, received) in intakes {
             let proposing = node.shards.clone().run_intake(slot, received);
@@ -292,13 +292,13 @@ fn make_slots(config: &Config, node_id: NodeId, series: u64) -> (Vec<Arc<Slot>>,
 }
 
 impl Node {
-    fn serve_peers(self: &Arc<Self>, incoming: Box<dyn Incoming>) {
+    fn serve_peers(self: &Arc<Self>, incoming: Box<dyn Incoming>, peers: Peers) {
         let service: Arc<dyn PeerService> = Arc::new(Service::new(Arc::downgrade(self)));
         let (received, stop) = (
             self.local.links.received.clone(),
             self.local.lifecycle.stop.clone(),
         );
-        let serving = transport::serve(incoming, service, received, stop);
+        let serving = transport::serve(incoming, service, received, peers, stop);
         self.local.lifecycle.spawn(async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the listener for cluster peers failed: restart this node");

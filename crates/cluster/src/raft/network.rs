@@ -27,10 +27,10 @@ use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{HeartbeatAnswers, KeptLog, META_GROUP, ReplicaError, SnapshotData, VotePause};
 use super::{convert, rpc};
 use crate::base::times::SIGNAL_TIMEOUT;
-use crate::base::{Ask, Call, PreVote};
+use crate::base::{Ask, Call, PreVote, ShardEntries};
 use crate::local::Volume;
 
-/// Larger batches of entries are bulk data, which must not delay heartbeats.
+/// Larger batches of entries are bulk data, which must not delay the small ones of other groups.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 const PROMISED: &str = "this replica has promised its leader not to campaign";
 
@@ -187,7 +187,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
         let answer = match bytes {
             0 => self.heartbeat(request).await,
-            1..=SMALL_BYTES_MAX => self.ask(request).await,
+            1..=SMALL_BYTES_MAX if request.group == META_GROUP => self.ask(request).await,
+            1..=SMALL_BYTES_MAX => self.ask(ShardEntries(request)).await,
             _ => self.append_in_parts(request).await,
         };
         rpc::appended(&answer?).ok_or_else(|| unreachable("the peer sent an empty answer").into())

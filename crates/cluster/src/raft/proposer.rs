@@ -18,9 +18,11 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
+use transport::FULL_LINE_WAIT_MAX;
 
 use batch::{BYTES_MAX, Batch, COMMANDS_MAX, Proposal};
 
+use crate::base::times::DISK_CALL;
 use crate::base::{Config, FaultInjection, ProposeError, fault};
 use crate::time::Timing;
 
@@ -52,6 +54,9 @@ pub(crate) trait Target: Send + Sync + 'static {
         proposer: Arc<Proposer>,
         entry: ProposedEntry,
     ) -> impl Future<Output = ()> + Send;
+
+    /// Whether the shard works, but its entries wait for a full line.
+    fn waits_for_line(&self) -> bool;
 }
 
 /// An entry for the leader of a shard.
@@ -137,6 +142,21 @@ impl Queue {
     fn wait(&self) -> Next {
         let oldest = self.flights.front();
         oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.give_up))
+    }
+
+    /// Whether the oldest entry's time is over. It gets more while it only waits for a full line.
+    fn has_expired(&mut self, target: &impl Target, now: Instant) -> bool {
+        let Some(oldest) = self.flights.front_mut() else {
+            return false;
+        };
+        if oldest.give_up <= now
+            && now < oldest.made + FULL_LINE_WAIT_MAX
+            && !self.stopping
+            && target.waits_for_line()
+        {
+            oldest.give_up = now + DISK_CALL;
+        }
+        oldest.give_up <= now
     }
 
     /// Takes the oldest proposals that fit into one entry.
@@ -355,7 +375,7 @@ impl Proposer {
     pub(crate) async fn run<T: Target>(self: Arc<Self>, target: Arc<T>) {
         let mut turn = None;
         loop {
-            let next = self.next();
+            let next = self.next(&*target);
             // Only a further wait for memory keeps its place in the pool's queue.
             let waiting = turn.take();
             match next {
@@ -392,18 +412,18 @@ impl Proposer {
         }
     }
 
-    fn next(&self) -> Next {
+    fn next(&self, target: &impl Target) -> Next {
         let now = Instant::now();
         let mut queue = self.queue.lock();
         queue.assert_valid();
         // Give up even without an answer: a leader without a quorum answers neither yes nor no.
-        if queue.flights.front().is_some_and(|flight| flight.give_up <= now) {
+        if queue.has_expired(target, now) {
             fault!(self.faults, waits_for_ever => if queue.under_way > 0 { return Next::Wait });
             self.begin_next_series(queue);
-            return self.next();
+            return self.next(target);
         }
         if queue.failed {
-            return self.next_after_failure(queue, now);
+            return self.next_after_failure(target, queue, now);
         }
         if queue.waiting.is_empty() || queue.flights.len() >= IN_FLIGHT_MAX {
             let finished = queue.stopping && queue.waiting.is_empty() && queue.flights.is_empty();
@@ -424,7 +444,12 @@ impl Proposer {
         Next::Entry(entry)
     }
 
-    fn next_after_failure(&self, mut queue: MutexGuard<'_, Queue>, now: Instant) -> Next {
+    fn next_after_failure(
+        &self,
+        target: &impl Target,
+        mut queue: MutexGuard<'_, Queue>,
+        now: Instant,
+    ) -> Next {
         if queue.under_way > 0 {
             return queue.wait();
         }
@@ -435,7 +460,7 @@ impl Proposer {
         let Some(front) = queue.flights.front() else {
             queue.failed = false;
             drop(queue);
-            return self.next();
+            return self.next(target);
         };
         let next = Next::Entry(front.entry.clone());
         queue.under_way += 1;

@@ -8,8 +8,8 @@ use cluster_proto::{
     AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, ShardId,
     call_response, failed::Reason,
 };
-use tokio::time::timeout;
-use transport::{PeerError, Reply};
+use tokio::time::{Instant, timeout};
+use transport::{FULL_LINE_WAIT_MAX, PeerError, Reply};
 
 use super::outbox_waiters::{OutboxProgress, ProgressSource};
 use super::reads::PAUSE;
@@ -41,6 +41,20 @@ struct ShardOutbox {
 
 impl ProgressSource for ShardOutbox {
     async fn next(&self, passed: u64, wanted: u64) -> OutboxProgress {
+        let begun = Instant::now();
+        loop {
+            let progress = self.observe_with_retries(passed, wanted).await;
+            let is_excused = begun.elapsed() < FULL_LINE_WAIT_MAX
+                && self.slot.waits_for_line(self.local.links.peers.as_ref());
+            if !(is_excused && matches!(progress, OutboxProgress::Stalled)) {
+                return progress;
+            }
+        }
+    }
+}
+
+impl ShardOutbox {
+    async fn observe_with_retries(&self, passed: u64, wanted: u64) -> OutboxProgress {
         // The time for retries begins with the first failure, since the outbox may have advanced until then.
         if let Some(progress) = self.observe(passed, wanted).await {
             return progress;
@@ -48,9 +62,7 @@ impl ProgressSource for ShardOutbox {
         let progress = retry(OUTBOX_TIMEOUT, PAUSE, || self.observe(passed, wanted));
         progress.await.unwrap_or(OutboxProgress::Stalled)
     }
-}
 
-impl ShardOutbox {
     /// `None`: the replica is gone, or the other node does not answer.
     async fn observe(&self, passed: u64, wanted: u64) -> Option<OutboxProgress> {
         let here = self.slot.replica().map(|replica| replica.machine.watch_outbox());
@@ -175,8 +187,7 @@ impl Shards {
                 .publication
                 .as_ref()
                 .map_or("", |publication| &publication.topic);
-            let slot = self.slot(self.shard_of_topic(topic));
-            slot.is_some_and(|slot| slot.led_here().is_some())
+            self.leads_topic(topic)
         };
         if !self.local.lease.serves() || !asked.messages.iter().all(leads) {
             return reply.send(failed(Reason::NotLeader, None));

@@ -169,6 +169,11 @@ impl Slot {
         self.others.lock().clone()
     }
 
+    /// Whether another replica of the shard answers, while a full line delays its data.
+    pub(crate) fn waits_for_line(&self, peers: Option<&Peers>) -> bool {
+        peers.is_some_and(|peers| self.others().into_iter().any(|node| peers.is_excused(node)))
+    }
+
     /// Queues another node's entry after the ones that it sent before.
     pub(crate) fn propose_forwarded(&self, propose: Propose, reply: Reply) {
         match self.intake.try_reserve() {
@@ -197,6 +202,10 @@ pub(crate) struct ShardTarget {
 }
 
 impl Target for ShardTarget {
+    fn waits_for_line(&self) -> bool {
+        self.slot.waits_for_line(self.peers.as_ref())
+    }
+
     async fn send(self: Arc<Self>, proposer: Arc<Proposer>, entry: ProposedEntry) {
         let number = entry.number;
         if self.slot.led_here().is_some() {

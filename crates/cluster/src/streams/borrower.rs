@@ -118,6 +118,7 @@ impl BorrowedPartition {
     pub fn request_loans(&mut self, member: Borrow) {
         let borrow = Borrow {
             held: self.held.encode(),
+            node: self.streams.local.id.0,
             rewinds: self.rewinds,
             ..member
         };

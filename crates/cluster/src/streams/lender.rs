@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    Borrow, MemberLoans, OffsetRecord, Records, SequenceRange, Settle, ShardId, StreamRecord,
+    Borrow, MemberLoans, NodeId, OffsetRecord, Records, SequenceRange, Settle, ShardId, StreamRecord,
     partition_command::Action,
 };
 use cluster_state::placement::key_of;
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use storage::StorageError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
+use transport::FULL_LINE_WAIT_MAX;
 
 use super::kept::Kept;
 use super::ledger::{Ledger, MemberId, id_of};
@@ -91,6 +92,7 @@ impl Streams {
 
 /// A member's last request.
 struct Poll {
+    node: NodeId,
     at: Instant,
     /// `None`: it is answered.
     reply: Option<oneshot::Sender<Records>>,
@@ -223,6 +225,7 @@ impl Lender {
             borrow.held.clear();
         }
         self.awaited.0.remove(&borrow.client);
+        let node = NodeId(borrow.node);
         let leaves = borrow.leaves;
         self.group.machine.read(|state| {
             let mut partition = state.partition(self.stream);
@@ -239,6 +242,7 @@ impl Lender {
             }
         });
         let mut poll = Poll {
+            node,
             at: Instant::now(),
             reply: Some(reply),
         };
@@ -258,10 +262,13 @@ impl Lender {
         if now >= self.awaited.1 {
             self.awaited.0.clear();
         }
-        for (id, _) in self
-            .polls
-            .extract_if(.., |_, poll| now >= poll.at + MEMBER_TIMEOUT)
-        {
+        let is_silent = |poll: &Poll| {
+            // A member asks again only when its last answer has arrived.
+            let is_on_the_way =
+                || now < poll.at + FULL_LINE_WAIT_MAX && self.streams.local.links.is_excused(poll.node);
+            now >= poll.at + MEMBER_TIMEOUT && !is_on_the_way()
+        };
+        for (id, _) in self.polls.extract_if(.., |_, poll| is_silent(poll)) {
             self.ledger.remove(&id);
         }
         for poll in self
@@ -275,12 +282,13 @@ impl Lender {
                 .for_each(|reply| answer(reply, Vec::new(), self.rewinds));
         }
         let due = |poll: &Poll| {
-            poll.at
-                + if poll.reply.is_some() {
-                    POLL_TIMEOUT
-                } else {
-                    MEMBER_TIMEOUT
-                }
+            if poll.reply.is_some() {
+                poll.at + POLL_TIMEOUT
+            } else if now < poll.at + MEMBER_TIMEOUT {
+                poll.at + MEMBER_TIMEOUT
+            } else {
+                now + POLL_TIMEOUT
+            }
         };
         let due = self.polls.values().map(due).min()?;
         Some(if self.awaited.0.is_empty() {

@@ -42,14 +42,14 @@ async fn a_lost_connection_fails_waiting_calls_and_the_next_call_reconnects() {
     let net = MemoryNet::default();
     let (fake, _server, peers) = pair(in_memory(&net)).await;
     fake.hold(true);
-    let call = peers.call(NodeId(2), Channel::Raft, question(1), AMPLE);
+    let call = peers.call(NodeId(2), Channel::Signals, question(1), AMPLE);
     wait_for("the call to arrive", || fake.held() == 1).await;
     net.cut("one:1", "two:1");
     let lost = call.await.unwrap_err();
     assert!(matches!(lost, PeerError::Lost(_)), "{lost}");
     net.heal("one:1", "two:1");
     fake.hold(false);
-    let again = peers.call(NodeId(2), Channel::Raft, question(2), AMPLE).await;
+    let again = peers.call(NodeId(2), Channel::Signals, question(2), AMPLE).await;
     assert_eq!(again, Ok(answer(2)));
 }
 
@@ -78,7 +78,12 @@ async fn a_call_to_a_silent_peer_ends_at_its_deadline() {
     for network in networks() {
         let (fake, _server, peers) = pair(network).await;
         fake.hold(true);
-        let call = peers.call(NodeId(2), Channel::Raft, question(1), Duration::from_millis(50));
+        let call = peers.call(
+            NodeId(2),
+            Channel::Signals,
+            question(1),
+            Duration::from_millis(50),
+        );
         assert_eq!(call.await, Err(PeerError::Late));
         assert_eq!(peers.stats()[0].raft.calls, 0, "the call still counts");
     }
@@ -90,7 +95,7 @@ async fn calls_fail_fast_until_the_peer_is_running() {
     let peers = peers(Arc::new(net.at("one:1")));
     peers.set_address(NodeId(2), "two:1");
     let failed = peers
-        .call(NodeId(2), Channel::Raft, question(1), AMPLE)
+        .call(NodeId(2), Channel::Signals, question(1), AMPLE)
         .await
         .unwrap_err();
     assert!(matches!(failed, PeerError::NotRunning(_)), "{failed}");
@@ -99,7 +104,7 @@ async fn calls_fail_fast_until_the_peer_is_running() {
     let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
     let answered = tokio::time::timeout(AMPLE, async {
         loop {
-            if let Ok(answered) = peers.call(NodeId(2), Channel::Raft, question(2), AMPLE).await {
+            if let Ok(answered) = peers.call(NodeId(2), Channel::Signals, question(2), AMPLE).await {
                 return answered;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -188,7 +193,7 @@ async fn calls_beyond_the_limit_fail_with_busy() {
     );
     drop(calls);
     fake.hold(false);
-    let other = peers.call(NodeId(2), Channel::Raft, question(7), AMPLE).await;
+    let other = peers.call(NodeId(2), Channel::Signals, question(7), AMPLE).await;
     assert_eq!(other, Ok(answer(7)), "the limit affects the other channel");
     drop(fake.take_held());
     let free = peers.call(NodeId(2), Channel::Data, question(8), AMPLE).await;

@@ -231,6 +231,7 @@ impl Running {
             incoming,
             Arc::clone(fake) as _,
             Arc::clone(received),
+            peers(Arc::new(TcpNet::plain())),
             stop.clone(),
         );
         Self {

@@ -106,7 +106,7 @@ async fn a_lane_that_opens_and_breaks_leaves_the_calls_connected() {
     peers.set_address(NodeId(2), "two:1");
     assert!(
         peers
-            .call(NodeId(2), Channel::Raft, question(1), AMPLE)
+            .call(NodeId(2), Channel::Signals, question(1), AMPLE)
             .await
             .is_ok()
     );

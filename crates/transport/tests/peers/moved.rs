@@ -67,7 +67,7 @@ fn node_1(net: &MemoryNet) -> Peers {
 /// Repeats a call until it is answered, because calls fail during the back-off.
 async fn ask(peers: &Peers) -> Result<(), PeerError> {
     let asked = async {
-        while peers.call(NodeId(2), Channel::Raft, question(1), AMPLE).await != Ok(answer(1)) {
+        while peers.call(NodeId(2), Channel::Signals, question(1), AMPLE).await != Ok(answer(1)) {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
@@ -120,7 +120,7 @@ async fn a_moved_peer_that_cannot_connect_is_found_through_a_third_node() {
     witness.saw(NodeId(2), "10.0.0.9:40123");
     witness.set_address(NodeId(3), &server.address);
     witness
-        .call(NodeId(3), Channel::Raft, question(1), AMPLE)
+        .call(NodeId(3), Channel::Signals, question(1), AMPLE)
         .await
         .unwrap();
 
@@ -142,7 +142,7 @@ async fn connecting_switches_to_a_new_address_as_soon_as_it_is_seen() {
     peers.set_address(NodeId(2), NAME);
     // Shorter than the timeout of one attempt to connect.
     let within = std::time::Duration::from_secs(4);
-    let asked = tokio::spawn(peers.call(NodeId(2), Channel::Raft, question(1), within));
+    let asked = tokio::spawn(peers.call(NodeId(2), Channel::Signals, question(1), within));
     tokio::task::yield_now().await;
     peers.saw(NodeId(2), "10.0.0.9:40123");
     assert_eq!(asked.await.unwrap(), Ok(answer(1)));

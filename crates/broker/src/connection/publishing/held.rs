@@ -23,11 +23,17 @@ use crate::routing::mailbox::LiveMessage;
 use crate::routing::retained_order::{self, RetainedPublish};
 
 /// The facts that are needed to answer a publish.
-struct Summary {
+pub(super) struct Summary {
     packet_id: Option<PacketId>,
     qos: QoS,
     size: usize,
     topic: TopicName,
+}
+
+/// The step that all held messages wait for.
+pub(super) enum Wait {
+    Run(RetainedRun),
+    Lookup(RouteLookup),
 }
 
 /// Retained messages that are being published. Without messages, it only waits for earlier ones.
@@ -73,7 +79,7 @@ pub(super) struct RouteLookup {
 }
 
 impl HeldPublish {
-    fn summary(&self) -> Summary {
+    pub(super) fn summary(&self) -> Summary {
         Summary {
             packet_id: self.packet_id,
             qos: self.message.qos,
@@ -111,13 +117,25 @@ impl Publishing {
 
     /// Whether a new message has to wait for earlier ones.
     pub(super) fn is_publishing(&self) -> bool {
-        self.work.run.is_some() || !self.work.held.is_empty()
+        self.work.wait.is_some() || self.work.pipeline.is_some() || !self.work.held.is_empty()
+    }
+
+    /// Whether retained messages are being stored or routed.
+    fn has_run(&self) -> bool {
+        self.work.pipeline.is_some()
+            || matches!(self.work.wait.as_deref(), Some(Wait::Run(run)) if !run.messages.is_empty())
+    }
+
+    pub(super) fn hold(&mut self, mut publish: HeldPublish) {
+        let last = self.work.held.back();
+        publish.has_queued =
+            self.has_run() || last.is_some_and(|last| !last.message.retain || publish.follows_qos_0);
+        self.work.held.push_back(publish);
     }
 
     /// Whether messages are held or being stored. A SUBSCRIBE and a takeover wait for them.
     pub(crate) fn has_unpublished(&self) -> bool {
-        let run = self.work.run.as_ref();
-        !self.work.held.is_empty() || run.is_some_and(|run| !run.messages.is_empty())
+        !self.work.held.is_empty() || self.has_run()
     }
 
     /// Counts the QoS 0 messages that are still held when the connection ends. For the others,
@@ -126,14 +144,14 @@ impl Publishing {
         let abandoned = self.work.held.iter().filter(|held| held.packet_id.is_none());
         let metrics = &client.node.metrics;
         metrics.dropped(QoS::AtMostOnce, abandoned.count());
-        let mut is_under_way = self.work.batches_under_way > 0;
-        match &self.work.run {
-            Some(run) if run.outbox.is_some() => {
+        let mut is_under_way = self.work.batches_under_way > 0 || self.work.pipeline.is_some();
+        match self.work.wait.as_deref() {
+            Some(Wait::Run(run)) if run.outbox.is_some() => {
                 let abandoned = run.messages.iter().filter(|held| held.packet_id.is_none());
                 metrics.dropped(QoS::AtMostOnce, abandoned.count());
             }
-            Some(_) => is_under_way = true,
-            None => {}
+            Some(Wait::Run(_)) => is_under_way = true,
+            _ => {}
         }
         if is_under_way {
             metrics.overtaking(Overtaking::ConnectionEnded);
@@ -152,23 +170,17 @@ impl Publishing {
     pub(crate) fn poll_held(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
         let mut any = false;
         loop {
-            if let Some(run) = &mut self.work.run {
-                let Poll::Ready(results) = run.poll(cx)? else {
+            if self.work.wait.is_some() {
+                if self.poll_wait(client, cx)?.is_pending() {
                     return Ok(any);
-                };
-                any = true;
-                let run = self.work.run.take().map(|run| run.messages).unwrap_or_default();
-                for (message, result) in run.into_iter().zip(results) {
-                    self.published(client, message, result)?;
                 }
-            }
-            if let Some(lookup) = &mut self.work.lookup {
-                let Poll::Ready(routes) = lookup.routes.as_mut().poll(cx) else {
-                    return Ok(any);
-                };
                 any = true;
-                let messages = self.work.lookup.take().map_or(0, |lookup| lookup.messages);
-                self.route_looked_up(client, messages, &routes)?;
+            }
+            if self.work.pipeline.is_some() {
+                any |= self.poll_pipeline(client, cx)?;
+                if self.work.pipeline.is_some() {
+                    return Ok(any);
+                }
             }
             if self.work.held.is_empty() {
                 // Wakes a SUBSCRIBE that waits.
@@ -181,6 +193,27 @@ impl Publishing {
             }
             any = true;
         }
+    }
+
+    fn poll_wait(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
+        match self.work.wait.as_deref_mut() {
+            Some(Wait::Run(run)) => {
+                let results = ready!(run.poll(cx))?;
+                let messages = std::mem::take(&mut run.messages);
+                self.work.wait = None;
+                for (message, result) in messages.into_iter().zip(results) {
+                    self.published(client, message, result)?;
+                }
+            }
+            Some(Wait::Lookup(lookup)) => {
+                let routes = ready!(lookup.routes.poll_unpin(cx));
+                let messages = lookup.messages;
+                self.work.wait = None;
+                self.route_looked_up(client, messages, &routes)?;
+            }
+            None => {}
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Publishes the first held message, or begins a wait for it. False: it waits for answers in the
@@ -226,6 +259,9 @@ impl Publishing {
         {
             return false;
         }
+        if is_retained && self.begin_claim(client) {
+            return true;
+        }
         let released = self.released.swap(0, Ordering::AcqRel);
         self.order.follows_outbox = false;
         if is_retained {
@@ -243,19 +279,26 @@ impl Publishing {
     /// same path to each subscriber. The run ends once it fills an entry.
     fn take_retained_run(&mut self, shards: &Shards) -> Vec<HeldPublish> {
         let is_qos_0 = |held: &HeldPublish| held.message.qos == QoS::AtMostOnce;
-        let held = &mut self.work.held;
+        let held = &self.work.held;
         let has_qos_0 = held.front().is_some_and(is_qos_0);
         let joins = |next: &&HeldPublish| next.message.retain && !next.is_kept && is_qos_0(next) == has_qos_0;
         let mut length = held.iter().take_while(joins).count();
-        if length > 1 && !has_qos_0 && !self.work.is_ending {
-            let mut deliveries = 0;
-            let last = held.range(..length).position(|held| {
-                deliveries += shards.fan_out(held.message.publication.topic().as_str());
-                deliveries >= DELIVERIES_MAX
-            });
-            length = last.map_or(length, |last| last + 1);
+        if length > 1 {
+            (length, _) = self.fill_entry(shards, length);
         }
-        held.drain(..length).collect()
+        self.work.held.drain(..length).collect()
+    }
+
+    /// The number of held messages, up to `length`, that fill an entry, and their deliveries.
+    pub(super) fn fill_entry(&self, shards: &Shards, length: usize) -> (usize, usize) {
+        let mut deliveries = 0;
+        let last = self.work.held.range(..length).position(|held| {
+            if held.message.qos > QoS::AtMostOnce && !self.work.is_ending {
+                deliveries += shards.fan_out(held.message.publication.topic().as_str());
+            }
+            deliveries >= DELIVERIES_MAX
+        });
+        (last.map_or(length, |last| last + 1), deliveries)
     }
 
     /// Routes the first held message. If its route is not known here, begins a look-up for all
@@ -274,10 +317,10 @@ impl Publishing {
         let topics: Vec<_> = run.map(|held| held.message.publication.topic().clone()).collect();
         self.work.held.push_front(first);
         let dispatcher = Arc::clone(&client.node.dispatcher);
-        self.work.lookup = Some(Box::new(RouteLookup {
+        self.work.wait = Some(Box::new(Wait::Lookup(RouteLookup {
             messages: topics.len(),
             routes: Box::pin(async move { look_up(&dispatcher, topics).await }),
-        }));
+        })));
     }
 
     /// Routes the first held messages. One without a route is refused.
@@ -307,24 +350,12 @@ impl Publishing {
     fn publish_run(&mut self, client: &Client, run: Vec<HeldPublish>, behind: u64) {
         let client_id: Arc<str> = (&**client.id()).into();
         let messages = run.iter().map(HeldPublish::summary).collect();
-        self.order.has_earlier |= behind > 0 || run.iter().any(|held| held.message.qos > QoS::AtMostOnce);
-        let follows = self.order.has_earlier || self.work.publisher(client).follows_earlier();
-        self.note_login(client);
+        self.order.has_earlier |= behind > 0;
         let retained = run.into_iter().map(|held| RetainedPublish {
             may_sync_later: held.message.qos == QoS::AtMostOnce,
             stored: held.stored(&client_id),
             role: self.patience.role(),
-            published: PublishedMessage {
-                publisher: Arc::clone(&client_id),
-                login: self.work.publisher(client).login.clone(),
-                follows_backlog: self.follows_backlog(&client.node, &held.message),
-                position: held.position,
-                message: held.message,
-                source: None,
-                is_unordered: false,
-                share: None,
-                follows,
-            },
+            published: self.hand_off(client, &client_id, held),
         });
         let retained: Vec<_> = retained.collect();
         let dispatcher = Arc::clone(&client.node.dispatcher);
@@ -334,15 +365,42 @@ impl Publishing {
             async move { shards.outbox_passed(shard, behind).await }.boxed()
         });
         let published = async move { retained_order::publish(&dispatcher, retained).await };
-        self.work.run = Some(Box::new(RetainedRun {
+        self.work.wait = Some(Box::new(Wait::Run(RetainedRun {
             messages,
             outbox,
             published: Box::pin(published),
-        }));
+        })));
+    }
+
+    /// Prepares a message that is routed outside this connection.
+    pub(super) fn hand_off(
+        &mut self,
+        client: &Client,
+        client_id: &Arc<str>,
+        held: HeldPublish,
+    ) -> PublishedMessage {
+        self.order.has_earlier |= held.message.qos > QoS::AtMostOnce;
+        self.note_login(client);
+        PublishedMessage {
+            publisher: Arc::clone(client_id),
+            login: self.work.publisher(client).login.clone(),
+            follows: self.order.has_earlier || self.work.publisher(client).follows_earlier(),
+            follows_backlog: self.follows_backlog(&client.node, &held.message),
+            position: held.position,
+            message: held.message,
+            source: None,
+            is_unordered: false,
+            share: None,
+        }
     }
 
     /// Acknowledges or refuses a message whose result is known.
-    fn published(&mut self, client: &mut Client, message: Summary, result: RoutingResult) -> Result<(), End> {
+    pub(super) fn published(
+        &mut self,
+        client: &mut Client,
+        message: Summary,
+        result: RoutingResult,
+    ) -> Result<(), End> {
         self.patience
             .note_answer(client.steady, client.session.unacknowledged());
         if result.is_failed() {

@@ -5,6 +5,7 @@ mod authorization;
 mod held;
 mod order;
 mod patience;
+mod pipeline;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,9 +33,10 @@ use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
 use answers::{PartialAck, acknowledge, refuse};
 pub(super) use authorization::AskedPublish;
-use held::{RetainedRun, RouteLookup};
+use held::Wait;
 use order::Order;
 use patience::Patience;
+use pipeline::Pipeline;
 
 /// The messages that a client publishes.
 pub(super) struct Publishing {
@@ -55,8 +57,9 @@ struct Work {
     entered: Option<TopicName>,
     /// Publishes that wait for earlier messages, in order.
     held: VecDeque<HeldPublish>,
-    run: Option<Box<RetainedRun>>,
-    lookup: Option<Box<RouteLookup>>,
+    wait: Option<Box<Wait>>,
+    /// Present while claimed runs are under way. Held messages join them, or wait for their end.
+    pipeline: Option<Box<Pipeline>>,
     /// Dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
     caught_up: Option<oneshot::Sender<()>>,
     /// Publishes that more than one destination has to answer for.
@@ -96,6 +99,10 @@ pub(super) struct HeldPublish {
     follows_qos_0: bool,
     /// It has QoS 2, and the session's shard keeps it until its PUBREL.
     is_kept: bool,
+    /// It has arrived behind a run under way, or behind a held message that takes another path.
+    has_queued: bool,
+    /// A claim for its run was refused.
+    is_contested: bool,
 }
 
 /// Messages and bytes that a client may publish in a second; 0: no limit.
@@ -136,8 +143,8 @@ impl Publishing {
                 publisher: None,
                 entered: None,
                 held: VecDeque::new(),
-                run: None,
-                lookup: None,
+                wait: None,
+                pipeline: None,
                 caught_up: None,
                 parts: Vec::new(),
                 batches_under_way: 0,
@@ -175,7 +182,7 @@ impl Publishing {
 
     /// Whether reading pauses because messages are held, or their destinations are behind.
     pub(super) fn pauses_reads(&self) -> bool {
-        !self.work.held.is_empty()
+        !self.work.held.is_empty() && !self.gathers_run()
             || self.work.congested && self.work.batches_under_way > 0
             || self.fills_entries()
     }
@@ -296,7 +303,7 @@ impl Publishing {
                 route,
             );
         } else {
-            self.work.held.push_back(publish);
+            self.hold(publish);
         }
         Ok(())
     }
@@ -404,6 +411,8 @@ impl HeldPublish {
             position: Position::default(),
             follows_qos_0: false,
             is_kept: false,
+            has_queued: false,
+            is_contested: false,
         }
     }
 

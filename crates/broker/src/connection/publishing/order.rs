@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use mqtt_codec::{PacketId, QoS};
 use mqtt_topic::TopicName;
 
-use super::held::RetainedRun;
+use super::held::{RetainedRun, Wait};
 use super::{HeldPublish, Publishing};
 use crate::connection::handle::SessionHandle;
 use crate::observe::metrics::Overtaking;
@@ -170,7 +170,7 @@ impl Publishing {
                 metrics.overtaking(Overtaking::Qos0Unconfirmed);
             }
         };
-        self.work.run = Some(Box::new(RetainedRun::waiting_for(confirmed)));
+        self.work.wait = Some(Box::new(Wait::Run(RetainedRun::waiting_for(confirmed))));
         true
     }
 

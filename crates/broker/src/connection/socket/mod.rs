@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use memory::{Account, SESSION_READ_BYTES};
-use mqtt_codec::{DecodeError, Decoder, Packet};
+use mqtt_codec::{DecodeError, Decoder, Packet, Subscribe};
 use tokio::io::AsyncRead;
 use tokio_util::io::poll_read_buf;
 
@@ -90,6 +90,24 @@ impl<S: Stream> Socket<S> {
     #[inline]
     pub(super) fn decode(&mut self) -> Result<Option<Packet>, DecodeError> {
         self.decoder.decode(&mut self.input)
+    }
+
+    /// The next packet, if it is a whole and valid SUBSCRIBE, with its size. It stays in the input.
+    pub(super) fn peek_subscribe(&self) -> Option<(Subscribe, usize)> {
+        const SUBSCRIBE: u8 = 0x82;
+        if self.input.first() != Some(&SUBSCRIBE) {
+            return None;
+        }
+        let mut rest = self.input.clone();
+        match self.decoder.clone().decode(&mut rest) {
+            Ok(Some(Packet::Subscribe(packet))) => Some((packet, self.input.len() - rest.len())),
+            _ => None,
+        }
+    }
+
+    /// Takes the packet that `peek_subscribe` has returned.
+    pub(super) fn skip(&mut self, size: usize) {
+        self.input = self.input.slice(size..);
     }
 
     /// Number of bytes that the next read may add to a packet of this size. None: it has to wait

@@ -2,6 +2,7 @@
 //! packet in progress is a `Step`, which waits in the connection's `Operation`.
 
 mod admission;
+mod batch;
 mod first_page;
 mod resume;
 mod routing;
@@ -216,11 +217,15 @@ impl SubscribeHandler<'_> {
         Ok(())
     }
 
-    fn answer_subscribe(&mut self, packet_id: PacketId, codes: Vec<ReasonCode>) {
+    fn answer_subscribe(&mut self, packets: &[(PacketId, usize)], codes: Vec<ReasonCode>) {
         if !self.operation.report_on_behalf(self.client, &codes) {
-            self.client
-                .session
-                .subscribed(packet_id, codes, &mut self.client.out);
+            let mut codes = codes.into_iter();
+            for &(packet_id, filters) in packets {
+                let codes = codes.by_ref().take(filters).collect();
+                self.client
+                    .session
+                    .subscribed(packet_id, codes, &mut self.client.out);
+            }
         }
     }
 

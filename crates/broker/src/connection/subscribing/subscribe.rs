@@ -19,7 +19,7 @@ use crate::connection::{Answer, End, FILTERS_PER_BATCH};
 
 /// A SUBSCRIBE whose filters are in the router, and which other nodes may not know yet.
 pub(crate) struct PendingSubscribe {
-    packet_id: PacketId,
+    packets: Vec<(PacketId, usize)>,
     entries: Vec<Entry>,
 }
 
@@ -250,7 +250,7 @@ impl SubscribeHandler<'_> {
             self.client
                 .record_refused("subscribe", filter, ReasonCode::UnspecifiedError, unconfirmed());
             let codes = vec![ReasonCode::UnspecifiedError; request.entries.len()];
-            self.answer_subscribe(request.packet_id, codes);
+            self.answer_subscribe(&request.packets, codes);
             return self.delivering.take_first_page(self.client, Vec::new());
         };
         let unannounced = (!stored.unannounced.is_empty()).then_some(Unannounced {
@@ -264,7 +264,7 @@ impl SubscribeHandler<'_> {
             unannounced,
             joinings: Vec::new(),
             entering: PendingSubscribe {
-                packet_id: request.packet_id,
+                packets: request.packets,
                 entries: Vec::new(),
             },
         };
@@ -392,7 +392,7 @@ impl SubscribeHandler<'_> {
             entering.accepted().for_each(|one| self.subscriptions.settle(one));
         }
         let codes = entering.entries.iter().map(|entry| entry.code).collect();
-        self.answer_subscribe(entering.packet_id, codes);
+        self.answer_subscribe(&entering.packets, codes);
         self.delivering
             .take_first_page(self.client, page.unwrap_or_default());
         self.delivering.send_waiting(self.client);

@@ -1,0 +1,180 @@
+//! Keeps several runs of a client's retained and plain messages under way at once.
+//!
+//! A single retained message is fastest through the leader of its topic. If further ones have to queue
+//! behind it, the connection claims their topics instead, and publishes them as a `claimed_run`. After
+//! a refused claim, they go through their leaders after all.
+
+use std::collections::VecDeque;
+use std::task::{Context, Poll};
+
+use cluster::{DELIVERIES_MAX, TopicClaim};
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
+
+use super::held::Summary;
+use super::{HeldPublish, Publishing};
+use crate::connection::{Client, End};
+use crate::routing::claimed_run::{self, EarlierRuns, RunMessage};
+use crate::routing::distribute::RoutingResult;
+
+/// No further run begins beside this many, or beside this many bytes.
+const RUNS_MAX: usize = 8;
+const BYTES_MAX: usize = 256 << 10;
+/// Reading goes on until the next run has this many messages or bytes.
+const GATHERED_MAX: usize = 256;
+const GATHERED_BYTES_MAX: usize = 32 << 10;
+
+pub(super) struct Pipeline {
+    /// A random number that stands for this connection in its claims.
+    owner: u64,
+    claims: u64,
+    next: Option<NextRun>,
+    runs: VecDeque<RunUnderWay>,
+    earlier: EarlierRuns,
+}
+
+/// The first held messages, while their topics are being claimed.
+struct NextRun {
+    length: usize,
+    deliveries: usize,
+    claim: oneshot::Receiver<TopicClaim>,
+}
+
+struct RunUnderWay {
+    messages: Vec<Summary>,
+    bytes: usize,
+    deliveries: usize,
+    results: oneshot::Receiver<Vec<RoutingResult>>,
+}
+
+fn size_of<'a>(messages: impl Iterator<Item = &'a HeldPublish>) -> usize {
+    messages.map(|held| held.message.publication.size()).sum()
+}
+
+impl Pipeline {
+    fn new() -> Box<Self> {
+        Box::new(Self {
+            owner: rand::random(),
+            claims: 0,
+            next: None,
+            runs: VecDeque::new(),
+            earlier: EarlierRuns::default(),
+        })
+    }
+
+    fn has_room(&self) -> bool {
+        self.next.is_none()
+            && self.runs.len() < RUNS_MAX
+            && self.runs.iter().map(|run| run.bytes).sum::<usize>() < BYTES_MAX
+            && self.runs.iter().map(|run| run.deliveries).sum::<usize>() < DELIVERIES_MAX
+    }
+
+    fn poll_oldest(&mut self, cx: &mut Context<'_>) -> Result<Option<Vec<(Summary, RoutingResult)>>, End> {
+        let Some(Poll::Ready(results)) = self.runs.front_mut().map(|run| run.results.poll_unpin(cx)) else {
+            return Ok(None);
+        };
+        let messages = self.runs.pop_front().into_iter().flat_map(|run| run.messages);
+        Ok(Some(
+            messages.zip(results.map_err(|_| End::Unavailable)?).collect(),
+        ))
+    }
+}
+
+impl Publishing {
+    /// Whether further messages are read although some are held, so that they share the next run.
+    pub(super) fn gathers_run(&self) -> bool {
+        let held = &self.work.held;
+        self.work.pipeline.is_some() && held.len() < GATHERED_MAX && size_of(held.iter()) < GATHERED_BYTES_MAX
+    }
+
+    /// Claims the topics of the first held messages. False: none of them wants that.
+    pub(super) fn begin_claim(&mut self, client: &Client) -> bool {
+        if self.has_released() || self.order.has_unreleased() {
+            return false;
+        }
+        let length = self.work.held.iter().take_while(|held| !held.is_kept).count();
+        let mut retained = self.work.held.range(..length).filter(|held| held.message.retain);
+        if retained.clone().any(|held| held.is_contested) || !retained.any(|held| held.has_queued) {
+            return false;
+        }
+        let shards = client.handle.shards();
+        let (length, deliveries) = self.fill_entry(shards, length);
+        let retained = self.work.held.range(..length).filter(|held| held.message.retain);
+        let topics = retained.map(|held| held.message.publication.topic().as_str());
+        let pipeline = self.work.pipeline.get_or_insert_with(Pipeline::new);
+        pipeline.claims += 1;
+        let claim = shards.claim_topics(pipeline.owner, pipeline.claims, topics);
+        pipeline.next = Some(NextRun {
+            length,
+            deliveries,
+            claim,
+        });
+        true
+    }
+
+    /// Answers finished runs and begins new ones. Ok(true): something was done.
+    pub(super) fn poll_pipeline(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
+        let mut any = false;
+        while let Some(pipeline) = &mut self.work.pipeline {
+            if let Some(finished) = pipeline.poll_oldest(cx)? {
+                for (message, result) in finished {
+                    self.published(client, message, result)?;
+                }
+            } else if let Some(next) = &mut pipeline.next
+                && let Poll::Ready(claim) = next.claim.poll_unpin(cx)
+            {
+                self.end_claim(client, claim.ok());
+            } else if !(pipeline.has_room() && self.begin_claim(client)) {
+                break;
+            }
+            any = true;
+        }
+        self.work
+            .pipeline
+            .take_if(|pipeline| pipeline.next.is_none() && pipeline.runs.is_empty());
+        Ok(any)
+    }
+
+    /// Publishes the next run, if its claim is granted.
+    fn end_claim(&mut self, client: &Client, claim: Option<TopicClaim>) {
+        let Some(next) = self
+            .work
+            .pipeline
+            .as_mut()
+            .and_then(|pipeline| pipeline.next.take())
+        else {
+            return;
+        };
+        let Some(claim) = claim else {
+            for held in self.work.held.range_mut(..next.length) {
+                held.is_contested = true;
+            }
+            return;
+        };
+        let run: Vec<HeldPublish> = self.work.held.drain(..next.length).collect();
+        let messages = run.iter().map(HeldPublish::summary).collect();
+        let bytes = size_of(run.iter());
+        let client_id = (&**client.id()).into();
+        let run = run.into_iter().map(|held| RunMessage {
+            stored: held.message.retain.then(|| held.stored(client.id())),
+            published: self.hand_off(client, &client_id, held),
+        });
+        let run = run.collect();
+        let Some(pipeline) = &mut self.work.pipeline else {
+            return;
+        };
+        let results = claimed_run::publish(
+            &client.node.dispatcher,
+            claim,
+            run,
+            self.patience.role(),
+            &mut pipeline.earlier,
+        );
+        pipeline.runs.push_back(RunUnderWay {
+            messages,
+            bytes,
+            deliveries: next.deliveries,
+            results,
+        });
+    }
+}

@@ -1,0 +1,193 @@
+//! Stores and routes a run of one publisher's messages on its own node, under a claim on their
+//! retained topics.
+//!
+//! A gateway sends `a/state` (retained), `a/event`, `b/state` (retained), `b/event`. If the leaders of
+//! the two states routed them, each message would have to wait until the one before it has arrived.
+//! Here both states are stored at once, and then all four leave this node in their order. The next
+//! run is stored meanwhile.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster::proto::{Publication, ShardCommand};
+use cluster::{RoundRole, ShardId, TopicClaim, fault};
+use futures_util::future::OptionFuture;
+use mqtt_codec::{QoS, ReasonCode};
+use tokio::sync::oneshot;
+
+use crate::routing::dispatcher::Dispatcher;
+use crate::routing::distribute::{Distribution, PublishedMessage, RoutingResult, distribute};
+use crate::routing::lookup::look_up;
+use crate::routing::retained_order::{outcome, retain};
+
+pub(crate) struct RunMessage {
+    /// Present if it is retained.
+    pub(crate) stored: Option<Publication>,
+    pub(crate) published: PublishedMessage,
+}
+
+/// The progress of a publisher's runs so far. Each receiver completes when its sender is dropped.
+#[derive(Default)]
+pub(crate) struct EarlierRuns {
+    routed: Option<oneshot::Receiver<()>>,
+    arrived: Option<oneshot::Receiver<()>>,
+    /// One of them has QoS 0 messages that no higher QoS has waited for.
+    ends_with_qos_0: bool,
+}
+
+/// Messages with their places in the run.
+type Placed = Vec<(usize, PublishedMessage)>;
+
+struct ClaimedRun {
+    dispatcher: Arc<Dispatcher>,
+    role: RoundRole,
+    earlier: EarlierRuns,
+    results: Vec<RoutingResult>,
+    /// The parts that are on their way, with the places of their messages.
+    under_way: Vec<(Vec<usize>, Distribution)>,
+}
+
+fn has_qos_0(published: &PublishedMessage) -> bool {
+    published.message.qos == QoS::AtMostOnce
+}
+
+/// Proposes the retained messages before it returns. A task does the rest, so stored messages are
+/// routed even if their publisher is gone.
+pub(crate) fn publish(
+    dispatcher: &Arc<Dispatcher>,
+    claim: TopicClaim,
+    mut messages: Vec<RunMessage>,
+    role: RoundRole,
+    earlier: &mut EarlierRuns,
+) -> oneshot::Receiver<Vec<RoutingResult>> {
+    let stored = store(dispatcher, &mut messages, role);
+    let (routing, routed) = oneshot::channel();
+    let (travelling, arrived) = oneshot::channel();
+    let with_this = EarlierRuns {
+        routed: Some(routed),
+        arrived: Some(arrived),
+        ends_with_qos_0: messages.last().is_some_and(|last| has_qos_0(&last.published)),
+    };
+    let mut run = ClaimedRun {
+        dispatcher: Arc::clone(dispatcher),
+        role: if role == RoundRole::Skips {
+            role
+        } else {
+            RoundRole::Follows
+        },
+        earlier: std::mem::replace(earlier, with_this),
+        results: vec![RoutingResult::failed(ReasonCode::UnspecifiedError); messages.len()],
+        under_way: Vec::new(),
+    };
+    fault!(dispatcher.cluster.faults(), overtakes_runs => run.earlier = EarlierRuns::default());
+    let (answer, answered) = oneshot::channel();
+    tokio::spawn(async move {
+        let messages = run.without_failed(messages, &stored.await);
+        run.route(messages).await;
+        drop(routing);
+        while !run.under_way.is_empty() {
+            run.await_last_part().await;
+        }
+        OptionFuture::from(run.earlier.arrived).await;
+        drop((claim, travelling));
+        drop(answer.send(run.results));
+    });
+    answered
+}
+
+/// Proposes the retained messages. The future has the shards that have failed, with the reasons.
+fn store(
+    dispatcher: &Dispatcher,
+    messages: &mut [RunMessage],
+    role: RoundRole,
+) -> impl Future<Output = BTreeMap<ShardId, ReasonCode>> + use<> {
+    let shards = dispatcher.cluster.shards();
+    let mut commands: BTreeMap<ShardId, Vec<ShardCommand>> = BTreeMap::new();
+    for message in messages {
+        if let Some(stored) = message.stored.take() {
+            let of_shard = commands.entry(shards.shard_of_topic(&stored.topic)).or_default();
+            of_shard.push(retain(stored, None, has_qos_0(&message.published)));
+        }
+    }
+    let mut answers = Vec::new();
+    for (shard, commands) in commands {
+        let (done, answer) = oneshot::channel();
+        shards.propose_batch_as(
+            shard,
+            commands,
+            role,
+            Box::new(move |result| _ = done.send(outcome(&result))),
+        );
+        answers.push((shard, answer));
+    }
+    async move {
+        let mut failed = BTreeMap::new();
+        for (shard, answer) in answers {
+            let reason_code = answer.await.unwrap_or(ReasonCode::UnspecifiedError);
+            if reason_code.is_error() {
+                failed.insert(shard, reason_code);
+            }
+        }
+        failed
+    }
+}
+
+impl ClaimedRun {
+    /// Records the failures of retained messages that are not stored, and returns the others.
+    fn without_failed(
+        &mut self,
+        messages: Vec<RunMessage>,
+        failed: &BTreeMap<ShardId, ReasonCode>,
+    ) -> Placed {
+        let shards = self.dispatcher.cluster.shards();
+        let mut placed = Vec::with_capacity(messages.len());
+        for (place, RunMessage { published, .. }) in messages.into_iter().enumerate() {
+            let topic = published.message.publication.topic().as_str();
+            if published.message.retain
+                && let Some(reason_code) = failed.get(&shards.shard_of_topic(topic))
+            {
+                self.results[place] = RoutingResult::failed(*reason_code);
+            } else {
+                placed.push((place, published));
+            }
+        }
+        placed
+    }
+
+    /// Routes messages in parts: QoS 0 takes another path to persistent sessions than a higher QoS.
+    async fn route(&mut self, messages: Placed) {
+        // Routes are looked up after the messages are stored: a later subscriber reads them.
+        let topics = messages
+            .iter()
+            .map(|(_, one)| one.message.publication.topic().clone())
+            .collect();
+        OptionFuture::from(self.earlier.routed.take()).await;
+        let routes = look_up(&self.dispatcher, topics).await;
+        let mut follows_qos_0 = self.earlier.ends_with_qos_0;
+        let mut messages = messages.into_iter().peekable();
+        while let Some((_, first)) = messages.peek() {
+            let is_qos_0 = has_qos_0(first);
+            let lane = Arc::clone(&first.publisher);
+            if follows_qos_0 && !is_qos_0 {
+                OptionFuture::from(self.earlier.arrived.take()).await;
+                self.await_last_part().await;
+            }
+            follows_qos_0 = is_qos_0;
+            let (places, part) =
+                std::iter::from_fn(|| messages.next_if(|(_, next)| has_qos_0(next) == is_qos_0)).unzip();
+            self.under_way.push((
+                places,
+                distribute(&self.dispatcher, &lane, part, &routes, self.role),
+            ));
+        }
+    }
+
+    async fn await_last_part(&mut self) {
+        let Some((places, distribution)) = self.under_way.pop() else {
+            return;
+        };
+        for (place, result) in places.into_iter().zip(distribution.results().await) {
+            self.results[place] = result;
+        }
+    }
+}

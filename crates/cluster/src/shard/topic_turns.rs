@@ -1,0 +1,210 @@
+//! The turns on retained topics, as the leader of their shards keeps them.
+//!
+//! Subscribers end on the retained value only if a topic's messages are routed in the order in which
+//! they are stored. So one party at a time may do both: this leader, or the node of one publisher
+//! that has claimed the topic. A claim never waits: it is refused if anybody else uses one of its
+//! topics, or waits for it. So claims can neither block each other nor starve the leader.
+
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+use cluster_proto::ClaimTopics;
+use foldhash::HashMap;
+use foldhash::fast::FixedState;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+use crate::base::times::{CLAIM_RENEWAL, CLAIM_TIME};
+
+#[derive(Default)]
+pub(super) struct TopicTurns {
+    state: Mutex<State>,
+    released: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The topics in use, by their hashes. Two with the same hash merely share their turns.
+    topics: HashMap<u64, Users>,
+    /// The topics and the end of each claim, by its owner and number.
+    claims: BTreeMap<(u64, u64), (Vec<u64>, Instant)>,
+    swept: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Users {
+    /// Messages that this leader routes, or that wait for their turn.
+    messages: usize,
+    /// Claims on the topic, which all have the same owner.
+    claims: usize,
+    owner: u64,
+}
+
+/// This node's place in the line for some topics. Drop it when its messages have arrived everywhere.
+pub struct TopicTurn {
+    turns: Arc<TopicTurns>,
+    keys: Vec<u64>,
+}
+
+fn key_of(topic: &str) -> u64 {
+    FixedState::default().hash_one(topic)
+}
+
+impl TopicTurns {
+    pub(super) fn enter<'a>(self: &Arc<Self>, topics: impl Iterator<Item = &'a str>) -> TopicTurn {
+        let keys: Vec<u64> = topics.map(key_of).collect();
+        let mut state = self.state.lock();
+        for key in &keys {
+            state.topics.entry(*key).or_default().messages += 1;
+        }
+        TopicTurn {
+            turns: Arc::clone(self),
+            keys,
+        }
+    }
+
+    /// Grants, renews or ends a claim. False: it is refused.
+    pub(super) fn claim(&self, claim: &ClaimTopics) -> bool {
+        let id = (claim.owner, claim.number);
+        let end = Instant::now() + CLAIM_TIME;
+        let mut state = self.state.lock();
+        if claim.topics.is_empty() {
+            if state.end_claim(id) {
+                self.released.notify_waiters();
+            }
+            return true;
+        }
+        if let Some((_, known_end)) = state.claims.get_mut(&id) {
+            *known_end = end;
+            return true;
+        }
+        state.sweep();
+        let keys: Vec<u64> = claim.topics.iter().map(|topic| key_of(topic)).collect();
+        let mut used = keys.iter().filter_map(|key| state.topics.get(key));
+        if used.any(|users| users.messages > 0 || users.owner != claim.owner) {
+            return false;
+        }
+        for key in &keys {
+            let users = state.topics.entry(*key).or_default();
+            users.claims += 1;
+            users.owner = claim.owner;
+        }
+        state.claims.insert(id, (keys, end));
+        true
+    }
+}
+
+impl State {
+    /// Returns whether messages have waited for one of its topics.
+    fn end_claim(&mut self, id: (u64, u64)) -> bool {
+        let Some((keys, _)) = self.claims.remove(&id) else {
+            return false;
+        };
+        let mut is_awaited = false;
+        self.leave(&keys, |users| {
+            users.claims -= 1;
+            is_awaited |= users.messages > 0;
+        });
+        is_awaited
+    }
+
+    fn leave(&mut self, keys: &[u64], mut count_down: impl FnMut(&mut Users)) {
+        for key in keys {
+            let Some(users) = self.topics.get_mut(key) else {
+                continue;
+            };
+            count_down(users);
+            if users.messages == 0 && users.claims == 0 {
+                self.topics.remove(key);
+            }
+        }
+    }
+
+    /// Ends the claims of nodes that have fallen silent.
+    fn sweep(&mut self) {
+        let now = Instant::now();
+        if self.swept.is_some_and(|swept| now < swept + CLAIM_RENEWAL) {
+            return;
+        }
+        self.swept = Some(now);
+        let expired = self.claims.iter().filter(|(_, (_, end))| *end <= now);
+        let expired: Vec<_> = expired.map(|(id, _)| *id).collect();
+        for id in expired {
+            self.end_claim(id);
+        }
+    }
+}
+
+impl TopicTurn {
+    /// Whether nobody has a claim on the topics. No new one is granted while this value exists.
+    pub fn has_come(&self) -> bool {
+        let mut state = self.turns.state.lock();
+        state.sweep();
+        self.keys.iter().all(|key| state.topics[key].claims == 0)
+    }
+
+    /// Waits until the claims on the topics are released, or have expired.
+    pub async fn wait(&self) {
+        loop {
+            let released = self.turns.released.notified();
+            if self.has_come() {
+                return;
+            }
+            // An expiry wakes nobody.
+            let _ = timeout(CLAIM_RENEWAL, released).await;
+        }
+    }
+}
+
+impl Drop for TopicTurn {
+    fn drop(&mut self) {
+        self.turns
+            .state
+            .lock()
+            .leave(&self.keys, |users| users.messages -= 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(owner: u64, number: u64, topics: &str) -> ClaimTopics {
+        let topics = topics.split_whitespace().map(str::to_owned).collect();
+        ClaimTopics {
+            owner,
+            number,
+            topics,
+        }
+    }
+
+    #[test]
+    fn a_topic_has_one_user_at_a_time_and_the_leader_is_not_starved() {
+        let turns = Arc::<TopicTurns>::default();
+        assert!(turns.claim(&claim(1, 1, "a b")) && turns.claim(&claim(1, 2, "b b")));
+        assert!(!turns.claim(&claim(2, 1, "c b")));
+        let turn = turns.enter(["b", "c"].into_iter());
+        assert!(!turns.claim(&claim(1, 3, "b")));
+        for number in [1, 2] {
+            assert!(!turn.has_come());
+            turns.claim(&claim(1, number, ""));
+        }
+        assert!(turn.has_come());
+        drop(turn);
+        assert!(turns.state.lock().topics.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_claim_ends_unless_it_is_renewed() {
+        let turns = Arc::<TopicTurns>::default();
+        turns.claim(&claim(1, 1, "a"));
+        let turn = turns.enter(["a"].into_iter());
+        for _ in 0..5 {
+            assert!(timeout(CLAIM_TIME / 2, turn.wait()).await.is_err());
+            assert!(turns.claim(&claim(1, 1, "a")));
+        }
+        assert!(timeout(CLAIM_TIME + 2 * CLAIM_RENEWAL, turn.wait()).await.is_ok());
+    }
+}
