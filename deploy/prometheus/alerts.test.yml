@@ -702,6 +702,26 @@ tests:
           - labels: '{alertname="FlotillaClockSkew",peer="b"}'
             value: 1
 
+  - name: corrected clocks and ending client certificates are reported
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x30
+      - series: flotilla_cluster_dates_set_back_seconds{job="flotilla",instance="a"}
+        values: 0x5 31536000x25
+      - series: flotilla_client_certificates_expiring{job="flotilla",instance="a"}
+        values: 0x5 10x25
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="FlotillaDatesSetBack"}'
+            value: 1
+          - labels: '{alertname="FlotillaClientCertificatesExpire"}'
+            value: 1
+
   - name: a link to a node that is down is no matter of the link
     interval: 1m
     input_series:

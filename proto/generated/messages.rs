@@ -387,6 +387,10 @@ pub struct StreamRecord {
     /// Set if the message was requeued or restored. Since protocol 6.
     #[prost(message, optional, tag = "7")]
     pub arrival: ::core::option::Option<Arrival>,
+    /// The date of `stored_at_ms`, which is a time of the cluster. 0: they are equal. Since
+    /// protocol 7.
+    #[prost(uint64, tag = "8")]
+    pub date_ms: u64,
 }
 /// The place and time at which a message was first stored. Its id is made of them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -491,6 +495,10 @@ pub struct AppendRecord {
     /// Further records in the body, with the same time. Not used with a source or with limits.
     #[prost(uint32, tag = "8")]
     pub more: u32,
+    /// The record shares no block with one that is older by more than this. 0: no limit. Since
+    /// protocol 7.
+    #[prost(uint64, tag = "9")]
+    pub block_span_max_ms: u64,
 }
 /// Records what has become of a group's messages.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -683,7 +691,7 @@ impl SizeLimit {
 pub struct MetaCommand {
     #[prost(
         oneof = "meta_command::Command",
-        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub command: ::core::option::Option<meta_command::Command>,
 }
@@ -730,6 +738,9 @@ pub mod meta_command {
         /// begun to retire since.
         #[prost(message, tag = "18")]
         RemoveMovedRoutes(super::ChangeRoutes),
+        /// From protocol 7 on.
+        #[prost(message, tag = "19")]
+        BeginEra(super::Era),
     }
 }
 /// Raises the version of the peer protocol that the cluster may use. All members support it; older
@@ -1016,6 +1027,8 @@ pub struct MetaRecord {
     pub streams_version: u64,
     #[prost(message, repeated, tag = "8")]
     pub patterns: ::prost::alloc::vec::Vec<RoutePattern>,
+    #[prost(message, repeated, tag = "9")]
+    pub eras: ::prost::alloc::vec::Vec<Era>,
 }
 /// Key `p`, shard: the nodes with a replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1051,6 +1064,18 @@ pub struct ShareMemberRecord {
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }
+/// A span of the cluster's time in which the wall clock keeps the same distance from it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Era {
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    /// The wall clock minus the cluster's time.
+    #[prost(sint64, tag = "2")]
+    pub offset_ms: i64,
+    /// Dates begin this far ahead of the wall clock, and advance at half speed until they meet it.
+    #[prost(uint64, tag = "3")]
+    pub excess_ms: u64,
+}
 /// A Raft entry of a shard: a batch of commands, with a timestamp from the leader.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardEntry {
@@ -1061,6 +1086,9 @@ pub struct ShardEntry {
     /// Identifies the batch. A batch proposed again after an unknown outcome keeps its origin.
     #[prost(message, optional, tag = "3")]
     pub origin: ::core::option::Option<Origin>,
+    /// Added by the leader until the shard has applied it. Since protocol 7.
+    #[prost(message, optional, tag = "4")]
+    pub downtime: ::core::option::Option<Downtime>,
 }
 /// Identifies an entry among those that a node proposed for a shard, so that a repeated proposal is
 /// applied once.
@@ -1327,6 +1355,9 @@ pub struct Connect {
     /// the token in its user name. 0: none. Since protocol 6.
     #[prost(uint64, tag = "18")]
     pub renewed_epoch: u64,
+    /// `session_expiry_s` is the server's present limit. Since protocol 7.
+    #[prost(bool, tag = "19")]
+    pub is_expiry_capped: bool,
 }
 /// The facts about a connection that its events have.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1953,6 +1984,17 @@ pub mod rejected {
             }
         }
     }
+}
+/// A span of the cluster's time in which no node was running.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Downtime {
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub until_ms: u64,
+    /// In a log entry: sessions with at least this expiry interval get the time back.
+    #[prost(uint32, tag = "3")]
+    pub session_expiry_min_s: u32,
 }
 /// The receipts that a delivery causes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -3459,8 +3501,8 @@ pub mod call_response {
         BodyPiece(::prost::bytes::Bytes),
     }
 }
-/// A large body that was taken out of a request or an answer. A receiver that lacks it reads it from
-/// the sender. Since protocol 7.
+/// A large body that was taken out of a request or an answer. A receiver that lacks it reads it
+/// from the sender. Since protocol 7.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cut {
     /// The position of its field among the log entries and payloads of the message.
@@ -3488,8 +3530,8 @@ pub struct ReadBody {
     #[prost(bool, tag = "4")]
     pub is_line_full: bool,
 }
-/// Asks the leader of these topics' shards to let one publisher's node store and route their retained
-/// messages. The answer is `done`, or BUSY if others use one of them. Since protocol 7.
+/// Asks the leader of these topics' shards to let one publisher's node store and route their
+/// retained messages. The answer is `done`, or BUSY if others use one of them. Since protocol 7.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimTopics {
     /// A random number for the publisher. Its claims may overlap.
@@ -4299,6 +4341,9 @@ pub struct RenewLease {
     /// Nodes that do not answer a takeover. The leader declares them down once their lease has expired.
     #[prost(uint64, repeated, tag = "10")]
     pub awaited: ::prost::alloc::vec::Vec<u64>,
+    /// The cluster's last downtime, or else the node's own. Since protocol 7.
+    #[prost(message, optional, tag = "11")]
+    pub downtime: ::core::option::Option<Downtime>,
 }
 /// A node's view of itself and of its peers. "Late" means a second behind; a lasting symptom
 /// has been late for most of a lease.
@@ -4371,6 +4416,12 @@ pub struct Lease {
     /// protocol 5 on, with which a node may resume its connections.
     #[prost(uint64, repeated, tag = "9")]
     pub expired: ::prost::alloc::vec::Vec<u64>,
+    /// The wall clock of most nodes, minus the cluster's time. Absent: no majority agrees.
+    #[prost(sint64, optional, tag = "10")]
+    pub date_offset_ms: ::core::option::Option<i64>,
+    /// The last time in which all nodes were off. Since protocol 7.
+    #[prost(message, optional, tag = "11")]
+    pub downtime: ::core::option::Option<Downtime>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberClock {
@@ -4636,6 +4687,9 @@ pub struct ShardRecord {
     /// The number of receipts so far.
     #[prost(uint64, tag = "9")]
     pub receipts: u64,
+    /// The end of the last downtime that sessions have got back.
+    #[prost(uint64, tag = "10")]
+    pub downtime_until_ms: u64,
 }
 /// The last entry applied from one node. Records are ordered by when their node was last heard from.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4728,6 +4782,9 @@ pub struct SessionRecord {
     /// The client is away, and a `waiting` receipt has said so.
     #[prost(bool, tag = "14")]
     pub is_absence_reported: bool,
+    /// `session_expiry_s` was the server's limit when the client connected.
+    #[prost(bool, tag = "15")]
+    pub is_expiry_capped: bool,
 }
 /// Key `k`, client: the sequence numbers of a session's queue, and the QoS 2 messages received from
 /// the client.

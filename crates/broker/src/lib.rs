@@ -50,6 +50,7 @@ use crate::net::tls::{self, ListenerTls};
 use crate::net::{Origin, Stream};
 use crate::node::Node;
 use crate::node::drain::DrainPhase;
+use crate::observe::expired_sessions::ExpiredSessions;
 use crate::observe::metrics::Metrics;
 use crate::ops::observer::{NodeObserver, OutboxSignal};
 use crate::ops::{access_changes, drain, groups, outbox, overload, sys_topics};
@@ -403,6 +404,7 @@ async fn open_node(
         registry: Arc::clone(&registry),
         metrics: Arc::clone(&metrics),
         outboxes: Arc::clone(outboxes),
+        expired: ExpiredSessions::new(config.limits.session_expiry_max.as_secs_u32()),
         moves: Arc::new(Semaphore::new(1)),
         node: Arc::clone(&late),
     });
@@ -434,6 +436,7 @@ fn cluster_config(config: &Config, peers: transport::TcpNet) -> cluster::Config 
         shards: config.storage.shards.unwrap_or(cluster::Config::DEFAULT_SHARDS),
         adopts_shards: config.storage.shards.is_none(),
         queue_memory_bytes: config.queues.node_bytes_max.get(),
+        session_expiry_max_s: config.limits.session_expiry_max.as_secs_u32(),
         checkpoint_interval: config.storage.checkpoint_interval.get(),
         checkpoint_log_bytes: config.storage.checkpoint_log_bytes.get(),
         ack: match config.durability.ack {

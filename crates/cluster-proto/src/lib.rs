@@ -2,6 +2,7 @@
 #![allow(missing_docs, reason = "the comments are in the .proto files")]
 
 mod amounts;
+mod date;
 mod disconnect_reason;
 mod failure_domain;
 mod ids;
@@ -23,6 +24,7 @@ pub mod raft {
     }
 }
 
+pub use date::Date;
 pub use failure_domain::FailureDomain;
 pub use ids::{Epoch, Incarnation, LogIndex, NodeId, ShardId};
 pub use lineage::{lineage, recovered_cluster_id};

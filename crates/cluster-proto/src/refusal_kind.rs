@@ -18,11 +18,13 @@ pub enum RefusalKind {
     Unavailable,
     Operator,
     Drop,
+    Expiry,
+    Certificate,
 }
 
 impl RefusalKind {
     /// All kinds, in the order of the variants.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::Login,
         Self::Ban,
         Self::Rule,
@@ -38,6 +40,8 @@ impl RefusalKind {
         Self::Unavailable,
         Self::Operator,
         Self::Drop,
+        Self::Expiry,
+        Self::Certificate,
     ];
 
     /// The name in the API and between nodes.
@@ -58,6 +62,8 @@ impl RefusalKind {
             Self::Unavailable => "unavailable",
             Self::Operator => "operator",
             Self::Drop => "drop",
+            Self::Expiry => "expiry",
+            Self::Certificate => "certificate",
         }
     }
 
@@ -79,6 +85,8 @@ impl RefusalKind {
             Self::Unavailable => "a node without quorum, memory or disk space",
             Self::Operator => "a drain, a rebalance or a disconnect by an operator",
             Self::Drop => "messages that were dropped for a receiver",
+            Self::Expiry => "a session whose client has stayed away for too long",
+            Self::Certificate => "a client certificate that will be refused soon",
         }
     }
 }

@@ -11,6 +11,8 @@ pub const RUNS: u32 = 6;
 pub const COPIES_PER_IDENTIFIER: u32 = 7;
 /// Large bodies travel apart from their calls.
 pub const CUT_BODIES: u32 = 7;
+/// Dates apart from the cluster's time, downtimes, and blocks of streams with a limited span.
+pub const CALENDAR: u32 = 7;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -102,6 +102,7 @@ fn connect() -> impl Strategy<Value = Command> {
                 release_max,
             )| {
                 Command::Connect(Connect {
+                    is_expiry_capped: false,
                     client,
                     node,
                     incarnation,

@@ -11,6 +11,7 @@ pub(crate) mod pulse;
 mod rejoin;
 mod replicas;
 mod shard;
+mod wiping;
 
 pub(crate) use checkpointer::Checkpointer;
 pub(crate) use damage::Repair;

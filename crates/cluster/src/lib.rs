@@ -37,7 +37,7 @@ pub use base::{
 #[doc(hidden)]
 pub use base::{FaultInjection, simulation_env::simulate};
 pub use cluster_proto as proto;
-pub use cluster_proto::{Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
+pub use cluster_proto::{Date, Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
 pub use cluster_state::meta::{GroupLimit, GroupRoom, STREAMS_MAX, declaration_problems};
 pub use cluster_state::placement::{key_of, rank};
 pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
@@ -51,7 +51,7 @@ pub use node::Cluster;
 pub use ops::{
     Census, ChosenCopy, ClusterRefusals, DiskAge, LeaveState, LeaveTerms, MemberRefusal, MemberStatus, Ops,
     RecoverError, Recovery, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus,
-    ShardUnavailable, Status, SurvivingDisk,
+    ShardUnavailable, Status, SurvivingDisk, SurvivingTimer,
 };
 pub use raft::{BatchDone, DELIVERIES_MAX};
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};

@@ -28,7 +28,7 @@ use crate::shard::Shards;
 pub use census::Census;
 pub use inspect::{ClusterRefusals, RouteView, SessionDetails, ShardItems, ShardUnavailable};
 pub use leave::{LeaveState, LeaveTerms, MemberRefusal};
-pub use recover::{ChosenCopy, DiskAge, RecoverError, Recovery, SurvivingDisk};
+pub use recover::{ChosenCopy, DiskAge, RecoverError, Recovery, SurvivingDisk, SurvivingTimer};
 pub use scale_in::{ScaleIn, ScaleInState};
 pub use status::{MemberStatus, ShardStatus, Status};
 

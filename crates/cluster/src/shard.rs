@@ -27,9 +27,9 @@ mod topic_claims;
 mod topic_turns;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use cluster_proto::ShardId;
+use cluster_proto::{ShardId, StreamRecord};
 use cluster_state::{protocol, shard_of};
 use storage::{GroupId, GroupLog, RaftLog};
 
@@ -41,7 +41,7 @@ use crate::time::Rounds;
 
 pub(crate) use body_cache::Bodies;
 pub(crate) use intake::{Arrival, propose_here};
-pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
+pub(crate) use machine::{RemoteOwners, Shard, ShardContext, StoppedShard};
 pub use named_bodies::NamedBody;
 pub use outbox::OUTBOX_BATCH_MAX;
 pub use proposals::{Done, command};
@@ -73,7 +73,8 @@ pub struct Shards {
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
     topic_turns: Arc<topic_turns::TopicTurns>,
-    has_copies: AtomicBool,
+    /// The protocol version when the meta group was last asked.
+    protocol: AtomicU32,
 }
 
 impl Shards {
@@ -98,20 +99,30 @@ impl Shards {
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),
             topic_turns: Arc::default(),
-            has_copies: AtomicBool::new(false),
+            protocol: AtomicU32::new(0),
         }
     }
 
-    /// Whether an `Append` may ask for one copy for each subscription identifier. Once true, it takes no lock.
-    pub fn has_copies_per_identifier(&self) -> bool {
-        if self.has_copies.load(Ordering::Relaxed) {
-            return true;
+    /// Whether the cluster uses this version of the protocol. Once true, it takes no lock.
+    pub fn uses_protocol(&self, version: u32) -> bool {
+        if self.protocol.load(Ordering::Relaxed) < version {
+            self.protocol.fetch_max(self.meta.protocol(), Ordering::Relaxed);
         }
-        let is_used = self.meta.uses_protocol(protocol::COPIES_PER_IDENTIFIER);
-        if is_used {
-            self.has_copies.store(true, Ordering::Relaxed);
+        self.protocol.load(Ordering::Relaxed) >= version
+    }
+
+    /// Gives a record of a stream the present time and date.
+    pub fn stamp(&self, record: &mut StreamRecord) {
+        self.stamp_at(record, self.local.clock.dated_now_ms());
+    }
+
+    /// Gives a record the time and date of an earlier one.
+    pub fn stamp_at(&self, record: &mut StreamRecord, time_ms: u64) {
+        record.stamp(time_ms, self.local.clock.date_of(time_ms));
+        // Version 0.4.0 would derive another id from the same record.
+        if record.date_ms != 0 && !self.uses_protocol(protocol::CALENDAR) {
+            record.date_ms = 0;
         }
-        is_used
     }
 
     /// The number of shards.

@@ -1,5 +1,6 @@
 //! Clocks, the cluster's time, and its record.
 
+mod calendar;
 mod clock;
 mod cluster_clock;
 pub(crate) mod record;

@@ -18,7 +18,7 @@ async fn recovered_disk() -> (TempDir, String) {
         disk.is_some()
     })
     .await;
-    (node.dir, disk.unwrap().recover().unwrap())
+    (node.dir, disk.unwrap().recover(&[]).unwrap())
 }
 
 async fn assert_empty_nodes_join(seeds: usize, numbers: &[usize]) {

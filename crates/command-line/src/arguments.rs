@@ -171,8 +171,11 @@ pub(crate) struct RecoverArguments {
     /// directory, a file with exports, or - for exports on standard input.
     #[arg(long, value_name = "DISK", num_args = 1..)]
     pub(crate) from: Vec<PathBuf>,
+    /// Leave out the timers that are overdue. The lost nodes may have fired them already.
+    #[arg(long)]
+    pub(crate) drop_overdue_timers: bool,
     /// Write the data directory to standard output, for --from on another machine.
-    #[arg(long, conflicts_with_all = ["from", "others_are_gone"])]
+    #[arg(long, conflicts_with_all = ["from", "others_are_gone", "drop_overdue_timers"])]
     pub(crate) export: bool,
 }
 

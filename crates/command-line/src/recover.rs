@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use cluster::{DiskAge, RecoverError, Recovery, SurvivingDisk};
+use cluster::{Clock, DiskAge, RecoverError, Recovery, SurvivingDisk, SurvivingTimer, SystemClock};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -42,10 +42,12 @@ pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
     }
     if arguments.from.is_empty() {
         let disk = preview_one(path)?;
-        recover_if_confirmed(arguments, || disk.recover())
+        let dropped = preview_timers(arguments, disk.timers())?;
+        recover_if_confirmed(arguments, || disk.recover(&dropped))
     } else {
         let recovery = preview_several(path, &arguments.from)?;
-        recover_if_confirmed(arguments, || recovery.finish())
+        let dropped = preview_timers(arguments, recovery.timers())?;
+        recover_if_confirmed(arguments, || recovery.finish(&dropped))
     }
 }
 
@@ -93,12 +95,61 @@ fn preview_several(path: &Path, sources: &[PathBuf]) -> anyhow::Result<Recovery>
     Ok(recovery)
 }
 
-fn describe(disk: &DiskAge) -> String {
-    let written = disk
-        .written_ms
+/// Names the timers that may fire again. Returns those that the recovery leaves out.
+fn preview_timers(
+    arguments: &RecoverArguments,
+    timers: Result<Vec<SurvivingTimer>, RecoverError>,
+) -> anyhow::Result<Vec<SurvivingTimer>> {
+    const NAMED_MAX: usize = 50;
+    let mut overdue = match timers {
+        // A list that cannot be read must not stand in the way of the last copy.
+        Err(error) if !arguments.drop_overdue_timers => {
+            report!("warning: the timers cannot be listed: {error}");
+            return Ok(Vec::new());
+        }
+        timers => timers?,
+    };
+    overdue.sort_by_key(|timer| timer.due);
+    let now_ms = SystemClock::default().wall_ms();
+    let later = overdue.split_off(overdue.partition_point(|timer| timer.due.unix_ms() <= now_ms));
+    let fate = if arguments.drop_overdue_timers {
+        "overdue timers, which are left out"
+    } else {
+        "overdue timers, which may fire again unless you add --drop-overdue-timers"
+    };
+    for (timers, heading) in [
+        (&overdue, fate),
+        (
+            &later,
+            "later timers, which fire even if they were cancelled after this copy",
+        ),
+    ] {
+        if !timers.is_empty() {
+            report!("{heading}: {}", timers.len());
+        }
+        for timer in timers.iter().take(NAMED_MAX) {
+            report!("  {} {:?}", date_text(Some(timer.due.unix_ms())), timer.topic);
+        }
+        if timers.len() > NAMED_MAX {
+            report!("  and {} more", timers.len() - NAMED_MAX);
+        }
+    }
+    Ok(if arguments.drop_overdue_timers {
+        overdue
+    } else {
+        Vec::new()
+    })
+}
+
+fn date_text(unix_ms: Option<u64>) -> String {
+    unix_ms
         .and_then(|ms| OffsetDateTime::from_unix_timestamp((ms / 1000) as i64).ok())
-        .and_then(|time| time.format(&Rfc3339).ok());
-    let written = written.as_deref().unwrap_or("an unknown time");
+        .and_then(|time| time.format(&Rfc3339).ok())
+        .unwrap_or_else(|| "an unknown time".to_owned())
+}
+
+fn describe(disk: &DiskAge) -> String {
+    let written = date_text(disk.written_ms);
     let remark = if disk.is_older_copy {
         ": an older copy, not counted among the copies left"
     } else {

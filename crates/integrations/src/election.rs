@@ -184,7 +184,7 @@ impl LocalCandidate {
             if let Some((error, at)) = run.context.health.last_error() {
                 let age_ms = at.elapsed().as_millis() as u64;
                 candidate.error = error;
-                candidate.error_at_ms = self.operator.wall_ms().saturating_sub(age_ms);
+                candidate.error_at_ms = self.operator.date().unix_ms().saturating_sub(age_ms);
             }
         }
         let asking = cluster.streams().ask(

@@ -146,7 +146,11 @@ impl Integrations {
             let mut hints = Vec::new();
             let sending = async {
                 let _turn = self.try_turns.acquire().await;
-                let message = Arc::new(Message::unstored(publication, offset, self.operator.now_ms()));
+                let message = Arc::new(Message::unstored(
+                    publication,
+                    offset,
+                    self.operator.date().unix_ms(),
+                ));
                 id = message.id();
                 hints = definition.hints.lock().for_message(&message, &definition.each);
                 if !definition.selects(&message) {

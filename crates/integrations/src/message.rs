@@ -72,7 +72,7 @@ impl Message {
         let mut arrival = self.record.arrival.unwrap_or(Arrival {
             origin: 0,
             offset: self.offset,
-            at_ms: self.record.stored_at_ms,
+            at_ms: self.record.date().unix_ms(),
         });
         if arrival.origin == 0 {
             arrival.origin = self.origin.0;

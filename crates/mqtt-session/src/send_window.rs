@@ -149,7 +149,8 @@ impl SendWindow {
         self.size = acknowledged.saturating_mul(2).clamp(self.min, self.max);
     }
 
-    /// The acknowledgements of the current period, as if they had come evenly over the gap before them.
+    /// The acknowledgements of the current period, as if they had come evenly over the gap before
+    /// them.
     fn spread(&self, period_ms: u32) -> u16 {
         let span_ms = period_ms.max(self.longest_gap_ms.into());
         (u64::from(self.in_period) * u64::from(period_ms) / u64::from(span_ms)) as u16

@@ -10,6 +10,7 @@ mod payload;
 mod removal;
 mod truncation;
 mod watermark;
+mod wipe;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -37,6 +37,9 @@ const IN_SEGMENT: u8 = 2;
 const WRITES_PER_BATCH: usize = 1024;
 /// Merging runs may take this part of the free disk space.
 const FREE_PART_TO_MERGE: u64 = 4;
+/// One step of a sweep takes this part, and at most these bytes.
+const FREE_PART_TO_SWEEP: u64 = 8;
+const SWEPT_BYTES_MAX: u64 = 16 << 20;
 
 /// The records of one group, as of its last checkpoint. They are read on demand.
 pub struct StateStore {
@@ -148,10 +151,50 @@ impl StateStore {
 
     /// Writes a checkpoint atomically. Of several changes of a key, the last one counts.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> Result<(), StorageError> {
+        let changes = self.pack(BTreeMap::from_iter(changes), &|key| self.get_unpacked(key))?;
+        self.apply_unpacked(changes)
+    }
+
+    /// Removes replaced and deleted records from the segments, durably. It works in steps that fit
+    /// into the free space, and changes no record.
+    pub fn wipe(&mut self) -> Result<(), StorageError> {
+        let Some(directory) = self
+            .long
+            .as_ref()
+            .map(|long| long.directory().clone())
+            .filter(SegmentDir::is_enabled)
+        else {
+            return Ok(());
+        };
+        let mut sweep = runs::Sweep::begin(Runs::open(&|key| self.get_unpacked(key))?)?;
+        loop {
+            let room = (directory.space()?.free_bytes / FREE_PART_TO_SWEEP).min(SWEPT_BYTES_MAX);
+            let changes = sweep.step(&|key| self.get_unpacked(key), room)?;
+            let is_last = changes.is_empty();
+            self.apply_unpacked(changes)?;
+            self.sync()?;
+            self.wipe_long_values()?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    fn wipe_long_values(&mut self) -> Result<(), StorageError> {
+        if let Some(long) = &mut self.long {
+            long.unwiped = Some(SegmentKey::default());
+        }
+        while self.long.as_ref().is_some_and(|long| long.unwiped.is_some()) {
+            self.apply_unpacked(Vec::new())?;
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    fn apply_unpacked(&mut self, changes: Vec<Change>) -> Result<(), StorageError> {
         let mut writes = Vec::new();
         let mut records = Vec::new();
-        let changes = BTreeMap::from_iter(changes);
-        for (key, value) in self.pack(changes, &|key| self.get_unpacked(key))? {
+        for (key, value) in changes {
             self.remove_unpacked(&key, &mut writes)?;
             records.extend(value.map(|value| (key, value)));
         }

@@ -120,7 +120,8 @@ struct Calls {
     from: Introduction,
     service: Arc<dyn PeerService>,
     peers: Peers,
-    /// The task of each group's last proposal that has had to wait for bodies, its own or earlier ones.
+    /// The task of each group's last proposal that has had to wait for bodies, its own or earlier
+    /// ones.
     proposals: BTreeMap<u64, JoinHandle<()>>,
     answers: Arc<Answers>,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -231,8 +232,8 @@ impl Calls {
         }
     }
 
-    /// Passes a request to the service once it is complete. Later ones overtake it meanwhile, except
-    /// proposals for the same group, which are numbered.
+    /// Passes a request to the service once it is complete. Later ones overtake it meanwhile,
+    /// except proposals for the same group, which are numbered.
     fn pass_on(&mut self, body: call_request::Body, cuts: Vec<Cut>, reply: Reply) {
         let group = match &body {
             call_request::Body::Propose(propose) => Some(propose.group),

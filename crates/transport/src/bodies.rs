@@ -38,7 +38,7 @@ pub(crate) struct Bodies {
 pub(crate) struct Body {
     pub(crate) id: u64,
     length: usize,
-    /// Its hash and its bytes. Empty while it is being read from a peer.
+    /// The body's hash and bytes. Empty while it is being read from a peer.
     content: OnceCell<(u64, Bytes)>,
 }
 

@@ -33,7 +33,7 @@ type CallResult = Result<call_response::Body, PeerError>;
 /// One stream of calls, opened on demand.
 #[derive(Default)]
 pub(crate) struct Calls {
-    /// Its calls are small, and useless if late. They make no allowance for a full line.
+    /// The calls are small, and useless if late. They make no allowance for a full line.
     carries_signals: bool,
     state: Mutex<State>,
 }
@@ -290,7 +290,7 @@ impl Calls {
             Some(body) if response.cuts.is_empty() => Ok(body),
             Some(body) => {
                 let Some(node) = peer.node() else { return };
-                // In a task, because other calls may wait for the same body.
+                // A task does this, because other calls may wait for the same body.
                 peer.runtime.spawn(async move {
                     let answer = node.complete(body, response.cuts).await;
                     // The request has had its effect, whatever the error says.

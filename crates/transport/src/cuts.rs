@@ -28,7 +28,7 @@ pub(crate) struct Field<'a> {
 
 /// A request or an answer.
 pub(crate) trait Carrier {
-    /// Its log entries and payloads. Their order is a part of the protocol.
+    /// The message's log entries and payloads. Their order is a part of the protocol.
     fn fields(&mut self) -> Vec<Field<'_>>;
 }
 

@@ -326,8 +326,8 @@ impl Peers {
         }
     }
 
-    /// Records that a node answers, while its line or this node's is full. For a moment, calls to it
-    /// wait beyond their deadlines. Repeating them would only add to the load.
+    /// Records that a node answers, while its line or this node's is full. For a moment, calls to
+    /// it wait beyond their deadlines. Repeating them would only add to the load.
     pub fn excuse(&self, node: NodeId) {
         if let Some(node) = self.node(node) {
             node.peer.excused.extend(FULL_LINE_MEMORY);

@@ -1,5 +1,5 @@
-//! Limit on the bulk data in flight to or from one peer. It follows the speed of the link, so that a
-//! fraction of a second is queued. More would delay heartbeats on a thin link.
+//! Limit on the bulk data in flight to or from one peer. It follows the speed of the link, so that
+//! a fraction of a second is queued. More would delay heartbeats on a thin link.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 
 use crate::limits::CALL_BYTES_MAX;
 
-const BYTES_MIN: usize = 128 << 10;
-/// The assumed speed of a new link, in bytes a second.
+/// The lowest assumed speed of a link, and that of a new one, in bytes a second.
+const RATE_MIN: f64 = 256.0 * 1024.0;
 const FIRST_RATE: f64 = 2.0 * 1024.0 * 1024.0;
 const BYTES_MAX: usize = CALL_BYTES_MAX / 2;
 
@@ -86,7 +86,8 @@ impl WindowPermit<'_> {
         let took_if_full = took.mul_f64(state.limit as f64 / self.queued.max(1) as f64);
         if took > 2 * self.window.delay {
             let fitting = self.queued as f64 * self.window.delay.div_duration_f64(took);
-            state.limit = state.limit.min(fitting as usize).max(BYTES_MIN);
+            let least = RATE_MIN * self.window.delay.as_secs_f64();
+            state.limit = state.limit.min(fitting.max(least) as usize);
         } else if took_if_full < self.window.delay && self.queued * 8 >= state.limit {
             state.limit = (state.limit + self.bytes).min(BYTES_MAX);
         }

@@ -219,6 +219,14 @@ groups:
           summary: Clock of {{ $labels.peer }} is off by {{ $value | humanizeDuration }}
           description: Messages and sessions use a time that all nodes share. Tokens and logs are affected.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaClockSkew.md'
+      - alert: FlotillaDatesSetBack
+        expr: max by (namespace, release) (flotilla_cluster_dates_set_back_seconds{job="flotilla"}) >= 1
+        labels:
+          severity: warning
+        annotations:
+          summary: The clocks were set back by {{ $value | humanizeDuration }}
+          description: Earlier messages keep their dates, so targets and streams may hold some in the future.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDatesSetBack.md'
       - alert: FlotillaForwardingStalled
         expr: |
           sum by (namespace, release) (rate(flotilla_forwarded_messages_total{job="flotilla",direction="in"}[5m]))
@@ -365,6 +373,14 @@ groups:
           summary: 1 % of the acknowledgements take more than {{ $value | humanizeDuration }}
           description: Publishers with QoS 1 and 2 wait for the disks of a majority, or for another node.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaPublishAckSlow.md'
+      - alert: FlotillaClientCertificatesExpire
+        expr: max by (namespace, release) (flotilla_client_certificates_expiring{job="flotilla"}) >= 1
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificates of at least {{ $value }} clients expire soon
+          description: These clients will be locked out unless they get new certificates.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaClientCertificatesExpire.md'
       - alert: FlotillaClientIdsCollide
         expr: |
           sum by (namespace, release) (rate(flotilla_session_takeovers_total{job="flotilla"}[10m]))

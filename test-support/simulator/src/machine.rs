@@ -213,7 +213,7 @@ impl Machine {
         };
         let files = Files::Simulated(self.disk.lock().clone());
         SurvivingDisk::open_on(&files, Path::new(DATA_DIR), options)?
-            .recover()
+            .recover(&[])
             .map(drop)
     }
 
@@ -381,6 +381,7 @@ impl Machine {
             // Small, so that segments fill up and are compacted.
             segment_bytes: 4 << 10,
             checkpoint_interval: self.options.checkpoint_interval,
+            wipe_after: (self.options.wipe_interval, self.options.wipe_interval),
             verify_after: (self.options.verify_interval, self.options.verify_interval),
             ..config
         }

@@ -60,6 +60,8 @@ pub struct Options {
     pub checkpoint_interval: Duration,
     /// Time between two verifications of a node's stored data.
     pub verify_interval: Duration,
+    /// Time between two passes that remove deleted data from the files.
+    pub wipe_interval: Duration,
     /// `mqtt.shared_prefer_connected`. Without it, shared messages wait in the members' sessions
     /// and not in a group's backlog.
     pub prefers_connected: bool,
@@ -100,6 +102,7 @@ impl Options {
             replace_after: Duration::from_secs(600),
             checkpoint_interval: Duration::from_secs(10),
             verify_interval: Duration::from_secs(60),
+            wipe_interval: Duration::from_hours(1),
             prefers_connected: true,
             in_flight_min: None,
             queues: QueueLimits::default(),

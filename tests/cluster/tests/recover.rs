@@ -386,3 +386,33 @@ async fn a_recovery_continues_after_a_checkpoint_that_is_ahead_of_the_log() -> R
     block_in_place(|| cluster.restart(0))?;
     expect_round(&cluster, "after").await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_preview_names_timers_and_a_flag_drops_the_overdue_ones() -> Result<()> {
+    let mut cluster = three()?;
+    block_in_place(|| cluster.stop(1))?;
+    let mut valve = persistent(&cluster, 0, "valve").await?;
+    subscribe(&mut valve, "valve/#", 1).await?;
+    publish(&mut valve, "$delayed/3600/valve/close", "later", 1).await?;
+    publish(&mut valve, "$delayed/5/valve/open", "overdue", 1).await?;
+    cluster.kill9(0);
+    cluster.kill9(2);
+    let names_both = async || {
+        let said = recover(&cluster, 0, &[]).map(|asked| String::from_utf8_lossy(&asked.stdout).into_owned());
+        said.is_ok_and(|said| {
+            ["may fire again", "valve/open", "valve/close"]
+                .iter()
+                .all(|text| said.contains(text))
+        })
+    };
+    wait_for(names_both, RECOVERY).await?;
+    let done = recover(&cluster, 0, &["--others-are-gone", "--drop-overdue-timers"])?;
+    ensure!(done.status.success(), "{done:?}");
+
+    block_in_place(|| cluster.restart(0))?;
+    let mut valve = persistent(&cluster, 0, "valve").await?;
+    publish(&mut valve, "$delayed/1/valve/open", "new", 1).await?;
+    expect_text(&mut valve, "new").await?;
+    ensure!(cluster.admin_get(0, "/api/v1/timers")?.contains("valve/close"));
+    Ok(())
+}

@@ -21,3 +21,4 @@ mod receipts;
 mod story;
 mod timers;
 mod tls;
+mod years;

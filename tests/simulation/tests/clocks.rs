@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cluster::{Clock, Cluster, Date};
 use harness::{ConnectOptions, Message};
 use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::sleep;
@@ -150,5 +151,101 @@ async fn an_hour_away(world: &World) -> Result<()> {
 fn downtime_of_all_nodes_counts_towards_expiry() {
     for_seeds("downtime_of_all_nodes_counts_towards_expiry", |seed| {
         run(&few(seed, 12_000), async |world| an_hour_away(&world).await)
+    });
+}
+
+/// Sessions without an end outlast two weeks in which all nodes are off. One with a day does not.
+async fn holiday(world: &World) -> Result<()> {
+    let endless = |number| ConnectOptions::v311(format!("press-{number}")).resume();
+    let daily = ConnectOptions::v5("daily").resume().session_expiry(24 * 3600);
+    world.settled(START).await?;
+    for options in (0..CLIENTS).map(endless).chain([daily.clone()]) {
+        connect_at_last(1, options).await?.disconnect().await?;
+    }
+    // A new node needs a second for its first record of the time.
+    sleep(2 * MOMENT).await;
+    for _ in 0..2 {
+        without_power(world, || set_clocks(world, true, 14 * 24 * HOUR)).await?;
+    }
+    for number in 0..CLIENTS {
+        let client = connect_at_last(1, endless(number)).await?;
+        ensure!(
+            client.connack().session_present,
+            "the holiday has ended a session"
+        );
+    }
+    ensure!(!connect_at_last(1, daily).await?.connack().session_present);
+    Ok(())
+}
+
+#[test]
+fn a_holiday_does_not_count_against_the_limit_of_sessions() {
+    for_seeds("a_holiday_does_not_count_against_the_limit_of_sessions", |seed| {
+        run(&few(seed, 82_000), async |world| holiday(&world).await)
+    });
+}
+
+#[test]
+fn sessions_that_a_holiday_ends_are_caught() {
+    is_caught("the holiday has ended", |seed| {
+        let mut options = few(seed, 82_000);
+        options.faults.counts_downtime = true;
+        run(&options, async |world| holiday(&world).await)
+    });
+}
+
+/// Waits until all nodes have the date of node 1's wall clock. Returns a time of the cluster with
+/// its date.
+async fn agreed_date(world: &World) -> Result<(u64, Date)> {
+    let read = async |cluster: Cluster| {
+        (
+            cluster.clock().date(),
+            cluster.clock().now_ms(),
+            cluster.clock().wall_ms(),
+        )
+    };
+    let mut right_in_a_row = 0;
+    for node in world.nodes().cycle().take(100) {
+        sleep(MOMENT / 4).await;
+        let (date, time_ms, _) = world.command(node, read).await?;
+        let (.., wall_ms) = world.command(1, read).await?;
+        right_in_a_row = if date.unix_ms().abs_diff(wall_ms) < 1000 {
+            right_in_a_row + 1
+        } else {
+            0
+        };
+        if right_in_a_row == 12 {
+            return Ok((time_ms, date));
+        }
+    }
+    anyhow::bail!("the dates do not follow the clocks")
+}
+
+#[test]
+fn dates_follow_most_clocks_and_old_ones_stay() {
+    for_seeds("dates_follow_most_clocks_and_old_ones_stay", |seed| {
+        run(&few(seed, 82_100), async |world| {
+            world.settled(START).await?;
+            let mut history = vec![agreed_date(&world).await?];
+            if world.options.nodes > 1 {
+                world.fault(Fault::ClockJump(3, DAYS));
+            }
+            for (forward, by) in [(true, HOUR), (true, DAYS), (false, DAYS), (false, 3 * MOMENT)] {
+                set_clocks(&world, forward, by);
+                history.push(agreed_date(&world).await?);
+            }
+            without_power(&world, || set_clocks(&world, true, DAYS)).await?;
+            agreed_date(&world).await?;
+            for (time_ms, date) in history {
+                let found = world
+                    .command(1, async move |cluster: Cluster| cluster.clock().date_of(time_ms))
+                    .await?;
+                ensure!(
+                    found.unix_ms().abs_diff(date.unix_ms()) < 1000,
+                    "{found:?} was {date:?}"
+                );
+            }
+            Ok(())
+        })
     });
 }

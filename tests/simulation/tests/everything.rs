@@ -78,6 +78,7 @@ fn everything(seed: u64) -> Result<()> {
             slow_devices: seed % 5 != 4,
             gateway: seed % 6 != 5,
         },
+        wipe_interval: Duration::from_secs([3600, 7, 20, 7][seed as usize % 4]),
         line_mbit: [None, Some(10), Some(100), None, Some(20)][seed as usize % 5],
         // A quiet cluster has faults of its own: nothing repeats a lost wake-up.
         pause: Duration::from_millis([40, 150, 150, 600, 600][random.random_range(0..5)]),

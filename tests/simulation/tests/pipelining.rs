@@ -75,7 +75,8 @@ fn retained_and_plain_messages_share_their_round_trips_and_keep_their_order() {
                     let ((), one, other) = tokio::try_join!(biased; publish(&mut gateway, &pattern), receive(&mut clean), receive(&mut kept))?;
                     let rate = MESSAGES * 1000 / began.elapsed().as_millis() as u64;
                     ensure!(rate >= rate_min, "{pattern:?}: {rate} messages a second");
-                    // Retained messages that arrive together on an idle connection go through their leaders.
+                    // Retained messages that arrive together on an idle connection go through their
+                    // leaders.
                     let first = if pattern[0] == pattern[1] { WINDOW } else { 0 };
                     for got in [one, other] {
                         ensure!(

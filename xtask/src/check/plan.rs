@@ -87,7 +87,7 @@ pub(crate) static CI: Part = Part {
 };
 
 /// The parts of `cargo xtask full`.
-pub(crate) static FULL: [Part; 14] = [
+pub(crate) static FULL: [Part; 15] = [
     Part {
         name: "long",
         tests: &[
@@ -199,6 +199,11 @@ pub(crate) static FULL: [Part; 14] = [
     Part {
         name: "hostile",
         tests: &["tests/hostile::"],
+        ..EMPTY
+    },
+    Part {
+        name: "year",
+        tests: &["tests/integrations::years::whole_year::"],
         ..EMPTY
     },
     Part {

@@ -139,6 +139,27 @@ pub(super) const RULES: &[Rule] = &[
         ..POSITIVE
     },
     Rule {
+        name: "client_certificates_expiring",
+        alert: "FlotillaClientCertificatesExpire",
+        metric: "flotilla_client_certificates_expiring",
+        subject: Subject::Cluster,
+        // A sum would count a device once for each node that it has used.
+        test: Test::AtLeast(1.0),
+        title: "Client certificates expire soon: at least {value}",
+        text: "These clients will be locked out. `flotilla ctl refusals --kind certificate` lists them.",
+        ..POSITIVE
+    },
+    Rule {
+        name: "dates_set_back",
+        alert: "FlotillaDatesSetBack",
+        metric: "flotilla_cluster_dates_set_back_seconds",
+        subject: Subject::Cluster,
+        test: Test::AtLeast(1.0),
+        title: "The clocks were set back by {value} seconds",
+        text: "Earlier messages keep their dates, so targets and streams may hold some in the future.",
+        ..POSITIVE
+    },
+    Rule {
         name: "subscribers_stalled",
         alert: "FlotillaSubscribersStalled",
         metric: "flotilla_subscribers_stalled",
@@ -391,6 +412,7 @@ pub(crate) fn clients_of(condition: &AlarmCondition, operator: &Operator) -> Vec
     match condition.rule.as_str() {
         "messages_dropped" => operator.drop_receivers(&condition.subject, CLIENTS_MAX),
         "slow_consumers" => operator.drop_receivers("qos0_congested", CLIENTS_MAX),
+        "client_certificates_expiring" => operator.clients_with_ending_certificates(CLIENTS_MAX),
         "subscribers_stalled" => operator.stalled_clients(),
         _ => Vec::new(),
     }

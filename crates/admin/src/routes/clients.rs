@@ -345,7 +345,7 @@ fn client_view(
         expires_in_s: facts.expires_at_ms.filter(|_| !facts.connected).map(left),
         address: summary.map(|summary| summary.address),
         last_disconnect: facts.last_disconnect.map(|last| LastDisconnect {
-            at_ms: operator.wall_at(last.at_ms),
+            at_ms: operator.date_of(last.at_ms).unix_ms(),
             ago_s: now_ms.saturating_sub(last.at_ms) / 1000,
             reason: last.reason().as_str().to_owned(),
             text: last.reason().description().to_owned(),

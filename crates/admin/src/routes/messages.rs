@@ -281,7 +281,7 @@ async fn watch(
             }
             let (payload, encoding) = encode(&watched.payload);
             let watched = Watched {
-                at_ms: operator.wall_at(watched.at_ms),
+                at_ms: operator.date_of(watched.at_ms).unix_ms(),
                 client_id: watched.client,
                 topic: watched.topic,
                 qos: watched.qos,

@@ -10,11 +10,11 @@ use api::{
 use axum::Extension;
 use axum::response::{IntoResponse, Response};
 use broker::operator::Restored;
-use cluster::ShardId;
 use cluster::proto::{
     Publication, RestoreMessage, RestoreSession, SessionPart, SessionPlace, StreamPosition, Subscription,
     session_part::Part,
 };
+use cluster::{Date, ShardId};
 use utoipa_axum::routes;
 
 use super::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
@@ -53,8 +53,11 @@ async fn save_sessions(
         .ops()
         .session_copies(ShardId(shard), place)
         .await;
-    let copies = copies.map_err(|error| AdminError::Unavailable(format!("shard {shard}: {error}")))?;
+    let mut copies = copies.map_err(|error| AdminError::Unavailable(format!("shard {shard}: {error}")))?;
     let now_ms = operator.now_ms();
+    for reader in readers(&mut copies.parts) {
+        reader.from_ms = operator.date_of(reader.from_ms).unix_ms();
+    }
     let next = match copies.next {
         Some(place) => Some(format_position(shard, &place)),
         None if shard + 1 < operator.cluster().shards().count() => {
@@ -108,9 +111,12 @@ async fn restore_lines(this: &Node, restore: Restore) -> Result<Vec<RestoreOutco
     let now_ms = operator.now_ms();
     let names: Vec<_> = restore.items.iter().map(name_of).collect();
     let parts = restore.items.into_iter().map(|line| part_of(line, now_ms));
-    let parts = parts
+    let mut parts = parts
         .collect::<Result<Vec<_>, _>>()
         .map_err(AdminError::Invalid)?;
+    for reader in readers(&mut parts) {
+        reader.from_ms = operator.time_of(Date::from_unix_ms(reader.from_ms));
+    }
     let outcomes = operator.restore(backup, parts).await;
     let views = names
         .into_iter()
@@ -250,6 +256,15 @@ fn subscription(saved: SavedSubscription) -> Subscription {
         retain_handling: saved.retain_handling.into(),
         subscription_id: saved.subscription_id,
     }
+}
+
+/// The readers of streams. A backup has their starts as dates.
+fn readers(parts: &mut [SessionPart]) -> impl Iterator<Item = &mut StreamPosition> {
+    let parts = parts.iter_mut().flat_map(|part| &mut part.part);
+    parts.flat_map(|part| match part {
+        Part::Session(session) => &mut session.streams[..],
+        Part::Message(_) => &mut [],
+    })
 }
 
 fn saved_reader(position: StreamPosition) -> SavedStreamReader {

@@ -262,7 +262,7 @@ fn message_of(
     let record = one.record.as_ref();
     let record = record.ok_or_else(|| unreadable("it has no content".to_owned()))?;
     let publication = cluster::publication_of(record).map_err(|error| unreadable(error.to_string()))?;
-    Ok((publication, record.stored_at_ms))
+    Ok((publication, record.date().unix_ms()))
 }
 
 #[cfg(test)]

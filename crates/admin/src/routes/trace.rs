@@ -120,7 +120,7 @@ fn trace_line(operator: &Operator, event: TracedEvent, mut name_of: impl FnMut(u
     });
     let (payload, encoding) = shown.unzip();
     TraceLine {
-        at_ms: operator.wall_at(event.at_ms),
+        at_ms: operator.date_of(event.at_ms).unix_ms(),
         node: name_of(event.node),
         event: event.event,
         client_id: event.client,

@@ -29,6 +29,7 @@ use tracing::warn;
 
 use crate::net::ListenerError;
 use crate::net::handshakes::HandshakeSocket;
+use crate::observe::ending_certificates::CertificateEnd;
 
 pub(crate) use failure::{describe, is_plain_text};
 use handshake::Handshake;
@@ -195,6 +196,13 @@ impl PeerCertificate {
     /// The names in the certificate. `None`: they cannot be read.
     pub(crate) fn names(&self) -> Option<Certificate> {
         panics::contained(|| Certificate::parse(self.chain.presented.first()?))
+    }
+
+    pub(crate) fn end(&self) -> CertificateEnd {
+        let fields = panics::contained(|| pem_file::CertificateFields::parse(self.chain.presented.first()?));
+        fields.map_or(CertificateEnd::NEVER, |fields| {
+            CertificateEnd::new(fields.not_before_s, fields.not_after_s)
+        })
     }
 
     /// Whether the listener's current lists revoke the certificate or one of its CAs.

@@ -117,7 +117,7 @@ impl Node {
             presence_name: config.mqtt.presence_events.then(|| config.node.shown_name()),
             sender_properties: SenderProperties::new(
                 filters_of(&config.mqtt.sender_properties),
-                Arc::clone(&clock),
+                cluster.clock(),
             ),
             auto_subscriptions: config
                 .mqtt

@@ -15,6 +15,7 @@ use crate::limits::log_limit::LogLimit;
 use crate::limits::refusal::Rejected;
 use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::drops::Loss;
+use crate::observe::ending_certificates::EndingCertificates;
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::{Refusals, Refused};
 use crate::observe::trace::Traces;
@@ -36,6 +37,7 @@ pub(crate) struct Audit {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
     pub(crate) refusals: Refusals,
+    pub(crate) ending_certificates: EndingCertificates,
     pub(crate) traces: Arc<Traces>,
     /// The rules of the alarms that this node's metrics meet.
     pub(crate) conditions: Mutex<Vec<AlarmCondition>>,
@@ -60,6 +62,7 @@ impl Audit {
             refusals: Refusals::new(Arc::clone(&clock)),
             traces: Arc::new(Traces::new(metrics.trace_lines_lost.clone())),
             conditions: Mutex::default(),
+            ending_certificates: EndingCertificates::default(),
             clock,
             metrics,
             doubts: LogLimit::with_burst(DOUBTS_INTERVAL, DOUBTS_BURST),

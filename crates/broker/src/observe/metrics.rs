@@ -119,6 +119,7 @@ pub(crate) struct Metrics {
     pub(crate) connections_lost: SharedCounter,
     pub(crate) clients_missing: Gauge,
     pub(crate) clients_locked_out: Gauge,
+    pub(crate) client_certificates_expiring: Gauge,
     pub(crate) subscribers_stalled: Gauge,
     pub(crate) forwarded_in: Counter,
     forwarded_out: Counter,
@@ -227,6 +228,7 @@ impl Metrics {
             dropped_overload: dropped("overload"),
             connections_lost: SharedCounter::new(counter!("flotilla_connections_lost_total")),
             clients_missing: gauge!("flotilla_clients_missing"),
+            client_certificates_expiring: gauge!("flotilla_client_certificates_expiring"),
             clients_locked_out: gauge!("flotilla_clients_locked_out"),
             subscribers_stalled: gauge!("flotilla_subscribers_stalled"),
             forwarded_in: counter!("flotilla_forwarded_messages_total", "direction" => "in"),
@@ -454,6 +456,10 @@ fn describe_fleet() {
     describe_gauge!(
         "flotilla_clients_missing",
         "Lost clients of the whole cluster that have not returned; 0 unless they are a large share"
+    );
+    describe_gauge!(
+        "flotilla_client_certificates_expiring",
+        "Clients of the last day whose certificates near their end; at most 10,000 are counted"
     );
     describe_gauge!(
         "flotilla_clients_locked_out",

@@ -12,8 +12,10 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tracing::warn;
 
 use crate::auth::author;
+use crate::net::certificates::now_s;
 use crate::node::Node;
 use crate::observe::drops::Loss;
+use crate::observe::expired_sessions::ExpiredSessions;
 use crate::observe::metrics::Metrics;
 use crate::ops::groups;
 use crate::ops::operator;
@@ -64,6 +66,7 @@ pub(crate) struct NodeObserver {
     pub(crate) registry: Arc<Registry>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) outboxes: Arc<OutboxSignal>,
+    pub(crate) expired: ExpiredSessions,
     /// Permit for moving clients to other nodes: one task at a time.
     pub(crate) moves: Arc<Semaphore>,
     /// Set once the cluster layer has started; no clients are connected before that.
@@ -100,6 +103,10 @@ impl Observer for NodeObserver {
             }
             _ => {}
         }
+    }
+
+    fn session_expired(&self, client: &str, expiry_s: u32, is_capped: bool) {
+        self.expired.note(client, expiry_s, is_capped);
     }
 
     fn dropped(&self, reason: &'static str, receiver: &DropReceiver, count: u64) {
@@ -212,6 +219,9 @@ impl Observer for NodeObserver {
         let drops = self.metrics.drops.refusals(node.clock.now_ms(), stream_name);
         let mut page = node.audit.refusals.newest(query);
         page.search(query, &drops);
+        let now_ms = node.clock.now_ms();
+        page.search(query, &self.expired.refusals(now_ms));
+        page.search(query, &node.audit.ending_certificates.refusals(now_ms, now_s()));
         page.keep_newest(query);
         page
     }

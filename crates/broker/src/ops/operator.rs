@@ -19,7 +19,7 @@ use cluster::proto::{
     AlarmCondition, ClientSubscription, ConnectionFacts, NodeNumbers, NodeResources, Subscription,
     SubscriptionQuery,
 };
-use cluster::{Cluster, Epoch, KickedBy, NodeId, ProposeError};
+use cluster::{Cluster, Date, Epoch, KickedBy, NodeId, ProposeError};
 use mqtt_codec::ProtocolVersion;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Semaphore;
@@ -109,10 +109,24 @@ impl Operator {
         self.node.clock.wall_ms()
     }
 
-    /// Converts a time of the cluster's clock to the node's wall clock.
-    pub fn wall_at(&self, at_ms: u64) -> u64 {
-        let ago_ms = self.now_ms() as i64 - at_ms as i64;
-        self.wall_ms().saturating_add_signed(-ago_ms)
+    /// The present date.
+    pub fn date(&self) -> Date {
+        self.node.cluster.clock().date()
+    }
+
+    /// The date of a time of the cluster's clock.
+    pub fn date_of(&self, time_ms: u64) -> Date {
+        self.node.cluster.clock().date_of(time_ms)
+    }
+
+    /// The time of the cluster's clock at a date.
+    pub fn time_of(&self, date: Date) -> u64 {
+        self.node.cluster.clock().time_of(date)
+    }
+
+    /// The clients of this node whose certificates end first.
+    pub fn clients_with_ending_certificates(&self, limit: usize) -> Vec<String> {
+        self.node.audit.ending_certificates.first(limit)
     }
 
     /// Starts a drain at the configured or the given rate, until `undrain`. A later call replaces

@@ -189,7 +189,9 @@ async fn mark_done(node: &Node, shard: ShardId, up_to: u64, may_wait: bool) -> R
 fn complete(node: &Node, message: &mut OutboxMessage) {
     let publication = &mut message.publication;
     match &message.kind {
-        OutboxKind::Presence(event) => *publication = presence::publication(event),
+        OutboxKind::Presence(event) => {
+            *publication = presence::publication(event, |time_ms| node.cluster.clock().date_of(time_ms))
+        }
         OutboxKind::Receipt(event) => *publication = receipt::publication(node, event, publication),
         OutboxKind::Will(_) => node.sender_properties.renew_time(publication),
         OutboxKind::Plain | OutboxKind::Shared(_) | OutboxKind::Fired(_) => {}

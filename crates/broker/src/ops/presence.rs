@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use cluster::Date;
 use cluster::proto::{DisconnectReason, PresenceEvent, Publication};
 use serde_json::json;
 
@@ -10,7 +11,7 @@ const LEVEL_BYTES_MAX: usize = 32_000;
 
 /// The message for an event. Its publisher is the client, which keeps the client's events in order
 /// in groups and integrations.
-pub(crate) fn publication(event: &PresenceEvent) -> Publication {
+pub(crate) fn publication(event: &PresenceEvent, date_of: impl Fn(u64) -> Date) -> Publication {
     let connection = event.connection.clone().unwrap_or_default();
     let user = cluster::shown_user(&event.user);
     let mut fields = json!({
@@ -20,8 +21,8 @@ pub(crate) fn publication(event: &PresenceEvent) -> Publication {
         "sockport": connection.port,
         "proto_name": if connection.version == 3 { "MQIsdp" } else { "MQTT" },
         "proto_ver": connection.version,
-        "connected_at": connection.connected_at_ms,
-        "ts": event.ending.map_or(connection.connected_at_ms, |ending| ending.at_ms),
+        "connected_at": date_of(connection.connected_at_ms).unix_ms(),
+        "ts": date_of(event.ending.map_or(connection.connected_at_ms, |ending| ending.at_ms)).unix_ms(),
     });
     let name = match event.ending {
         None => {
@@ -33,7 +34,7 @@ pub(crate) fn publication(event: &PresenceEvent) -> Publication {
         }
         Some(ending) => {
             fields["reason"] = reason(ending.reason(), event.is_discarded).into();
-            fields["disconnected_at"] = ending.at_ms.into();
+            fields["disconnected_at"] = date_of(ending.at_ms).unix_ms().into();
             "disconnected"
         }
     };
@@ -89,7 +90,7 @@ mod tests {
             client: "#".repeat(65_535),
             ..PresenceEvent::default()
         };
-        let topic = TopicName::parse(publication(&event).topic.into()).unwrap();
+        let topic = TopicName::parse(publication(&event, Date::from_unix_ms).topic.into()).unwrap();
         assert_eq!(topic.levels(), 6);
     }
 }

@@ -45,7 +45,7 @@ pub(super) fn publication(node: &Node, receipt: &Receipt, stored: &Publication) 
         "receiver": client,
         "publisher": publisher,
         "tenant": space.as_ref().map(TopicSpace::name),
-        "ts": receipt.at_ms,
+        "ts": node.cluster.clock().date_of(receipt.at_ms).unix_ms(),
     });
     add_properties(&mut fields, stored);
     let is_waiting = receipt.kind == ReceiptKind::Waiting;

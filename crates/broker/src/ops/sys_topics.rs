@@ -9,6 +9,7 @@ use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicName;
 
 use crate::limits::overload::resident_bytes;
+use crate::net::certificates;
 use crate::node::Node;
 use crate::observe::traffic::Sums;
 use crate::ops::sys_load::Loads;
@@ -137,6 +138,8 @@ fn values(node: &Node, traffic: &Sums, started: Instant) -> Vec<(&'static str, S
 /// Updates gauges that would be too expensive to update with every change.
 pub(crate) async fn gauges(node: Arc<Node>) {
     let mut ticks = tokio::time::interval(std::time::Duration::from_secs(5));
+    const CERTIFICATES_INTERVAL_S: u64 = 600;
+    let mut certificates_checked_s = 0;
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -168,5 +171,14 @@ pub(crate) async fn gauges(node: Arc<Node>) {
         *node.stalled_clients.lock() = deliveries.first_stalled.iter().map(ToString::to_string).collect();
         let locked_out = node.logins.locked_out(node.registry.len(), now_s);
         metrics.clients_locked_out.set(locked_out as f64);
+        let wall_s = certificates::now_s();
+        let ending = &node.audit.ending_certificates;
+        if wall_s.abs_diff(certificates_checked_s) >= CERTIFICATES_INTERVAL_S {
+            certificates_checked_s = wall_s;
+            node.registry.note_certificates(ending, wall_s);
+        }
+        metrics
+            .client_certificates_expiring
+            .set(ending.count(wall_s) as f64);
     }
 }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use cluster::ShardId;
 use cluster::proto::{
     AppendRecord, OpenGroup, ShardCommand, Stream, StreamRecord, partition_command::Action,
     shard_command::Command,
 };
-use cluster::{Clock, ShardId};
 use config::SharedStrategy;
 use mqtt_codec::QoS;
 
@@ -46,6 +46,10 @@ pub(crate) fn opening(dispatcher: &Dispatcher, abandoned_version: u64) -> OpenGr
     }
 }
 
+/// A block spans at most this part of its stream's `keep_for`, by which its first message outlives
+/// that.
+const KEPT_SPANS: u64 = 12;
+
 /// A message on its way to a stream.
 pub(crate) struct Appending {
     /// The shard of its partition.
@@ -65,7 +69,16 @@ impl Appending {
     ) -> Self {
         let record = cluster::record_of(&to_stored(message, publisher), 0);
         let floor = source.map(|source| dispatcher.cluster.shards().source_floor(source.number));
+        let limits_span = dispatcher
+            .cluster
+            .shards()
+            .uses_protocol(cluster::protocol::CALENDAR);
         let append = AppendRecord {
+            block_span_max_ms: if limits_span {
+                stream.keep_for_ms / KEPT_SPANS
+            } else {
+                0
+            },
             source_shard: source.map(|source| source.shard.into()),
             source_number: source.map_or(0, |source| cluster::source_number(source.number)),
             source_floor: floor.unwrap_or(0),
@@ -85,7 +98,7 @@ impl Appending {
     }
 
     /// Adds the message to an earlier command, if that can take it.
-    pub(crate) fn join(&mut self, earlier: &mut ShardCommand) -> bool {
+    pub(crate) fn join(&mut self, dispatcher: &Dispatcher, earlier: &mut ShardCommand) -> bool {
         let Some(Command::Partition(earlier)) = &mut earlier.command else {
             return false;
         };
@@ -98,14 +111,17 @@ impl Appending {
         if earlier.stream != self.stream || !fits || has_source {
             return false;
         }
-        self.record.stored_at_ms = append.stored_at_ms;
+        dispatcher
+            .cluster
+            .shards()
+            .stamp_at(&mut self.record, append.stored_at_ms);
         append.more += 1;
         cluster::add_record(body, &self.record);
         true
     }
 
     pub(crate) fn command(mut self, dispatcher: &Dispatcher) -> ShardCommand {
-        self.record.stored_at_ms = dispatcher.clock.now_ms();
+        dispatcher.cluster.shards().stamp(&mut self.record);
         self.append.stored_at_ms = self.record.stored_at_ms;
         Action::Append(self.append).command(self.stream, 0, Some(cluster::record_body(self.record)))
     }

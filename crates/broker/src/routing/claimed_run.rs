@@ -1,10 +1,10 @@
 //! Stores and routes a run of one publisher's messages on its own node, under a claim on their
 //! retained topics.
 //!
-//! A gateway sends `a/state` (retained), `a/event`, `b/state` (retained), `b/event`. If the leaders of
-//! the two states routed them, each message would have to wait until the one before it has arrived.
-//! Here both states are stored at once, and then all four leave this node in their order. The next
-//! run is stored meanwhile.
+//! A gateway sends `a/state` (retained), `a/event`, `b/state` (retained), `b/event`. If the leaders
+//! of the two states routed them, each message would have to wait until the one before it has
+//! arrived. Here both states are stored at once, and then all four leave this node in their order.
+//! The next run is stored meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

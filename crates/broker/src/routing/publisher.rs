@@ -302,7 +302,10 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             times_waiting: tracking != Tracking::None,
             is_only_destination,
             copy_per_identifier: dispatcher.copy_per_identifier
-                && dispatcher.cluster.shards().has_copies_per_identifier(),
+                && dispatcher
+                    .cluster
+                    .shards()
+                    .uses_protocol(cluster::protocol::COPIES_PER_IDENTIFIER),
             ..self.append(pending)
         }));
         self.propose(pending, shard, |_| Some(append));
@@ -382,7 +385,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             _ => None,
         };
         let proposal = self.propose(pending, appending.shard, |last| {
-            let is_joined = last.is_some_and(|last| appending.join(last));
+            let is_joined = last.is_some_and(|last| appending.join(dispatcher, last));
             (!is_joined).then(|| appending.command(dispatcher))
         });
         if let Some(handover) = handover {

@@ -18,6 +18,7 @@ use mqtt_codec::ProtocolVersion;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::observe::activity::Activity;
+use crate::observe::ending_certificates::{CertificateEnd, EndingCertificates};
 use crate::routing::mailbox::{Close, Mailbox, Successor};
 
 /// Seconds without an acknowledgement, after which a subscriber may count as stalled.
@@ -72,6 +73,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) keep_alive: u16,
     /// Milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
+    pub(crate) certificate_end: CertificateEnd,
     /// The session is persistent.
     pub(crate) persistent: bool,
     /// The verified identity, if there are access rules, or if it has a certificate, groups or
@@ -276,6 +278,17 @@ impl Registry {
         totals
     }
 
+    /// Records the connected clients whose certificates near their end. They may not log in for
+    /// months.
+    pub(crate) fn note_certificates(&self, ending: &EndingCertificates, now_s: i64) {
+        self.for_each(|connected| {
+            let end = connected.facts.certificate_end;
+            if end.is_near(now_s) {
+                ending.note(&connected.mailbox.client, end, now_s);
+            }
+        });
+    }
+
     /// The connections for which the most bytes wait, the slowest first.
     pub(crate) fn slowest(&self, limit: usize) -> Vec<SlowSubscriber> {
         let mut waiting = Vec::new();
@@ -336,6 +349,7 @@ mod tests {
             mailbox: Mailbox::new(epoch.0, "c".into(), 100, 100, &HeldMemory::unlimited()),
             ended: Ending::new().1,
             facts: Arc::new(ConnectionInfo {
+                certificate_end: CertificateEnd::NEVER,
                 peer: ([127, 0, 0, 1], 1).into(),
                 listener: "mqtt".into(),
                 transport: Protocol::Tcp,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use access::Principal;
-use cluster::Clock;
+use cluster::ClusterClock;
 use mqtt_codec::Publication;
 use mqtt_topic::TopicFilter;
 
@@ -26,11 +26,11 @@ pub(crate) enum Sender<'a> {
 /// The topics of `mqtt.sender_properties`, in the cluster's view.
 pub(crate) struct SenderProperties {
     filters: Vec<TopicFilter>,
-    clock: Arc<dyn Clock>,
+    clock: Arc<ClusterClock>,
 }
 
 impl SenderProperties {
-    pub(crate) fn new(filters: Vec<TopicFilter>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(filters: Vec<TopicFilter>, clock: Arc<ClusterClock>) -> Self {
         Self { filters, clock }
     }
 
@@ -45,7 +45,7 @@ impl SenderProperties {
             Sender::Via(via) => (None, None, Some(via)),
         };
         let user = user.map(cluster::shown_user);
-        let time = self.clock.now_ms().to_string();
+        let time = self.clock.date().unix_ms().to_string();
         replace(
             publication,
             &[
@@ -65,7 +65,7 @@ impl SenderProperties {
         {
             replace(
                 &mut will.publication,
-                &[(TIME, Some(&self.clock.now_ms().to_string()))],
+                &[(TIME, Some(&self.clock.date().unix_ms().to_string()))],
             );
             stored.properties = will.publication.properties_wire();
         }

@@ -153,6 +153,7 @@ impl MetaState {
             tenants: self.tenants.clone(),
             streams_version: self.streams.version,
             patterns: self.patterns.all().iter().map(Pattern::encode).collect(),
+            eras: self.eras.clone(),
         }
         .encode_to_vec()
     }
@@ -168,6 +169,7 @@ impl MetaState {
         let patterns: Option<_> = record.patterns.into_iter().map(Pattern::decode).collect();
         let patterns = patterns.ok_or_else(|| fault(key, "invalid route pattern"))?;
         self.patterns = Arc::new(Patterns::new(patterns));
+        self.eras = record.eras;
         Ok(record.routes_generation)
     }
 

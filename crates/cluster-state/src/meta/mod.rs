@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_proto::{
-    Found, Member, MetaCommand, MetaResponse, Place, PlacementRecord, RaiseProtocol, RecordVoters,
+    Era, Found, Member, MetaCommand, MetaResponse, Place, PlacementRecord, RaiseProtocol, RecordVoters,
     ShardVoters, ShareMember, TenantSettings, meta_command::Command,
 };
 
@@ -108,6 +108,8 @@ pub struct MetaState {
     shares: Shares,
     streams: Catalog,
     access: AccessState,
+    /// The distances of the wall clock from the cluster's time, the oldest first.
+    eras: Vec<Era>,
     dirty: Dirty,
 }
 
@@ -144,6 +146,7 @@ impl MetaState {
             Some(Command::DeclareSettings(declare)) => self.declare_settings(declare, effects),
             Some(Command::Recover(recover)) => self.recover(recover, effects),
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
+            Some(Command::BeginEra(era)) => self.begin_era(era),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),
             Some(Command::AddPattern(pattern)) => self.add_pattern(pattern),
             Some(Command::RetirePattern(pattern)) => self.retire_pattern(&pattern),
@@ -200,6 +203,25 @@ impl MetaState {
         self.protocol = command.version;
         self.dirty.cluster = true;
         Ok(())
+    }
+
+    fn begin_era(&mut self, era: Era) -> Result<(), &'static str> {
+        /// The limit of eras. Beyond it, the oldest era also stands for the one after it.
+        const ERAS_MAX: usize = 512;
+        if self.eras.last().is_some_and(|last| last.from_ms >= era.from_ms) {
+            return Err("a later era is recorded");
+        }
+        if self.eras.len() == ERAS_MAX {
+            self.eras.remove(1);
+        }
+        self.eras.push(era);
+        self.dirty.cluster = true;
+        Ok(())
+    }
+
+    /// The distances of the wall clock from the cluster's time, the oldest first.
+    pub fn eras(&self) -> &[Era] {
+        &self.eras
     }
 
     fn place(&mut self, command: Place, effects: &mut Vec<MetaEffect>) -> Result<(), &'static str> {

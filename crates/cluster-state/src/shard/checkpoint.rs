@@ -78,6 +78,7 @@ impl ShardState {
         ShardRecord {
             applied: Some(self.applied.encode()),
             last_epoch: self.last_epoch,
+            downtime_until_ms: self.downtime_until_ms,
             next_outbox_number: self.outbox.next_number(),
             sources: self.sources.encode(),
             assignments: self.assignments.encode(),
@@ -163,6 +164,7 @@ impl RecordsByKind {
         let mut state = ShardState {
             applied: shard.applied.map(MessageId::decode).unwrap_or_default(),
             last_epoch: shard.last_epoch,
+            downtime_until_ms: shard.downtime_until_ms,
             outbox: Outbox::restore(shard.next_outbox_number),
             deferred: Outbox::restore(shard.receipts.saturating_add(1)),
             sources: Sources::restore(shard.sources),
@@ -225,6 +227,7 @@ impl ShardState {
             connected: record.connected,
             user: record.user.into(),
             expiry_s: record.session_expiry_s,
+            is_expiry_capped: record.is_expiry_capped,
             expires_at_ms: record.expires_at_ms,
             will: record.will.map(StoredWill::encode),
             will_due_ms: record.will_due_ms,

@@ -78,6 +78,7 @@ impl ShardState {
         session.is_absence_reported = false;
         session.user = command.user.into();
         session.expiry_s = command.session_expiry_s;
+        session.is_expiry_capped = command.is_expiry_capped;
         session.limits = QueueLimits {
             messages_max: command.queue_messages_max,
             bytes_max: command.queue_bytes_max,
@@ -233,6 +234,7 @@ impl ShardState {
         if let Some(expiry_s) = command.session_expiry_s
             && session.expiry_s != 0
         {
+            session.is_expiry_capped &= expiry_s >= session.expiry_s;
             session.expiry_s = expiry_s;
         }
         if !command.publish_will {

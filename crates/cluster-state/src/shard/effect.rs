@@ -28,6 +28,10 @@ pub enum Effect {
         client: Arc<str>,
         /// The reason.
         reason: EndReason,
+        /// The expiry interval of the session.
+        expiry_s: u32,
+        /// That interval was the server's limit.
+        is_expiry_capped: bool,
     },
     /// The shard got its first plain subscription above QoS 0 for a filter, or lost its last one.
     RoutesChanged {

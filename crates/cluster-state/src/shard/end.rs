@@ -82,7 +82,12 @@ impl ShardState {
         if let Some(will) = session.will {
             self.publish_will(context, &client, will.decode(), effects);
         }
-        effects.push(Effect::SessionEnded { client, reason });
+        effects.push(Effect::SessionEnded {
+            client,
+            reason,
+            expiry_s: session.expiry_s,
+            is_expiry_capped: session.is_expiry_capped,
+        });
     }
 
     /// Marks a session as expired, so that the next command or `Tick` releases the rest.

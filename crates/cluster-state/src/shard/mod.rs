@@ -16,6 +16,7 @@ mod connect;
 mod deadlines;
 mod deliveries;
 mod digests;
+mod downtime;
 mod effect;
 mod end;
 mod inbound;
@@ -104,6 +105,8 @@ impl ApplyContext {
 pub struct ShardState {
     applied: MessageId,
     last_epoch: u64,
+    /// The end of the last downtime that sessions have got back.
+    downtime_until_ms: u64,
     sessions: Sessions,
     /// All plain (not shared) subscriptions.
     filters: FilterTree<Subscribers>,

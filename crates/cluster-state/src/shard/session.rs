@@ -87,6 +87,8 @@ pub(crate) struct StoredSession {
     pub(crate) connected: bool,
     pub(crate) user: Box<str>,
     pub(crate) expiry_s: u32,
+    /// `expiry_s` was the server's limit, which may have been raised since.
+    pub(crate) is_expiry_capped: bool,
     /// Set while disconnected. `None`: never.
     pub(crate) expires_at_ms: Option<u64>,
     /// Changed only by [`Sessions::replace_will`], which counts its size.
@@ -194,6 +196,7 @@ impl StoredSession {
             connected: self.connected,
             user: self.user.to_string(),
             session_expiry_s: self.expiry_s,
+            is_expiry_capped: self.is_expiry_capped,
             expires_at_ms: self.expires_at_ms,
             will: self.will.as_deref().map(StoredWill::decode),
             will_due_ms: self.will_due_ms,

@@ -62,6 +62,11 @@ pub struct Config {
     pub proposal_queue_bytes: u64,
     /// Time limit for repeating a proposal whose outcome is unknown.
     pub propose_timeout: Duration,
+    /// The server's limit on the expiry interval of sessions. Downtimes do not count against it.
+    pub session_expiry_max_s: u32,
+    /// Time from the start until deleted data is first wiped from the files, and between later
+    /// passes.
+    pub wipe_after: (Duration, Duration),
     /// Name shown to operators. A node with an empty disk takes the place of the member with the
     /// same name. May be empty.
     pub name: String,
@@ -187,6 +192,8 @@ impl Default for Config {
             ack: AckLevel::QuorumSynced,
             proposal_queue_bytes: 8 << 20,
             propose_timeout: Duration::from_secs(10),
+            session_expiry_max_s: u32::MAX,
+            wipe_after: (Duration::from_hours(1), Duration::from_hours(48)),
             name: String::new(),
             zone: String::new(),
             machine: String::new(),

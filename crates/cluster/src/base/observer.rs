@@ -79,6 +79,11 @@ pub trait Observer: Send + Sync + 'static {
     fn owner_lost(&self, client: &str, epoch: Epoch);
     /// A session was deleted.
     fn session_ended(&self, client: &str, reason: &'static str);
+    /// A session with this expiry interval has expired, in a shard that this node leads.
+    fn session_expired(&self, client: &str, expiry_s: u32, is_capped: bool) {
+        let _ = (client, expiry_s, is_capped);
+    }
+
     /// Messages for a receiver were dropped, with the name of a `DropReason`.
     fn dropped(&self, reason: &'static str, receiver: &DropReceiver, count: u64);
     /// Messages from another node's publishers for connections on this node, in order. They are

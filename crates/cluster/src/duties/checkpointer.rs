@@ -7,6 +7,7 @@ use storage::{GroupId, Layout, RaftLog};
 use tokio::time::Instant;
 
 use super::damage::may_repair;
+use super::wiping::Wiping;
 use crate::base::{fault, protocol, simulation_env};
 use crate::local::{Disk, LocalNode};
 use crate::meta::{Meta, MetaGroup};
@@ -53,6 +54,7 @@ impl Checkpointer<'_> {
     async fn run_checkpoints(&self) {
         let config = &self.local.config;
         let mut taken = Instant::now();
+        let mut wiping = Wiping::new(config.wipe_after.0);
         // Groups that prevent old log files from being removed.
         let mut in_the_way: Vec<GroupId> = Vec::new();
         let mut look = Ticks::new(config.checkpoint_interval.min(Duration::from_secs(1)));
@@ -67,7 +69,8 @@ impl Checkpointer<'_> {
             }
             self.raise_layout().await;
             self.meta.group.drop_stale_snapshot();
-            let all = taken.elapsed() >= config.checkpoint_interval || self.is_space_due();
+            let all = taken.elapsed() >= config.checkpoint_interval || self.is_space_due() || wiping.is_due();
+            let progress = self.shards.progress();
             let mut purged = false;
             for replica in self.shards.replicas() {
                 replica.drop_stale_snapshot();
@@ -80,6 +83,7 @@ impl Checkpointer<'_> {
                 checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
             }
             if all {
+                self.wipe(&mut wiping, progress).await;
                 taken = Instant::now();
             }
             if self.shards.context.kv.may_shrink() {

@@ -1,30 +1,60 @@
-//! Writes the record of the cluster's time to the data directory.
+//! Records the cluster's time in the data directory, and its dates in the meta group.
 
 use std::time::Duration;
 
+use cluster_proto::meta_command::Command;
+use cluster_state::protocol;
+use metrics::{describe_gauge, gauge};
 use tracing::warn;
 
 use crate::base::simulation_env;
 use crate::local::LocalNode;
-use crate::time::Ticks;
+use crate::meta::MetaGroup;
 use crate::time::record::FILE;
+use crate::time::{ClockRecord, Ticks};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the record on the disk up to date until the node stops.
-pub(crate) async fn run(local: &LocalNode) {
+/// Keeps both records up to date until the node stops.
+pub(crate) async fn run(local: &LocalNode, meta: &MetaGroup) {
+    describe_gauge!(
+        "flotilla_cluster_dates_set_back_seconds",
+        "Step by which the dates of new messages have gone back in the last hour, because the clocks were corrected"
+    );
+    let set_back = gauge!("flotilla_cluster_dates_set_back_seconds");
     let mut look = Ticks::new(CHECK_INTERVAL);
     while look.tick_unless(&local.lifecycle.stop).await {
-        let Some(record) = local.clock.record_due() else {
-            continue;
-        };
-        let identity = local.identity.clone();
-        let text = record.to_text();
-        let written = simulation_env::blocking(move || identity.write_text(FILE, &text)).await;
-        match written {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!(%error, file = FILE, "writing the clock record failed"),
-            Err(error) => warn!(%error, file = FILE, "writing the clock record panicked"),
+        meta.share_eras();
+        set_back.set((local.clock.recent_reversal_ms() / 1000) as f64);
+        if let Some(record) = local.clock.record_due() {
+            write(local, &record).await;
         }
+        if let Some(era) = local.clock.unstored_era()
+            && meta.group.leads()
+            && meta.uses_protocol(protocol::CALENDAR)
+        {
+            // The next pass repeats it.
+            let _ = meta.propose(Command::BeginEra(era), CHECK_INTERVAL).await;
+        }
+    }
+    if let Some(record) = local.clock.record() {
+        write(
+            local,
+            &ClockRecord {
+                is_last: true,
+                ..record
+            },
+        )
+        .await;
+    }
+}
+
+async fn write(local: &LocalNode, record: &ClockRecord) {
+    let identity = local.identity.clone();
+    let text = record.to_text();
+    match simulation_env::blocking(move || identity.write_text(FILE, &text)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => warn!(%error, file = FILE, "writing the clock record failed"),
+        Err(error) => warn!(%error, file = FILE, "writing the clock record panicked"),
     }
 }

@@ -26,6 +26,14 @@ impl ShardDuties<'_> {
         }
         let now_ms = self.local.clock.now_ms();
         let due = group.machine.read(|state| state.next_deadline_ms());
+        if self.shards.pending_downtime(group).is_some() {
+            // Any entry carries it. This one does nothing else, and is repeated if it fails.
+            if let Some(permit) = slot.try_catch_up_permit() {
+                let entry = stamped(&Bytes::new(), now_ms, self.shards.pending_downtime(group));
+                propose_here(group, entry.into(), move |_| drop(permit)).await;
+            }
+            return false;
+        }
         if due.is_none_or(|due| due > now_ms) {
             return false;
         }
@@ -60,7 +68,10 @@ impl ShardDuties<'_> {
                 ..ShardEntry::default()
             };
             let entry = Bytes::from(entry.encode_to_vec());
-            propose_here(group, stamped(&entry, until_ms).into(), move |_| drop(piece)).await;
+            propose_here(group, stamped(&entry, until_ms, None).into(), move |_| {
+                drop(piece)
+            })
+            .await;
         }
         true
     }

@@ -10,6 +10,7 @@ use crate::time::ClockChange;
 
 impl Membership {
     pub(super) fn compare_clocks(&self, lease: &Granted, asked: Instant) {
+        self.meta.share_eras();
         self.local.clock.follow(lease, asked);
         fault!(self.local.config.faults, own_clocks => self.local.clock.follow_wall());
         self.log_wrong_clocks();

@@ -66,6 +66,12 @@ impl MetaGroup {
         self.read(MetaState::protocol)
     }
 
+    /// Gives the node's clock the recorded eras.
+    pub(crate) fn share_eras(&self) {
+        let is_alone = self.local.is_alone();
+        self.read(|state| self.local.clock.learn_eras(state.eras(), is_alone));
+    }
+
     /// Whether the cluster uses this version of the protocol, or a later one.
     pub(crate) fn uses_protocol(&self, version: u32) -> bool {
         self.protocol() >= version

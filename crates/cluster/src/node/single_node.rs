@@ -74,6 +74,7 @@ impl Node {
             self.membership.handle(LifeEvent::BecameAlone);
         }
         self.local.clock.use_own_clock();
+        self.meta.share_eras();
         let starting = self
             .shards
             .slots

@@ -47,7 +47,7 @@ impl Node {
         self.spawn(async |node| node.membership.run_lease().await);
         self.spawn_endless(async |node| node.membership.run_lapse_watch().await);
         self.spawn_endless(async |node| node.health.run_watch(&node.shards).await);
-        self.spawn(async |node| clock_record::run(&node.local).await);
+        self.spawn(async |node| clock_record::run(&node.local, &node.meta).await);
         self.spawn(async |node| node.ops.run_measure().await);
         self.spawn(async |node| node.disk_watch().run().await);
         self.spawn_endless(async |node| node.repair().run().await);

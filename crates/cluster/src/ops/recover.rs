@@ -7,6 +7,7 @@
 
 mod age;
 mod merge;
+mod timers;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -35,6 +36,7 @@ use crate::meta::{read_applied, restore};
 use crate::raft::{META_GROUP, group_of};
 pub use age::DiskAge;
 pub use merge::{ChosenCopy, Recovery};
+pub use timers::SurvivingTimer;
 
 /// The most new entries in one write.
 const ENTRIES_PER_WRITE: usize = 10_000;
@@ -219,14 +221,19 @@ impl SurvivingDisk {
     }
 
     /// Turns the disk into a cluster of one node and returns its new id. Other members can never
-    /// rejoin with their old disks. If this is interrupted, call it again.
+    /// rejoin with their old disks. If this is interrupted, call it again. The timers in
+    /// `dropped` are cancelled.
     ///
     /// # Errors
     /// The files cannot be written.
-    pub fn recover(self) -> Result<String, RecoverError> {
+    pub fn recover(self, dropped: &[SurvivingTimer]) -> Result<String, RecoverError> {
         for shard in 0..self.identity.shards {
             let group = group_of(ShardId(shard));
-            self.append(group, last_known_index(&self.state, shard), Vec::new())?;
+            self.append(
+                group,
+                last_known_index(&self.state, shard),
+                timers::cancellations(dropped, shard),
+            )?;
         }
         let cluster_id = cluster_proto::recovered_cluster_id(self.cluster_id(), simulation_env::number());
         let mut commands = reset_share_epochs(&self.state);
@@ -238,7 +245,13 @@ impl SurvivingDisk {
             cluster_id: cluster_id.clone(),
         }));
         let meta = self.log.group(META_GROUP)?;
-        self.append(META_GROUP, 0, commands)?;
+        let encode = |command| {
+            MetaCommand {
+                command: Some(command),
+            }
+            .encode_to_vec()
+        };
+        self.append(META_GROUP, 0, commands.into_iter().map(encode).collect())?;
         // The marks of the old cluster's volumes no longer count.
         written(|flushed| meta.save_note(Note::VolumeMarks, &VolumeRecord::default(), flushed))?;
         // Write this last. Until then the node belongs to the old cluster and does not start a
@@ -249,8 +262,8 @@ impl SurvivingDisk {
     }
 
     /// Appends blank entries up to `used_index`, a membership with this node as the only voter, and
-    /// the commands.
-    fn append(&self, id: GroupId, used_index: u64, commands: Vec<Command>) -> Result<(), RecoverError> {
+    /// the encoded commands.
+    fn append(&self, id: GroupId, used_index: u64, commands: Vec<Vec<u8>>) -> Result<(), RecoverError> {
         let node = self.identity.node_id;
         let group = self.log.group(id)?;
         let last = self.last_ids.get(&id).copied().unwrap_or_default();
@@ -280,13 +293,15 @@ impl SurvivingDisk {
                 address: String::new(),
             }],
         };
-        let commands = commands.into_iter().map(|command| MetaCommand {
-            command: Some(command),
-        });
+
         let lost = used_index.saturating_sub(last.index) as usize;
         let payloads = repeat_n(entry::Payload::Blank(Blank {}), lost)
             .chain([entry::Payload::Membership(alone)])
-            .chain(commands.map(|command| entry::Payload::Normal(command.encode_to_vec().into())));
+            .chain(
+                commands
+                    .into_iter()
+                    .map(|command| entry::Payload::Normal(command.into())),
+            );
         let mut entries = payloads.zip(last.index + 1..).map(|(payload, index)| Entry {
             log_id: Some(LogId {
                 leader: Some(LeaderId { term, node: 0 }),

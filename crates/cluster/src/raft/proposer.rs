@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::partition_command::Action;
-use cluster_proto::{NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command};
+use cluster_proto::{
+    Downtime, NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command,
+};
 use memory::{Pool, Reservation, Turn, Use};
 use metrics::{Histogram, histogram};
 use parking_lot::{Mutex, MutexGuard};
@@ -494,6 +496,7 @@ impl Proposer {
             now_ms: 0,
             commands,
             origin: Some(origin),
+            downtime: None,
         };
         let encoded = Bytes::from(entry.encode_to_vec());
         let mut clean_clients = None;
@@ -627,9 +630,10 @@ enum Next {
 
 /// Adds the leader's time to an encoded entry by appending the field. If the entry is proposed and
 /// stamped again, the last value counts, as for every repeated field number in protobuf.
-pub(crate) fn stamped(entry: &Bytes, now_ms: u64) -> Bytes {
+pub(crate) fn stamped(entry: &Bytes, now_ms: u64, downtime: Option<Downtime>) -> Bytes {
     let stamp = ShardEntry {
         now_ms,
+        downtime,
         ..ShardEntry::default()
     };
     let mut stamped = Vec::with_capacity(entry.len() + 12);

@@ -212,9 +212,11 @@ fn own_bytes(body: &Publication) -> u64 {
 }
 
 /// Copies a long-lived body out of its entry's buffer, so that it does not keep the whole buffer in
-/// memory. A payload that makes up most of the buffer stays where it is.
+/// memory. A large payload that makes up most of the entry stays where it is. A small entry may
+/// itself be a slice of a connection's buffer.
 fn compact(body: &mut Publication, buffer_bytes: usize) {
-    if body.payload.len() * 2 < buffer_bytes {
+    const RECEIVE_BUFFER_BYTES: usize = 128 << 10;
+    if body.payload.len() * 2 < buffer_bytes.max(RECEIVE_BUFFER_BYTES) {
         body.payload = Bytes::copy_from_slice(&body.payload);
     }
     body.properties = Bytes::copy_from_slice(&body.properties);
@@ -245,6 +247,17 @@ mod tests {
             .filter(|(_, body)| body.is_some())
             .map(|(index, _)| index)
             .collect()
+    }
+
+    #[test]
+    fn a_payload_that_fills_its_entry_does_not_hold_the_buffer_around_that() {
+        let received = Bytes::from(vec![7; 32 << 10]);
+        let mut body = Publication {
+            payload: received.slice(..1000),
+            ..Publication::default()
+        };
+        compact(&mut body, 1050);
+        assert!(received.is_unique() && body.payload.len() == 1000);
     }
 
     #[test]

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{Propose, Proposed, call_response, failed::Reason};
+use cluster_proto::{Downtime, Propose, Proposed, call_response, failed::Reason};
+use cluster_state::protocol;
 use openraft::raft::ClientWriteResult;
 use storage::SyncTime;
 use tokio::sync::mpsc;
@@ -14,12 +15,14 @@ use transport::Reply;
 
 use super::machine::Shard;
 use super::{Shards, Slot};
+use crate::base::fault;
 use crate::local::failed;
 use crate::raft::{Callback, Payload, ProposedEntry, RaftGroup, Responses, TypeConfig, stamped};
-use crate::time::Clock;
 
 /// Maximum number of entries that wait to be proposed here.
 pub(super) const ARRIVALS_MAX: usize = 256;
+/// Sessions get a longer downtime back, however high the limit on their interval is.
+const RESTART_MAX_MS: u64 = 600_000;
 /// Time for this node's own entry to arrive, once it is due.
 const OWN_ENTRY_WAIT: Duration = Duration::from_millis(1);
 /// Time after an urgent entry in which the shard's outbox skips rounds. Most commits take less.
@@ -86,6 +89,21 @@ impl Shards {
         !self.local.is_alone() && (is_in_round || self.rounds.are_on())
     }
 
+    /// The downtime that a shard's sessions have to get back before it applies anything else.
+    pub(crate) fn pending_downtime(&self, group: &RaftGroup<Shard>) -> Option<Downtime> {
+        fault!(self.local.config.faults, counts_downtime => return None);
+        let downtime = self.local.clock.downtime()?;
+        let session_expiry_min_s = self.local.config.session_expiry_max_s;
+        let from_ms = downtime.from_ms.max(group.machine.downtime_until_ms());
+        // A restart that takes less than a thousandth of the interval is not worth rewriting all
+        // sessions.
+        let is_long = downtime.until_ms > from_ms + u64::from(session_expiry_min_s).min(RESTART_MAX_MS);
+        (is_long && self.uses_protocol(protocol::CALENDAR)).then_some(Downtime {
+            session_expiry_min_s,
+            ..downtime
+        })
+    }
+
     async fn take_own(&self, slot: &Slot, entry: ProposedEntry) {
         let proposer = slot.proposer.clone();
         let number = entry.number;
@@ -104,7 +122,11 @@ impl Shards {
                 sync_time_of(entry.may_wait)
             },
             delays_notices: entry.is_for_leader || self.delays_notices(entry.may_wait),
-            bytes: stamped(&entry.encoded, self.local.clock.now_ms()),
+            bytes: stamped(
+                &entry.encoded,
+                self.local.clock.dated_now_ms(),
+                self.pending_downtime(&group),
+            ),
         };
         propose_here(&group, payload, move |result| {
             let applied = result.ok().filter(|responses| !responses.is_gap);
@@ -127,7 +149,11 @@ impl Shards {
         let payload = Payload {
             sync_time: sync_time_of(propose.may_wait),
             delays_notices: propose.is_for_leader || self.delays_notices(propose.may_wait),
-            bytes: stamped(&propose.entry, self.local.clock.now_ms()),
+            bytes: stamped(
+                &propose.entry,
+                self.local.clock.dated_now_ms(),
+                self.pending_downtime(&group),
+            ),
         };
         let wants_rounds = propose.starts_rounds && self.rounds.count_forwarded();
         let slot = slot.clone();

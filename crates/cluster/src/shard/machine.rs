@@ -13,6 +13,7 @@ mod partitions;
 mod readers;
 mod snapshot;
 mod spilled;
+mod stopped;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -29,7 +30,7 @@ use cluster_proto::{
     Epoch, Incarnation, LogIndex, NodeId, Owner, Publication, ShardCommand, ShardEntry, ShardId,
     shard_command,
 };
-use cluster_state::{ApplyContext, Effect, EntryKind, ShardState, StreamDrop};
+use cluster_state::{ApplyContext, Effect, EndReason, EntryKind, ShardState, StreamDrop};
 use foldhash::{HashMap, HashSet};
 use futures_util::future::BoxFuture;
 use memory::SESSION_READ_BYTES;
@@ -42,6 +43,7 @@ use tokio::sync::watch;
 use bodies::BodyReader;
 use checkpoint::Disk;
 use loading::Loads;
+pub(crate) use stopped::StoppedShard;
 
 use super::body_cache::Bodies;
 use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker, fault};
@@ -92,6 +94,7 @@ pub(crate) struct Shard {
     memory: Mutex<AppliedState>,
     /// Copies from `memory`, for leases, health checks and publishers, which must not wait for it.
     applied_index: AtomicU64,
+    downtime_until_ms: AtomicU64,
     sessions: AtomicU64,
     awaits_turn: AtomicBool,
     /// Held while a snapshot is read or written. Only threads that may block take it.
@@ -180,6 +183,7 @@ impl Shard {
             saved_pinned_bytes: AtomicU64::new(memory.state.pinned_bytes()),
             unspilled_bytes: AtomicU64::new(memory.state.live_bytes_after(disk.spilled.up_to)),
             purgeable: AtomicU64::new(disk.spilled.purgeable()),
+            downtime_until_ms: AtomicU64::new(0),
             applied_index: AtomicU64::new(crate::meta::index_of(&memory.applied)),
             sessions: AtomicU64::new(memory.state.totals().sessions),
             awaits_turn: AtomicBool::new(false),
@@ -511,7 +515,17 @@ impl Shard {
             } if NodeId(node) == self.node.node_id && incarnation >= self.node.born.0 => {
                 observer.owner_lost(&client, Epoch(epoch));
             }
-            Effect::SessionEnded { client, reason } => observer.session_ended(&client, reason.as_str()),
+            Effect::SessionEnded {
+                client,
+                reason,
+                expiry_s,
+                is_expiry_capped,
+            } => {
+                if reason == EndReason::Expired && self.node.far.leads(self.id) {
+                    observer.session_expired(&client, expiry_s, is_expiry_capped);
+                }
+                observer.session_ended(&client, reason.as_str());
+            }
             Effect::SharedMember {
                 filter,
                 member,
@@ -552,6 +566,11 @@ impl Shard {
         })
     }
 
+    /// The end of the last downtime that sessions have got back. It takes no lock.
+    pub(crate) fn downtime_until_ms(&self) -> u64 {
+        self.downtime_until_ms.load(Ordering::Relaxed)
+    }
+
     /// Whether the next entry waits for the long work of other shards.
     pub(crate) fn awaits_turn(&self) -> bool {
         self.awaits_turn.load(Ordering::Relaxed)
@@ -565,6 +584,8 @@ impl Shard {
     fn publish_counts(&self, memory: &AppliedState) {
         let index = crate::meta::index_of(&memory.applied);
         self.applied_index.store(index, Ordering::Release);
+        self.downtime_until_ms
+            .store(memory.state.downtime_until_ms(), Ordering::Relaxed);
         self.sessions
             .store(memory.state.totals().sessions, Ordering::Relaxed);
     }
@@ -586,7 +607,11 @@ impl Shard {
             now_ms,
             commands,
             origin,
+            downtime,
         } = decoded;
+        if let Some(downtime) = downtime {
+            memory.state.allow_for(downtime);
+        }
         if memory.state.begin_entry(origin.as_ref()) == EntryKind::Gap {
             self.note_applied(entry, &mut memory);
             return Responses {

@@ -1,4 +1,5 @@
-//! Claims on retained topics, as a publisher's node makes them. See `topic_turns` for the leader's side.
+//! Claims on retained topics, as a publisher's node makes them. See `topic_turns` for the leader's
+//! side.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

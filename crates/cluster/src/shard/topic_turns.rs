@@ -1,9 +1,10 @@
 //! The turns on retained topics, as the leader of their shards keeps them.
 //!
-//! Subscribers end on the retained value only if a topic's messages are routed in the order in which
-//! they are stored. So one party at a time may do both: this leader, or the node of one publisher
-//! that has claimed the topic. A claim never waits: it is refused if anybody else uses one of its
-//! topics, or waits for it. So claims can neither block each other nor starve the leader.
+//! Subscribers end on the retained value only if a topic's messages are routed in the order in
+//! which they are stored. So one party at a time may do both: this leader, or the node of one
+//! publisher that has claimed the topic. A claim never waits: it is refused if anybody else uses
+//! one of its topics, or waits for it. So claims can neither block each other nor starve the
+//! leader.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -42,7 +43,8 @@ struct Users {
     owner: u64,
 }
 
-/// This node's place in the line for some topics. Drop it when its messages have arrived everywhere.
+/// This node's place in the line for some topics. Drop it when its messages have arrived
+/// everywhere.
 pub struct TopicTurn {
     turns: Arc<TopicTurns>,
     keys: Vec<u64>,

@@ -11,7 +11,6 @@ use cluster_state::{Block, Offsets};
 use prost::Message;
 
 use super::{StreamError, Streams};
-use crate::time::Clock;
 
 /// Most dead letters that one log entry requeues or discards.
 const REMOVED_MAX: u32 = 8192;
@@ -74,13 +73,12 @@ impl Streams {
             removal.advance(end);
             return Ok(count);
         }
-        let now_ms = self.local.clock.now_ms();
         let mut letters = Vec::new();
         for letter in page.records {
             if removal.selects(letter.offset) {
                 let mut record = letter.record.unwrap_or_default();
                 // A rewind skips messages by this time. The arrival keeps the first one.
-                record.stored_at_ms = now_ms;
+                self.shards.stamp(&mut record);
                 letters.push((letter.offset, record));
             }
         }

@@ -163,13 +163,15 @@ pub(super) async fn dead_letters(
             .zip(letters)
             .filter(|(number, _)| numbers.contains(*number));
         for (number, (mut record, letter)) in wanted.by_ref().take(room) {
+            let at_ms = record.date().unix_ms();
             let arrival = record.arrival.get_or_insert(Arrival {
                 origin: 0,
                 offset: letter.offset,
-                at_ms: record.stored_at_ms,
+                at_ms,
             });
-            // Lists and backups show the first time, also after a requeue.
+            // Lists and backups show the first date, also after a requeue.
             record.stored_at_ms = arrival.at_ms;
+            record.date_ms = 0;
             answer.records.push(OffsetRecord {
                 offset: number,
                 record: Some(record),

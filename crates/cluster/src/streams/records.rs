@@ -15,6 +15,7 @@ pub fn record_of(publication: &Publication, stored_at_ms: u64) -> StreamRecord {
         publication: publication.encode_to_vec().into(),
         user: String::new(),
         arrival: None,
+        date_ms: 0,
     }
 }
 

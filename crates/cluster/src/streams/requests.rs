@@ -133,7 +133,10 @@ impl Streams {
             Some(Request::Borrow(borrow)) => {
                 self.lend(slot.id, stream, group, borrow).map(Result::ok).boxed()
             }
-            Some(Request::Read(read)) => reads::records(group, stream, read, faults).boxed(),
+            Some(Request::Read(mut read)) => {
+                read.from_ms = read.from_ms.max(self.oldest_readable_ms(stream));
+                reads::records(group, stream, read, faults).boxed()
+            }
             Some(Request::DeadLetters(read)) => reads::dead_letters(group, stream, read).boxed(),
             Some(Request::Candidate(candidate)) => {
                 std::future::ready(Some(self.elect(stream, *candidate))).boxed()

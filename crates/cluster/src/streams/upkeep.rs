@@ -109,6 +109,23 @@ impl Streams {
         (!commands.is_empty()).then_some(commands)
     }
 
+    /// The time before which a stream's messages are too old for readers, even if they share a
+    /// block with younger ones. A group keeps unfinished messages at any age.
+    pub(super) fn oldest_readable_ms(&self, stream: u64) -> u64 {
+        let keep_for_ms = self.meta.read(|state| {
+            let found = state
+                .streams()
+                .iter()
+                .find(|known| known.id == stream && !known.is_group());
+            found.map_or(0, |known| known.keep_for_ms)
+        });
+        if keep_for_ms == 0 {
+            0
+        } else {
+            self.local.clock.now_ms().saturating_sub(keep_for_ms)
+        }
+    }
+
     /// Enforces the limits of size, if this node manages the streams.
     async fn limit_sizes(&self, ceiling: &mut Ceiling) {
         let streams = self.all();

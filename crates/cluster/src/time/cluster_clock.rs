@@ -7,13 +7,15 @@
 //! majority agrees, it takes the earliest, since expiring late loses nothing. The time never goes
 //! back.
 
+mod dates;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use cluster_proto::{Lease, MemberClock, NodeId, RenewLease};
+use cluster_proto::{Downtime, Lease, MemberClock, NodeId, RenewLease};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
@@ -60,6 +62,9 @@ pub struct ClusterClock {
     heard: Mutex<Reports>,
     /// Each node's deviation from most other clocks, as reported by the leader.
     ahead: Mutex<BTreeMap<NodeId, Deviation>>,
+    /// The last time in which all nodes were off. Until the time is agreed, it is this node's own.
+    downtime: Mutex<Option<Downtime>>,
+    dates: dates::Dates,
 }
 
 /// The time as a function of the monotonic clock.
@@ -94,6 +99,7 @@ struct ReportedClocks {
     wall_ms: Option<i64>,
     /// The cluster's time as the node knows it or resumed it.
     time_ms: Option<i64>,
+    downtime: Option<Downtime>,
     at: Instant,
 }
 
@@ -127,14 +133,31 @@ impl ClusterClock {
             recorded: Mutex::default(),
             heard: Mutex::default(),
             ahead: Mutex::default(),
+            downtime: Mutex::default(),
+            dates: dates::Dates::default(),
         }
     }
 
     /// Resumes the time of the node's last run.
     pub(crate) fn resume(&self, record: &ClockRecord) {
-        let resumed_ms = record.resume_ms(&*self.own) as i64 - self.steady_ms();
+        let now_ms = record.resume_ms(&*self.own);
+        *self.downtime.lock() = Some(record.downtime_until(now_ms));
+        self.dates
+            .resumed_from_ms
+            .store(record.time_ms, Ordering::Relaxed);
+        let resumed_ms = now_ms as i64 - self.steady_ms();
         *self.resumed_ms.lock() = Some(resumed_ms);
         self.latest_ms.fetch_max(record.time_ms, Ordering::Relaxed);
+    }
+
+    /// The last time in which all nodes were off. `None`: there was none, or it is not known yet.
+    pub(crate) fn downtime(&self) -> Option<Downtime> {
+        if !self.is_known.load(Ordering::Acquire) {
+            return None;
+        }
+        self.downtime
+            .lock()
+            .filter(|downtime| downtime.from_ms < downtime.until_ms)
     }
 
     /// Whether the time may be used to stamp entries.
@@ -173,24 +196,34 @@ impl ClusterClock {
 
     /// The wall clock of this node, corrected if it is known to differ from most others.
     pub fn agreed_wall_ms(&self, this_node: NodeId) -> u64 {
-        match self.ahead.lock().get(&this_node) {
-            Some(deviation) if deviation.ahead_ms.abs() > TOLERANCE_MS => {
-                self.own.wall_ms().saturating_add_signed(-deviation.ahead_ms)
-            }
-            _ => self.own.wall_ms(),
+        self.follow_own_wall();
+        let wall_ms = self.own.wall_ms();
+        let ahead_ms = match self.dates.offset_ms() {
+            Some(offset_ms) => wall_ms as i64 - self.now_ms() as i64 - offset_ms,
+            // A leader of version 0.4.0 reports only this.
+            None => self.ahead.lock().get(&this_node).map_or(0, |own| own.ahead_ms),
+        };
+        if ahead_ms.abs() > TOLERANCE_MS {
+            wall_ms.saturating_add_signed(-ahead_ms)
+        } else {
+            wall_ms
         }
+    }
+
+    /// The clocks as they are now. `None`: the time is not known.
+    pub(crate) fn record(&self) -> Option<ClockRecord> {
+        self.is_known.load(Ordering::Acquire).then(|| ClockRecord {
+            time_ms: self.now_ms(),
+            wall_ms: self.own.wall_ms(),
+            since_boot: self.own.since_boot(),
+            is_last: false,
+            downtime: self.downtime(),
+        })
     }
 
     /// The record to write for the next start, if one is due. It counts as written.
     pub(crate) fn record_due(&self) -> Option<ClockRecord> {
-        if !self.is_known.load(Ordering::Acquire) {
-            return None;
-        }
-        let now = ClockRecord {
-            time_ms: self.now_ms(),
-            wall_ms: self.own.wall_ms(),
-            since_boot: self.own.since_boot(),
-        };
+        let now = self.record()?;
         let mut recorded = self.recorded.lock();
         if let Some(last) = &*recorded {
             let moved_ms = now.wall_ahead_ms() - last.wall_ahead_ms();
@@ -248,6 +281,7 @@ impl ClusterClock {
         request.wall_ms = Some(self.wall_ms());
         let is_known = self.is_known.load(Ordering::Acquire) || self.resumed_ms.lock().is_some();
         request.time_ms = is_known.then(|| self.now_ms());
+        request.downtime = *self.downtime.lock();
     }
 
     /// Records the clocks of a node that renews its lease. Called on the leader of the meta group.
@@ -257,6 +291,7 @@ impl ClusterClock {
         let told = ReportedClocks {
             wall_ms: request.wall_ms.map(base_ms),
             time_ms: request.time_ms.map(base_ms),
+            downtime: request.downtime,
             at: Instant::now(),
         };
         self.heard.lock().nodes.insert(request.node_id(), told);
@@ -274,13 +309,18 @@ impl ClusterClock {
         };
         if !self.is_agreed.load(Ordering::Acquire) {
             let times = told.values().map(|told| told.time_ms.or(told.wall_ms));
-            self.find_time(times.collect(), live.len());
+            if let Some(base_ms) = self.find_time(times.collect(), live.len()) {
+                *self.downtime.lock() = common_downtime(told.values());
+                self.agree_on(base_ms);
+            }
         }
         if !self.is_agreed.load(Ordering::Acquire) {
             lease.time_ms = Some(0);
             return;
         }
         lease.time_ms = Some(self.now_ms().max(1));
+        lease.downtime = self.downtime();
+        lease.date_offset_ms = self.agreed_offset(told.values(), live.len());
         let walls = told.values().map(|told| told.wall_ms).collect();
         let right_ms = majority(walls, live.len()).unwrap_or_else(|| self.base_ms());
         let clocks = told.into_iter().filter_map(|(node, told)| {
@@ -293,20 +333,31 @@ impl ClusterClock {
         lease.clocks = clocks.collect();
     }
 
-    /// Adopts the time that a majority of `of` nodes reports. After `MAJORITY_TIMEOUT` without a
-    /// majority, adopts the earliest one.
-    fn find_time(&self, times: Vec<Option<i64>>, of: usize) {
+    /// The wall clock of a majority of `of` nodes, minus the cluster's time. A node reads both
+    /// clocks at once, so the delay of its report does not matter. It has no say while its time is
+    /// off.
+    fn agreed_offset<'a>(&self, told: impl Iterator<Item = &'a ReportedClocks>, of: usize) -> Option<i64> {
+        let base_ms = self.base_ms();
+        let offsets = told.filter_map(|told| {
+            let time_ms = told.time_ms.unwrap_or(base_ms);
+            ((time_ms - base_ms).abs() <= TOLERANCE_MS).then_some(told.wall_ms? - time_ms)
+        });
+        majority(offsets.map(Some).collect(), of)
+    }
+
+    /// The time that a majority of `of` nodes reports. After `MAJORITY_TIMEOUT` without a majority,
+    /// it is the earliest one.
+    fn find_time(&self, times: Vec<Option<i64>>, of: usize) -> Option<i64> {
         let earliest_ms = times.iter().flatten().min().copied();
         if let Some(base_ms) = majority(times, of) {
             self.heard.lock().unknown_since = None;
-            return self.agree_on(base_ms);
+            return Some(base_ms);
         }
         let since = *self.heard.lock().unknown_since.get_or_insert_with(Instant::now);
-        if let Some(earliest_ms) = earliest_ms
-            && since.elapsed() >= MAJORITY_TIMEOUT
-        {
-            self.agree_on(earliest_ms);
+        if since.elapsed() < MAJORITY_TIMEOUT {
+            return None;
         }
+        earliest_ms
     }
 
     /// Takes the cluster's time from the leader's answer to a request sent at `asked`.
@@ -315,12 +366,18 @@ impl ClusterClock {
         if time_ms == 0 {
             return;
         }
+        *self.downtime.lock() = lease.downtime;
         let took_ms = asked.elapsed().as_millis() as i64;
         let base_ms = time_ms as i64 + took_ms / 2 - self.steady_ms();
         let differs_ms = (base_ms - self.base_ms()).abs();
         // The answer is only as exact as the duration of the call.
         if !self.is_agreed.load(Ordering::Acquire) || differs_ms > took_ms {
             self.agree_on(base_ms);
+        }
+        if let Some(offset_ms) = lease.date_offset_ms
+            && !self.dates.is_alone.load(Ordering::Relaxed)
+        {
+            self.follow_offset(offset_ms);
         }
         let mut ahead = self.ahead.lock();
         ahead.retain(|node, _| lease.clocks.iter().any(|clock| clock.node_id() == *node));
@@ -391,6 +448,18 @@ impl Deviation {
             ahead_ms: self.ahead_ms,
         })
     }
+}
+
+/// The time in which all these nodes were off. One with a new disk has no say.
+fn common_downtime<'a>(told: impl Iterator<Item = &'a ReportedClocks>) -> Option<Downtime> {
+    let known = told.filter(|told| told.time_ms.is_some());
+    known
+        .map(|told| told.downtime.unwrap_or_default())
+        .reduce(|one, other| Downtime {
+            from_ms: one.from_ms.max(other.from_ms),
+            until_ms: one.until_ms.min(other.until_ms),
+            ..one
+        })
 }
 
 /// The value that more than half of `of` nodes report, within the tolerance. Nodes that report

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cluster_proto::Downtime;
 use tracing::warn;
 
 use super::clock::{Clock, SinceBoot};
@@ -13,8 +14,9 @@ pub(crate) const FILE: &str = "CLOCK";
 pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(300);
 /// Longest plausible downtime after a reboot. A wall clock that shows more is wrong.
 const AWAY_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
+const SHORT_RUN_MS: u64 = 60_000;
 /// 2025-01-01. A wall clock that shows an earlier time was never set.
-const OLDEST_MS: u64 = 1_735_689_600_000;
+pub(super) const OLDEST_MS: u64 = 1_735_689_600_000;
 
 /// One moment, read from three clocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,22 +27,28 @@ pub(crate) struct ClockRecord {
     pub(crate) wall_ms: u64,
     /// The machine's uptime.
     pub(crate) since_boot: Option<SinceBoot>,
+    /// The node has stopped right after it.
+    pub(crate) is_last: bool,
+    /// The cluster's last downtime.
+    pub(crate) downtime: Option<Downtime>,
 }
 
 impl ClockRecord {
     pub(crate) fn to_text(&self) -> String {
-        let Self {
-            time_ms,
-            wall_ms,
-            since_boot,
-        } = self;
-        let boot = since_boot
-            .as_ref()
-            .map(|SinceBoot { boot_id, ms }| format!("boot = {boot_id}\nsince_boot_ms = {ms}\n"));
-        format!(
-            "time_ms = {time_ms}\nwall_ms = {wall_ms}\n{}",
-            boot.unwrap_or_default()
-        )
+        let mut text = format!("time_ms = {}\nwall_ms = {}\n", self.time_ms, self.wall_ms);
+        if let Some(SinceBoot { boot_id, ms }) = &self.since_boot {
+            text += &format!("boot = {boot_id}\nsince_boot_ms = {ms}\n");
+        }
+        if let Some(Downtime {
+            from_ms, until_ms, ..
+        }) = self.downtime
+        {
+            text += &format!("off_from_ms = {from_ms}\noff_until_ms = {until_ms}\n");
+        }
+        if self.is_last {
+            text += "stopped = true\n";
+        }
+        text
     }
 
     /// `None`: the record is damaged.
@@ -57,7 +65,14 @@ impl ClockRecord {
                 ms: number("since_boot_ms")?,
             })
         });
+        let downtime = number("off_from_ms").zip(number("off_until_ms"));
         Some(Self {
+            is_last: field("stopped").is_some(),
+            downtime: downtime.map(|(from_ms, until_ms)| Downtime {
+                from_ms,
+                until_ms,
+                ..Downtime::default()
+            }),
             time_ms: number("time_ms")?,
             wall_ms: number("wall_ms")?,
             since_boot,
@@ -67,6 +82,21 @@ impl ClockRecord {
     /// Difference between the wall clock and the cluster's time.
     pub(crate) fn wall_ahead_ms(&self) -> i64 {
         self.wall_ms as i64 - self.time_ms as i64
+    }
+
+    /// The span in which the node was certainly off, if it resumes at this time.
+    pub(crate) fn downtime_until(&self, until_ms: u64) -> Downtime {
+        let from_ms = match self.downtime {
+            // After so short a run, some shards may not have allowed for that downtime yet.
+            Some(earlier) if self.time_ms < earlier.until_ms + SHORT_RUN_MS => earlier.from_ms,
+            _ if self.is_last => self.time_ms,
+            _ => self.time_ms + RECORD_INTERVAL.as_millis() as u64,
+        };
+        Downtime {
+            from_ms,
+            until_ms,
+            ..Downtime::default()
+        }
     }
 
     /// Time since the record; `None` if no clock can tell.
@@ -124,6 +154,8 @@ mod tests {
 
     fn record(wall_ms: u64, since_boot: Option<(&'static str, u64)>) -> ClockRecord {
         ClockRecord {
+            is_last: false,
+            downtime: None,
             time_ms: NOON_MS,
             wall_ms,
             since_boot: Machine(0, since_boot).since_boot(),

@@ -1,10 +1,13 @@
 //! File access for the log engine, on a real or a simulated disk.
 
+use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
 use super::truncation::{LogFileName, Queue, TruncationGuard};
@@ -28,6 +31,8 @@ pub(super) struct RewritePostponed;
 
 /// The file system that the log engine uses. It gives access to the log's directory only.
 pub(super) struct LogFiles {
+    /// The names of spare files that are erased, although the engine still plans to reuse them.
+    erased: Mutex<BTreeSet<OsString>>,
     backing: Backing,
     truncation: Arc<TruncationGuard>,
     reserve: Option<DiskReserve>,
@@ -64,6 +69,7 @@ impl LogFiles {
             }
         };
         Ok(Self {
+            erased: Mutex::default(),
             backing,
             truncation,
             reserve,
@@ -126,6 +132,27 @@ impl LogFiles {
 
     pub(super) fn is_simulated(&self) -> bool {
         matches!(self.backing, Backing::Simulated { .. })
+    }
+
+    pub(super) fn keep_from_reuse(&self, spare: &[PathBuf]) {
+        self.erased.lock().extend(
+            spare
+                .iter()
+                .filter_map(|path| path.file_name())
+                .map(OsString::from),
+        );
+    }
+
+    /// Deletes a spare file, and frees its space although the engine keeps it open.
+    pub(super) fn erase(&self, path: &Path) -> io::Result<()> {
+        let open = FileSystem::open(self, path, Permission::ReadWrite)?;
+        self.delete(path)?;
+        // After a crash, an empty file with this name would count as damage.
+        self.truncation.sync_names()?;
+        match open.file {
+            OpenFile::Real(file) => file.truncate(0),
+            OpenFile::Simulated(_) => Ok(()),
+        }
     }
 
     fn handle(&self, path: &Path, file: OpenFile) -> LogHandle {
@@ -250,6 +277,17 @@ impl FileSystem for LogFiles {
         // The engine reuses old log files: it renames them and then writes a new header. After a
         // crash, the old name must not come back with an incomplete header.
         self.truncation.sync_names()
+    }
+
+    fn reuse<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
+        if self
+            .erased
+            .lock()
+            .remove(from.as_ref().file_name().unwrap_or_default())
+        {
+            return self.create(to).map(drop);
+        }
+        self.rename(from, to)
     }
 
     fn new_reader(&self, handle: Arc<LogHandle>) -> io::Result<LogFile> {

@@ -28,7 +28,7 @@ pub(super) enum Queue {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogFileName {
     pub(super) queue: Queue,
-    number: u64,
+    pub(super) number: u64,
 }
 
 impl LogFileName {

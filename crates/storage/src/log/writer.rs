@@ -287,6 +287,12 @@ impl Writer {
         self.forced_sync.store(forced, Ordering::Release);
     }
 
+    /// Does short work while no batch is being written.
+    pub(super) fn between_writes<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _no_write = self.watermark.lock();
+        work()
+    }
+
     /// Calls the engine. It panics when a sync fails, which ends the log.
     pub(super) fn guard<T>(
         &self,

@@ -22,8 +22,9 @@ const SMALL_SEGMENTS_MAX: usize = 8;
 const DEAD_PART: u64 = 8;
 /// Bytes that one call copies to meet a limit.
 const SHRINK_BYTES_MAX: u64 = 64 << 20;
-/// Space that a compaction leaves free on the disk.
+/// Space that a compaction leaves free on the disk, or this part of a small one.
 const FREE_BYTES_MIN: u64 = 8 << 20;
+const FREE_PART: u64 = 32;
 
 /// The needed records of a segment.
 #[derive(Default)]
@@ -99,8 +100,34 @@ impl Segments {
         Ok(dead_bytes)
     }
 
+    /// Copies the segments from a key on that have any dead record, as far as one call may. Returns
+    /// the key at which to continue once the old files are gone. `None`: it is done, or has no
+    /// room. Blocks.
+    pub fn wipe(
+        &mut self,
+        needed: &[SegmentKey],
+        from: SegmentKey,
+    ) -> Result<Option<SegmentKey>, StorageError> {
+        let mut copied = 0;
+        let later = self.list.iter().filter(|segment| *segment.last() >= from);
+        for first in later.map(|segment| *segment.first()).collect::<Vec<_>>() {
+            let position = self.count_up_to(&first) - 1;
+            let live = Live::of(&self.list[position], needed);
+            if live.records == self.list[position].places.len() {
+                continue;
+            }
+            if copied >= SHRINK_BYTES_MAX || !self.has_room_for(live.bytes)? {
+                return Ok((copied > 0).then_some(first));
+            }
+            self.replace(position..position + 1, needed)?;
+            copied += live.bytes;
+        }
+        Ok(None)
+    }
+
     fn has_room_for(&self, bytes: u64) -> Result<bool, StorageError> {
-        Ok(self.directory.space()?.free_bytes >= bytes + FREE_BYTES_MIN)
+        let space = self.directory.space()?;
+        Ok(space.free_bytes >= bytes + FREE_BYTES_MIN.min(space.total_bytes / FREE_PART))
     }
 
     /// Replaces segments with a copy of their needed records. False: one of these is damaged.

@@ -23,6 +23,8 @@ pub(super) struct LongValues {
     stored: SegmentList,
     /// No long value is left in the store itself.
     pub(super) are_all_moved: bool,
+    /// The key from which on freed values are still to be wiped from the segments.
+    pub(super) unwiped: Option<SegmentKey>,
 }
 
 impl LongValues {
@@ -40,6 +42,7 @@ impl LongValues {
             replaced: Vec::new(),
             stored,
             are_all_moved: false,
+            unwiped: None,
         })
     }
 
@@ -89,7 +92,11 @@ impl LongValues {
         writes: &mut Vec<Write>,
     ) -> Result<(), StorageError> {
         let used: Vec<SegmentKey> = self.used.iter().copied().collect();
-        let mut writer = self.segments.compacted(&used)?.writer();
+        let mut compacted = self.segments.compacted(&used)?;
+        if let Some(from) = self.unwiped {
+            self.unwiped = compacted.wipe(&used, from)?;
+        }
+        let mut writer = compacted.writer();
         let last = self.segments.last_key().unwrap_or_default();
         let last = last.first_chunk().map_or(0, |number| u64::from_be_bytes(*number));
         for (number, (key, value)) in (last + 1..).zip(records) {

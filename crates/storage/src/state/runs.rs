@@ -7,6 +7,7 @@
 //! list are ordinary records of the store.
 
 use std::cmp::Ordering;
+use std::collections::{BTreeMap, VecDeque};
 
 use cluster_proto::raft::{Run, RunList};
 use prost::Message;
@@ -140,14 +141,83 @@ impl<'a> Runs<'a> {
     /// Reads a run, with one block in memory at a time.
     fn run(&self, position: usize) -> Sorted<'a> {
         let read = self.read;
-        let blocks = (0..self.list[position].blocks).map(move |block| {
-            let block = read(&block_key(position, block))?.ok_or_else(|| damaged("a block is missing"))?;
-            journal::decode(&block).ok_or_else(|| damaged("the end of a block is missing"))
-        });
+        let blocks = (0..self.list[position].blocks).map(move |block| read_block(read, position, block));
         Box::new(blocks.flat_map(|block| match block {
             Ok(records) => records.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(error)],
         }))
+    }
+}
+
+fn read_block(read: Read<'_>, position: usize, block: u32) -> Result<Vec<Change>, StorageError> {
+    let block = read(&block_key(position, block))?.ok_or_else(|| damaged("a block is missing"))?;
+    journal::decode(&block).ok_or_else(|| damaged("the end of a block is missing"))
+}
+
+/// A pass that removes dead records from the runs, block by block. Unlike a merge, it needs little
+/// free space. It begins with the oldest run, so a removal has nothing left to hide when its turn
+/// comes.
+pub(super) struct Sweep {
+    list: Vec<Run>,
+    /// The position of the newest run with each key, except for the oldest run.
+    newest: BTreeMap<Vec<u8>, usize>,
+    /// The positions and numbers of the blocks that are left.
+    blocks: VecDeque<(usize, u32)>,
+}
+
+impl Sweep {
+    pub(super) fn begin(runs: Runs<'_>) -> Result<Self, StorageError> {
+        let mut newest = BTreeMap::new();
+        let mut blocks = VecDeque::new();
+        for (position, run) in runs.list.iter().enumerate() {
+            blocks.extend((0..run.blocks).map(|block| (position, block)));
+            if position > 0 {
+                for record in runs.run(position) {
+                    newest.insert(record?.0, position);
+                }
+            }
+        }
+        Ok(Self {
+            list: runs.list,
+            newest,
+            blocks,
+        })
+    }
+
+    /// The changes of the next blocks, which take about `room` bytes. Empty: the pass is complete.
+    pub(super) fn step(&mut self, read: Read<'_>, room: u64) -> Result<Vec<Change>, StorageError> {
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        while bytes <= room
+            && let Some((position, number)) = self.blocks.pop_front()
+        {
+            let mut block = Vec::new();
+            let mut dead = 0;
+            for (key, value) in read_block(read, position, number)? {
+                if value.is_none() || self.newest.get(&key).is_some_and(|newest| *newest > position) {
+                    dead += 1;
+                } else {
+                    journal::encode(&key, value.as_deref(), &mut block);
+                }
+            }
+            if dead > 0 {
+                self.list[position].records -= dead;
+                bytes += block.len() as u64;
+                changes.push((block_key(position, number), Some(block)));
+            }
+        }
+        if !changes.is_empty() {
+            changes.push((
+                vec![PREFIX],
+                Some(
+                    RunList {
+                        runs: self.list.clone(),
+                    }
+                    .encode_to_vec(),
+                ),
+            ));
+        }
+        Ok(changes)
     }
 }
 
@@ -256,6 +326,30 @@ mod tests {
         assert!(store.bytes() < 50_000);
         store.add(601..1000, None, 0);
         assert!(store.bytes() < 10);
+    }
+
+    #[test]
+    fn a_sweep_frees_space_without_room_and_no_step_changes_a_record() {
+        let mut store = Store::default();
+        store.add(0..6000, Some(&[0; 100]), u64::MAX);
+        store.add(0..4000, None, 0);
+        store.add(3990..4010, Some(b"new"), 0);
+        let live = |store: &Store| {
+            let value = |key: u32| store.with(|runs| runs.get(&key.to_be_bytes())).unwrap();
+            [0, 2000, 3989, 3990, 4009, 4010, 5999].map(value)
+        };
+        let (before, bytes) = (live(&store), store.bytes());
+        let mut sweep = store.with(Sweep::begin).unwrap();
+        loop {
+            let read = |key: &[u8]| Ok(store.records.get(key).cloned().flatten());
+            let changes = sweep.step(&read, 0).unwrap();
+            if changes.is_empty() {
+                break;
+            }
+            store.records.extend(changes);
+            assert_eq!(live(&store), before);
+        }
+        assert!(store.bytes() < bytes / 3);
     }
 
     #[test]

@@ -275,6 +275,12 @@ impl Node {
         }
     }
 
+    pub(crate) fn wipe(&self) {
+        if let Some(log) = &self.log {
+            assert!(log.wipe().is_ok() || self.disk.is_dead());
+        }
+    }
+
     /// Verifies all files of a running node.
     pub(crate) fn verify(&self) -> Result<(), StorageError> {
         let Some(log) = self.log.as_ref().filter(|_| !self.disk.is_dead()) else {

@@ -26,6 +26,9 @@ fn run_script(node: &mut Node) {
         node.step(1, Step::Purge(2));
         node.write();
         node.collect_garbage();
+        if round % 3 == 1 {
+            node.wipe();
+        }
         if round == 2 {
             node.step(3, Step::PurgeBeyond);
             node.step(3, Step::Append(1));

@@ -71,6 +71,9 @@ fn write(store: &mut StateStore, segments: &SegmentDir, first: u64) -> u64 {
         }
         store.move_to_segments(10_000)?;
         store.apply(changes(number))?;
+        if number % 4 == 3 {
+            store.wipe()?;
+        }
         store.sync()
     };
     (first..CHECKPOINTS)

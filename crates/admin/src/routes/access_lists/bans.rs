@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use access_lists::bans;
 use api::{BanQuery, BanRequest, BanView, ListPage, ListQuery};
 use cluster::proto::{Ban, BanKind, ChangeAccess};
-use cluster::{DIGEST_PREFIX, shown_user};
+use cluster::{ClusterClock, DIGEST_PREFIX, shown_user};
 use tracing::info;
 use utoipa_axum::routes;
 
@@ -34,7 +34,7 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
         let total = state.bans().count(now_ms);
         page(bans, total, query, |_, ban| {
             let matches = shown_value(ban).contains(&*filter) || ban.reason.contains(&query.filter);
-            matches.then(|| ban_view(ban, now_ms))
+            matches.then(|| ban_view(ban, &lists.cluster.clock(), now_ms))
         })
     })
 }
@@ -110,13 +110,13 @@ pub(super) fn shown_value(ban: &Ban) -> Cow<'_, str> {
     }
 }
 
-fn ban_view(ban: &Ban, now_ms: u64) -> BanView {
+fn ban_view(ban: &Ban, clock: &ClusterClock, now_ms: u64) -> BanView {
     BanView {
         kind: bans::kind_name(ban.kind()).to_owned(),
         value: shown_value(ban).into_owned(),
         reason: ban.reason.clone(),
-        since_ms: ban.since_ms,
-        until_ms: ban.until_ms,
+        since_ms: clock.date_of(ban.since_ms).unix_ms(),
+        until_ms: ban.until_ms.map(|end| clock.date_of(end).unix_ms()),
         expires_in_s: ban.until_ms.map(|end| end.saturating_sub(now_ms).div_ceil(1000)),
     }
 }

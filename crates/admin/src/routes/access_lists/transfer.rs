@@ -12,6 +12,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use cluster::proto::ChangeAccess;
+use cluster::{ClusterClock, Date};
 use futures_util::StreamExt;
 use serde_json::json;
 use utoipa_axum::routes;
@@ -50,14 +51,14 @@ async fn import_list(
     file: Result<Bytes, BytesRejection>,
 ) -> Result<Warned<Json<Imported>>, AdminError> {
     let file = body(list, file)?;
-    let now_ms = lists.now_ms();
+    let clock = lists.cluster.clock();
     let read = move || {
         let text = text_file::decode(&file)?;
         let skipped = skipped(&query);
         match list {
             List::Users => import_users(&text, &skipped, query.fast_hash),
             List::Rules => import_rules(&text, &skipped),
-            List::Bans => import_bans(&text, &skipped, now_ms, query.replace),
+            List::Bans => import_bans(&text, &skipped, &clock, query.replace),
         }
     };
     let (imported, changes) = on_worker(read).await?;
@@ -135,10 +136,16 @@ fn import_rules(text: &str, skipped: &[String]) -> Import {
 }
 
 /// Bans that have ended are left out, so that they do not replace newer ones.
-fn import_bans(text: &str, skipped: &[String], now_ms: u64, replace: bool) -> Import {
+fn import_bans(text: &str, skipped: &[String], clock: &ClusterClock, replace: bool) -> Import {
+    let now_ms = clock.date().unix_ms();
     let mut all = Vec::new();
     bans::read(text, skipped, now_ms, |ban, _| all.push(ban))?;
     all.retain(|ban| ban.until_ms.is_none_or(|end| end > now_ms));
+    let time_of = |date_ms| clock.time_of(Date::from_unix_ms(date_ms));
+    for ban in &mut all {
+        ban.since_ms = time_of(ban.since_ms);
+        ban.until_ms = ban.until_ms.map(time_of);
+    }
     let changes = all.chunks(ENTRIES_PER_BATCH).map(|bans| ChangeAccess {
         bans: bans.to_vec(),
         keeps_longer_bans: !replace,

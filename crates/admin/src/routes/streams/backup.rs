@@ -7,6 +7,7 @@ use api::encoding::encode;
 use api::{Items, PartitionKey, RestoreStream, StreamMessages, StreamMessagesQuery, StreamRestored};
 use api::{SavedArrival, SavedFailure, SavedStream, SavedStreamMessage, SavedStreamsQuery};
 use broker::operator::Operator;
+use cluster::Date;
 use cluster::proto::{Arrival, ReadDeadLetters, ReadRecords, RestoreRecord, Stream};
 use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication, StreamRecord};
 use utoipa_axum::routes;
@@ -89,11 +90,10 @@ async fn save_stream_messages(
     let is_kept = |record: &&OffsetRecord| {
         !record.is_finished || record.dead_letter.is_some() || stream.keep_for_ms != 0
     };
-    let now_ms = operator.now_ms();
     let kept = records.iter().filter(is_kept);
     let mut items = Vec::new();
     for record in kept {
-        let mut saved = saved_message(&stream, position.partition, record, now_ms)?;
+        let mut saved = saved_message(&stream, position.partition, record, &operator)?;
         // Only integrations show ids.
         if stream.integration().is_some() {
             if query.with_arrival {
@@ -247,7 +247,7 @@ fn saved_message(
     stream: &Stream,
     partition: usize,
     record: &OffsetRecord,
-    now_ms: u64,
+    operator: &Operator,
 ) -> Result<SavedStreamMessage, AdminError> {
     let (message, stored_at_ms) = message_of(stream, partition, record)?;
     let (payload, encoding) = encode(&message.payload);
@@ -261,7 +261,7 @@ fn saved_message(
         qos: message.qos as u8,
         retain: message.retain,
         properties: properties_text(&message),
-        expires_in_s: lifetime_s(&message, now_ms),
+        expires_in_s: lifetime_s(&message, operator.now_ms()),
         topic: message.topic,
         publisher: message.publisher,
         user: record
@@ -273,7 +273,7 @@ fn saved_message(
             deliveries: letter.deliveries,
             member: letter.member,
             answer: letter.answer,
-            failed_at_ms: letter.failed_at_ms,
+            failed_at_ms: operator.date_of(letter.failed_at_ms).unix_ms(),
         }),
         arrival: None,
     })
@@ -287,7 +287,7 @@ fn saved_arrival(stored: &OffsetRecord) -> Option<SavedArrival> {
         offset,
         at_ms,
     } = record.arrival?;
-    (origin != 0 || offset != stored.offset || at_ms != record.stored_at_ms).then_some(SavedArrival {
+    (origin != 0 || offset != stored.offset || at_ms != record.date().unix_ms()).then_some(SavedArrival {
         origin,
         offset,
         at_ms,
@@ -339,12 +339,13 @@ fn record_of(
         publisher: saved.publisher,
         ..Default::default()
     })?;
+    let date = Date::from_unix_ms(saved.stored_at_ms);
     let record = RestoreRecord {
         backup,
         series: saved.partition + saved.dead_letter.as_ref().map_or(0, |_| DEAD_LETTER_SERIES),
         number: saved.offset,
         // Times within a partition never go back, so a future one would affect all later messages.
-        stored_at_ms: saved.stored_at_ms.min(now_ms),
+        stored_at_ms: operator.time_of(date).min(now_ms),
         is_finished: saved.is_finished,
         has_failure: false,
         dead_letter: saved.dead_letter.map(|letter| DeadLetter {
@@ -352,14 +353,15 @@ fn record_of(
             deliveries: letter.deliveries,
             member: letter.member,
             answer: letter.answer,
-            failed_at_ms: letter.failed_at_ms,
+            failed_at_ms: operator.time_of(Date::from_unix_ms(letter.failed_at_ms)),
         }),
     };
-    let message = StreamRecord {
+    let mut message = StreamRecord {
         user: saved.user,
         arrival,
         ..cluster::record_of(&message, record.stored_at_ms)
     };
+    message.stamp(record.stored_at_ms, date);
     Ok((record, message))
 }
 

@@ -239,8 +239,8 @@ fn letter_view(
         deliveries: letter.deliveries,
         member: letter.member,
         answer: letter.answer,
-        stored_at_ms: operator.wall_at(stored_at_ms),
-        failed_at_ms: operator.wall_at(letter.failed_at_ms),
+        stored_at_ms,
+        failed_at_ms: operator.date_of(letter.failed_at_ms).unix_ms(),
     };
     Ok((view, message))
 }

@@ -52,10 +52,10 @@ async fn stored_messages(
         let newest = readers
             .iter_mut()
             .max_by_key(|reader| reader.buffer.last().map(|(_, message)| message.stored_at_ms));
-        let Some((_, mut message)) = newest.and_then(|reader| reader.buffer.pop()) else {
+        let Some((_, message)) = newest.and_then(|reader| reader.buffer.pop()) else {
             break;
         };
-        message.stored_at_ms = operator.wall_at(message.stored_at_ms);
+
         bytes += message.bytes;
         items.push(message);
     }

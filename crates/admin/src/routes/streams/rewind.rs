@@ -3,6 +3,7 @@
 use api::{Rewind, Rewound};
 use broker::config::TimeSpan;
 use broker::operator::Operator;
+use cluster::Date;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tracing::info;
@@ -31,7 +32,7 @@ pub(super) fn routes() -> Routes {
 )]
 async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewound> {
     let operator = this.ready()?;
-    let wall_ms = operator.wall_ms();
+    let wall_ms = operator.date().unix_ms();
     let ago_ms = millis_ago(&request.to, wall_ms).map_err(AdminError::Invalid)?;
     let group = find_group(&operator, &request.name)?;
     let name = &group.name;
@@ -45,11 +46,11 @@ async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewo
              rewind to `now` to skip its backlog"
         )));
     }
-    // Messages have times of the cluster's clock, which may differ from the wall clock.
+    let to_ms = wall_ms.saturating_sub(ago_ms);
     let position_ms = match ago_ms {
         // Also skips the messages of this millisecond.
         0 => operator.now_ms() + 1,
-        _ => operator.now_ms().saturating_sub(ago_ms),
+        _ => operator.time_of(Date::from_unix_ms(to_ms)),
     };
     let skipped = if ago_ms == 0 {
         backlog_of(&operator, group.id).await
@@ -58,7 +59,6 @@ async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewo
     };
     let rewound = operator.cluster().streams().rewind(name, position_ms).await;
     rewound.map_err(|error| failure(name, &error))?;
-    let to_ms = wall_ms.saturating_sub(ago_ms);
     info!(target: "audit", event = "group rewound", name = ?name, to_ms, skipped);
     Ok(Json(Rewound { to_ms, skipped }))
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use cluster::proto::{OpenGroup, ReadRecords, Stream as StreamDefinition, StreamPosition};
-use cluster::{ProposeError, RefusalKind, StreamError};
+use cluster::{Date, ProposeError, RefusalKind, StreamError};
 use futures_util::future::try_join_all;
 use mqtt_codec::{QoS, ReasonCode};
 use mqtt_session::{Delivery, StreamChoice, Subscription};
@@ -67,7 +67,7 @@ pub(in crate::connection) fn choose_stream(
     subscription.stream = Some(Box::new(StreamChoice {
         name,
         is_filtered: filter.is_some(),
-        from_ms,
+        from_ms: from_ms.map(|date_ms| client.node.cluster.clock().time_of(Date::from_unix_ms(date_ms))),
     }));
     subscription.filter = SubscriptionFilter::Plain(checked);
     // QoS 2 would need an entry in the log for each message.

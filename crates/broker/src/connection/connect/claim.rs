@@ -22,8 +22,9 @@ use crate::connection::handle::SessionHandle;
 use crate::connection::{AccessState, Attachment, Client, Connection, OUT_MAX, Socket};
 use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
 use crate::limits::session_quota::PendingSession;
-use crate::net::Stream;
+use crate::net::{Origin, Stream, certificates};
 use crate::node::Node;
+use crate::observe::ending_certificates::CertificateEnd;
 use crate::observe::trace::event;
 use crate::routing::mailbox::{Mailbox, Successor};
 use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
@@ -225,6 +226,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             version: handshake.version,
             keep_alive: handshake.keep_alive,
             since_ms: node.clock.now_ms(),
+            certificate_end: note_certificate(node, &self.origin, &mailbox.client),
             persistent,
             principal: keeps_principal.then(|| Box::new(principal.clone())),
             bound_user: access.user().filter(|_| self.binds_users()).map(Box::from),
@@ -521,6 +523,8 @@ impl<S: Stream> PendingConnection<'_, S> {
             incarnation: cluster.incarnation().0,
             clean_start: handshake.clean_start,
             session_expiry_s: handshake.session_expiry_interval,
+            is_expiry_capped: handshake.session_expiry_interval >= queues.session_expiry_max
+                && cluster.shards().uses_protocol(cluster::protocol::CALENDAR),
             will: connect.will.as_ref().map(|will| will.stored.clone()),
             user: access.user().unwrap_or_default().to_owned(),
             queue_messages_max: queues.queue_messages_max as u64,
@@ -619,4 +623,16 @@ fn resumed(connected: &Connected) -> ResumedSession {
             .filter(|window| *window > 0),
         unreleased: unreleased.filter_map(|id| PacketId::new(*id as u16)).collect(),
     }
+}
+
+/// Records the end of the certificate that a client has presented, and returns it.
+fn note_certificate(node: &Node, origin: &Origin, client_id: &str) -> CertificateEnd {
+    let Some(presented) = &origin.presented else {
+        return CertificateEnd::NEVER;
+    };
+    let end = presented.end();
+    node.audit
+        .ending_certificates
+        .note(client_id, end, certificates::now_s());
+    end
 }

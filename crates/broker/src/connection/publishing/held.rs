@@ -121,7 +121,7 @@ impl Publishing {
     }
 
     /// Whether retained messages are being stored or routed.
-    fn has_run(&self) -> bool {
+    pub(super) fn has_run(&self) -> bool {
         self.work.pipeline.is_some()
             || matches!(self.work.wait.as_deref(), Some(Wait::Run(run)) if !run.messages.is_empty())
     }

@@ -1,8 +1,8 @@
 //! Keeps several runs of a client's retained and plain messages under way at once.
 //!
-//! A single retained message is fastest through the leader of its topic. If further ones have to queue
-//! behind it, the connection claims their topics instead, and publishes them as a `claimed_run`. After
-//! a refused claim, they go through their leaders after all.
+//! A single retained message is fastest through the leader of its topic. If further ones have to
+//! queue behind it, the connection claims their topics instead, and publishes them as a
+//! `claimed_run`. After a refused claim, they go through their leaders after all.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -84,7 +84,9 @@ impl Publishing {
     /// Whether further messages are read although some are held, so that they share the next run.
     pub(super) fn gathers_run(&self) -> bool {
         let held = &self.work.held;
-        self.work.pipeline.is_some() && held.len() < GATHERED_MAX && size_of(held.iter()) < GATHERED_BYTES_MAX
+        (self.has_run() || held.front().is_some_and(|first| first.message.retain))
+            && held.len() < GATHERED_MAX
+            && size_of(held.iter()) < GATHERED_BYTES_MAX
     }
 
     /// Claims the topics of the first held messages. False: none of them wants that.

@@ -143,6 +143,17 @@ impl Blocks {
         store.release(block.message);
     }
 
+    /// Keeps later messages out of the open block, if it has begun before this time. A block is
+    /// deleted only when its last message is too old.
+    pub(super) fn close_if_older(&mut self, than_ms: u64) {
+        if self
+            .at(self.open_from)
+            .is_some_and(|first| first.first_ms < than_ms)
+        {
+            self.close_before(self.end);
+        }
+    }
+
     /// Excludes the messages before an offset from being joined.
     fn close_before(&mut self, offset: u64) {
         if offset > self.open_from {

@@ -211,6 +211,10 @@ impl Partition {
             self.count_dropped(StreamDrop::Refused(self.refusing_limit), count.into(), store);
             return appended(0, count);
         }
+        if append.block_span_max_ms > 0 {
+            self.blocks
+                .close_if_older(append.stored_at_ms.saturating_sub(append.block_span_max_ms));
+        }
         store.messages.insert(context.message(), body, 1, store.effects);
         self.blocks
             .push(context.message(), count, bytes, append.stored_at_ms);

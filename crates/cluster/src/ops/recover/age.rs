@@ -9,7 +9,6 @@ use storage::Note;
 
 use super::{RecoverError, SurvivingDisk};
 use crate::raft::{META_GROUP, group_of};
-use crate::time::{ClockRecord, record};
 
 /// The entries at the end of a log that are searched for a time. Those of elections have none.
 const LAST_ENTRIES: u64 = 16;
@@ -18,7 +17,7 @@ const LAST_ENTRIES: u64 = 16;
 pub struct DiskAge {
     /// The name of the disk's node.
     pub node: String,
-    /// The latest time of the cluster that is stored on the disk, in Unix milliseconds.
+    /// The date of the last write to the disk, in Unix milliseconds.
     pub written_ms: Option<u64>,
     /// The disk is known to lack later writes of its node, as a snapshot does.
     pub is_older_copy: bool,
@@ -58,11 +57,8 @@ impl DiskAge {
 }
 
 fn last_written_ms(disk: &SurvivingDisk) -> Result<Option<u64>, RecoverError> {
-    let clock = disk.data_dir.read_text(record::FILE)?;
-    let mut latest = clock
-        .as_deref()
-        .and_then(ClockRecord::parse)
-        .map(|clock| clock.time_ms);
+    let clock = disk.clock_record()?;
+    let mut latest = clock.as_ref().map(|clock| clock.time_ms);
     for shard in 0..disk.identity.shards {
         let log = disk.log.group(group_of(ShardId(shard)))?;
         let first = log.state().purged.map_or(0, |id| id.index + 1);
@@ -73,7 +69,8 @@ fn last_written_ms(disk: &SurvivingDisk) -> Result<Option<u64>, RecoverError> {
             }
         }
     }
-    Ok(latest)
+    let wall_ahead_ms = clock.map_or(0, |clock| clock.wall_ahead_ms());
+    Ok(latest.map(|time_ms| time_ms.saturating_add_signed(wall_ahead_ms)))
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use std::path::Path;
 use cluster_proto::ShardId;
 use storage::{Files, GroupId, Identity, LogOptions, RecoveryDir};
 
-use super::{DiskAge, RecoverError, SurvivingDisk, written};
+use super::{DiskAge, RecoverError, SurvivingDisk, SurvivingTimer, written};
 use crate::raft::{META_GROUP, group_of};
-use crate::time::{ClockRecord, record};
+use crate::time::record;
 
 /// Size of the entries that are copied in one write.
 const BATCH_BYTES: usize = 4 << 20;
@@ -140,6 +140,23 @@ impl Recovery {
         Ok(plan)
     }
 
+    /// The timers of the copies that `finish` takes.
+    ///
+    /// # Errors
+    /// The files cannot be read.
+    pub fn timers(&self) -> Result<Vec<SurvivingTimer>, RecoverError> {
+        let mut timers = Vec::new();
+        for shard in 0..self.best(META_GROUP)?.identity.shards {
+            let index = self.best_index(group(Some(shard)))?;
+            timers.extend(
+                self.disks[index]
+                    .timers_in(shard)
+                    .map_err(|error| error.on_disk(index + 1))?,
+            );
+        }
+        Ok(timers)
+    }
+
     fn choose(&self, shard: Option<u16>, voters: &[u64]) -> Result<ChosenCopy, RecoverError> {
         let best = self.best_index(group(shard))?;
         let newest = self.best(META_GROUP)?;
@@ -185,16 +202,11 @@ impl Recovery {
     ///
     /// # Errors
     /// A shard has no copy, or the files cannot be read or written.
-    pub fn finish(mut self) -> Result<String, RecoverError> {
+    pub fn finish(mut self, dropped: &[SurvivingTimer]) -> Result<String, RecoverError> {
         let data_dir = self.target.assign(&self.identity()?)?;
         let mut clocks = Vec::new();
         for disk in &self.disks {
-            clocks.extend(
-                disk.data_dir
-                    .read_text(record::FILE)?
-                    .as_deref()
-                    .and_then(ClockRecord::parse),
-            );
+            clocks.extend(disk.clock_record()?);
         }
         if let Some(latest) = clocks.iter().max_by_key(|clock| clock.time_ms) {
             data_dir.write_text(record::FILE, &latest.to_text())?;
@@ -206,7 +218,7 @@ impl Recovery {
             merged.read_last_id(group)?;
         }
         (merged.state, _) = super::read_meta(&merged.log, &merged.kv)?;
-        let cluster_id = merged.recover()?;
+        let cluster_id = merged.recover(dropped)?;
         self.disks.clear();
         self.target.finish()?;
         Ok(cluster_id)

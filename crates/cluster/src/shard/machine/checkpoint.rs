@@ -140,6 +140,21 @@ impl Shard {
         Ok(values)
     }
 
+    /// Removes deleted records from the files. With `bodies`, the next checkpoints do the same for
+    /// released bodies. Blocks.
+    pub(crate) fn wipe(&self, bodies: bool) -> Result<(), StorageError> {
+        let mut disk = self.disk.lock();
+        if disk.require_intact().is_err() {
+            return Ok(());
+        }
+        if bodies {
+            disk.spilled.unwiped = Some(SegmentKey::default());
+        }
+        let wiped = disk.store.wipe();
+        disk.failed = wiped.as_ref().is_err_and(|error| !error.is_damage());
+        wiped
+    }
+
     /// Waits for a write in progress, and refuses later ones. Blocks.
     pub(crate) fn close_disk(&self) {
         self.disk.lock().is_closed = true;
@@ -208,7 +223,7 @@ impl Shard {
         };
         let index = self.checkpoint_index();
         let is_compact = disk.spilled.dead_bytes <= self.dead_bytes_max.load(Ordering::Relaxed);
-        let is_settled = disk.spilled.up_to >= index && is_compact;
+        let is_settled = disk.spilled.up_to >= index && is_compact && disk.spilled.unwiped.is_none();
         if disk.is_closed || disk.prepared.is_some() || is_settled && !disk.may_move()? {
             return Ok(());
         }

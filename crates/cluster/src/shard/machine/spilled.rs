@@ -33,6 +33,8 @@ pub(super) struct Spilled {
     durable: Segments,
     /// The space that further compaction could free, as of the last checkpoint.
     pub(super) dead_bytes: u64,
+    /// The key from which on released bodies are still to be wiped from the segments.
+    pub(super) unwiped: Option<SegmentKey>,
     pub(super) tree: StateStore,
     /// Bodies that are needed, and only in the tree.
     pub(super) in_tree: BTreeSet<MessageId>,
@@ -73,6 +75,7 @@ impl Spilled {
                 .collect(),
             blocks: record.blocks,
             dead_bytes: 0,
+            unwiped: None,
             durable: segments.clone(),
             segments,
         })
@@ -165,6 +168,9 @@ impl Spilled {
         }
         let keys: Vec<SegmentKey> = needed.iter().copied().map(segment_key).collect();
         self.segments = self.segments.compacted(&keys)?;
+        if let Some(from) = self.unwiped {
+            self.unwiped = self.segments.wipe(&keys, from)?;
+        }
         self.dead_bytes = self.segments.shrink(&keys, dead_bytes_max)?;
         let segments = &self.segments;
         let is_loose = |id: &MessageId| {

@@ -1,0 +1,49 @@
+//! Gives sessions back the time in which the cluster was off. No client could return meanwhile.
+//!
+//! This applies to sessions whose interval is the server's limit. A client that has chosen a
+//! shorter one wants its session to end by then.
+
+use std::sync::Arc;
+
+use cluster_proto::Downtime;
+
+use super::ShardState;
+use super::deadlines::Due;
+
+impl ShardState {
+    /// The end of the last downtime that sessions have got back.
+    pub fn downtime_until_ms(&self) -> u64 {
+        self.downtime_until_ms
+    }
+
+    /// Postpones the expiry of sessions by the part of a downtime that is new. Call it before the
+    /// commands of the entry.
+    pub fn allow_for(&mut self, downtime: Downtime) {
+        let from_ms = downtime.from_ms.max(self.downtime_until_ms);
+        if downtime.until_ms <= from_ms {
+            return;
+        }
+        self.downtime_until_ms = downtime.until_ms;
+        self.dirty = true;
+        let running = self
+            .deadlines
+            .iter()
+            .filter(|(at_ms, due, _)| *due == Due::Expiry && *at_ms > from_ms);
+        let running: Vec<_> = running
+            .map(|(at_ms, _, client)| (*at_ms, Arc::clone(client)))
+            .collect();
+        for (at_ms, client) in running {
+            if let Some(id) = self.sessions.find(&client)
+                && let Some((_, session)) = self.sessions.get_mut(id)
+                && (session.is_expiry_capped || session.expiry_s >= downtime.session_expiry_min_s)
+            {
+                let left_at_ms = at_ms.saturating_sub(u64::from(session.expiry_s) * 1000);
+                let lost_ms = downtime.until_ms.saturating_sub(from_ms.max(left_at_ms));
+                session.expires_at_ms = Some(at_ms.saturating_add(lost_ms));
+                self.deadlines.cancel(Some(at_ms), Due::Expiry, &client);
+                self.deadlines.set(session.expires_at_ms, Due::Expiry, &client);
+                self.sessions.session_changed(id);
+            }
+        }
+    }
+}

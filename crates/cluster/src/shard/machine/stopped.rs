@@ -1,0 +1,99 @@
+//! Reads a shard from the disk of a node that is not running, for a recovery.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use cluster_proto::raft::{self as proto, entry::Payload};
+use cluster_proto::shard_command::Command;
+use cluster_proto::{Publication, ShardEntry, ShardId};
+use cluster_state::{ApplyContext, EntryKind, MessageId, ShardState};
+use prost::Message;
+use storage::{GroupLog, SegmentDir, Segments, SharedKv, StateStore};
+
+use super::bodies::segment_key;
+use super::checkpoint::restore_state;
+use super::spilled::Spilled;
+use crate::meta::read_applied;
+use crate::raft::group_of;
+
+/// Size of the entries that are read at once.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// The state of a shard after its whole log, committed or not.
+pub(crate) struct StoppedShard {
+    pub(crate) state: ShardState,
+    bodies: Segments,
+    /// The topics of the timers that are in the log.
+    logged_topics: BTreeMap<MessageId, String>,
+}
+
+impl StoppedShard {
+    pub(crate) fn read(
+        id: ShardId,
+        log: &GroupLog,
+        kv: &SharedKv,
+        segments: &SegmentDir,
+    ) -> io::Result<Self> {
+        let store = StateStore::open_with_segments(kv.clone(), group_of(id), segments)?;
+        let spilled = proto::Spilled::decode(&store.get(Spilled::KEY)?.unwrap_or_default()[..])?;
+        let checkpoint = read_applied(&store)?
+            .and_then(|applied| applied.log_id)
+            .map_or(0, |id| id.index);
+        let mut shard = Self {
+            state: restore_state(&store)?,
+            bodies: segments.restore(kv.as_ref(), group_of(id), "bodies", &spilled.segments)?,
+            logged_topics: BTreeMap::new(),
+        };
+        let mut next = log.state().purged.map_or(0, |id| id.index + 1);
+        loop {
+            let entries = log.first_entries(next..u64::MAX, BATCH_BYTES)?;
+            if entries.is_empty() {
+                return Ok(shard);
+            }
+            for entry in entries {
+                let index = entry.log_id.map_or(next, |id| id.index);
+                next = index + 1;
+                if let Some(Payload::Normal(bytes)) = entry.payload {
+                    shard.take(id, index, bytes, index > checkpoint)?;
+                }
+            }
+        }
+    }
+
+    fn take(&mut self, id: ShardId, index: u64, entry: Bytes, is_new: bool) -> io::Result<()> {
+        let entry = ShardEntry::decode(entry)?;
+        let applies = is_new && self.state.begin_entry(entry.origin.as_ref()) != EntryKind::Gap;
+        let mut context = ApplyContext {
+            index,
+            command: 0,
+            now_ms: entry.now_ms,
+            shard: id.0,
+        };
+        for command in entry.commands {
+            if let Some(Command::SetTimer(set)) = &command.command
+                && let Some(message) = &set.publication
+            {
+                self.logged_topics
+                    .insert(context.message(), message.topic.clone());
+            }
+            if applies {
+                self.state.apply(&context, command, &mut Vec::new());
+            }
+            context.command += 1;
+        }
+        Ok(())
+    }
+
+    /// The topic of a timer's message.
+    pub(crate) fn topic_of(&self, message: MessageId) -> io::Result<String> {
+        if let Some(topic) = self.logged_topics.get(&message) {
+            return Ok(topic.clone());
+        }
+        let body = self
+            .bodies
+            .read(&segment_key(message))?
+            .ok_or_else(|| super::bodies::missing(message))?;
+        Ok(Publication::decode(body)?.topic)
+    }
+}

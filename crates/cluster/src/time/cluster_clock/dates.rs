@@ -1,0 +1,120 @@
+//! The dates of a cluster. They follow the wall clock of most nodes, which each lease reports. A
+//! node that is alone follows its own.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use arc_swap::ArcSwap;
+use cluster_proto::{Date, Era};
+use parking_lot::Mutex;
+use tracing::warn;
+
+use super::ClusterClock;
+use crate::time::Clock;
+use crate::time::calendar::Calendar;
+use crate::time::record::OLDEST_MS;
+
+/// Dates that have gone back are reported for this long.
+const REVERSAL_REPORTED_MS: u64 = 3_600_000;
+
+#[derive(Default)]
+pub(super) struct Dates {
+    calendar: ArcSwap<Calendar>,
+    /// Held while the calendar is changed. It has the time and size of the last large step back.
+    reversal: Mutex<Option<(u64, u64)>>,
+    pub(super) is_alone: AtomicBool,
+    /// The time up to which the node's last run has given out dates.
+    pub(super) resumed_from_ms: AtomicU64,
+}
+
+impl Dates {
+    /// The wall clock of most nodes minus the cluster's time, once it is known.
+    pub(super) fn offset_ms(&self) -> Option<i64> {
+        self.calendar.load().present.map(|era| era.offset_ms)
+    }
+}
+
+impl ClusterClock {
+    /// The present time, in an era that has the latest change of the wall clock.
+    pub(crate) fn dated_now_ms(&self) -> u64 {
+        self.follow_own_wall();
+        self.now_ms()
+    }
+
+    /// The present date.
+    pub fn date(&self) -> Date {
+        self.date_of(self.dated_now_ms())
+    }
+
+    /// The date of a time of the cluster.
+    pub fn date_of(&self, time_ms: u64) -> Date {
+        self.dates.calendar.load().date_of(time_ms)
+    }
+
+    /// The cluster's time at a date.
+    pub fn time_of(&self, date: Date) -> u64 {
+        self.follow_own_wall();
+        self.dates.calendar.load().time_of(date)
+    }
+
+    /// Takes in the meta group's eras, and whether this node has others to compare its clock with.
+    pub(crate) fn learn_eras(&self, stored: &[Era], is_alone: bool) {
+        if self.dates.calendar.load().stored != stored {
+            let _changing = self.dates.reversal.lock();
+            let present = self.dates.calendar.load().present;
+            self.dates.calendar.store(Arc::new(Calendar {
+                stored: stored.to_vec(),
+                present,
+            }));
+        }
+        self.dates.is_alone.store(is_alone, Relaxed);
+        self.follow_own_wall();
+    }
+
+    /// The present era, if the meta group lacks it.
+    pub(crate) fn unstored_era(&self) -> Option<Era> {
+        self.dates.calendar.load().unstored()
+    }
+
+    /// The milliseconds by which dates have recently gone back, or 0.
+    pub(crate) fn recent_reversal_ms(&self) -> u64 {
+        match *self.dates.reversal.lock() {
+            Some((at_ms, back_ms)) if self.now_ms() < at_ms + REVERSAL_REPORTED_MS => back_ms,
+            _ => 0,
+        }
+    }
+
+    pub(super) fn follow_own_wall(&self) {
+        if !self.dates.is_alone.load(Relaxed) || !self.is_known.load(Relaxed) {
+            return;
+        }
+        // A thread that is paused between the two clocks measures too little.
+        let measure = || self.own.wall_ms() as i64 - self.now_ms() as i64;
+        let offset_ms = measure();
+        if !self.dates.calendar.load().has_offset(offset_ms) {
+            self.follow_offset(offset_ms.max(measure()));
+        }
+    }
+
+    pub(super) fn follow_offset(&self, offset_ms: i64) {
+        let mut reversal = self.dates.reversal.lock();
+        let now_ms = self.now_ms();
+        let known = self.dates.calendar.load();
+        if known.has_offset(offset_ms) || now_ms.saturating_add_signed(offset_ms) < OLDEST_MS {
+            return;
+        }
+        let mut calendar = Calendar::clone(&known);
+        let used_ms = match calendar.present {
+            Some(_) => now_ms,
+            None => self.dates.resumed_from_ms.load(Relaxed),
+        };
+        if let Some(back_ms) = calendar.follow(offset_ms, now_ms, used_ms) {
+            *reversal = Some((now_ms, back_ms));
+            warn!(
+                by_s = back_ms / 1000,
+                "the clocks were set back: targets and streams may hold messages with future dates"
+            );
+        }
+        self.dates.calendar.store(Arc::new(calendar));
+    }
+}
