@@ -18,7 +18,7 @@ use crate::base::{Config, Observer, PeerConfig};
 use crate::time::ClusterClock;
 
 pub(crate) use data_dir::open_data_dir;
-pub(crate) use disk::{CHECKPOINT_MARGIN_BYTES, Disk, kept_free};
+pub(crate) use disk::{Disk, checkpoint_margin, kept_free};
 pub(crate) use identity::{NodeIdentity, first_series};
 pub(crate) use leader_call::{KnowsLeader, failed, retry};
 pub(crate) use lease::Lease;

@@ -218,3 +218,44 @@ async fn a_bridge_sends_its_backlog_from_a_full_disk_and_loses_no_incoming_messa
     std::fs::remove_file(disk.ballast())?;
     expect_all(&mut here).await.context("incoming")
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
+async fn deleting_a_part_of_the_small_retained_messages_frees_a_full_disk() -> Result<()> {
+    let files = TempDir::with_prefix("flotilla-test-")?;
+    let data_dir = files.path().join("data");
+    let disk = SmallDisk::mount(&data_dir)?;
+    let options = BrokerOptions {
+        data_dir: Some(data_dir),
+        ..BrokerOptions::default()
+    };
+    let broker = block_in_place(|| Broker::start(options))?;
+    let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("filler")).await?;
+    let state = |number: usize| {
+        Message::new(&format!("sites/{}/{number}", number % 3), [7; 1500])
+            .qos(1)
+            .retain()
+    };
+    for first in (0..30_000).step_by(200) {
+        client.publish_pipelined((first..first + 200).map(state)).await?;
+    }
+    // The ballast grows slowly enough for checkpoints to keep up, and ends below the 10 MiB at which
+    // this disk is short.
+    let mut ballast = File::create(disk.ballast())?;
+    let free = || broker.metric("flotilla_storage_free_bytes").unwrap_or_default() as usize;
+    while let before @ 7_000_000.. = free() {
+        ballast.write_all(&vec![1; before / 8])?;
+        wait_for(async || free() != before, RECOVERY).await?;
+    }
+    ensure!(publish(&broker, state(1)).await? == ReasonCode::QuotaExceeded);
+
+    block_in_place(|| harness::ctl(broker.admin_addr(), "retained delete --filter 'sites/0/#'", ""))?;
+    let accepts = async || {
+        publish(&broker, state(1))
+            .await
+            .is_ok_and(|code| !code.is_error())
+    };
+    wait_for(accepts, RECOVERY).await?;
+    ensure!(broker.metric("flotilla_retained_messages")? == 20_000.0);
+    Ok(())
+}

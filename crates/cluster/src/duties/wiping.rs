@@ -60,6 +60,12 @@ impl Checkpointer<'_> {
             }
         } else if self.local.disk.is_short() && began >= not_before && progress != last_progress {
             self.wipe_shards(false).await;
+            // The pass may have made room for checkpoints that store further deletions.
+            let is_stored = self
+                .shards
+                .replicas()
+                .all(|replica| replica.machine.unwritten_state_bytes() == 0);
+            let progress = if is_stored { progress } else { last_progress };
             wiping.for_space = (began + PAUSE_MIN + began.elapsed() * PAUSE_FACTOR, progress);
         }
     }

@@ -9,8 +9,11 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::base::simulation_env;
 
-/// Free space that must remain after a checkpoint.
-pub(crate) const CHECKPOINT_MARGIN_BYTES: u64 = 4 << 20;
+/// Free space that must remain after a checkpoint. A small disk needs less than the usual, because
+/// the checkpoints that free its space have to fit into `kept_free`.
+pub(crate) fn checkpoint_margin(space: DiskSpace) -> u64 {
+    (space.total_bytes / 64).clamp(2 << 20, 4 << 20)
+}
 
 /// The disk is nearly full if less than these bytes are free.
 pub(crate) fn kept_free(space: DiskSpace) -> u64 {
@@ -61,7 +64,7 @@ impl Disk {
         }
         let reserve = self.reserve.clone();
         let space = simulation_env::blocking(move || reserve.space()).await;
-        let is_full = matches!(space, Ok(Ok(space)) if space.free_bytes < CHECKPOINT_MARGIN_BYTES.saturating_add(bytes));
+        let is_full = matches!(space, Ok(Ok(space)) if space.free_bytes < checkpoint_margin(space).saturating_add(bytes));
         (!is_full).then_some(room)
     }
 }

@@ -24,7 +24,7 @@ const DEAD_PART: u64 = 8;
 const SHRINK_BYTES_MAX: u64 = 64 << 20;
 /// Space that a compaction leaves free on the disk, or this part of a small one.
 const FREE_BYTES_MIN: u64 = 8 << 20;
-const FREE_PART: u64 = 32;
+const FREE_PART: u64 = 64;
 
 /// The needed records of a segment.
 #[derive(Default)]

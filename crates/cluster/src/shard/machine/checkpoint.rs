@@ -15,7 +15,7 @@ use storage::{GroupId, GroupLog, SegmentKey, Segments, StateStore, StorageError}
 use super::bodies::{DecodedEntry, missing};
 use super::spilled::Spilled;
 use super::{Shard, ShardContext};
-use crate::local::{CHECKPOINT_MARGIN_BYTES, kept_free};
+use crate::local::{checkpoint_margin, kept_free};
 use crate::meta::{APPLIED, index_of};
 use crate::raft::take_in_parts;
 
@@ -288,7 +288,7 @@ impl Shard {
         let space = self.node.segments.space()?;
         let mut room = space
             .free_bytes
-            .saturating_sub(kept_free(space) + CHECKPOINT_MARGIN_BYTES);
+            .saturating_sub(kept_free(space) + checkpoint_margin(space));
         let fits = |body: &Result<(MessageId, Vec<u8>), StorageError>| {
             let Ok((id, body)) = body else { return true };
             let left = room.checked_sub(body.len() as u64 + RECORD_BYTES);
