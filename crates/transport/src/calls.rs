@@ -96,7 +96,8 @@ impl Calls {
                 if answer.is_ok() || removal.calls.carries_signals || deadline >= last_deadline {
                     break answer;
                 }
-                match peer.excused.end() {
+                // The peer can only begin its work once the data has arrived.
+                match peer.excused.end_after(within) {
                     Some(end) => deadline = end,
                     None => break answer,
                 }

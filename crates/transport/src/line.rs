@@ -59,8 +59,12 @@ impl Period {
 
     /// `None`: it is over.
     pub(crate) fn end(&self) -> Option<Instant> {
-        let mut end = self.0.lock();
-        end.take_if(|end| *end <= Instant::now());
-        *end
+        self.end_after(Duration::ZERO)
+    }
+
+    /// The moment at which it has been over for this long. `None`: that has passed.
+    pub(crate) fn end_after(&self, time: Duration) -> Option<Instant> {
+        let end = (*self.0.lock())? + time;
+        (end > Instant::now()).then_some(end)
     }
 }

@@ -336,8 +336,13 @@ impl Peers {
 
     /// Whether [`Self::excuse`] is in force for a node.
     pub fn is_excused(&self, node: NodeId) -> bool {
+        self.was_excused(node, Duration::ZERO)
+    }
+
+    /// Whether a peer has been excused within this time.
+    pub fn was_excused(&self, node: NodeId, within: Duration) -> bool {
         self.node(node)
-            .is_some_and(|node| node.peer.excused.end().is_some())
+            .is_some_and(|node| node.peer.excused.end_after(within).is_some())
     }
 
     /// This node's line to its peers.

@@ -146,6 +146,8 @@ pub(crate) const CALLER_WAIT: Duration = WATCH_INTERVAL.saturating_mul(4);
 /// A replica whose entries wait this long for a full line makes its node count as busy. The other
 /// follower has them, so this node's line is the thinner one.
 pub(crate) const THIN_LINE_AFTER: Duration = ms(10_000);
+/// Time for entries to be stored once they have passed a full line.
+pub(crate) const AFTER_FULL_LINE: Duration = ms(10_000);
 /// A timer that fires this late shows a stall of the process.
 pub(crate) const STALL_MIN: Duration = WATCH_INTERVAL;
 /// A single stall counts for at most this long, so that it makes no node sick.

@@ -201,6 +201,9 @@ impl Watch {
         if !probed.is_line_full || probed.round_trip < SLOW_ROUND_TRIP {
             link.round_trips.push_front(probed.round_trip);
             link.round_trips.truncate(ROUND_TRIPS);
+        } else if link.slow_probes() == ROUND_TRIPS - 1 {
+            // The last probe has overlooked the full line.
+            link.round_trips.pop_front();
         }
     }
 
@@ -270,13 +273,18 @@ impl Watch {
 }
 
 impl Link {
-    /// The round trip with which the next probe would make this link slow.
-    fn doubted_from(&self) -> Duration {
-        let slow = self
-            .round_trips
+    /// The number of the latest probes that were all slow.
+    fn slow_probes(&self) -> usize {
+        self.round_trips
             .iter()
-            .take_while(|time| **time >= SLOW_ROUND_TRIP);
-        if slow.count() == ROUND_TRIPS - 1 {
+            .take_while(|time| **time >= SLOW_ROUND_TRIP)
+            .count()
+    }
+
+    /// The round trip whose cause the next probe has to find. Two probes try that before the link
+    /// counts as slow.
+    fn doubted_from(&self) -> Duration {
+        if (ROUND_TRIPS - 2..ROUND_TRIPS).contains(&self.slow_probes()) {
             SLOW_ROUND_TRIP
         } else {
             Duration::MAX

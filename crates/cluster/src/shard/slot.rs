@@ -13,6 +13,7 @@ use transport::{PeerError, Peers, Reply};
 use super::intake::{ARRIVALS_MAX, Arrival};
 use super::machine::Shard;
 use super::outbox::Sending;
+use crate::base::times::AFTER_FULL_LINE;
 use crate::base::{Ask, FaultInjection, fault};
 use crate::local::{KnowsLeader, failed};
 use crate::raft::{ProposedEntry, Proposer, RaftGroup, Target, group_of};
@@ -169,9 +170,13 @@ impl Slot {
         self.others.lock().clone()
     }
 
-    /// Whether another replica of the shard answers, while a full line delays its data.
+    /// Whether another replica of the shard answers, while a full line has just delayed its data.
     pub(crate) fn waits_for_line(&self, peers: Option<&Peers>) -> bool {
-        peers.is_some_and(|peers| self.others().into_iter().any(|node| peers.is_excused(node)))
+        peers.is_some_and(|peers| {
+            self.others()
+                .into_iter()
+                .any(|node| peers.was_excused(node, AFTER_FULL_LINE))
+        })
     }
 
     /// Queues another node's entry after the ones that it sent before.
