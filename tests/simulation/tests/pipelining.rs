@@ -91,6 +91,29 @@ fn retained_and_plain_messages_share_their_round_trips_and_keep_their_order() {
     );
 }
 
+/// Rivals refuse each other's claims, so their bursts take longer than an ending connection usually
+/// has.
+#[test]
+fn bursts_of_rivals_arrive_after_their_disconnects() {
+    for_seeds("bursts_of_rivals_arrive_after_their_disconnects", |seed| {
+        run(&sound(seed, 81_700), async |world| {
+            spread(&world).await?;
+            let (mut back_end, _) = connect(2, ConnectOptions::v5("back end").keep_alive(0)).await?;
+            back_end.subscribe("site/#", 0).await?;
+            let gateways = (1..=3).map(async |node| {
+                let (mut gateway, _) = connect(node, ConnectOptions::v5(format!("gateway {node}"))).await?;
+                publish(&mut gateway, &[(0, true), (0, false)]).await?;
+                gateway.send_raw(&[0xE0, 0]).await?;
+                anyhow::Ok(gateway)
+            });
+            for _gateway in &futures_util::future::try_join_all(gateways).await? {
+                receive(&mut back_end).await?;
+            }
+            Ok(())
+        })
+    });
+}
+
 #[test]
 fn subscribes_that_arrive_together_share_their_commits_and_keep_their_answers() {
     for_seeds(

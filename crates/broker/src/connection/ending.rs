@@ -189,10 +189,16 @@ impl<S: Stream> Connection<S> {
             is_taken_over: matches!(end, End::Closed(Close::TakenOver)),
             end,
         };
-        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        let mut deadline = Instant::now() + DRAIN_TIMEOUT;
         let mut is_done = false;
-        if !rest.is_taken_over {
+        while !rest.is_taken_over {
+            let held = self.publishing.held_messages();
             is_done = self.drain_until(deadline, &mut rest).await;
+            // A burst that still moves gets more time, unless a will waits for its end.
+            if is_done || self.publishing.held_messages() >= held || self.leaves_will(&rest.end) {
+                break;
+            }
+            deadline += DRAIN_TIMEOUT;
         }
         // The takeover may have begun meanwhile.
         if rest.is_taken_over {

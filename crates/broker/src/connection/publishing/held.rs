@@ -133,6 +133,10 @@ impl Publishing {
         self.work.held.push_back(publish);
     }
 
+    pub(crate) fn held_messages(&self) -> usize {
+        self.work.held.len()
+    }
+
     /// Whether messages are held or being stored. A SUBSCRIBE and a takeover wait for them.
     pub(crate) fn has_unpublished(&self) -> bool {
         !self.work.held.is_empty() || self.has_run()
