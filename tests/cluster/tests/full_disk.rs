@@ -239,8 +239,8 @@ async fn deleting_a_part_of_the_small_retained_messages_frees_a_full_disk() -> R
     for first in (0..30_000).step_by(200) {
         client.publish_pipelined((first..first + 200).map(state)).await?;
     }
-    // The ballast grows slowly enough for checkpoints to keep up, and ends below the 10 MiB at which
-    // this disk is short.
+    // The ballast grows slowly enough for checkpoints to keep up, and ends below the 10 MiB at
+    // which this disk is short.
     let mut ballast = File::create(disk.ballast())?;
     let free = || broker.metric("flotilla_storage_free_bytes").unwrap_or_default() as usize;
     while let before @ 7_000_000.. = free() {

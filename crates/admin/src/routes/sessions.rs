@@ -115,7 +115,10 @@ async fn restore_lines(this: &Node, restore: Restore) -> Result<Vec<RestoreOutco
         .collect::<Result<Vec<_>, _>>()
         .map_err(AdminError::Invalid)?;
     for reader in readers(&mut parts) {
-        reader.from_ms = operator.time_of(Date::from_unix_ms(reader.from_ms));
+        reader.from_ms = operator
+            .cluster()
+            .clock()
+            .start_of(Date::from_unix_ms(reader.from_ms));
     }
     let outcomes = operator.restore(backup, parts).await;
     let views = names

@@ -28,6 +28,13 @@ fn date_in(era: &Era, time_ms: u64) -> u64 {
         .saturating_add(excess_ms)
 }
 
+/// The time of a date in an era that never ends. An earlier date belongs to its beginning.
+fn time_in(era: &Era, date: Date) -> u64 {
+    let passed_ms = date.unix_ms().saturating_sub(date_in(era, era.from_ms));
+    let slowed_ms = passed_ms.min(era.excess_ms);
+    (era.from_ms + slowed_ms).saturating_add(passed_ms)
+}
+
 impl Calendar {
     /// All eras, the latest first.
     fn eras(&self) -> impl Iterator<Item = Era> {
@@ -49,13 +56,31 @@ impl Calendar {
     pub(super) fn time_of(&self, date: Date) -> u64 {
         let mut end_ms = u64::MAX;
         for era in self.eras() {
-            if let Some(passed_ms) = date.unix_ms().checked_sub(date_in(&era, era.from_ms)) {
-                let slowed_ms = passed_ms.min(era.excess_ms);
-                return (era.from_ms + slowed_ms).saturating_add(passed_ms).min(end_ms);
+            if date_in(&era, era.from_ms) <= date.unix_ms() {
+                return time_in(&era, date).min(end_ms);
             }
             end_ms = era.from_ms;
         }
         0
+    }
+
+    /// The first time with this date or a later one, so that a replay skips nothing. An era whose
+    /// clock was ahead of today's is left out if a later era has shown the date.
+    pub(super) fn start_of(&self, date: Date, today: Date) -> u64 {
+        let mut start_ms = u64::MAX;
+        let mut end_ms = u64::MAX;
+        let mut was_shown = false;
+        for era in self.eras() {
+            let last_date_ms = date_in(&era, end_ms);
+            let is_corrected = was_shown && last_date_ms > today.unix_ms();
+            if last_date_ms > date.unix_ms() && !is_corrected {
+                start_ms = time_in(&era, date);
+                was_shown |= date_in(&era, era.from_ms) <= date.unix_ms()
+                    && date.unix_ms() <= today.unix_ms() + SMALL_STEP_MS;
+            }
+            end_ms = era.from_ms;
+        }
+        start_ms
     }
 
     pub(super) fn has_offset(&self, offset_ms: i64) -> bool {
@@ -130,6 +155,19 @@ mod tests {
                 .into_iter()
                 .all(|time_ms| calendar.time_of(calendar.date_of(time_ms)).abs_diff(time_ms) <= 1)
         );
+    }
+
+    #[test]
+    fn a_replay_begins_at_its_date_after_a_clock_was_wrong_for_a_while() {
+        for wrong_ms in [-3 * HOUR as i64, YEAR as i64] {
+            let mut calendar = Calendar::default();
+            set(&mut calendar, 10 * HOUR, wrong_ms);
+            set(&mut calendar, 11 * HOUR, 0);
+            for date_ms in [7 * HOUR + 1, 9 * HOUR, 12 * HOUR] {
+                let start_ms = calendar.start_of(Date::from_unix_ms(date_ms), calendar.date_of(13 * HOUR));
+                assert_eq!(start_ms, date_ms, "{wrong_ms}");
+            }
+        }
     }
 
     #[test]

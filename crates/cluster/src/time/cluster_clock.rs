@@ -334,15 +334,25 @@ impl ClusterClock {
     }
 
     /// The wall clock of a majority of `of` nodes, minus the cluster's time. A node reads both
-    /// clocks at once, so the delay of its report does not matter. It has no say while its time is
-    /// off.
+    /// clocks at once, so the delay of its report does not matter. A report with another time
+    /// may be old, so it counts only at the start.
     fn agreed_offset<'a>(&self, told: impl Iterator<Item = &'a ReportedClocks>, of: usize) -> Option<i64> {
         let base_ms = self.base_ms();
-        let offsets = told.filter_map(|told| {
-            let time_ms = told.time_ms.unwrap_or(base_ms);
-            ((time_ms - base_ms).abs() <= TOLERANCE_MS).then_some(told.wall_ms? - time_ms)
+        let known_ms = self.dates.offset_ms();
+        let offsets = told.filter_map(|told| match told.time_ms.unwrap_or(base_ms) {
+            time_ms if (time_ms - base_ms).abs() <= TOLERANCE_MS => Some(told.wall_ms? - time_ms),
+            _ => known_ms.is_none().then_some(told.wall_ms? - base_ms),
         });
-        majority(offsets.map(Some).collect(), of)
+        let mut offsets: Vec<i64> = offsets.collect();
+        offsets.sort_unstable();
+        majority(offsets.iter().copied().map(Some).collect(), of).or_else(|| {
+            // The clocks disagree. Dates move only as far as a majority is ahead, or behind.
+            let highest_ms = *offsets.get(of / 2)?;
+            let lowest_ms = offsets[offsets.len() - 1 - of / 2];
+            let now_ms = self.now_ms();
+            let present_ms = self.date_of(now_ms).unix_ms() as i64 - now_ms as i64;
+            Some(present_ms.max(lowest_ms).min(highest_ms))
+        })
     }
 
     /// The time that a majority of `of` nodes reports. After `MAJORITY_TIMEOUT` without a majority,

@@ -35,11 +35,14 @@ impl Machines {
         let path = files.path().join("shift");
         let shift = File::create(&path)?;
         shift.set_len(16)?;
-        let env = [("LD_PRELOAD", library), ("SHIFT_FILE", path)];
+        let env = [
+            ("LD_PRELOAD", library.display().to_string()),
+            ("SHIFT_FILE", path.display().to_string()),
+            // The allocator keeps freed memory for a while by a clock of its own, which is not moved.
+            ("_RJEM_MALLOC_CONF", "dirty_decay_ms:0".to_owned()),
+        ];
         let options = ClusterOptions {
-            env: env
-                .map(|(name, path)| (name.to_owned(), path.display().to_string()))
-                .into(),
+            env: env.map(|(name, value)| (name.to_owned(), value)).into(),
             ..ClusterOptions::of(nodes, config)
         };
         Ok(Self {

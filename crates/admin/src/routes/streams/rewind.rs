@@ -50,7 +50,7 @@ async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewo
     let position_ms = match ago_ms {
         // Also skips the messages of this millisecond.
         0 => operator.now_ms() + 1,
-        _ => operator.time_of(Date::from_unix_ms(to_ms)),
+        _ => operator.cluster().clock().start_of(Date::from_unix_ms(to_ms)),
     };
     let skipped = if ago_ms == 0 {
         backlog_of(&operator, group.id).await

@@ -67,7 +67,7 @@ pub(in crate::connection) fn choose_stream(
     subscription.stream = Some(Box::new(StreamChoice {
         name,
         is_filtered: filter.is_some(),
-        from_ms: from_ms.map(|date_ms| client.node.cluster.clock().time_of(Date::from_unix_ms(date_ms))),
+        from_ms: from_ms.map(|date_ms| client.node.cluster.clock().start_of(Date::from_unix_ms(date_ms))),
     }));
     subscription.filter = SubscriptionFilter::Plain(checked);
     // QoS 2 would need an entry in the log for each message.

@@ -57,6 +57,12 @@ impl ClusterClock {
         self.dates.calendar.load().time_of(date)
     }
 
+    /// The cluster's time at which a replay from this date begins.
+    pub fn start_of(&self, date: Date) -> u64 {
+        let today = self.date();
+        self.dates.calendar.load().start_of(date, today)
+    }
+
     /// Takes in the meta group's eras, and whether this node has others to compare its clock with.
     pub(crate) fn learn_eras(&self, stored: &[Era], is_alone: bool) {
         if self.dates.calendar.load().stored != stored {
