@@ -221,6 +221,7 @@ groups:
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaClockSkew.md'
       - alert: FlotillaDatesSetBack
         expr: max by (namespace, release) (flotilla_cluster_dates_set_back_seconds{job="flotilla"}) >= 1
+        for: 1m
         labels:
           severity: warning
         annotations:
@@ -375,6 +376,7 @@ groups:
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaPublishAckSlow.md'
       - alert: FlotillaClientCertificatesExpire
         expr: max by (namespace, release) (flotilla_client_certificates_expiring{job="flotilla"}) >= 1
+        for: 1m
         labels:
           severity: warning
         annotations:
