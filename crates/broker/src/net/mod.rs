@@ -3,6 +3,7 @@
 
 pub(crate) mod arrivals;
 pub mod certificates;
+pub(crate) mod ending_certificates;
 pub(crate) mod forwarded;
 pub(crate) mod handshakes;
 pub(crate) mod peer_net;

@@ -28,8 +28,8 @@ use tokio_rustls::server::TlsStream;
 use tracing::warn;
 
 use crate::net::ListenerError;
+use crate::net::ending_certificates::CertificateEnd;
 use crate::net::handshakes::HandshakeSocket;
-use crate::observe::ending_certificates::CertificateEnd;
 
 pub(crate) use failure::{describe, is_plain_text};
 use handshake::Handshake;

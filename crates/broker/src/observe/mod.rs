@@ -4,7 +4,6 @@ pub(crate) mod activity;
 pub(crate) mod audit;
 pub(crate) mod cause;
 pub(crate) mod drops;
-pub(crate) mod ending_certificates;
 pub(crate) mod expired_sessions;
 pub(crate) mod logins;
 pub(crate) mod metrics;

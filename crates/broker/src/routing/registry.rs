@@ -17,8 +17,8 @@ use foldhash::quality::RandomState;
 use mqtt_codec::ProtocolVersion;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::net::ending_certificates::{CertificateEnd, EndingCertificates};
 use crate::observe::activity::Activity;
-use crate::observe::ending_certificates::{CertificateEnd, EndingCertificates};
 use crate::routing::mailbox::{Close, Mailbox, Successor};
 
 /// Seconds without an acknowledgement, after which a subscriber may count as stalled.
