@@ -104,6 +104,16 @@ impl DiskReserve {
         }
     }
 
+    /// Releases the half that the next start does not need, until `take_back`.
+    pub fn lend(&self) {
+        while self.release_part() {}
+    }
+
+    /// Reserves again what was lent, as far as it is free.
+    pub fn take_back(&self) -> Result<(), StorageError> {
+        self.keep(2 * self.0.for_start_bytes.load(Ordering::Relaxed))
+    }
+
     /// Sets whether the log waits on a full disk. Otherwise a full disk ends the node.
     pub fn set_waits(&self, waits: bool) {
         self.0.waits.store(waits, Ordering::Relaxed);

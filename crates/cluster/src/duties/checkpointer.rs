@@ -71,6 +71,7 @@ impl Checkpointer<'_> {
             self.meta.group.drop_stale_snapshot();
             let all = taken.elapsed() >= config.checkpoint_interval || self.is_space_due() || wiping.is_due();
             let progress = self.shards.progress();
+            let has_borrowed = self.local.is_alone() && self.local.disk.borrow_reserve().await;
             let mut purged = false;
             for replica in self.shards.replicas() {
                 replica.drop_stale_snapshot();
@@ -85,6 +86,9 @@ impl Checkpointer<'_> {
             if all {
                 self.wipe(&mut wiping, progress).await;
                 taken = Instant::now();
+            }
+            if has_borrowed {
+                self.local.disk.return_reserve().await;
             }
             if self.shards.context.kv.may_shrink() {
                 self.shrink_state_store().await;

@@ -54,6 +54,25 @@ impl Disk {
         self.room.try_lock().ok()
     }
 
+    /// Borrows from the reserve if checkpoints lack room, since only they can free the space of
+    /// deleted data. A disk without any free space is being filled by another program, which would
+    /// take the loan. False: nothing was borrowed.
+    pub(crate) async fn borrow_reserve(&self) -> bool {
+        let lacks_room =
+            |space: DiskSpace| (64 << 10..checkpoint_margin(space) * 3 / 2).contains(&space.free_bytes);
+        if !self.space.lock().is_some_and(lacks_room) {
+            return false;
+        }
+        let reserve = self.reserve.clone();
+        simulation_env::blocking(move || reserve.lend()).await.is_ok()
+    }
+
+    pub(crate) async fn return_reserve(&self) {
+        let reserve = self.reserve.clone();
+        // After a failure, the watch of the disk restores the reserve, or reports why it cannot.
+        let _ = simulation_env::blocking(move || reserve.take_back()).await;
+    }
+
     /// Permission to write a checkpoint of this size. None: the disk has no room for it. Running
     /// out of space would make the state store fail. A node that is not alone may take that risk,
     /// since others have its data.
