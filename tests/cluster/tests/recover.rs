@@ -389,7 +389,8 @@ async fn a_recovery_continues_after_a_checkpoint_that_is_ahead_of_the_log() -> R
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_preview_names_timers_and_a_flag_drops_the_overdue_ones() -> Result<()> {
-    let mut cluster = three()?;
+    let options = harness::ClusterOptions::of(3, "[mqtt]\ndelayed_messages = true\n");
+    let mut cluster = block_in_place(|| Cluster::start(options))?;
     block_in_place(|| cluster.stop(1))?;
     let mut valve = persistent(&cluster, 0, "valve").await?;
     subscribe(&mut valve, "valve/#", 1).await?;
