@@ -738,7 +738,7 @@ pub mod meta_command {
         /// begun to retire since.
         #[prost(message, tag = "18")]
         RemoveMovedRoutes(super::ChangeRoutes),
-        /// From protocol 7 on.
+        /// Records a change of the wall clock. Since protocol 7.
         #[prost(message, tag = "19")]
         BeginEra(super::Era),
     }
@@ -1992,7 +1992,7 @@ pub struct Downtime {
     pub from_ms: u64,
     #[prost(uint64, tag = "2")]
     pub until_ms: u64,
-    /// In a log entry: sessions with at least this expiry interval get the time back.
+    /// Sessions with at least this expiry interval get the time back. Only log entries set it.
     #[prost(uint32, tag = "3")]
     pub session_expiry_min_s: u32,
 }

@@ -103,7 +103,7 @@ pub(crate) const BULK_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// A body of this size travels apart from its call. For a smaller one, the round trip costs more.
 pub(crate) const BODY_BYTES_MIN: usize = 64 << 10;
-/// Such a body is read in pieces of this size.
+/// The size of the pieces in which a peer reads a large body.
 pub(crate) const PIECE_BYTES: u32 = 16 << 10;
 /// The wanted time from the request for a piece to its arrival, and the limit for it.
 pub(crate) const PIECE_DELAY: Duration = Duration::from_millis(80);

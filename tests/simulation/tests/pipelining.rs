@@ -150,7 +150,7 @@ fn subscribes_that_arrive_together_share_their_commits_and_keep_their_answers() 
                     ensure!(matches!(codes[..], [code] if code as u8 == packet.filters[0].options.qos as u8));
                 }
                 ensure!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
-                // Its filter was in two packets.
+                // The retained message arrives twice, because two packets had its filter.
                 client.receive().await?;
                 client.receive().await.map(drop)
             })

@@ -21,7 +21,7 @@ use crate::raft::{Callback, Payload, ProposedEntry, RaftGroup, Responses, TypeCo
 
 /// Maximum number of entries that wait to be proposed here.
 pub(super) const ARRIVALS_MAX: usize = 256;
-/// Sessions get a longer downtime back, however high the limit on their interval is.
+/// A downtime above this length always postpones the expiry of capped sessions.
 const RESTART_MAX_MS: u64 = 600_000;
 /// Time for this node's own entry to arrive, once it is due.
 const OWN_ENTRY_WAIT: Duration = Duration::from_millis(1);

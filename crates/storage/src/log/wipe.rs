@@ -1,6 +1,6 @@
 //! Removes purged entries from the log's files.
 //!
-//! By itself, the engine removes files only from a large log, and keeps them for reuse. So the live
+//! The engine itself removes files only from a large log, and keeps them for reuse. So the live
 //! entries are copied to a new file, and all others are deleted.
 
 use std::path::PathBuf;
