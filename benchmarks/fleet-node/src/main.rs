@@ -53,7 +53,7 @@ async fn show_outboxes(broker: SharedBroker, ip: IpAddr) {
         };
         let mut line = String::new();
         for shard in 0..cluster.shards().count() {
-            match cluster.shards().outbox(ShardId(shard), 1).await.as_deref() {
+            match cluster.shards().outbox(ShardId(shard), 0).await.as_deref() {
                 Ok([]) => {}
                 Ok([oldest, ..]) => line += &format!("shard {shard} is at {}; ", oldest.number),
                 Err(error) => line += &format!("shard {shard}: {error}; "),

@@ -17,7 +17,8 @@ pub use offsets::Offsets;
 pub use placement::shard_of;
 pub use shard::{
     ApplyContext, Block, DeadLetters, DropReason, DropReceiver, Effect, EndReason, EntryKind, MessageCopy,
-    MessageId, OutboxBody, OutboxItem, OwnedSession, Partition, PendingTimer, QueueItem, REFERENCE_BYTES,
-    Receipt, SessionCopy, SessionView, ShardState, Slice, StreamDrop, Surplus, is_other_user, source_number,
+    MessageId, OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks, OwnedSession, Partition, PendingTimer,
+    QueueItem, REFERENCE_BYTES, Receipt, SessionCopy, SessionView, ShardState, Slice, StreamDrop, Surplus,
+    is_other_user, source_number,
 };
 pub use spread::{copies, spread, spread_around};

@@ -1,4 +1,4 @@
-//! A set of a partition's offsets, stored as ranges.
+//! A set of a partition's offsets or an outbox's numbers, stored as ranges.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -13,6 +13,8 @@ pub const COPIES_PER_IDENTIFIER: u32 = 7;
 pub const CUT_BODIES: u32 = 7;
 /// Dates apart from the cluster's time, downtimes, and blocks of streams with a limited span.
 pub const CALENDAR: u32 = 7;
+/// Messages of an outbox overtake those that wait for a lost shard.
+pub const OUTBOX_GAPS: u32 = 7;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

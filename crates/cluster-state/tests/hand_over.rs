@@ -68,7 +68,10 @@ fn the_first_assignment_of_a_message_stays_until_it_is_delivered() {
         shard.apply(Command::Assign(to("second"))),
         Response::Assigned(to("first"))
     );
-    shard.apply(Command::OutboxDone(OutboxDone { up_to: 2 }));
+    shard.apply(Command::OutboxDone(OutboxDone {
+        up_to: 2,
+        ..OutboxDone::default()
+    }));
     assert!(matches!(
         shard.apply(Command::Assign(to("late"))),
         Response::Rejected(_)
@@ -110,7 +113,10 @@ fn unsubscribing_hands_over_unsent_messages() {
     shard.restart();
     assert_eq!(handed_over(&shard), of_g(&["exactly", "1", "2"]));
     let last = shard.state.outbox().last().expect("three messages").number;
-    shard.apply(Command::OutboxDone(OutboxDone { up_to: last }));
+    shard.apply(Command::OutboxDone(OutboxDone {
+        up_to: last,
+        ..OutboxDone::default()
+    }));
     assert_eq!(shard.bodies.len(), 3, "bodies of delivered messages are released");
 
     let mut alone = Shard::new();

@@ -388,7 +388,7 @@ fn command() -> impl Strategy<Value = Command> {
         ),
         2 => (owner(), 0..4u32)
             .prop_map(|((client, epoch), packet_id)| Command::Release(Release { client, epoch, packet_id })),
-        1 => numbers().prop_map(|up_to| Command::OutboxDone(OutboxDone { up_to })),
+        1 => numbers().prop_map(|up_to| Command::OutboxDone(OutboxDone { up_to, ..OutboxDone::default() })),
         1 => (numbers(), client()).prop_map(|(number, client)| {
             let assignment = cluster_proto::Assignment { number, client, ..Default::default() };
             Command::Assign(cluster_proto::Assignments { assignments: vec![assignment] })

@@ -43,7 +43,10 @@ fn a_will_passes_a_flood_of_receipts_and_timers_which_stay_in_order() {
     let mut published = Vec::new();
     for round in 1..=70 {
         published.extend(shard.outbox().into_iter().take(300).filter(|item| item != "will"));
-        shard.apply(Command::OutboxDone(OutboxDone { up_to: round * 300 }));
+        shard.apply(Command::OutboxDone(OutboxDone {
+            up_to: round * 300,
+            ..OutboxDone::default()
+        }));
         shard.save_part(2000);
         if round % 35 == 0 {
             shard.restart();

@@ -467,7 +467,10 @@ fn qos_2_messages_are_stored_by_packet_id_and_released_once() {
     assert_eq!(shard.outbox(), ["first"]);
     shard.restart();
     let number = shard.state.outbox().next().expect("one message").number;
-    shard.apply(Command::OutboxDone(OutboxDone { up_to: number }));
+    shard.apply(Command::OutboxDone(OutboxDone {
+        up_to: number,
+        ..OutboxDone::default()
+    }));
     assert!(shard.bodies.is_empty() && shard.outbox().is_empty());
     shard.restart();
 }

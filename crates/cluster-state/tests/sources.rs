@@ -1,7 +1,7 @@
 //! Messages from the outboxes of other shards are applied once, and never mistaken for repetitions.
 
 use cluster_proto::shard_command::Command;
-use cluster_proto::{Append, Connect, RewindSource};
+use cluster_proto::{Append, Connect, OutboxGaps, RewindSource};
 use cluster_state::source_number;
 use proptest::prelude::*;
 
@@ -133,4 +133,27 @@ proptest! {
         }
         prop_assert_eq!(shard.payloads("c"), expected);
     }
+}
+
+#[test]
+fn an_overtaken_message_is_applied_once_however_far_it_is_behind() {
+    let mut shard = Shard::new();
+    shard.subscriber("c", "a", 1);
+    for number in [2, 1000, 2000, 1000] {
+        let gaps = OutboxGaps {
+            oldest: 1,
+            done_from: 3,
+            done_until: number,
+        };
+        shard.append_with(Append {
+            source_gaps: Some(Box::new(gaps)),
+            ..from_outbox(number, &number.to_string())
+        });
+        shard.restart();
+    }
+    for number in [1, 2, 1, 1000, 2000, 3000, 2000] {
+        shard.append_with(from_outbox(number, &number.to_string()));
+        shard.restart();
+    }
+    assert_eq!(shard.payloads("c"), ["2", "1000", "2000", "1", "3000"]);
 }

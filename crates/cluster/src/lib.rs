@@ -42,8 +42,8 @@ pub use cluster_state::meta::{GroupLimit, GroupRoom, STREAMS_MAX, declaration_pr
 pub use cluster_state::placement::{key_of, rank};
 pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::{
-    DropReceiver, Offsets, REFERENCE_BYTES, Receipt, SettingDifference, is_other_user, shard_of,
-    source_number,
+    DropReceiver, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt, SettingDifference, is_other_user,
+    shard_of, source_number,
 };
 pub use health::symptom_name;
 pub use membership::{Hold, is_surplus_pod};
@@ -57,8 +57,8 @@ pub use raft::{BatchDone, DELIVERIES_MAX};
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{
-    Done, ForwardedRetained, NamedBody, OUTBOX_BATCH_MAX, RetainedBarrier, RetainedRead, RetainedRoom,
-    Shards, TopicClaim, TopicTurn, command, retained_source,
+    Done, ForwardedRetained, NamedBody, RetainedBarrier, RetainedRead, RetainedRoom, Shards, TopicClaim,
+    TopicTurn, command, retained_source,
 };
 pub use storage::LAYOUT;
 pub use streams::{

@@ -43,7 +43,7 @@ pub(crate) use body_cache::Bodies;
 pub(crate) use intake::{Arrival, propose_here};
 pub(crate) use machine::{RemoteOwners, Shard, ShardContext, StoppedShard};
 pub use named_bodies::NamedBody;
-pub use outbox::OUTBOX_BATCH_MAX;
+pub(crate) use outbox_waiters::OutboxProgress;
 pub use proposals::{Done, command};
 pub use publish_order::{ForwardedRetained, retained_source};
 pub(crate) use reads::{PAUSE, READ_TIMEOUT, voters_in};

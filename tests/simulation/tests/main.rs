@@ -18,6 +18,7 @@ mod lapses;
 mod late_syncs;
 mod late_wills;
 mod lost_entries;
+mod lost_shards;
 mod one_owner;
 mod pipelining;
 mod procedures;

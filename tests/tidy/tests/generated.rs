@@ -29,11 +29,23 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .boxed(".flotilla.v1.Records.election")
         .boxed(".flotilla.v1.PartitionRequest.request.candidate")
         .boxed(".flotilla.v1.SessionRecord.presence")
+        .boxed(".flotilla.v1.SetTimer.source_gaps")
+        .boxed(".flotilla.v1.Append.source_gaps")
+        .boxed(".flotilla.v1.Retain.source_gaps")
+        .boxed(".flotilla.v1.AppendRecord.source_gaps")
+        .boxed(".flotilla.v1.ForwardMessage.source_gaps")
+        .boxed(".flotilla.v1.RetainedMessage.source_gaps")
         .compile_fds(descriptors.clone())?;
     tonic_prost_build::configure()
         .out_dir(service.path())
         .extern_path(".flotilla.v1", "::cluster_proto")
         .extern_path(".flotilla.raft.v1", "::cluster_proto::raft")
+        .boxed(".flotilla.v1.SetTimer.source_gaps")
+        .boxed(".flotilla.v1.Append.source_gaps")
+        .boxed(".flotilla.v1.Retain.source_gaps")
+        .boxed(".flotilla.v1.AppendRecord.source_gaps")
+        .boxed(".flotilla.v1.ForwardMessage.source_gaps")
+        .boxed(".flotilla.v1.RetainedMessage.source_gaps")
         .compile_fds(descriptors)?;
     for (fresh, name) in [
         (messages.path().join("flotilla.v1.rs"), "messages.rs"),

@@ -4,65 +4,74 @@
 //! destinations before it is marked as done. After a failure it is sent again, and destinations
 //! that already have it ignore it.
 
+mod overtaking;
+mod permission;
 mod stages;
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
-use access::Principal;
-use cluster::proto::{OutboxDone, shard_command::Command};
-use cluster::{
-    OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RefusalKind, RoundRole, ShardId, fault,
-};
-use foldhash::{HashSet, HashSetExt};
+use cluster::proto::{OutboxDone, OutboxGaps, Publication, shard_command::Command};
+use cluster::{OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RoundRole, ShardId, fault};
+use foldhash::{HashMap, HashSet};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use mqtt_codec::ReasonCode;
-use mqtt_topic::TopicName;
 use tokio::sync::Mutex;
-use tracing::{info, warn};
+use tokio::time::MissedTickBehavior;
+use tracing::warn;
 
-use crate::auth::client_access::Denied;
-use crate::auth::{author, bans};
 use crate::node::Node;
-use crate::observe::cause::{CHECK_RULES, Cause};
-use crate::observe::drops::Loss;
-use crate::observe::refusals::Refused;
 use crate::ops::observer::OutboxSignal;
 use crate::ops::{presence, receipt};
 use crate::routing::assignment::assign;
-use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
+use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult, SHARD_LOST};
 use crate::routing::message::{from_stored, login_of};
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
 use crate::routing::retained_order::{self, RetainedPublish};
-use stages::{Path, Stages};
+use overtaking::{OrderKeys, Overtaking, lost_shards_change};
+use permission::is_allowed;
+use stages::{Path, Stage, Stages};
 
 /// Batches with more messages take turns, and let other tasks and an overdue renewal go first.
 const LARGE_BATCH: usize = 128;
 /// Delay before a shard is tried again if its messages could not be read or stored.
-const RETRY_AFTER: std::time::Duration = std::time::Duration::from_millis(200);
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Time that a stopping node gives the running batches.
-const FINISH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Empties the outboxes of the shards that this node leads, until it stops. Each shard is handled
 /// independently, so that one with problems does not delay the others.
 pub(crate) async fn run(node: Arc<Node>, signal: Arc<OutboxSignal>) {
     let turn = Mutex::new(());
     let mut draining = FuturesUnordered::new();
-    let mut busy: HashSet<ShardId> = HashSet::new();
+    let mut busy: HashSet<ShardId> = HashSet::default();
+    // Outboxes that have nothing left but messages for lost shards.
+    let mut resting: HashMap<ShardId, Overtaking> = HashMap::default();
+    let mut checks = tokio::time::interval(overtaking::CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         for shard in signal.take(|shard| !busy.contains(&shard)) {
             busy.insert(shard);
-            draining.push(send_with_retry(&node, &signal, &turn, shard));
+            let sender = OutboxSender {
+                node: &node,
+                shard,
+                lane: format!("outbox {shard}").into(),
+                overtaking: resting.remove(&shard).unwrap_or_default(),
+            };
+            draining.push(sender.send_with_retry(&signal, &turn));
         }
         tokio::select! {
             biased;
             () = node.stopping.cancelled() => break,
-            Some(shard) = draining.next() => {
-                busy.remove(&shard);
+            Some(sender) = draining.next() => {
+                busy.remove(&sender.shard);
+                if sender.overtaking.has_waiting() {
+                    resting.insert(sender.shard, sender.overtaking);
+                }
             }
+            _ = checks.tick(), if !resting.is_empty() => resting.keys().for_each(|shard| signal.set(*shard)),
             () = signal.notify.notified() => {}
         }
     }
@@ -72,95 +81,195 @@ pub(crate) async fn run(node: Arc<Node>, signal: Arc<OutboxSignal>) {
     let _ = tokio::time::timeout(FINISH_TIMEOUT, rest).await;
 }
 
-async fn send_with_retry(
-    node: &Arc<Node>,
-    signal: &OutboxSignal,
-    turn: &Mutex<()>,
+/// Sends the messages of one shard's outbox.
+struct OutboxSender<'a> {
+    node: &'a Arc<Node>,
     shard: ShardId,
-) -> ShardId {
-    if let Err(error) = send_all(node, turn, shard).await {
-        warn!(shard = shard.0, %error, "cannot read or store the messages of an outbox yet: retrying");
-        tokio::select! {
-            biased;
-            () = tokio::time::sleep(RETRY_AFTER) => {}
-            () = node.stopping.cancelled() => {}
-        }
-        signal.set(shard);
-    }
-    shard
+    /// All messages take the same lane, so that they stay in order.
+    lane: Arc<str>,
+    overtaking: Overtaking,
 }
 
-async fn send_all(node: &Arc<Node>, turn: &Mutex<()>, shard: ShardId) -> Result<(), ProposeError> {
-    // Send all messages in the same lane, so that they stay in order.
-    let lane: Arc<str> = format!("outbox {shard}").into();
-    loop {
-        let mut messages = node.cluster.shards().outbox(shard, OUTBOX_BATCH_MAX).await?;
-        let is_large = messages.len() > LARGE_BATCH;
-        if is_large {
-            let _turn = turn.lock().await;
-            tokio::task::yield_now().await;
-        }
-        for message in &mut messages {
-            complete(node, message);
-        }
-        if messages.is_empty() {
-            return Ok(());
-        }
-        fault!(node.cluster.faults(), repeats_timers => repeat_timers(node, shard, &lane, &messages).await);
-        send_batch(node, shard, &lane, messages).await?;
-        if node.stopping.is_cancelled() {
-            return Ok(());
-        }
-        if is_large {
-            node.cluster.shards().await_renewal().await;
-        }
-    }
+/// How the messages of one batch are sent.
+#[derive(Clone, Copy)]
+struct BatchTerms {
+    role: RoundRole,
+    /// Shards take the numbers of the batch in any order.
+    is_unordered: bool,
+    /// Set if earlier messages may stay in the outbox.
+    gaps: Option<OutboxGaps>,
 }
 
-/// Sends messages stage by stage, and marks them as done.
-async fn send_batch(
-    node: &Arc<Node>,
-    shard: ShardId,
-    lane: &Arc<str>,
-    messages: Vec<OutboxMessage>,
-) -> Result<(), ProposeError> {
-    let shards = node.cluster.shards();
-    let path_of = |message: &OutboxMessage| Path::of(message, shards.count());
-    // Ascending numbers are cheaper for shards to remember, and a single path keeps them so.
-    let is_unordered = messages.iter().any(|message| path_of(message) != Path::Direct);
-    let role = shards.outbox_role(shard);
-    let has_chosen = assign(&node.dispatcher, shard, &messages).await?;
-    // A chosen member without a session does not recognize a repetition.
-    let may_mark_later = role == RoundRole::Follows && !has_chosen && messages.iter().all(is_harmless_twice);
-    let mut messages = messages.into_iter().peekable();
-    while messages.len() > 0 {
-        let mut stages = Stages::new(is_unordered);
-        let mut up_to = 0;
-        while let Some(message) = messages.next_if(|next| stages.admits(path_of(next), next)) {
-            up_to = message.number;
-            if is_allowed(node, &message) {
-                stages.push(path_of(&message), message);
+impl OutboxSender<'_> {
+    async fn send_with_retry(mut self, signal: &OutboxSignal, turn: &Mutex<()>) -> Self {
+        if let Err(error) = self.send_all(turn).await {
+            warn!(shard = self.shard.0, %error, "cannot read or store the messages of an outbox yet: retrying");
+            self.node
+                .stopping
+                .run_until_cancelled(tokio::time::sleep(RETRY_AFTER))
+                .await;
+            signal.set(self.shard);
+        }
+        self
+    }
+
+    async fn send_all(&mut self, turn: &Mutex<()>) -> Result<(), ProposeError> {
+        let node = self.node;
+        let shards = node.cluster.shards();
+        loop {
+            let lost = shards.lost();
+            self.overtaking.begin_again_if_due(&lost);
+            let mut messages = shards.outbox(self.shard, self.overtaking.read_to()).await?;
+            let is_large = messages.len() > LARGE_BATCH;
+            if is_large {
+                let _turn = turn.lock().await;
+                tokio::task::yield_now().await;
+            }
+            for message in &mut messages {
+                complete(node, message);
+            }
+            let Some(terms) = self.terms_for(&messages, !lost.is_empty()) else {
+                return Ok(());
+            };
+            fault!(node.cluster.faults(), repeats_timers => repeat_timers(node, &self.lane, &messages).await);
+            tokio::select! {
+                biased;
+                sent = self.send_batch(messages, terms) => sent?,
+                // The batch may wait for a shard that has been lost meanwhile.
+                () = lost_shards_change(shards, &lost) => {}
+            }
+            if node.stopping.is_cancelled() {
+                return Ok(());
+            }
+            if is_large {
+                shards.await_renewal().await;
             }
         }
-        let to_published = |message| published(node, shard, message, is_unordered);
-        for stage in stages.finish() {
-            let parts = stage
-                .into_iter()
-                .map(|(path, part)| send(node, lane, path, role, part.messages, to_published));
-            check_results(&join_all(parts).await.concat())?;
-        }
-        mark_done(node, shard, up_to, may_mark_later && messages.len() == 0).await?;
     }
-    Ok(())
+
+    /// `None`: there is nothing to send.
+    fn terms_for(&self, messages: &[OutboxMessage], has_lost_shards: bool) -> Option<BatchTerms> {
+        let shards = self.node.cluster.shards();
+        let gaps = shards.outbox_gaps_below(self.shard, messages.first()?.number)?;
+        // The messages that have waited for a shard can be far apart.
+        let has_gaps = has_lost_shards || messages.last()?.number >= gaps.oldest + OUTBOX_BATCH_MAX as u64;
+        let is_direct = |message| Path::of(message, shards.count()) == Path::Direct;
+        Some(BatchTerms {
+            role: shards.outbox_role(self.shard),
+            // Ascending numbers are cheaper for shards to remember, and a single path keeps them so.
+            is_unordered: has_gaps || !messages.iter().all(is_direct),
+            gaps: has_gaps.then_some(gaps),
+        })
+    }
+
+    /// Sends messages stage by stage, and marks them as done.
+    async fn send_batch(
+        &mut self,
+        mut messages: Vec<OutboxMessage>,
+        terms: BatchTerms,
+    ) -> Result<(), ProposeError> {
+        let node = self.node;
+        let last = messages.last().map_or(0, |last| last.number);
+        self.overtaking
+            .leave_out_waiting(&node.dispatcher, &mut messages)
+            .await;
+        let has_chosen = assign(&node.dispatcher, self.shard, &messages).await?;
+        // A chosen member without a session does not recognize a repetition.
+        let may_mark_later =
+            terms.role == RoundRole::Follows && !has_chosen && messages.iter().all(is_harmless_twice);
+        let path_of = |message: &OutboxMessage| Path::of(message, node.cluster.shards().count());
+        let mut messages = messages.into_iter().peekable();
+        loop {
+            let mut stages = Stages::new(terms.is_unordered);
+            let mut taken = Vec::new();
+            while let Some(message) = messages.next_if(|next| stages.admits(path_of(next), next)) {
+                taken.extend(terms.gaps.map(|_| OrderKeys::of(&message)));
+                if is_allowed(node, &message) {
+                    stages.push(path_of(&message), message);
+                }
+            }
+            for stage in stages.finish() {
+                self.send_stage(stage, terms).await?;
+            }
+            let up_to = messages.peek().map_or(last, |next| next.number - 1);
+            match terms.gaps {
+                Some(_) => self.mark_single(taken, up_to).await?,
+                None => mark_done(node, self.shard, up_to, may_mark_later && up_to == last).await?,
+            }
+            if up_to == last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Sends the parts of a stage at once.
+    ///
+    /// # Errors
+    /// A destination that is not lost has missed a message, so the batch has to be sent again.
+    async fn send_stage(&mut self, stage: Stage, terms: BatchTerms) -> Result<(), ProposeError> {
+        let mut sent = Vec::new();
+        let mut parts = Vec::new();
+        for (path, part) in stage {
+            let mut messages = Vec::new();
+            for message in part.messages {
+                let keys = OrderKeys::of(&message);
+                if !self.overtaking.must_wait(keys)
+                    && let Some(mut published) = published(self.node, &message)
+                {
+                    let gaps = terms.gaps.filter(|_| {
+                        fault!(self.node.cluster.faults(), hides_outbox_gaps => return false);
+                        true
+                    });
+                    published.source = Some(OutboxId {
+                        shard: self.shard,
+                        number: message.number,
+                        gaps,
+                    });
+                    published.is_unordered = terms.is_unordered;
+                    messages.push((message.publication, published));
+                    sent.push(keys);
+                }
+            }
+            parts.push(send(self.node, &self.lane, path, terms.role, messages));
+        }
+        for (keys, result) in sent.into_iter().zip(join_all(parts).await.concat()) {
+            match result.reason_code {
+                SHARD_LOST if self.overtaking.has_lost_shards() => self.overtaking.hold(keys),
+                // The shard would refuse the message again.
+                REFUSED => {}
+                _ if result.is_failed() => return Err(ProposeError::Busy),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes those of the messages up to a number that do not wait for a lost shard.
+    async fn mark_single(&mut self, mut taken: Vec<OrderKeys>, up_to: u64) -> Result<(), ProposeError> {
+        taken.retain(|keys| !self.overtaking.must_wait(*keys));
+        let done = cluster::command(Command::OutboxDone(OutboxDone {
+            up_to: 0,
+            numbers: taken.iter().map(|keys| keys.number).collect(),
+            overtaken_to: up_to,
+        }));
+        self.node.cluster.shards().request(self.shard, done).await?;
+        for OrderKeys { number, .. } in taken {
+            self.node
+                .dispatcher
+                .outbox_dedup
+                .done(self.shard, number..number + 1);
+        }
+        self.overtaking.advance(up_to);
+        Ok(())
+    }
 }
 
 /// Fault injection: sends a copy of each due timer without its number.
-async fn repeat_timers(node: &Node, shard: ShardId, lane: &Arc<str>, messages: &[OutboxMessage]) {
+async fn repeat_timers(node: &Node, lane: &Arc<str>, messages: &[OutboxMessage]) {
     let copies = messages
         .iter()
         .filter(|message| matches!(message.kind, OutboxKind::Fired(_)))
-        .filter_map(|message| published(node, shard, message.clone(), false))
-        .map(|copy| PublishedMessage { source: None, ..copy })
+        .filter_map(|message| published(node, message))
         .collect();
     distribute::publish(&node.dispatcher, lane, copies, RoundRole::Skips).await;
 }
@@ -176,9 +285,12 @@ fn is_harmless_twice(message: &OutboxMessage) -> bool {
 async fn mark_done(node: &Node, shard: ShardId, up_to: u64, may_wait: bool) -> Result<(), ProposeError> {
     let shards = node.cluster.shards();
     let dispatcher = Arc::clone(&node.dispatcher);
-    let forget = move || dispatcher.outbox_dedup.done(shard, up_to);
+    let forget = move || dispatcher.outbox_dedup.done(shard, 0..up_to + 1);
     if !may_wait || !shards.mark_outbox_later(shard, up_to, forget.clone()) {
-        let done = cluster::command(Command::OutboxDone(OutboxDone { up_to }));
+        let done = cluster::command(Command::OutboxDone(OutboxDone {
+            up_to,
+            ..OutboxDone::default()
+        }));
         shards.request(shard, done).await?;
         forget();
     }
@@ -198,142 +310,38 @@ fn complete(node: &Node, message: &mut OutboxMessage) {
     }
 }
 
-/// Checks a message against the current access rules. A will may be published a day after its
-/// client disconnected.
-fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
-    let author = match &message.kind {
-        OutboxKind::Plain => None,
-        OutboxKind::Will(author) => Some(&**author),
-        OutboxKind::Presence(_) | OutboxKind::Receipt(_) => return true,
-        // The rules were checked when these were published.
-        OutboxKind::Shared(_) => return true,
-        OutboxKind::Fired(timer) => return may_fire(node, &message.publication.publisher, &timer.user),
-    };
-    let stored = &message.publication;
-    let auth = &node.config.auth;
-    let is_up_to_acl = match author {
-        Some(author) => author::is_allowed_by_acl(author),
-        // A released QoS 2 message was checked at its PUBLISH, with an `acl` that is not known
-        // here.
-        None => stored.qos == 2 && (auth.has_tokens() || auth.http.url.is_some()),
-    };
-    if is_up_to_acl || !node.authenticator.has_rules() {
-        return true;
-    }
-    let Ok(topic) = TopicName::parse(stored.topic.as_str().into()) else {
-        return true;
-    };
-    let (tenant, client_id, topic) = node.tenants().as_written(&stored.publisher, topic);
-    let authenticator = &node.authenticator;
-    let (is_allowed, principal) = match author.and_then(author::principal) {
-        Some(principal) => {
-            let permissions = authenticator.permissions(&principal);
-            (
-                permissions.is_none_or(|rules| rules.may_publish(&topic)),
-                principal,
-            )
-        }
-        // Without a stored principal, only the session's user name and client id are known. Without
-        // a session, the message is recent enough that the rules have not changed.
-        None => {
-            let Some(session) = node.cluster.sessions().session_info(&stored.publisher) else {
-                return true;
-            };
-            // The session's user name may be unverified, so check the anonymous client as well.
-            let nobody = Principal {
-                tenant,
-                ..Principal::anonymous(client_id, IpAddr::V4(Ipv4Addr::UNSPECIFIED))
-            };
-            let user = Principal {
-                user: Some(session.user).filter(|user| !user.is_empty()),
-                ..nobody.clone()
-            };
-            let might = |who| authenticator.might_publish(who, &topic);
-            (might(&user) || might(&nobody), user)
-        }
-    };
-    if !is_allowed {
-        node.metrics.denied(Denied::Will);
-        let user = cluster::shown_user(principal.user.as_deref().unwrap_or_default()).into_owned();
-        // Without a stored principal, the client's address is not known.
-        let address = Some(principal.address.to_canonical()).filter(|address| !address.is_unspecified());
-        let address = address.map(|address| address.to_string());
-        if let Some(left_out) = node.audit.denials.line() {
-            info!(target: "audit", event = "denied", action = Denied::Will.as_str(), topic = ?stored.topic,
-                client_id = ?stored.publisher, ?user, address = address.as_ref().map(tracing::field::display), left_out);
-        }
-        let cause = Cause::new(
-            RefusalKind::Rule,
-            "no access rule allows it any more",
-            CHECK_RULES,
-        );
-        node.audit.refused(Refused {
-            action: Denied::Will.as_str(),
-            client_id: stored.publisher.clone(),
-            user,
-            address: address.unwrap_or_default(),
-            topic: stored.topic.clone(),
-            reason_code: Some(ReasonCode::NotAuthorized),
-            ..Refused::new(cause)
-        });
-    }
-    is_allowed
-}
-
-/// Checks the publisher of a due timer against the current bans, and counts a drop.
-fn may_fire(node: &Node, publisher: &str, user: &str) -> bool {
-    let client = Some(publisher).filter(|name| !name.is_empty());
-    let user = Some(user).filter(|name| !name.is_empty());
-    let is_banned = bans::find(&node.cluster, None, user, client).is_some();
-    if is_banned {
-        node.metrics.lost(Loss::Banned, publisher, 1);
-    }
-    !is_banned
-}
-
 /// Sends messages on their path, and waits for all their destinations.
 async fn send(
     node: &Arc<Node>,
     lane: &Arc<str>,
     path: Path,
     role: RoundRole,
-    messages: Vec<OutboxMessage>,
-    to_published: impl Fn(OutboxMessage) -> Option<PublishedMessage>,
+    messages: Vec<(Publication, PublishedMessage)>,
 ) -> Vec<RoutingResult> {
     if path == Path::Direct {
-        let messages = messages.into_iter().filter_map(to_published).collect();
+        let messages = messages.into_iter().map(|(_, published)| published).collect();
         return distribute::publish(&node.dispatcher, lane, messages, role).await;
     }
-    let to_retained = |message: OutboxMessage| {
-        Some(RetainedPublish {
-            may_sync_later: false,
-            stored: message.publication.clone(),
-            published: to_published(message)?,
-            role: RoundRole::Skips,
-        })
+    let to_retained = |(stored, published)| RetainedPublish {
+        may_sync_later: false,
+        stored,
+        published,
+        role: RoundRole::Skips,
     };
-    let messages = messages.into_iter().filter_map(to_retained).collect();
+    let messages = messages.into_iter().map(to_retained).collect();
     retained_order::publish(&node.dispatcher, messages).await
 }
 
 /// Keeps the name of the original publisher, which No Local and the hash strategies of shared
 /// subscriptions depend on.
-fn published(
-    node: &Node,
-    shard: ShardId,
-    message: OutboxMessage,
-    is_unordered: bool,
-) -> Option<PublishedMessage> {
+fn published(node: &Node, message: &OutboxMessage) -> Option<PublishedMessage> {
     let position = Position::of(&message.publication);
     Some(PublishedMessage {
-        login: user_of(node, &message).as_deref().map(login_of),
+        login: user_of(node, message).as_deref().map(login_of),
         publisher: message.publication.publisher.as_str().into(),
         message: from_stored(&message.publication)?,
-        source: Some(OutboxId {
-            shard,
-            number: message.number,
-        }),
-        is_unordered,
+        source: None,
+        is_unordered: false,
         share: message.share().cloned(),
         follows: true,
         follows_backlog: position.is_will(),
@@ -352,17 +360,5 @@ fn user_of(node: &Node, message: &OutboxMessage) -> Option<String> {
         OutboxKind::Presence(event) => Some(event.user.clone()),
         OutboxKind::Will(author) => author.user.clone(),
         _ => Some(node.cluster.sessions().session_info(publisher)?.user),
-    }
-}
-
-/// Fails if any destination did not get a message. All messages are then sent again, and
-/// destinations ignore those they have. Messages that a shard refused are not repeated, since it
-/// would refuse them again.
-fn check_results(results: &[RoutingResult]) -> Result<(), ProposeError> {
-    let is_done = |result: &RoutingResult| !result.is_failed() || result.reason_code == REFUSED;
-    if results.iter().all(is_done) {
-        Ok(())
-    } else {
-        Err(ProposeError::Busy)
     }
 }

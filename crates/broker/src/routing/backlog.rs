@@ -68,7 +68,7 @@ impl Appending {
         source: Option<OutboxId>,
     ) -> Self {
         let record = cluster::record_of(&to_stored(message, publisher), 0);
-        let floor = source.map(|source| dispatcher.cluster.shards().source_floor(source.number));
+
         let limits_span = dispatcher
             .cluster
             .shards()
@@ -81,7 +81,8 @@ impl Appending {
             },
             source_shard: source.map(|source| source.shard.into()),
             source_number: source.map_or(0, |source| cluster::source_number(source.number)),
-            source_floor: floor.unwrap_or(0),
+            source_floor: source.map_or(0, OutboxId::source_floor),
+            source_gaps: source.and_then(OutboxId::source_gaps),
             ..AppendRecord::default()
         };
         Self {

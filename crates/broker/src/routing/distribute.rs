@@ -55,6 +55,8 @@ pub(crate) struct RoutingResult {
 
 /// Reason code of a permanent refusal: sending the message again would not help.
 pub(crate) const REFUSED: ReasonCode = ReasonCode::ImplementationSpecificError;
+/// Reason code for a message with `OutboxId::gaps` that needs a lost shard. No client gets it.
+pub(crate) const SHARD_LOST: ReasonCode = ReasonCode::ServerUnavailable;
 
 impl RoutingResult {
     pub(crate) fn failed(reason_code: ReasonCode) -> Self {
@@ -154,14 +156,35 @@ pub(crate) fn distribute(
         outgoing.append(publisher.flush(dispatcher));
     }
     if let Some(last) = last_unordered {
-        set_floor(
-            &mut outgoing,
-            dispatcher.cluster.shards().source_floor(last.number),
-        );
+        set_floor(&mut outgoing, last.source_floor());
+        if last.gaps.is_some() {
+            leave_out_lost(dispatcher, &mut outgoing, &mut results);
+        }
     }
     Distribution {
         results,
         answers: send(dispatcher, lane, outgoing, role),
+    }
+}
+
+/// Fails the messages for lost shards at once, so that their outbox need not wait for a timeout.
+fn leave_out_lost(
+    dispatcher: &Arc<Dispatcher>,
+    outgoing: &mut Outgoing<usize>,
+    results: &mut [RoutingResult],
+) {
+    let shards = dispatcher.cluster.shards();
+    for mut proposal in outgoing
+        .proposals
+        .extract_if(.., |proposal| shards.is_lost(proposal.shard))
+    {
+        for index in &proposal.acks.tickets {
+            results[*index].reason_code = SHARD_LOST;
+        }
+        // This counts the QoS 0 messages among them as dropped.
+        proposal
+            .acks
+            .settle(dispatcher, Err(ProposeError::NoQuorum), drop);
     }
 }
 
@@ -245,7 +268,9 @@ impl Distribution {
     fn take(&mut self, answer: &DestinationAnswer) {
         for index in &answer.messages {
             let result = &mut self.results[*index];
-            if answer.reason_code as u8 >= 0x80 {
+            // One destination's refusal must not hide that another one needs a repetition.
+            let hides_failure = answer.reason_code == REFUSED && result.is_failed();
+            if answer.reason_code.is_error() && !hides_failure {
                 result.reason_code = answer.reason_code;
             }
             result.without_room &= answer.without_room.contains(index);

@@ -190,6 +190,7 @@ fn source_of(message: &ForwardMessage) -> Option<OutboxId> {
     Some(OutboxId {
         shard: ShardId::decode(message.source_shard?)?,
         number: message.source_number,
+        gaps: message.source_gaps.as_deref().copied(),
     })
 }
 
@@ -199,6 +200,7 @@ pub(crate) fn outgoing(publication: Publication, source: Option<OutboxId>) -> Fo
         publication: Some(publication),
         source_shard: source.map(|source| u32::from(source.shard)),
         source_number: source.map_or(0, |source| source.number),
+        source_gaps: source.and_then(OutboxId::source_gaps),
         ..ForwardMessage::default()
     }
 }
@@ -271,6 +273,7 @@ mod tests {
             );
         }
         let numbered = OutboxId {
+            gaps: None,
             shard: ShardId(1),
             number: 7,
         };

@@ -1,45 +1,44 @@
 //! Removes duplicates of messages from outboxes. A shard's leader, or the next one, may send a
 //! batch again.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use cluster::proto::Assignment;
-use cluster::{OUTBOX_BATCH_MAX, ShardId};
-use foldhash::{HashMap, HashSet};
+use cluster::proto::{Assignment, OutboxGaps};
+use cluster::{OUTBOX_BATCH_MAX, Offsets, ShardId};
 use parking_lot::Mutex;
+
+/// The topic of a message that only keeps a packet id in use. It is no valid topic name, so the
+/// outbox skips it.
+pub(crate) const PLACEHOLDER_TOPIC: &str = "#";
 
 /// Identifier of a message in a shard's outbox.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct OutboxId {
     pub(crate) shard: ShardId,
     pub(crate) number: u64,
+    /// Set if the message may overtake earlier ones by more than a batch.
+    pub(crate) gaps: Option<OutboxGaps>,
 }
 
-/// The numbers seen of one outbox. Those of a batch may arrive in any order.
-#[derive(Debug)]
-struct Window {
-    highest: AtomicU64,
-    /// One above the highest number with each remainder. No two numbers of a batch share a place.
-    next: [AtomicU64; OUTBOX_BATCH_MAX],
-}
-
-impl Window {
-    fn new() -> Self {
-        Self {
-            highest: AtomicU64::new(0),
-            next: [const { AtomicU64::new(0) }; OUTBOX_BATCH_MAX],
+impl OutboxId {
+    /// The lowest number that the outbox may still send.
+    fn oldest(self) -> u64 {
+        match self.gaps {
+            Some(gaps) => gaps.oldest,
+            None => self.number.saturating_sub(OUTBOX_BATCH_MAX as u64),
         }
     }
 
-    /// Records a number. False: it was seen before, or its batch is done.
-    fn insert(&self, number: u64) -> bool {
-        let length = OUTBOX_BATCH_MAX as u64;
-        let highest = self.highest.fetch_max(number, Ordering::AcqRel);
-        if highest.saturating_sub(number) >= length {
-            return false;
-        }
-        self.next[(number % length) as usize].fetch_max(number + 1, Ordering::AcqRel) <= number
+    /// The `source_floor` of the message's commands.
+    pub(crate) fn source_floor(self) -> u64 {
+        cluster::source_number(self.oldest())
+    }
+
+    /// The `source_gaps` of the message's commands.
+    pub(crate) fn source_gaps(self) -> Option<Box<OutboxGaps>> {
+        self.gaps.map(Box::new)
     }
 }
 
@@ -49,20 +48,20 @@ type ShareKey = (ShardId, u64, Arc<str>);
 /// The messages of all outboxes that this node has delivered.
 #[derive(Debug)]
 pub(crate) struct OutboxDedup {
-    /// One for each shard.
-    windows: Vec<Window>,
+    /// For each shard, the numbers that have arrived here or have left its outbox.
+    seen: Vec<Mutex<Offsets>>,
     /// Messages in progress that a member of a shared subscription has. No shard keeps the session
     /// of these members.
-    shared: Mutex<HashSet<ShareKey>>,
+    shared: Mutex<BTreeSet<ShareKey>>,
     /// The committed members for messages in progress. An empty group stands for the only
     /// destination of a tracked message.
-    assigned: Mutex<HashMap<ShareKey, Assignment>>,
+    assigned: Mutex<BTreeMap<ShareKey, Assignment>>,
 }
 
 impl OutboxDedup {
     pub(crate) fn new(shards: u16) -> Self {
         Self {
-            windows: (0..shards).map(|_| Window::new()).collect(),
+            seen: (0..shards).map(|_| Mutex::default()).collect(),
             shared: Mutex::default(),
             assigned: Mutex::default(),
         }
@@ -70,8 +69,15 @@ impl OutboxDedup {
 
     /// Whether the subscribers of this node have not had the message yet.
     pub(crate) fn is_new(&self, source: OutboxId) -> bool {
-        let window = self.windows.get(usize::from(source.shard));
-        window.is_none_or(|window| window.insert(source.number))
+        let Some(seen) = self.seen.get(usize::from(source.shard)) else {
+            return true;
+        };
+        let mut seen = seen.lock();
+        seen.insert(0..source.oldest());
+        if let Some(gaps) = source.gaps {
+            seen.insert(gaps.done_from..gaps.done_until);
+        }
+        seen.insert(source.number..source.number.saturating_add(1)) > 0
     }
 
     /// Records that a member of a shared subscription has the message.
@@ -96,17 +102,14 @@ impl OutboxDedup {
         self.assigned.lock().get(&key).cloned()
     }
 
-    /// Forgets messages up to a number: the outbox does not send them again.
-    pub(crate) fn done(&self, shard: ShardId, up_to: u64) {
-        let stays = |(known, number, _): &ShareKey| *known != shard || *number > up_to;
-        let mut shared = self.shared.lock();
-        let mut assigned = self.assigned.lock();
-        if !shared.is_empty() {
-            shared.retain(stays);
-        }
-        if !assigned.is_empty() {
-            assigned.retain(|key, _| stays(key));
-        }
+    /// Forgets messages that the outbox does not send again.
+    pub(crate) fn done(&self, shard: ShardId, numbers: Range<u64>) {
+        let keys = (shard, numbers.start, Arc::default())..(shard, numbers.end, Arc::default());
+        self.shared
+            .lock()
+            .extract_if(keys.clone(), |_| true)
+            .for_each(drop);
+        self.assigned.lock().extract_if(keys, |_, _| true).for_each(drop);
     }
 }
 
@@ -116,20 +119,33 @@ mod tests {
 
     #[test]
     fn each_number_of_a_batch_is_new_once_in_any_order() {
-        let window = Window::new();
+        let sources = OutboxDedup::new(1);
+        let is_new = |number| {
+            sources.is_new(OutboxId {
+                shard: ShardId(0),
+                number,
+                gaps: None,
+            })
+        };
         let length = OUTBOX_BATCH_MAX as u64;
-        assert!((1..=length).rev().all(|number| window.insert(number)));
+        assert!((1..=length).rev().all(is_new));
         for number in (100..100 + length).rev() {
-            assert_eq!(window.insert(number), number > length);
+            assert_eq!(is_new(number), number > length);
         }
-        assert!(window.insert(10 * length));
-        assert!((0..=9 * length).all(|number| !window.insert(number)));
+        assert!(is_new(10 * length));
+        assert!((0..9 * length).all(|number| !is_new(number)));
     }
 
     #[test]
     fn a_batch_that_comes_again_brings_only_what_is_behind_it() {
         let sources = OutboxDedup::new(2);
-        let new = |shard, number| sources.is_new(OutboxId { shard, number });
+        let new = |shard, number| {
+            sources.is_new(OutboxId {
+                shard,
+                number,
+                gaps: None,
+            })
+        };
         assert!((0..3).all(|number| new(ShardId(0), number)));
         assert!((0..3).all(|number| !new(ShardId(0), number)));
         assert!(new(ShardId(0), 5), "numbers that go elsewhere are left out");
@@ -143,12 +159,33 @@ mod tests {
         let source = OutboxId {
             shard: ShardId(0),
             number: 7,
+            gaps: None,
         };
         sources.share_taken(source, &group);
         assert!(sources.is_share_taken(source, &group));
-        sources.done(ShardId(0), 6);
+        sources.done(ShardId(0), 0..7);
         assert!(sources.is_share_taken(source, &group));
-        sources.done(ShardId(0), 7);
+        sources.done(ShardId(0), 7..8);
         assert!(!sources.is_share_taken(source, &group));
+    }
+
+    #[test]
+    fn an_overtaken_message_is_still_new_and_later_ones_take_no_memory() {
+        let sources = OutboxDedup::new(1);
+        let is_new = |number| {
+            let gaps = Some(OutboxGaps {
+                oldest: 1,
+                done_from: 2,
+                done_until: number,
+            });
+            sources.is_new(OutboxId {
+                shard: ShardId(0),
+                number,
+                gaps,
+            })
+        };
+        assert!((2..10_000).step_by(3).all(is_new));
+        assert_eq!(sources.seen[0].lock().range_count(), 2);
+        assert_eq!([5, 1, 1].map(is_new), [false, true, false]);
     }
 }

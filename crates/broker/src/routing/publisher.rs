@@ -269,6 +269,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             source_number: pending
                 .source
                 .map_or(0, |source| cluster::source_number(source.number)),
+            source_gaps: pending.source.and_then(OutboxId::source_gaps),
             is_restored: false,
         });
         self.propose(&mut pending, shard, |_| Some(cluster::command(command)));
@@ -319,6 +320,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             source_number: pending
                 .source
                 .map_or(0, |source| cluster::source_number(source.number)),
+            source_gaps: pending.source.and_then(OutboxId::source_gaps),
             allows_window: true,
             ..proto::Append::default()
         }
@@ -472,7 +474,6 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     /// Adds a message for the queue of a member's persistent session.
     fn queue_for(
         &mut self,
-        dispatcher: &Dispatcher,
         pending: &mut PendingRoute<T>,
         shard: ShardId,
         client: ByteString,
@@ -483,9 +484,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             is_borrowed: route.backlog.is_some(),
             only_client: client.to_string(),
             share_filter: group.name.to_string(),
-            source_floor: pending
-                .source
-                .map(|source| dispatcher.cluster.shards().source_floor(source.number)),
+            source_floor: pending.source.map(OutboxId::source_floor),
             ..self.append(pending)
         };
         let handover = self.handover(pending, group, Some(client));
@@ -538,7 +537,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             };
             match chosen.place {
                 MemberRoute::Shard(shard) => {
-                    return self.queue_for(dispatcher, pending, shard, chosen.client, route);
+                    return self.queue_for(pending, shard, chosen.client, route);
                 }
                 MemberRoute::Local { mailbox, grant } => {
                     let delivery = Box::new(delivery_for(&pending.message, &grant, &group.name));
@@ -661,7 +660,11 @@ mod tests {
             for shards in [vec![], vec![shard], vec![shard, ShardId(1)]] {
                 let mut route = dispatcher.router.route_here("door");
                 route.shards = shards;
-                let source = Some(OutboxId { shard, number });
+                let source = Some(OutboxId {
+                    shard,
+                    number,
+                    gaps: None,
+                });
                 assert_eq!(reporting_shard(dispatcher, &command, &route, source), first);
             }
         }

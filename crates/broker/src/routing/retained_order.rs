@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::observe::metrics::Overtaking;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute::{
-    Distribution, PublishedMessage, REFUSED, RoutingResult, distribute, topics_of,
+    Distribution, PublishedMessage, REFUSED, RoutingResult, SHARD_LOST, distribute, topics_of,
 };
 use crate::routing::forward;
 use crate::routing::lookup::{LookedUp, look_up};
@@ -140,6 +140,7 @@ async fn publish_there(
         source_shard: message.published.source.map(|source| u32::from(source.shard)),
         is_unordered: message.published.is_unordered,
         source_number: message.published.source.map_or(0, |source| source.number),
+        source_gaps: message.published.source.and_then(OutboxId::source_gaps),
         follows: message.published.follows,
         may_wait: message.role != RoundRole::Skips,
         follows_backlog: message.published.follows_backlog,
@@ -196,6 +197,7 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
             source: shard.map(|shard| OutboxId {
                 shard,
                 number: message.source_number,
+                gaps: message.source_gaps.as_deref().copied(),
             }),
             is_unordered: message.is_unordered,
             share: None,
@@ -290,6 +292,7 @@ pub(super) fn retain(
         publication: Some(Position::default().stamp(publication)),
         source_shard: source.map(|source| cluster::retained_source(source.shard)),
         source_number: source.map_or(0, |source| cluster::source_number(source.number)),
+        source_gaps: source.and_then(OutboxId::source_gaps),
     };
     cluster::command(Command::Retain(retain))
 }
@@ -470,6 +473,7 @@ impl From<proto::RetainedAnswer> for RoutingResult {
             0x10 => ReasonCode::NoMatchingSubscribers,
             0x97 => ReasonCode::QuotaExceeded,
             0x83 => REFUSED,
+            0x88 => SHARD_LOST,
             _ => ReasonCode::UnspecifiedError,
         };
         Self {

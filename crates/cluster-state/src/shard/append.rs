@@ -67,8 +67,12 @@ impl ShardState {
             self.matches = matches;
             return answer::rejected(Reason::NoSession);
         }
-        self.sources
-            .note(command.source_shard, command.source_number, source_command);
+        self.sources.note(
+            command.source_shard,
+            command.source_number,
+            command.source_gaps.as_deref(),
+            source_command,
+        );
         let selection = Selection {
             share: (!all && !command.retained).then_some(command.share_filter.as_str()),
             retained: command.retained,

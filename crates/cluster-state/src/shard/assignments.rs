@@ -2,6 +2,7 @@
 //! again after a failure, perhaps by another node, and must then reach the same member.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use cluster_proto::{Assignment, ShardResponse, shard_response::Response};
 
@@ -21,8 +22,9 @@ impl Assignments {
     }
 
     /// Forgets the messages that have left the outbox.
-    pub(crate) fn forget_up_to(&mut self, number: u64) {
-        self.0.retain(|(known, _), _| *known > number);
+    pub(crate) fn forget(&mut self, numbers: Range<u64>) {
+        let keys = (numbers.start, String::new())..(numbers.end, String::new());
+        self.0.extract_if(keys, |_, _| true).for_each(drop);
     }
 }
 
@@ -32,11 +34,10 @@ fn key(assignment: &Assignment) -> (u64, String) {
 
 impl ShardState {
     pub(super) fn assign(&mut self, requested: Vec<Assignment>) -> ShardResponse {
-        let pending = self.outbox.passed() + 1..self.outbox.next_number();
         let mut assignments = Vec::new();
         for assignment in requested {
             // A former leader must not send messages that the next one has delivered.
-            if !pending.contains(&assignment.number) {
+            if !self.outbox.contains(assignment.number) {
                 return answer::malformed();
             }
             let first = self.assignments.0.entry(key(&assignment));

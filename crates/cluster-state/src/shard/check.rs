@@ -203,7 +203,7 @@ impl ShardState {
 
     fn check_totals(&self) -> Result<(), String> {
         let timers = self.timers.messages().filter_map(|id| self.messages.get(id));
-        let items = self.outbox.iter().chain(self.deferred.iter());
+        let items = self.outbox().chain(self.deferred.after(0));
         let mut expected = Totals {
             timers: self.timers.messages().count() as u64,
             timer_bytes: timers.map(|stored| stored.size).sum(),

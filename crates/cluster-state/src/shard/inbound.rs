@@ -1,9 +1,9 @@
 //! QoS 2 messages from clients: stored until their PUBREL, then moved to the outbox. [MQTT5 4.3.3]
 
-use cluster_proto::{Inbound, OutboxDone, Release, ShardResponse};
+use cluster_proto::{Inbound, OutboxDone, OutboxGaps, Release, ShardResponse};
 
 use super::outbox::{OutboxBody, OutboxItem};
-use super::{ApplyContext, Effect, ShardState, answer, record};
+use super::{ApplyContext, Effect, OutboxMarks, ShardState, answer, record};
 
 impl ShardState {
     /// Stores a message under its packet id. A repeated PUBLISH changes nothing. [MQTT-4.3.3-10]
@@ -72,20 +72,34 @@ impl ShardState {
         command: &OutboxDone,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
-        self.assignments.forget_up_to(command.up_to);
-        while let Some(body) = self.outbox.take_done(command.up_to) {
-            if let Some(id) = body.message() {
-                self.messages.release(id, effects);
-            }
+        self.assignments.forget(0..command.up_to.saturating_add(1));
+        let mut delivered: Vec<_> = std::iter::from_fn(|| self.outbox.take_done(command.up_to)).collect();
+        for number in &command.numbers {
+            self.assignments.forget(*number..number.saturating_add(1));
+            delivered.extend(self.outbox.remove(*number));
         }
+        for id in delivered.iter().filter_map(OutboxBody::message) {
+            self.messages.release(id, effects);
+        }
+        self.outbox.overtake(command.overtaken_to);
         self.forward_receipts(effects);
         self.fire_timers(context, effects);
         answer::done()
     }
 
-    /// The number up to which the outbox has delivered all messages to their destinations.
-    pub fn outbox_passed(&self) -> u64 {
-        self.outbox.passed()
+    /// How far the outbox has got.
+    pub fn outbox_marks(&self) -> OutboxMarks {
+        self.outbox.marks()
+    }
+
+    /// Whether the message with this number is in the outbox.
+    pub fn outbox_contains(&self, number: u64) -> bool {
+        self.outbox.contains(number)
+    }
+
+    /// The numbers below this one that have left the outbox: the lowest ones, and the nearest ones.
+    pub fn outbox_gaps_below(&self, number: u64) -> OutboxGaps {
+        self.outbox.gaps_below(number)
     }
 
     /// The number of the next message that enters the outbox.
@@ -95,7 +109,12 @@ impl ShardState {
 
     /// Undelivered messages of the outbox, oldest first.
     pub fn outbox(&self) -> impl Iterator<Item = OutboxItem> {
-        self.outbox.iter()
+        self.outbox_after(0)
+    }
+
+    /// Undelivered messages of the outbox with higher numbers, oldest first.
+    pub fn outbox_after(&self, number: u64) -> impl Iterator<Item = OutboxItem> {
+        self.outbox.after(number)
     }
 }
 

@@ -55,7 +55,7 @@ pub use connect::is_other_user;
 pub use effect::{DropReason, DropReceiver, Effect, EndReason, StreamDrop};
 pub use messages::MessageId;
 pub use origins::EntryKind;
-pub use outbox::{OutboxBody, OutboxItem};
+pub use outbox::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks};
 pub use partition::{Block, DeadLetters, Partition};
 pub use receipts::Receipt;
 pub use surplus::{REFERENCE_BYTES, Slice, Surplus};

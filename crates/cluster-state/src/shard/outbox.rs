@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_proto::{Author, OutboxRecord, PresenceEvent, Publication, TimerRecord, outbox_record::Body};
+use cluster_proto::{
+    Author, OutboxGaps, OutboxRecord, PresenceEvent, Publication, TimerRecord, outbox_record::Body,
+};
 use prost::Message;
 
 use super::record;
@@ -15,11 +17,53 @@ use crate::encoding::Changes;
 /// The most receipts, and the most timers, in an outbox. Further ones wait outside, so that a flood
 /// of them does not delay wills.
 const PACED_MAX: usize = 256;
+/// The same limit including those that wait for a lost shard, which delay nothing.
+const PACED_WITH_OVERTAKEN_MAX: usize = 65_536;
+/// The most messages of an outbox that are sent before the first of them is marked as done.
+pub const OUTBOX_BATCH_MAX: usize = 256;
+
+/// How far an outbox has got. The two numbers differ only while messages wait for a lost shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OutboxMarks {
+    /// All messages up to this number are delivered.
+    pub passed: u64,
+    /// All messages up to this number are delivered, or wait for a lost shard.
+    pub reached: u64,
+}
+
+/// The number of receipts, or of timers, in an outbox.
+#[derive(Default, Debug)]
+struct PacedCount {
+    all: usize,
+    overtaken: usize,
+}
+
+impl PacedCount {
+    fn has_room(&self) -> bool {
+        self.all - self.overtaken < PACED_MAX && self.all < PACED_WITH_OVERTAKEN_MAX
+    }
+}
+
+#[derive(Default, Debug)]
+struct PacedCounts {
+    receipts: PacedCount,
+    timers: PacedCount,
+}
+
+impl PacedCounts {
+    fn of(&mut self, body: &OutboxBody) -> Option<&mut PacedCount> {
+        match body {
+            OutboxBody::Receipt(_) => Some(&mut self.receipts),
+            OutboxBody::Timer(..) => Some(&mut self.timers),
+            _ => None,
+        }
+    }
+}
 
 /// A message of the outbox.
 #[derive(Clone, PartialEq, Debug)]
 pub struct OutboxItem {
-    /// The number of the message. Numbers ascend without gaps.
+    /// The number of the message. Each message gets the next one.
     pub number: u64,
     /// The message.
     pub body: OutboxBody,
@@ -73,27 +117,27 @@ pub(crate) struct Outbox {
     checkpointed: u64,
     /// Numbers in the last checkpoint that were delivered since.
     done: Vec<u64>,
-    /// The numbers of receipts and of timers among the items.
-    receipts: usize,
-    timers: usize,
+    /// The items up to this number wait for a lost shard.
+    overtaken_to: u64,
+    paced: PacedCounts,
 }
 
 impl Default for Outbox {
     fn default() -> Self {
-        Self::restore(1)
+        Self::restore(1, 0)
     }
 }
 
 impl Outbox {
-    pub(crate) fn restore(next_number: u64) -> Self {
+    pub(crate) fn restore(next_number: u64, overtaken_to: u64) -> Self {
         Self {
             items: BTreeMap::new(),
             last: BTreeMap::new(),
             next_number,
             checkpointed: next_number,
             done: Vec::new(),
-            receipts: 0,
-            timers: 0,
+            overtaken_to,
+            paced: PacedCounts::default(),
         }
     }
 
@@ -102,11 +146,11 @@ impl Outbox {
     }
 
     pub(crate) fn receipts(&self) -> u64 {
-        self.receipts as u64
+        self.paced.receipts.all as u64
     }
 
     pub(crate) fn has_room_for_receipt(&self) -> bool {
-        self.receipts < PACED_MAX
+        self.paced.receipts.has_room()
     }
 
     pub(crate) fn last_timer(&self) -> Option<u64> {
@@ -114,11 +158,14 @@ impl Outbox {
             .items
             .iter()
             .filter(|(_, item)| matches!(item.body, OutboxBody::Timer(..)));
-        timers.take(self.timers).last().map(|(number, _)| *number)
+        timers
+            .take(self.paced.timers.all)
+            .last()
+            .map(|(number, _)| *number)
     }
 
     pub(crate) fn has_room_for_timer(&self) -> bool {
-        self.timers < PACED_MAX
+        self.paced.timers.has_room()
     }
 
     /// Adds a message. `last_of` finds it unless `client` is empty.
@@ -128,8 +175,10 @@ impl Outbox {
     }
 
     fn insert(&mut self, number: u64, body: OutboxBody, client: &str) {
-        self.receipts += usize::from(matches!(body, OutboxBody::Receipt(_)));
-        self.timers += usize::from(matches!(body, OutboxBody::Timer(..)));
+        if let Some(count) = self.paced.of(&body) {
+            count.all += 1;
+            count.overtaken += usize::from(number <= self.overtaken_to);
+        }
         // The default needs no allocation.
         let client: Arc<str> = if client.is_empty() {
             Arc::default()
@@ -154,15 +203,57 @@ impl Outbox {
         first.unwrap_or(self.next_number) - 1
     }
 
+    pub(crate) fn marks(&self) -> OutboxMarks {
+        let next = self.items.range(self.overtaken_to + 1..).next();
+        OutboxMarks {
+            passed: self.passed(),
+            reached: next.map_or(self.next_number, |(number, _)| *number) - 1,
+        }
+    }
+
+    pub(crate) fn contains(&self, number: u64) -> bool {
+        self.items.contains_key(&number)
+    }
+
+    pub(crate) fn gaps_below(&self, number: u64) -> OutboxGaps {
+        let previous = self.items.range(..number).next_back();
+        OutboxGaps {
+            oldest: self.passed() + 1,
+            done_from: previous.map_or(number, |(previous, _)| previous + 1),
+            done_until: number,
+        }
+    }
+
+    pub(crate) fn overtaken_to(&self) -> u64 {
+        self.overtaken_to
+    }
+
+    /// Records that the messages up to a number wait for a lost shard.
+    pub(crate) fn overtake(&mut self, up_to: u64) {
+        let up_to = up_to.min(self.next_number - 1);
+        if up_to <= self.overtaken_to {
+            return;
+        }
+        for (_, item) in self.items.range(self.overtaken_to + 1..=up_to) {
+            if let Some(count) = self.paced.of(&item.body) {
+                count.overtaken += 1;
+            }
+        }
+        self.overtaken_to = up_to;
+    }
+
     /// Removes the oldest message if its number is at most `up_to`.
     pub(crate) fn take_done(&mut self, up_to: u64) -> Option<OutboxBody> {
-        let first = self.items.first_entry()?;
-        if *first.key() > up_to {
-            return None;
+        let (oldest, _) = self.items.range(..=up_to).next()?;
+        self.remove(*oldest)
+    }
+
+    pub(crate) fn remove(&mut self, number: u64) -> Option<OutboxBody> {
+        let Item { body, client } = self.items.remove(&number)?;
+        if let Some(count) = self.paced.of(&body) {
+            count.all -= 1;
+            count.overtaken -= usize::from(number <= self.overtaken_to);
         }
-        let (number, Item { body, client }) = first.remove_entry();
-        self.receipts -= usize::from(matches!(body, OutboxBody::Receipt(_)));
-        self.timers -= usize::from(matches!(body, OutboxBody::Timer(..)));
         if self.last_of(&client) == number {
             self.last.remove(&client);
         }
@@ -172,8 +263,8 @@ impl Outbox {
         Some(body)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = OutboxItem> {
-        self.items.iter().map(|(number, item)| OutboxItem {
+    pub(crate) fn after(&self, number: u64) -> impl Iterator<Item = OutboxItem> {
+        self.items.range(number + 1..).map(|(number, item)| OutboxItem {
             number: *number,
             body: item.body.clone(),
         })

@@ -342,8 +342,12 @@ impl ShardState {
         {
             return answer::done();
         }
-        self.sources
-            .note(command.source_shard, command.source_number, SourceCommand::Retain);
+        self.sources.note(
+            command.source_shard,
+            command.source_number,
+            command.source_gaps.as_deref(),
+            SourceCommand::Retain,
+        );
         // An empty payload deletes the retained message. [MQTT-3.3.1-6]
         if publication.payload.is_empty() || is_past(publication.expires_at_ms, context.now_ms) {
             self.retained

@@ -2,13 +2,17 @@
 //! once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use cluster_proto::{RewindSource, ShardResponse, SharedNumbers, SourceRecord};
+use cluster_proto::{OutboxGaps, RewindSource, ShardResponse, SharedNumbers, SourceRecord};
 
-use super::{ShardState, answer};
+use super::{OUTBOX_BATCH_MAX, ShardState, answer};
+use crate::Offsets;
 
 /// The name in a window for the appends to plain subscriptions. No group or stream has it.
 const PLAIN: &str = "";
+/// The same for the commands that store a retained message.
+const RETAINED: &str = "#";
 
 /// The `source_number` of the commands for a message with this number in its outbox.
 pub fn source_number(outbox_number: u64) -> u64 {
@@ -32,6 +36,16 @@ pub(crate) enum SourceCommand<'a> {
     /// The same, with the lowest number that the source may still repeat. These commands may arrive
     /// out of order.
     ShareFrom(&'a str, u64),
+}
+
+impl<'a> SourceCommand<'a> {
+    fn name_in_window(self) -> &'a str {
+        match self {
+            Self::Append | Self::AppendFrom(_) => PLAIN,
+            Self::Retain => RETAINED,
+            Self::Share(name) | Self::ShareFrom(name, _) => name,
+        }
+    }
 }
 
 /// The last message applied from one source.
@@ -73,13 +87,15 @@ impl Applied {
     }
 }
 
-/// The `AppendFrom` and `ShareFrom` commands applied from one source.
+/// The applied commands of one source that may arrive out of order.
 #[derive(Default, Debug)]
 struct Window {
     /// All below this number are done.
     floor: u64,
-    /// The numbers from `floor` on, for each shared subscription and for `PLAIN`.
+    /// The numbers from `floor` on, by `SourceCommand::name_in_window`.
     numbers: BTreeMap<String, BTreeSet<u64>>,
+    /// Numbers that have left the source's outbox. It is empty until a message has had gaps.
+    done: Offsets,
 }
 
 impl Window {
@@ -107,6 +123,16 @@ impl Window {
         });
     }
 
+    /// Replaces the single numbers of messages that have left the outbox by their range.
+    fn note_done(&mut self, done: Range<u64>) {
+        if self.done.insert(done.clone()) > 0 {
+            self.numbers.retain(|_, numbers| {
+                numbers.extract_if(done.clone(), |_| true).for_each(drop);
+                !numbers.is_empty()
+            });
+        }
+    }
+
     fn last(&self) -> u64 {
         let last = self.numbers.values().filter_map(BTreeSet::last);
         last.copied().fold(self.floor.saturating_sub(1), u64::max)
@@ -114,6 +140,7 @@ impl Window {
 
     fn rewind(&mut self, last: u64) {
         self.floor = self.floor.min(last.saturating_add(1));
+        self.done.remove(last.saturating_add(1)..u64::MAX);
         self.numbers.retain(|_, numbers| {
             numbers.retain(|number| *number <= last);
             !numbers.is_empty()
@@ -152,12 +179,15 @@ impl ShardState {
 }
 
 impl Sources {
-    /// Whether a command was applied before. One without a floor arrives after all lower numbers.
+    /// Whether a command was applied before. One without a floor or gaps arrives after all lower
+    /// numbers.
     pub(crate) fn has(&self, source: Option<u32>, number: u64, command: SourceCommand<'_>) -> bool {
         let Some(applied) = source.and_then(|source| self.0.get(&source)) else {
             return false;
         };
         match command {
+            _ if applied.window.done.contains(number) => true,
+            SourceCommand::Retain if applied.window.contains(RETAINED, number) => true,
             SourceCommand::ShareFrom(filter, _) => applied.window.has(filter, number),
             SourceCommand::AppendFrom(_) => number < applied.window.floor || applied.has_appended(number),
             SourceCommand::Append => applied.has_appended(number),
@@ -168,9 +198,28 @@ impl Sources {
     }
 
     /// Records a command that is being applied.
-    pub(crate) fn note(&mut self, source: Option<u32>, number: u64, command: SourceCommand<'_>) {
+    pub(crate) fn note(
+        &mut self,
+        source: Option<u32>,
+        number: u64,
+        gaps: Option<&OutboxGaps>,
+        command: SourceCommand<'_>,
+    ) {
         let Some(source) = source else { return };
         let applied = self.0.entry(source).or_default();
+        if let Some(gaps) = gaps {
+            let floor = source_number(gaps.oldest);
+            applied.window.note_done(0..floor);
+            applied
+                .window
+                .note_done(source_number(gaps.done_from)..source_number(gaps.done_until));
+            return applied.note_in_window(command.name_in_window(), number, floor);
+        }
+        if !applied.window.done.is_empty() {
+            // The gaps have closed, since a message without them belongs to the oldest batch.
+            let batch = source_number(OUTBOX_BATCH_MAX as u64);
+            applied.window.note_done(0..number.saturating_sub(batch));
+        }
         let has_floor = matches!(
             command,
             SourceCommand::AppendFrom(_) | SourceCommand::ShareFrom(..)
@@ -199,6 +248,7 @@ impl Sources {
             retained: applied.retained,
             share_filters: applied.shares.iter().cloned().collect(),
             floor: applied.window.floor,
+            done: applied.window.done.encode(),
             shared: applied.window.numbers.iter().map(shared).collect(),
         };
         self.0.iter().map(record).collect()
@@ -213,6 +263,7 @@ impl Sources {
             shares: record.share_filters.into_iter().collect(),
             window: Window {
                 floor: record.floor,
+                done: Offsets::decode(&record.done),
                 numbers: record.shared.into_iter().map(shared).collect(),
             },
         };

@@ -189,8 +189,12 @@ impl ShardState {
         {
             return answer::done();
         }
-        self.sources
-            .note(command.source_shard, command.source_number, SourceCommand::Append);
+        self.sources.note(
+            command.source_shard,
+            command.source_number,
+            command.source_gaps.as_deref(),
+            SourceCommand::Append,
+        );
         self.cancel_timer(&id, effects);
         if publication.payload.is_empty() && !terms.key.is_empty() {
             return answer::done();

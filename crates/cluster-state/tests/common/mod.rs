@@ -243,7 +243,10 @@ impl Shard {
         self.restart();
         let items = self.outbox();
         let up_to = self.state.outbox().last().map_or(0, |item| item.number);
-        self.apply(Command::OutboxDone(OutboxDone { up_to }));
+        self.apply(Command::OutboxDone(OutboxDone {
+            up_to,
+            ..OutboxDone::default()
+        }));
         items
     }
 

@@ -165,6 +165,10 @@ flags! {
     forgets_tracking,
     /// A message that an outbox sends again is queued again, also a receipt or a due timer.
     repeats_outboxes,
+    /// A message for a lost shard holds up its whole outbox.
+    blocks_outboxes,
+    /// A message that overtakes others in its outbox does not tell its destinations so.
+    hides_outbox_gaps,
     /// Every due timer is also sent without its number, so no destination recognizes it.
     repeats_timers,
     /// Timers are due after half of their delay.

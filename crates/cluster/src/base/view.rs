@@ -26,7 +26,7 @@ pub struct Queued {
 /// One message of a shard's outbox.
 #[derive(Clone, Debug)]
 pub struct OutboxMessage {
-    /// Position in the outbox. Numbers are consecutive.
+    /// Position in the outbox.
     pub number: u64,
     /// No leader has tried to send it before.
     pub is_first_attempt: bool,

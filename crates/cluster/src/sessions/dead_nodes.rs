@@ -116,16 +116,19 @@ impl Sessions {
     }
 }
 
-/// Waits until a shard's outbox has delivered the wills of one part, or makes no progress.
+/// Waits until a shard's outbox has reached the wills of one part, or makes no progress.
 async fn await_outbox(shards: &Shards, shard: ShardId) {
-    let Some(replica) = shards.slot(shard).and_then(|slot| slot.replica()) else {
+    let Some((slot, replica)) = shards.slot(shard).and_then(|slot| Some((slot, slot.replica()?))) else {
         return;
     };
-    let last = replica
-        .machine
-        .read(|state| state.outbox().take(SESSIONS_PER_BATCH).last());
+    let last = replica.machine.read(|state| {
+        state
+            .outbox_after(state.outbox_marks().reached)
+            .take(SESSIONS_PER_BATCH)
+            .last()
+    });
     drop(replica);
     if let Some(last) = last {
-        shards.outbox_passed(shard, last.number).await;
+        shards.outbox_reached(slot, last.number).await;
     }
 }

@@ -30,7 +30,7 @@ use cluster_proto::{
     Epoch, Incarnation, LogIndex, NodeId, Owner, Publication, ShardCommand, ShardEntry, ShardId,
     shard_command,
 };
-use cluster_state::{ApplyContext, Effect, EndReason, EntryKind, ShardState, StreamDrop};
+use cluster_state::{ApplyContext, Effect, EndReason, EntryKind, OutboxMarks, ShardState, StreamDrop};
 use foldhash::{HashMap, HashSet};
 use futures_util::future::BoxFuture;
 use memory::SESSION_READ_BYTES;
@@ -126,8 +126,7 @@ pub(crate) struct Shard {
     leads: AtomicBool,
     /// Time at which the last tick was proposed.
     ticked_ms: AtomicU64,
-    /// The number up to which the outbox has delivered its messages.
-    outbox_passed: watch::Sender<u64>,
+    outbox_marks: watch::Sender<OutboxMarks>,
     /// Filters that have lost their last subscription while this node leads. One that was not
     /// marked as announced yet may have a keyed route, which no comparison would find.
     ended_routes: Mutex<Vec<String>>,
@@ -175,7 +174,7 @@ impl Shard {
             state,
             applied: checkpointed.clone().unwrap_or_default(),
         };
-        let outbox_passed = watch::Sender::new(memory.state.outbox_passed());
+        let outbox_marks = watch::Sender::new(memory.state.outbox_marks());
         node.note_filters(id, &memory.state);
         Ok(Self {
             id,
@@ -202,7 +201,7 @@ impl Shard {
             live: AtomicBool::new(false),
             leads: AtomicBool::new(false),
             ticked_ms: AtomicU64::new(0),
-            outbox_passed,
+            outbox_marks,
             ended_routes: Mutex::default(),
         })
     }
@@ -223,17 +222,14 @@ impl Shard {
         look(&self.memory.lock().state)
     }
 
-    /// Follows the number up to which the outbox has delivered its messages.
-    pub(crate) fn watch_outbox(&self) -> watch::Receiver<u64> {
-        self.outbox_passed.subscribe()
+    /// Follows how far the outbox has got.
+    pub(crate) fn watch_outbox(&self) -> watch::Receiver<OutboxMarks> {
+        self.outbox_marks.subscribe()
     }
 
-    fn note_outbox(&self, passed: u64) {
-        self.outbox_passed.send_if_modified(|known| {
-            let should_log = *known != passed;
-            *known = passed;
-            should_log
-        });
+    fn note_outbox(&self, marks: OutboxMarks) {
+        self.outbox_marks
+            .send_if_modified(|known| std::mem::replace(known, marks) != marks);
     }
 
     /// Bytes of entries applied since the last checkpoint.
@@ -637,14 +633,14 @@ impl Shard {
         self.keep_bodies(&mut effects, bytes);
         self.node.note_filters(self.id, &memory.state);
         self.note_applied(entry, &mut memory);
-        let outbox_passed = memory.state.outbox_passed();
+        let outbox_marks = memory.state.outbox_marks();
         if counts != readers::quota_counts(&memory.state.totals()) {
             readers = Readers::All;
         }
         drop(memory);
         readers::add_owners(&mut readers, &effects);
         fault!(self.node.faults, forgets_readers => readers = Readers::Only(Vec::new()));
-        self.note_outbox(outbox_passed);
+        self.note_outbox(outbox_marks);
         self.log_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.deliver(effects);
         Responses {

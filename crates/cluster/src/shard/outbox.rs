@@ -3,15 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cluster_proto::{OutboxDone, ShardId, shard_command::Command};
-use cluster_state::{ShardState, source_number};
+use cluster_proto::{OutboxDone, OutboxGaps, ShardId, shard_command::Command};
+use cluster_state::ShardState;
 
 use super::{Shard, Shards, Slot, command};
-use crate::base::{OutboxMessage, ProposeError};
+use crate::base::{OutboxMessage, ProposeError, fault, protocol};
 use crate::time::{LONG_ROUND, RoundRole};
 
-/// Most messages of an outbox that are sent before the first of them is marked as done.
-pub const OUTBOX_BATCH_MAX: usize = 256;
 /// Most messages whose mark may wait for the shard's next entry.
 const UNMARKED_MAX: u64 = 32;
 
@@ -27,25 +25,44 @@ pub(super) struct Sending {
 }
 
 impl Shards {
-    /// The lowest `source_number` that an outbox may still repeat while it sends this message.
-    pub fn source_floor(&self, outbox_number: u64) -> u64 {
-        source_number(outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64))
+    /// Whether outboxes go on without a shard, because it has too few live voters for a majority.
+    pub fn is_lost(&self, shard: ShardId) -> bool {
+        fault!(self.local.config.faults, blocks_outboxes => return false);
+        let lacks_majority = self.meta.read(|state| {
+            let recorded = state.voters(shard.0);
+            let voters = recorded.map_or(state.replicas(shard.0), |voters| &voters.nodes[..]);
+            let is_live = |node: &&u64| state.member(**node).is_some_and(|member| !member.down);
+            !voters.is_empty() && voters.iter().filter(is_live).count() * 2 <= voters.len()
+        });
+        lacks_majority && self.meta.uses_protocol(protocol::OUTBOX_GAPS)
     }
 
-    /// The unsent messages of a shard's outbox with their numbers, oldest first. Empty unless this
+    /// The shards for which `is_lost` holds.
+    pub fn lost(&self) -> Vec<ShardId> {
+        let shards = self.slots.iter().map(|slot| slot.id);
+        shards.filter(|shard| self.is_lost(*shard)).collect()
+    }
+
+    /// The numbers below this one that have left an outbox. `None`: this node has no replica.
+    pub fn outbox_gaps_below(&self, shard: ShardId, number: u64) -> Option<OutboxGaps> {
+        let replica = self.slot(shard)?.replica()?;
+        Some(replica.machine.read(|state| state.outbox_gaps_below(number)))
+    }
+
+    /// A batch of an outbox's unsent messages after a number, oldest first. Empty unless this
     /// node leads the shard and is ready: otherwise its routes may be out of date. May read from
     /// disk.
     ///
     /// # Errors
     /// The oldest message cannot be read.
-    pub async fn outbox(&self, shard: ShardId, max: usize) -> Result<Vec<OutboxMessage>, ProposeError> {
+    pub async fn outbox(&self, shard: ShardId, after: u64) -> Result<Vec<OutboxMessage>, ProposeError> {
         if !self.local.lease.serves() {
             return Ok(Vec::new());
         }
         let Some((slot, group)) = self.slot(shard).and_then(|slot| Some((slot, slot.led_here()?))) else {
             return Ok(Vec::new());
         };
-        let mut messages = read_unsent(slot, &group.machine, max).await?;
+        let mut messages = read_unsent(slot, &group.machine, after).await?;
         // The read may have taken long.
         if !self.local.lease.serves() || !group.leads() {
             return Ok(Vec::new());
@@ -84,7 +101,7 @@ impl Shards {
         let Some((slot, group)) = self.slot(shard).and_then(|slot| Some((slot, slot.led_here()?))) else {
             return false;
         };
-        let passed = group.machine.read(ShardState::outbox_passed);
+        let passed = group.machine.read(ShardState::outbox_marks).passed;
         if up_to > passed + UNMARKED_MAX {
             return false;
         }
@@ -100,7 +117,10 @@ impl Shards {
                 }
             }
         };
-        let mark = vec![command(Command::OutboxDone(OutboxDone { up_to }))];
+        let mark = vec![command(Command::OutboxDone(OutboxDone {
+            up_to,
+            ..OutboxDone::default()
+        }))];
         let timing = self.rounds.timing_within(LONG_ROUND);
         slot.proposer.propose_at(timing, mark, &[], Box::new(ended));
         // A waiter that comes after this check flushes the proposer itself.
@@ -116,10 +136,10 @@ impl Shards {
 async fn read_unsent(
     slot: &Slot,
     shard: &Arc<Shard>,
-    max: usize,
+    after: u64,
 ) -> Result<Vec<OutboxMessage>, ProposeError> {
     let sent_to = slot.outbox.lock().sent_to;
-    let mut sent = shard.outbox(max).await?;
+    let mut sent = shard.outbox(after).await?;
     let unsent = sent.split_off(sent.partition_point(|message| message.number <= sent_to));
     let follows_sent = |message: &OutboxMessage| {
         let publisher = &message.publication.publisher;
@@ -133,7 +153,7 @@ async fn read_unsent(
         return Ok(unsent);
     }
     let _ = slot.proposer.flushed().await;
-    shard.outbox(max).await
+    shard.outbox(after).await
 }
 
 impl Sending {

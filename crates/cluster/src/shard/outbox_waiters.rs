@@ -4,15 +4,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cluster_state::OUTBOX_BATCH_MAX;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::OUTBOX_BATCH_MAX;
-
 /// News of an outbox.
-pub(super) enum OutboxProgress {
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum OutboxProgress {
     /// It advances, and has delivered its messages at least up to this number.
     Passed(u64),
+    /// It has reached this number, but some of the messages up to it wait for a lost shard.
+    Overtaken(u64),
     /// It has made no progress for too long.
     Stalled,
 }
@@ -36,12 +38,24 @@ pub(super) struct OutboxWaiters {
 
 #[derive(Default)]
 struct Waiting {
-    waiters: BTreeMap<WaiterKey, oneshot::Sender<()>>,
+    waiters: BTreeMap<WaiterKey, oneshot::Sender<OutboxProgress>>,
     next_ticket: u64,
     /// The lowest number that the task waits for. `None`: no task runs.
     lowest: Option<u64>,
     /// The highest number that the task has seen pass.
     passed: u64,
+    /// Some of the messages up to `passed` may still wait for a lost shard.
+    has_gaps: bool,
+}
+
+impl Waiting {
+    fn progress_to(&self, number: u64) -> OutboxProgress {
+        if self.has_gaps {
+            OutboxProgress::Overtaken(number)
+        } else {
+            OutboxProgress::Passed(number)
+        }
+    }
 }
 
 /// Removes a waiter whose future is dropped.
@@ -60,13 +74,13 @@ impl Drop for WaiterGuard<'_> {
 }
 
 impl OutboxWaiters {
-    /// Waits until the outbox has delivered its messages up to this number. False: it has stalled.
-    pub(super) async fn wait(self: &Arc<Self>, number: u64, outbox: impl ProgressSource) -> bool {
+    /// Waits until the outbox has reached this number, or has stalled.
+    pub(super) async fn wait(self: &Arc<Self>, number: u64, outbox: impl ProgressSource) -> OutboxProgress {
         let (sender, passed) = oneshot::channel();
         let _guard = {
             let mut state = self.state.lock();
             if number <= state.passed {
-                return true;
+                return state.progress_to(number);
             }
             let key = (number, state.next_ticket);
             state.next_ticket += 1;
@@ -81,7 +95,7 @@ impl OutboxWaiters {
             }
             WaiterGuard { all: self, key }
         };
-        passed.await.is_ok()
+        passed.await.unwrap_or(OutboxProgress::Stalled)
     }
 
     pub(super) fn has_any(&self) -> bool {
@@ -98,7 +112,12 @@ impl OutboxWaiters {
                 () = self.changed.notified() => continue,
             };
             match progress {
-                OutboxProgress::Passed(number) => passed = passed.max(number),
+                OutboxProgress::Passed(number) | OutboxProgress::Overtaken(number) => {
+                    if number > passed {
+                        passed = number;
+                        self.state.lock().has_gaps = matches!(progress, OutboxProgress::Overtaken(_));
+                    }
+                }
                 OutboxProgress::Stalled => self.state.lock().waiters.clear(),
             }
         }
@@ -111,8 +130,9 @@ impl OutboxWaiters {
         while let Some(first) = state.waiters.first_entry()
             && first.key().0 <= passed
         {
+            let ((number, _), waiter) = first.remove_entry();
             // The waiter may be leaving.
-            let _ = first.remove().send(());
+            let _ = waiter.send(state.progress_to(number));
         }
         state.lowest = state.waiters.keys().next().map(|(number, _)| *number);
         let Some(lowest) = state.lowest else {
@@ -171,7 +191,7 @@ mod tests {
             waits.push((number, wait));
         }
         for (number, wait) in waits {
-            assert_eq!(wait.await, number <= outbox.end);
+            assert_eq!(wait.await == OutboxProgress::Passed(number), number <= outbox.end);
         }
         assert_eq!(outbox.calls.load(Ordering::Relaxed), 101);
     }
@@ -188,7 +208,7 @@ mod tests {
         while outbox.calls.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;
         }
-        assert!(waiters.wait(10, outbox).await);
+        assert_eq!(waiters.wait(10, outbox).await, OutboxProgress::Passed(10));
         assert_eq!(far.as_mut().now_or_never(), None);
         drop(far);
         while Arc::strong_count(&waiters) > 1 {

@@ -8,6 +8,7 @@ use cluster_proto::{
     AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, ShardId,
     call_response, failed::Reason,
 };
+use cluster_state::OutboxMarks;
 use tokio::time::{Instant, timeout};
 use transport::{FULL_LINE_WAIT_MAX, PeerError, Reply};
 
@@ -21,6 +22,8 @@ use crate::local::{LocalNode, failed, retry};
 const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for another node to send an answer that is due.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two questions about a message that waits for a lost shard.
+const OVERTAKEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The result of forwarding retained messages.
 #[derive(Debug)]
@@ -67,12 +70,16 @@ impl ShardOutbox {
     async fn observe(&self, passed: u64, wanted: u64) -> Option<OutboxProgress> {
         let here = self.slot.replica().map(|replica| replica.machine.watch_outbox());
         if let Some(mut outbox) = here {
+            let before = *outbox.borrow();
+            let has_advanced = |now: &OutboxMarks| now.reached > passed || now.passed > before.passed;
             tokio::select! {
                 biased;
-                seen = timeout(OUTBOX_TIMEOUT, outbox.wait_for(|now| *now > passed)) => if let Ok(now) = seen {
-                    return Some(OutboxProgress::Passed(*now.ok()?));
+                seen = timeout(OUTBOX_TIMEOUT, outbox.wait_for(has_advanced)) => if let Ok(now) = seen {
+                    return Some(progress_of(*now.ok()?));
                 },
-                Some(progress @ OutboxProgress::Passed(_)) = self.hurry(wanted) => return Some(progress),
+                Some(progress @ (OutboxProgress::Passed(_) | OutboxProgress::Overtaken(_))) = self.hurry(wanted) => {
+                    return Some(progress);
+                }
             }
             // The replica may only be behind its leader.
             let answer = timeout(ANSWER_TIMEOUT, self.ask(wanted, OUTBOX_TIMEOUT)).await;
@@ -100,18 +107,54 @@ impl ShardOutbox {
         None
     }
 
+    /// Whether a message that the outbox has reached is delivered.
+    async fn has_delivered(&self, number: u64) -> bool {
+        if let Some(is_delivered) = is_delivered_here(&self.slot, number) {
+            return is_delivered;
+        }
+        let request = AwaitOutbox {
+            shard: u32::from(self.slot.id),
+            number,
+            is_single: true,
+        };
+        let links = &self.local.links;
+        links
+            .ask_leader_within(self.slot.as_ref(), request, ANSWER_TIMEOUT)
+            .await
+            .is_ok()
+    }
+
     async fn ask(&self, number: u64, within: Duration) -> Option<OutboxProgress> {
         let request = AwaitOutbox {
             shard: u32::from(self.slot.id),
             number,
+            is_single: false,
         };
         let links = &self.local.links;
         match links.ask_leader_within(self.slot.as_ref(), request, within).await {
             Ok(_) => Some(OutboxProgress::Passed(number)),
             Err(Some(failed)) if failed.reason() == Reason::Unknown => Some(OutboxProgress::Stalled),
+            Err(Some(failed)) if failed.reason() == Reason::Overtaken => {
+                Some(OutboxProgress::Overtaken(number))
+            }
             Err(_) => None,
         }
     }
+}
+
+fn progress_of(marks: OutboxMarks) -> OutboxProgress {
+    if marks.passed == marks.reached {
+        OutboxProgress::Passed(marks.passed)
+    } else {
+        OutboxProgress::Overtaken(marks.reached)
+    }
+}
+
+/// Whether a message has left the outbox. `None`: no replica on this node has reached it.
+fn is_delivered_here(slot: &Slot, number: u64) -> Option<bool> {
+    slot.replica()?
+        .machine
+        .read(|state| (state.outbox_marks().reached >= number).then(|| !state.outbox_contains(number)))
 }
 
 /// The `source_shard` under which the messages of a shard's outbox are stored as retained ones. A run
@@ -148,22 +191,43 @@ impl Shards {
         }
     }
 
-    /// Waits until a shard's outbox has delivered its messages up to this number. False: it has made
-    /// no progress for ten seconds.
-    pub async fn outbox_passed(&self, shard: ShardId, number: u64) -> bool {
+    /// Waits until a shard's outbox has delivered a message, and so all earlier ones of its client.
+    /// False: it has made no progress for ten seconds, or the message has waited that long for a
+    /// lost shard.
+    pub async fn outbox_delivered(&self, shard: ShardId, number: u64) -> bool {
         let Some(slot) = self.slot(shard) else {
             return false;
         };
-        if let Some(replica) = slot.replica()
-            && *replica.machine.watch_outbox().borrow() >= number
-        {
-            return true;
+        match self.outbox_reached(slot, number).await {
+            OutboxProgress::Passed(_) => true,
+            OutboxProgress::Stalled => false,
+            OutboxProgress::Overtaken(_) => {
+                let outbox = self.outbox_of(slot);
+                let delivered = || async { outbox.has_delivered(number).await.then_some(()) };
+                Box::pin(retry(OUTBOX_TIMEOUT, OVERTAKEN_PAUSE, delivered))
+                    .await
+                    .is_ok()
+            }
         }
-        let outbox = ShardOutbox {
+    }
+
+    /// Waits until each message up to this number is delivered or waits for a lost shard.
+    pub(crate) async fn outbox_reached(&self, slot: &Arc<Slot>, number: u64) -> OutboxProgress {
+        if let Some(replica) = slot.replica()
+            && replica.machine.watch_outbox().borrow().passed >= number
+        {
+            return OutboxProgress::Passed(number);
+        }
+        self.outbox_waiters[usize::from(slot.id)]
+            .wait(number, self.outbox_of(slot))
+            .await
+    }
+
+    fn outbox_of(&self, slot: &Arc<Slot>) -> ShardOutbox {
+        ShardOutbox {
             local: Arc::clone(&self.local),
             slot: Arc::clone(slot),
-        };
-        self.outbox_waiters[usize::from(shard)].wait(number, outbox).await
+        }
     }
 
     pub(crate) async fn answer_outbox(&self, asked: AwaitOutbox) -> call_response::Body {
@@ -173,10 +237,17 @@ impl Shards {
         if slot.replica().is_none() {
             return slot.refusal(Reason::NoReplica);
         }
-        if self.outbox_passed(slot.id, asked.number).await {
-            call_response::Body::Done(Empty {})
+        let progress = if !asked.is_single {
+            self.outbox_reached(slot, asked.number).await
+        } else if is_delivered_here(slot, asked.number) == Some(true) {
+            OutboxProgress::Passed(asked.number)
         } else {
-            slot.refusal(Reason::Unknown)
+            OutboxProgress::Overtaken(asked.number)
+        };
+        match progress {
+            OutboxProgress::Passed(_) => call_response::Body::Done(Empty {}),
+            OutboxProgress::Overtaken(_) => slot.refusal(Reason::Overtaken),
+            OutboxProgress::Stalled => slot.refusal(Reason::Unknown),
         }
     }
 

@@ -198,7 +198,7 @@ async fn commit(borrower: Arc<Borrower>, commands: Vec<(ShardId, ShardCommand)>)
         }
         // If the outbox is late, the messages still reach the session.
         if last > 0 {
-            cluster.shards().outbox_passed(shard, last).await;
+            cluster.shards().outbox_delivered(shard, last).await;
         }
         Ok::<_, ProposeError>(won)
     });

@@ -366,7 +366,7 @@ impl Publishing {
         let outbox = (behind > 0).then(|| {
             let shards = Arc::clone(client.handle.shards());
             let shard = client.handle.shard;
-            async move { shards.outbox_passed(shard, behind).await }.boxed()
+            async move { shards.outbox_delivered(shard, behind).await }.boxed()
         });
         let published = async move { retained_order::publish(&dispatcher, retained).await };
         self.work.wait = Some(Box::new(Wait::Run(RetainedRun {

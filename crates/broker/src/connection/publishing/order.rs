@@ -17,6 +17,7 @@ use super::{HeldPublish, Publishing};
 use crate::connection::handle::SessionHandle;
 use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::Event;
+use crate::routing::outbox_dedup::PLACEHOLDER_TOPIC;
 use crate::routing::position::{Position, key_of};
 use crate::routing::proposal::is_rejected;
 
@@ -24,9 +25,6 @@ use crate::routing::proposal::is_rejected;
 pub(in crate::connection) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Topics that are remembered one by one. Beyond that, every topic counts as having a backlog.
 const BACKLOG_TOPICS_MAX: usize = 64;
-/// The topic of a message that only keeps a packet id in use. It is no valid topic name, so the
-/// outbox skips it.
-const PLACEHOLDER_TOPIC: &str = "#";
 
 /// The facts about a client's earlier messages that its next ones depend on.
 #[derive(Default)]
@@ -184,6 +182,7 @@ impl Publishing {
         for packet_id in under_way.unreleased.drain(..) {
             let placeholder = proto::Publication {
                 topic: PLACEHOLDER_TOPIC.to_owned(),
+                publisher: handle.client().to_string(),
                 ..proto::Publication::default()
             };
             let commands = [

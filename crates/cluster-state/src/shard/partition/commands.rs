@@ -117,8 +117,12 @@ impl ShardState {
                 {
                     return appended(0, 0);
                 }
-                self.sources
-                    .note(append.source_shard, append.source_number, source);
+                self.sources.note(
+                    append.source_shard,
+                    append.source_number,
+                    append.source_gaps.as_deref(),
+                    source,
+                );
                 partition.append(context, &append, body, store)
             }
             Some(Action::Settle(settle)) => partition.settle(settle, store),

@@ -4,11 +4,12 @@ use cluster_proto::inspect::Question;
 use cluster_proto::{Inspected, ShardId, TimerPage, TimerQuery};
 use cluster_state::ShardState;
 use futures_util::future::try_join_all;
+use std::sync::Arc;
 
 use super::super::Ops;
 use super::ShardUnavailable;
 use crate::base::simulation_env;
-use crate::shard::{READ_TIMEOUT, Slot};
+use crate::shard::{OutboxProgress, READ_TIMEOUT, Slot};
 
 impl Ops {
     /// A page of the timers of all shards. It may be short or empty although more follow.
@@ -46,7 +47,7 @@ impl Ops {
             .ok_or(ShardUnavailable(shard))
     }
 
-    pub(super) async fn timers_here(&self, slot: &Slot, query: TimerQuery) -> Option<Inspected> {
+    pub(super) async fn timers_here(&self, slot: &Arc<Slot>, query: TimerQuery) -> Option<Inspected> {
         let index = self.shards.read_index(slot.id, READ_TIMEOUT).await.ok()?;
         let replica = self.shards.replica_at(slot, index).await?;
         let by_id = query.by_id;
@@ -58,7 +59,7 @@ impl Ops {
         if by_id
             && page.as_ref().is_ok_and(|page| page.next.is_none())
             && let Some(fired) = replica.machine.read(ShardState::last_fired_timer)
-            && !self.shards.outbox_passed(slot.id, fired).await
+            && self.shards.outbox_reached(slot, fired).await != OutboxProgress::Passed(fired)
         {
             return None;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_proto::{Epoch, Publication, QueuedFacts};
-use cluster_state::{OutboxBody, OutboxItem, QueueItem};
+use cluster_state::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, QueueItem};
 use memory::SESSION_READ_BYTES;
 use storage::StorageError;
 
@@ -96,12 +96,12 @@ impl Shard {
         items.iter().map(describe).collect()
     }
 
-    /// Pending messages of the outbox, oldest first.
+    /// A batch of the outbox's messages after a number, oldest first.
     ///
     /// # Errors
     /// The oldest message cannot be read.
-    pub(crate) async fn outbox(self: &Arc<Self>, max: usize) -> Result<Vec<OutboxMessage>, ProposeError> {
-        let items: Vec<_> = self.read(|state| state.outbox().take(max).collect());
+    pub(crate) async fn outbox(self: &Arc<Self>, after: u64) -> Result<Vec<OutboxMessage>, ProposeError> {
+        let items: Vec<_> = self.read(|state| state.outbox_after(after).take(OUTBOX_BATCH_MAX).collect());
         let ids = items.iter().filter_map(|item| item.body.message());
         let messages = if self.node.bodies.get(self.id, ids).iter().all(Option::is_some) {
             self.with_bodies(items)

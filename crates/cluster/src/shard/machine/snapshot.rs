@@ -110,7 +110,7 @@ impl Shard {
         self.saved_pinned_bytes
             .store(state.pinned_bytes(), Ordering::Relaxed);
         self.purgeable.store(index_of(&applied), Ordering::Relaxed);
-        let outbox_passed = state.outbox_passed();
+        let outbox_marks = state.outbox_marks();
         let mut memory = self.memory.lock();
         // State and bodies change together: a reader takes a missing body of its state for damage.
         self.bodies.set_segments(&disk.spilled.segments);
@@ -123,7 +123,7 @@ impl Shard {
         drop(replaced);
         self.bodies.joined.forget(index_of(&applied));
         disk.spilled.release()?;
-        self.note_outbox(outbox_passed);
+        self.note_outbox(outbox_marks);
         *self.checkpointed.lock() = Some(applied);
         drop(disk);
         self.node.bodies.clear(self.id);

@@ -1,0 +1,109 @@
+//! The last check of an outbox's messages against the access rules and the bans.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use access::Principal;
+use cluster::{OutboxKind, OutboxMessage, RefusalKind};
+use mqtt_codec::ReasonCode;
+use mqtt_topic::TopicName;
+use tracing::info;
+
+use crate::auth::client_access::Denied;
+use crate::auth::{author, bans};
+use crate::node::Node;
+use crate::observe::cause::{CHECK_RULES, Cause};
+use crate::observe::drops::Loss;
+use crate::observe::refusals::Refused;
+
+/// Checks a message against the current access rules. A will may be published a day after its
+/// client disconnected.
+pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
+    let author = match &message.kind {
+        OutboxKind::Plain => None,
+        OutboxKind::Will(author) => Some(&**author),
+        OutboxKind::Presence(_) | OutboxKind::Receipt(_) => return true,
+        // The rules were checked when these were published.
+        OutboxKind::Shared(_) => return true,
+        OutboxKind::Fired(timer) => return may_fire(node, &message.publication.publisher, &timer.user),
+    };
+    let stored = &message.publication;
+    let auth = &node.config.auth;
+    let is_up_to_acl = match author {
+        Some(author) => author::is_allowed_by_acl(author),
+        // A released QoS 2 message was checked at its PUBLISH, with an `acl` that is not known
+        // here.
+        None => stored.qos == 2 && (auth.has_tokens() || auth.http.url.is_some()),
+    };
+    if is_up_to_acl || !node.authenticator.has_rules() {
+        return true;
+    }
+    let Ok(topic) = TopicName::parse(stored.topic.as_str().into()) else {
+        return true;
+    };
+    let (tenant, client_id, topic) = node.tenants().as_written(&stored.publisher, topic);
+    let authenticator = &node.authenticator;
+    let (is_allowed, principal) = match author.and_then(author::principal) {
+        Some(principal) => {
+            let permissions = authenticator.permissions(&principal);
+            (
+                permissions.is_none_or(|rules| rules.may_publish(&topic)),
+                principal,
+            )
+        }
+        // Without a stored principal, only the session's user name and client id are known. Without
+        // a session, the message is recent enough that the rules have not changed.
+        None => {
+            let Some(session) = node.cluster.sessions().session_info(&stored.publisher) else {
+                return true;
+            };
+            // The session's user name may be unverified, so check the anonymous client as well.
+            let nobody = Principal {
+                tenant,
+                ..Principal::anonymous(client_id, IpAddr::V4(Ipv4Addr::UNSPECIFIED))
+            };
+            let user = Principal {
+                user: Some(session.user).filter(|user| !user.is_empty()),
+                ..nobody.clone()
+            };
+            let might = |who| authenticator.might_publish(who, &topic);
+            (might(&user) || might(&nobody), user)
+        }
+    };
+    if !is_allowed {
+        node.metrics.denied(Denied::Will);
+        let user = cluster::shown_user(principal.user.as_deref().unwrap_or_default()).into_owned();
+        // Without a stored principal, the client's address is not known.
+        let address = Some(principal.address.to_canonical()).filter(|address| !address.is_unspecified());
+        let address = address.map(|address| address.to_string());
+        if let Some(left_out) = node.audit.denials.line() {
+            info!(target: "audit", event = "denied", action = Denied::Will.as_str(), topic = ?stored.topic,
+                client_id = ?stored.publisher, ?user, address = address.as_ref().map(tracing::field::display), left_out);
+        }
+        let cause = Cause::new(
+            RefusalKind::Rule,
+            "no access rule allows it any more",
+            CHECK_RULES,
+        );
+        node.audit.refused(Refused {
+            action: Denied::Will.as_str(),
+            client_id: stored.publisher.clone(),
+            user,
+            address: address.unwrap_or_default(),
+            topic: stored.topic.clone(),
+            reason_code: Some(ReasonCode::NotAuthorized),
+            ..Refused::new(cause)
+        });
+    }
+    is_allowed
+}
+
+/// Checks the publisher of a due timer against the current bans, and counts a drop.
+fn may_fire(node: &Node, publisher: &str, user: &str) -> bool {
+    let client = Some(publisher).filter(|name| !name.is_empty());
+    let user = Some(user).filter(|name| !name.is_empty());
+    let is_banned = bans::find(&node.cluster, None, user, client).is_some();
+    if is_banned {
+        node.metrics.lost(Loss::Banned, publisher, 1);
+    }
+    !is_banned
+}
