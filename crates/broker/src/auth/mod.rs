@@ -10,6 +10,7 @@ pub mod gate;
 pub(crate) mod http_client;
 pub mod question;
 pub(crate) mod receive_filter;
+mod reversals;
 pub(crate) mod service_grants;
 
 use std::future::Future;

@@ -8,6 +8,7 @@ use mqtt_topic::{TopicFilter, TopicName};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::question::TopicAnswer;
+use super::reversals::Reversals;
 
 /// Topics whose decisions a connection keeps. The node's cache has further ones.
 const TOPICS_MAX: usize = 64;
@@ -21,6 +22,7 @@ pub(crate) struct ServiceGrants {
     published: HashMap<TopicName, Decision>,
     /// Counts the calls of `forget_published`. An answer from before one of them is not kept.
     pub(crate) generation: u32,
+    pub(crate) reversals: Reversals,
     /// The filters that the service has allowed, with their QoS, in the client's view.
     pub(crate) subscribed: HashSet<(TopicFilter, u8)>,
 }

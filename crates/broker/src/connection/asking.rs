@@ -1,11 +1,13 @@
 //! Asks the login service about the messages and subscriptions of a connection.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use admission::Priority;
 use futures_util::future::{BoxFuture, join_all};
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicFilter;
+use tokio::time::{Instant, sleep_until};
 
 use crate::auth::client_access::ClientAccess;
 use crate::auth::question::{Question, TopicAnswer, Wish};
@@ -14,21 +16,21 @@ use crate::node::Node;
 
 /// Requests that one client has under way.
 const REQUESTS_MAX: usize = 8;
+/// The first pause before a denied question is repeated. Each further one is twice as long.
+const DENIAL_PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// A filter in the client's view, and its QoS.
 pub(super) type Wanted = (TopicFilter, u8);
 
-/// `None`: the service has not decided.
-pub(super) fn about_message(
-    node: &Node,
+pub(super) fn question_about_message(
     access: &ClientAccess,
     origin: &Origin,
     publication: &Publication,
     qos: QoS,
     retain: bool,
     priority: Priority,
-) -> BoxFuture<'static, Option<TopicAnswer>> {
-    node.authenticator.ask_about_topic(Question {
+) -> Question {
+    Question {
         topic: publication.topic().as_str().to_owned(),
         qos: qos as u8,
         retain,
@@ -39,7 +41,21 @@ pub(super) fn about_message(
             origin.peer.port(),
             priority,
         )
-    })
+    }
+}
+
+/// Asks until the service allows, or has denied for as long as an outage is waited out. `None`: it
+/// has not decided.
+pub(super) async fn outlast_denial(node: Arc<Node>, question: Question) -> Option<TopicAnswer> {
+    let mut answer = node.authenticator.ask_about_topic(question.clone()).await?;
+    let until = Instant::now() + node.config.auth.http.timeout.get();
+    let mut pause = DENIAL_PAUSE_MIN;
+    while !answer.is_allowed && Instant::now() < until {
+        sleep_until(until.min(Instant::now() + pause)).await;
+        pause *= 2;
+        answer = node.authenticator.ask_about_topic(question.clone()).await?;
+    }
+    Some(answer)
 }
 
 /// Returns whether each filter is allowed. `None`: the service has not decided on all of them.

@@ -35,6 +35,8 @@ pub(super) struct Operation {
     asks_service: bool,
     /// The request is about a PUBLISH, which would be dropped together with it.
     is_for_message: bool,
+    /// The client could take a PINGRESP for the confirmation of that PUBLISH.
+    holds_pings: bool,
     /// The period from which pings are answered during a wait for the cluster; 0: there is no wait.
     ping_period: u32,
     /// Held while a new connection has a request.
@@ -58,6 +60,16 @@ impl Operation {
     /// Marks the request that has just started as one about a PUBLISH.
     pub(super) fn hold_message(&mut self) {
         self.is_for_message = true;
+        self.holds_pings = true;
+    }
+
+    /// Lets pings overtake the held PUBLISH, since it gets an acknowledgement of its own.
+    pub(super) fn let_pings_pass(&mut self) {
+        self.holds_pings = false;
+    }
+
+    pub(super) fn holds_pings(&self) -> bool {
+        self.holds_pings && self.holds_message()
     }
 
     pub(super) fn holds_message(&self) -> bool {

@@ -54,7 +54,7 @@ impl<S: Stream> Connection<S> {
         operation.note_wait(operation.is_running() || self.publishing.pauses_reads(), steady);
         // A PINGRESP must not seem to confirm a PUBLISH or a CONNECT that may still be refused.
         if operation.answers_pings_from().is_none_or(|from| steady < from)
-            || operation.holds_message()
+            || operation.holds_pings()
             || operation.holds_connack()
             || self.client.has_many_replies()
         {

@@ -1,8 +1,8 @@
 //! Short failures of the service cost no connection and no message.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use axum::http::StatusCode;
-use harness::{Client, ConnectOptions, LIMIT, wait_for};
+use harness::{Client, ConnectOptions, LIMIT, Message, wait_for};
 use mqtt_codec::ReasonCode;
 
 use super::mock::Mode;
@@ -154,4 +154,39 @@ async fn a_slow_login_does_not_take_over_the_next_attempt_of_its_device() -> Res
     service.set(Mode::Up);
     first.expect_closed().await?;
     second.ping().await
+}
+
+#[tokio::test]
+async fn a_brief_denial_of_an_allowed_topic_loses_no_acknowledged_message() -> Result<()> {
+    let service = permissive().await?;
+    let world = service.world("allow_for = '0s'\ndeny_for = '1h'\ntimeout = '60s'\n")?;
+    let mut office = world.client(ANNA, ConnectOptions::v5("office")).await?;
+    office.subscribe("#", 1).await?;
+    let mut meter = world.client(ANNA, ConnectOptions::v311("meter")).await?;
+    ensure!(may_send(&mut meter, "readings").await?);
+    service.set(Mode::Denying("readings"));
+    let held = meter.send_publish(Message::new("readings", "x").qos(1)).await?;
+    wait_for(async || service.asked("readings") > 2, LIMIT).await?;
+    meter.ping().await?;
+    service.set(Mode::Up);
+    meter.expect_puback(held.context("a packet id")?).await?;
+    ensure!(may_send(&mut meter, "readings").await?);
+    expect_topics(&mut office, &["readings"; 3]).await
+}
+
+#[tokio::test]
+async fn a_lasting_denial_passes_nothing_and_is_doubted_once() -> Result<()> {
+    let service = permissive().await?;
+    let world = service.world("allow_for = '0s'\ndeny_for = '0s'\ntimeout = '2s'\n")?;
+    let mut office = world.client(ANNA, ConnectOptions::v5("office")).await?;
+    office.subscribe("#", 1).await?;
+    let mut meter = world.client(ANNA, ConnectOptions::v311("meter")).await?;
+    may_send(&mut meter, "readings").await?;
+    service.set(Mode::Denying("readings"));
+    may_send(&mut meter, "readings").await?;
+    let asked = service.asked("readings");
+    may_send(&mut meter, "readings").await?;
+    ensure!(asked > 2 && service.asked("readings") == asked + 1);
+    may_send(&mut meter, "end").await?;
+    expect_topics(&mut office, &["readings", "end"]).await
 }

@@ -133,9 +133,9 @@ impl Service {
         let now_ms = self.clock.now_ms();
         let answer = cache.get(key, now_ms)?;
         let left_ms = cache.left_ms(key, now_ms);
-        // A renewal has no use for the permission that it replaces.
+        // A renewal has no use for the permission that it replaces, or for a passing denial.
         let ends_soon = left_ms <= self.settings.allow_for.get().as_millis() as u64 / STALE_DIVISOR;
-        if priority == Priority::Renewal && ends_soon {
+        if priority == Priority::Renewal && (ends_soon || !matches!(answer, AuthResponse::Allow(_))) {
             return None;
         }
         Some((answer, left_ms))

@@ -127,16 +127,15 @@ async fn authorize(
     let is_allowed = match access.may_publish_as(topic, will.qos, will.retain, 0) {
         Some(is_allowed) => is_allowed,
         None => {
-            let answer = asking::about_message(
-                node,
+            let question = asking::question_about_message(
                 access,
                 origin,
                 &will.publication,
                 will.qos,
                 will.retain,
                 Priority::New,
-            )
-            .await;
+            );
+            let answer = node.authenticator.ask_about_topic(question).await;
             answer.ok_or_else(|| Refusal::undecided(version))?.is_allowed
         }
     };

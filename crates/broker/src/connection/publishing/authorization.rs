@@ -1,16 +1,17 @@
 //! Checks a PUBLISH against the access rules, and asks the login service if none matches. Later
 //! packets wait for its answer, so the client's messages stay in order.
 
+use std::sync::Arc;
+
 use admission::Priority;
 use config::DenyAction;
-use futures_util::future::BoxFuture;
-use mqtt_codec::ReasonCode;
+use mqtt_codec::{ProtocolVersion, ReasonCode};
 use mqtt_session::ProtocolError;
 
 use super::answers::{acknowledge, refuse};
 use super::{HeldPublish, Publishing};
 use crate::auth::client_access::Denied;
-use crate::auth::question::TopicAnswer;
+use crate::auth::question::{Question, TopicAnswer};
 use crate::connection::client::Failure;
 use crate::connection::{Answer, Client, End, Operation, asking};
 
@@ -77,7 +78,11 @@ impl Publishing {
                 End::Undecided,
             );
         };
+        let is_silent = denies_silently(client, &publish);
         let grants = client.access.grants.get_or_insert_default();
+        if is_silent {
+            grants.reversals.note(topic, answer.is_allowed, client.steady);
+        }
         if grants.generation == asked.generation {
             grants.note_publish(
                 topic,
@@ -102,18 +107,18 @@ fn renew_permission(client: &mut Client, publish: &HeldPublish) {
     };
     let topic = publish.message.publication.topic();
     if let Some(permission) = grants.permission(topic, publish.message.qos, publish.message.retain) {
-        permission.renew(client.steady, || question(client, publish, Priority::Renewal));
+        permission.renew(client.steady, || {
+            client
+                .node
+                .authenticator
+                .ask_about_topic(question(client, publish, Priority::Renewal))
+        });
     }
     client.access.grants = Some(grants);
 }
 
-fn question(
-    client: &Client,
-    publish: &HeldPublish,
-    priority: Priority,
-) -> BoxFuture<'static, Option<TopicAnswer>> {
-    asking::about_message(
-        &client.node,
+fn question(client: &Client, publish: &HeldPublish, priority: Priority) -> Question {
+    asking::question_about_message(
         &client.access,
         &client.origin,
         &publish.message.publication,
@@ -123,19 +128,34 @@ fn question(
     )
 }
 
+/// Whether the client would take a denied message for delivered.
+fn denies_silently(client: &Client, publish: &HeldPublish) -> bool {
+    publish.packet_id.is_some()
+        && client.session.version() != ProtocolVersion::V5
+        && client.node.config.auth.deny_action == DenyAction::Ignore
+}
+
 #[cold]
 fn ask(client: &mut Client, operation: &mut Operation, publish: HeldPublish) {
+    let message = &publish.message;
+    let topic = message.publication.topic();
+    let is_silent = denies_silently(client, &publish);
     let grants = client.access.grants.get_or_insert_default();
     let generation = grants.generation;
-    let priority = match grants.permission(
-        publish.message.publication.topic(),
-        publish.message.qos,
-        publish.message.retain,
-    ) {
-        Some(_expired) => Priority::Renewal,
-        None => Priority::Begun,
+    let doubts_denial = is_silent && grants.reversals.would_doubt(topic, client.steady);
+    let was_allowed = doubts_denial || grants.permission(topic, message.qos, message.retain).is_some();
+    let priority = if was_allowed {
+        Priority::Renewal
+    } else {
+        Priority::Begun
     };
-    let asked = question(client, &publish, priority);
+    let question = question(client, &publish, priority);
+    let asked = if doubts_denial {
+        Box::pin(asking::outlast_denial(Arc::clone(&client.node), question))
+    } else {
+        client.node.authenticator.ask_about_topic(question)
+    };
+    let has_own_answer = publish.packet_id.is_some();
     operation.ask_service(async move {
         Answer::Decided(Box::new(AskedPublish {
             publish,
@@ -144,6 +164,9 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: HeldPublish) {
         }))
     });
     operation.hold_message();
+    if has_own_answer {
+        operation.let_pings_pass();
+    }
 }
 
 #[cold]
