@@ -19,9 +19,9 @@ use crate::net::Stream;
 use crate::node::Node;
 use crate::observe::cause::Cause;
 
-/// A denial does not keep a client from claiming a session that expires within this time. The claim
-/// starts the expiry again, so that the doubt does not cost the whole session.
-const EXPIRY_MARGIN_MS: u64 = 15_000;
+/// Clients pause for up to this time before they try again, at first and after many attempts.
+const FIRST_PAUSE_MS: u64 = 15_000;
+const LATER_PAUSE_MS: u64 = 300_000;
 /// The time after which the node asks about a new denial again: shortly before it would believe it.
 const RECHECK_AFTER: Duration = Duration::from_millis(DOUBT_MS - 10_000);
 
@@ -43,8 +43,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         let decided = self
             .ask_about_stored(connect, &stored, &[], Priority::New)
             .await?;
-        let soon_ms = self.node.clock.now_ms() + EXPIRY_MARGIN_MS;
-        if session.facts.expires_at_ms.is_none_or(|at| at > soon_ms) {
+        let now_ms = self.node.clock.now_ms();
+        let left_ms = session.facts.expires_at_ms.map(|at| at.saturating_sub(now_ms));
+        if outlasts_next_pause(connect.handshake.session_expiry_interval, left_ms) {
             self.doubt_denials(connect, &decided)?;
         }
         asking::note(&mut connect.access, decided);
@@ -65,8 +66,8 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Priority::Begun,
             )
             .await?;
-        let expiry_ms = u64::from(connect.handshake.session_expiry_interval) * 1000;
-        if expiry_ms > EXPIRY_MARGIN_MS {
+        // The claim has stopped the expiry.
+        if outlasts_next_pause(connect.handshake.session_expiry_interval, None) {
             self.doubt_denials(connect, &decided)?;
         }
         asking::note(&mut connect.access, decided);
@@ -129,6 +130,19 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 }
 
+/// Whether a client that is turned away now will find its session at its next attempt. `left_ms` is
+/// `None` if the expiry has not begun.
+///
+/// Clients lengthen their pauses, so the session needs three times as long as the client was away.
+/// Without a running expiry, that absence is not known.
+fn outlasts_next_pause(expiry_s: u32, left_ms: Option<u64>) -> bool {
+    let expiry_ms = u64::from(expiry_s) * 1000;
+    match left_ms {
+        Some(left_ms) => left_ms > FIRST_PAUSE_MS.max(3 * expiry_ms.saturating_sub(left_ms)),
+        None => expiry_ms >= LATER_PAUSE_MS,
+    }
+}
+
 /// Forgets the earlier denials of the subscriptions that are allowed now.
 fn forget_denials(node: &Node, client: &ByteString, decided: &[(Wanted, bool)]) {
     for (wanted, _) in decided.iter().filter(|(_, is_allowed)| *is_allowed) {
@@ -143,4 +157,30 @@ fn wanted(access: &ClientAccess, stored: &Subscription, readers: &[StreamPositio
     };
     let filter = SubscriptionFilter::parse(filter.as_str().into()).ok()?;
     Some((access.seen_filter(filter.filter())?, qos as u8))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each attempt reaches another node, to which the denial is new.
+    #[test]
+    fn a_client_that_doubles_its_pauses_never_finds_its_session_expired() {
+        for expiry_s in [5, 20, 60, 100, 299, 300, 3600] {
+            let whole_ms = u64::from(expiry_s) * 1000;
+            let mut left_ms = whole_ms;
+            for pause_ms in (0..40).map(|attempt| (1000_u64 << attempt).min(120_000)) {
+                assert!(left_ms > pause_ms, "{expiry_s} s");
+                left_ms -= pause_ms;
+                if outlasts_next_pause(expiry_s, Some(left_ms)) {
+                    continue;
+                }
+                if !outlasts_next_pause(expiry_s, None) {
+                    break;
+                }
+                left_ms = whole_ms;
+            }
+        }
+        assert!(outlasts_next_pause(60, Some(58_000)));
+    }
 }
