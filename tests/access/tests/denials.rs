@@ -81,7 +81,15 @@ async fn a_denied_will_is_dropped_and_its_client_stays() -> Result<()> {
     let mut device = world.client(ANNA, with_will("revoked")).await?;
     world.write("rules", &format!("deny publish revoked\n{RULES}"))?;
     world.broker.reload()?;
-    wait_for(async || world.denied_wills().is_ok_and(|count| count == 2), LIMIT).await?;
+    let is_revoked = async || {
+        let mut probe = world
+            .client(ANNA, ConnectOptions::v5("probe"))
+            .await
+            .expect("it may log in");
+        may_send(&mut probe, "revoked").await.is_err()
+    };
+    wait_for(is_revoked, LIMIT).await?;
+    watcher.receive_all().await?;
     device.ping().await?;
     device
         .disconnect_with(ReasonCode::DisconnectWithWillMessage)
@@ -90,9 +98,27 @@ async fn a_denied_will_is_dropped_and_its_client_stays() -> Result<()> {
     // The wills of one client id are published in order.
     drop(world.client(ANNA, with_will("open")).await?);
     expect_topics(&mut watcher, &["open"]).await?;
-    ensure!(
-        world.denied_wills()? == 2,
-        "a dropped will has reached the outbox"
-    );
+    ensure!(world.denied_wills()? == 2);
     Ok(())
+}
+
+#[tokio::test]
+async fn an_accepted_will_outlives_a_mistake_in_the_rules() -> Result<()> {
+    let (world, mut watcher) = watched("denied_will = 'drop'\n").await?;
+    let mut device = world.client(ANNA, with_will("open")).await?;
+    for (rules, is_allowed) in [
+        (format!("deny publish open\n{RULES}"), false),
+        (RULES.to_owned(), true),
+    ] {
+        world.write("rules", &rules)?;
+        world.broker.reload()?;
+        wait_for(
+            async || may_send(&mut device, "open").await.ok() == Some(is_allowed),
+            LIMIT,
+        )
+        .await?;
+    }
+    watcher.receive_all().await?;
+    drop(device);
+    expect_topics(&mut watcher, &["open"]).await
 }

@@ -9,8 +9,8 @@ use config::DeniedWill;
 use mqtt_topic::TopicName;
 
 use super::{Attachment, Client, Delivering, End};
-use crate::auth::bans;
 use crate::auth::client_access::{ClientAccess, Denied};
+use crate::auth::{author, bans};
 use crate::node::Node;
 use crate::routing::mailbox::Close;
 use reauthentication::Method;
@@ -43,6 +43,14 @@ impl AccessState {
     }
 }
 
+/// The cause of new permissions.
+#[derive(Clone, Copy, PartialEq)]
+enum Changed {
+    Rules,
+    /// The client has authenticated again. Its stored will still has the earlier login.
+    Login,
+}
+
 /// Checks a client again, with the parts of the connection that new rights change.
 pub(super) struct AccessHandler<'a> {
     pub(super) state: &'a mut AccessState,
@@ -58,7 +66,7 @@ impl AccessHandler<'_> {
             return Err(End::Revoked);
         }
         check_admission(self.client)?;
-        self.renew_permissions()
+        self.renew_permissions(Changed::Rules)
     }
 
     /// Applies changes of the cluster's users, rules, bans and tenant settings. Each turn begins
@@ -95,11 +103,11 @@ impl AccessHandler<'_> {
         if access.is_current(&*node.authenticator) {
             return Ok(());
         }
-        self.renew_permissions()
+        self.renew_permissions(Changed::Rules)
     }
 
     /// Takes the current permissions, and checks the will and the subscriptions against them.
-    fn renew_permissions(&mut self) -> Result<(), End> {
+    fn renew_permissions(&mut self, changed: Changed) -> Result<(), End> {
         let client = &mut *self.client;
         let mut grants = client.access.grants.take();
         if let Some(grants) = &mut grants {
@@ -112,10 +120,16 @@ impl AccessHandler<'_> {
             client.access.tenant.clone(),
         );
         client.access.grants = grants;
-        let will_topic = &mut self.state.will_topic;
-        if let Some(topic) = will_topic.take_if(|topic| !client.access.may_publish(topic)) {
+        let refuses = client.node.config.auth.denied_will == DeniedWill::Refuse;
+        // The outbox checks the rules when the will is due, so a passing mistake need not cost it.
+        let is_checked_later =
+            || changed == Changed::Rules && author::of(&client.access.admission.principal).is_some();
+        let is_lost = |topic: &mut Box<TopicName>| {
+            !client.access.may_publish(topic) && (refuses || !is_checked_later())
+        };
+        if let Some(topic) = self.state.will_topic.take_if(is_lost) {
             self.attachment.suppress_will();
-            if client.node.config.auth.denied_will == DeniedWill::Refuse {
+            if refuses {
                 return Err(End::Revoked);
             }
             client

@@ -9,7 +9,7 @@ use mqtt_session::ProtocolError;
 use crate::auth::{Admission, Exchange, Login, Step};
 use crate::limits::tenants::Tenant;
 
-use super::{AccessHandler, End};
+use super::{AccessHandler, Changed, End};
 
 /// The authentication method of the CONNECT.
 pub(super) struct Method {
@@ -78,6 +78,6 @@ impl AccessHandler<'_> {
             return Err(End::Revoked);
         }
         self.client.access.admission = admission;
-        self.renew_permissions()
+        self.renew_permissions(Changed::Login)
     }
 }
