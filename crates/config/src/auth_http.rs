@@ -39,6 +39,9 @@ section! {
         topic_method: ServiceMethod = ServiceMethod::Post;
         /// Fields of a request about a topic, like `body`.
         topic_body: Option<String> = None;
+        /// Whether the topic of a shared subscription is sent with its `$share/NAME/`, as Mosquitto
+        /// does.
+        share_in_topic: bool = false;
         /// Whether a topic is allowed if the service answers `ignore`.
         allow_ignored_topics: bool = false;
         /// URL that is asked after a login whether the client is a superuser. Only for `emqx4` and the

@@ -6,7 +6,7 @@ use access::rules::{Coverage, Permissions, Verdict};
 use cluster::proto::Amount;
 use config::{Limits, WideSubscriptions};
 use mqtt_codec::QoS;
-use mqtt_topic::{SubscriptionFilter, TopicFilter, TopicName};
+use mqtt_topic::{SubscriptionFilter, TopicName};
 
 use crate::auth::receive_filter::{ReadableTopics, ReceiveFilter};
 use crate::auth::service_grants::ServiceGrants;
@@ -118,25 +118,29 @@ impl ClientAccess {
     }
 
     /// Whether the login service decides on a subscription.
-    pub(crate) fn needs_service(&self, filter: &TopicFilter, qos: u8) -> bool {
+    pub(crate) fn needs_service(&self, filter: &SubscriptionFilter, qos: u8) -> bool {
         self.permissions
             .as_ref()
-            .is_some_and(|rules| rules.subscribe_at(filter, qos).needs_service)
+            .is_some_and(|rules| rules.subscribe_at(filter.filter(), qos).needs_service)
     }
 
     /// Whether the login service has allowed a subscription.
-    pub(crate) fn is_granted(&self, filter: &TopicFilter, qos: u8) -> bool {
+    pub(crate) fn is_granted(&self, filter: &SubscriptionFilter, qos: u8) -> bool {
         self.grants
             .as_ref()
             .is_some_and(|grants| grants.subscribed.contains(&(filter.clone(), qos)))
     }
 
     /// A filter of the cluster's view in the client's. `None`: it is outside of the tenant.
-    pub(crate) fn seen_filter(&self, filter: &TopicFilter) -> Option<TopicFilter> {
-        match &self.tenant {
-            None => Some(filter.clone()),
-            Some(tenant) => tenant.space.to_local_filter(filter),
-        }
+    pub(crate) fn seen_filter(&self, filter: &SubscriptionFilter) -> Option<SubscriptionFilter> {
+        let Some(tenant) = &self.tenant else {
+            return Some(filter.clone());
+        };
+        let seen = tenant.space.to_local_filter(filter.filter())?;
+        Some(match filter.share().cloned() {
+            None => SubscriptionFilter::Plain(seen),
+            Some(share) => SubscriptionFilter::Shared { share, filter: seen },
+        })
     }
 
     /// Whether the client may publish to a topic with at least one QoS and retain value.
@@ -161,14 +165,14 @@ impl ClientAccess {
     }
 
     /// The part of a subscription that is accepted.
-    pub(crate) fn coverage(&self, filter: &TopicFilter, qos: u8) -> Coverage {
+    pub(crate) fn coverage(&self, filter: &SubscriptionFilter, qos: u8) -> Coverage {
         let Some(rules) = &self.permissions else {
             return Coverage::Whole;
         };
-        let verdict = rules.subscribe_at(filter, qos);
+        let verdict = rules.subscribe_at(filter.filter(), qos);
         if verdict.is_allowed && (!verdict.needs_service || self.is_granted(filter, qos)) {
             Coverage::Whole
-        } else if self.accepts_wide && rules.coverage(filter) == Coverage::Part {
+        } else if self.accepts_wide && rules.coverage(filter.filter()) == Coverage::Part {
             Coverage::Part
         } else {
             Coverage::Nothing
@@ -176,7 +180,7 @@ impl ClientAccess {
     }
 
     /// The same for a filter in the cluster's view.
-    pub(crate) fn coverage_of_entered(&self, filter: &TopicFilter, qos: u8) -> Coverage {
+    pub(crate) fn coverage_of_entered(&self, filter: &SubscriptionFilter, qos: u8) -> Coverage {
         self.seen_filter(filter)
             .map_or(Coverage::Nothing, |filter| self.coverage(&filter, qos))
     }
@@ -195,14 +199,7 @@ impl ClientAccess {
 
     /// A subscription in the tenant's view, if it can be translated.
     pub(crate) fn seen(&self, filter: &SubscriptionFilter) -> String {
-        let seen = self.tenant.as_ref().and_then(|tenant| {
-            let seen = tenant.space.to_local_filter(filter.filter())?;
-            Some(match filter.share() {
-                None => seen.to_string(),
-                Some(share) => format!("$share/{}/{seen}", share.as_str()),
-            })
-        });
-        seen.unwrap_or_else(|| filter.to_string())
+        self.seen_filter(filter).as_ref().unwrap_or(filter).to_string()
     }
 
     /// The client id in the cluster's view.

@@ -99,6 +99,8 @@ pub struct Admission {
     /// Revision of the password that authenticated the client. If it changes, the client is
     /// disconnected.
     pub mark: Option<u64>,
+    /// The login service has failed to say whether the client is a superuser.
+    pub may_be_superuser: bool,
 }
 
 impl Admission {
@@ -109,6 +111,7 @@ impl Admission {
             by,
             expires_at_ms: None,
             mark: None,
+            may_be_superuser: false,
         }
     }
 }

@@ -34,6 +34,8 @@ pub struct Question {
     pub(crate) priority: Priority,
     /// The client. Its user name is not verified yet if the question is about a login.
     pub(crate) principal: Principal,
+    /// See `Admission::may_be_superuser`.
+    pub(crate) may_be_superuser: bool,
     pub(crate) port: u16,
     /// `tcp`, `tls`, `ws` or `wss`.
     pub(crate) protocol: Option<&'static str>,
@@ -71,6 +73,7 @@ impl Question {
             priority,
             principal,
             port,
+            may_be_superuser: false,
             protocol: None,
             password: None,
             clean_start: false,

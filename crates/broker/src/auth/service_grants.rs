@@ -4,7 +4,7 @@ use foldhash::{HashMap, HashSet};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mqtt_codec::QoS;
-use mqtt_topic::{TopicFilter, TopicName};
+use mqtt_topic::{SubscriptionFilter, TopicName};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::question::TopicAnswer;
@@ -24,7 +24,7 @@ pub(crate) struct ServiceGrants {
     pub(crate) generation: u32,
     pub(crate) reversals: Reversals,
     /// The filters that the service has allowed, with their QoS, in the client's view.
-    pub(crate) subscribed: HashSet<(TopicFilter, u8)>,
+    pub(crate) subscribed: HashSet<(SubscriptionFilter, u8)>,
 }
 
 pub(crate) struct Decision {
@@ -110,6 +110,8 @@ impl ServiceGrants {
     /// Whether a queued message belongs to a subscription that the service has allowed. A queue can
     /// outlast a denied subscription, so this matters even if all current ones are allowed.
     pub(crate) fn may_receive(&self, topic: &TopicName) -> bool {
-        self.subscribed.iter().any(|(filter, _)| filter.matches(topic))
+        self.subscribed
+            .iter()
+            .any(|(filter, _)| filter.filter().matches(topic))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use admission::Priority;
 use futures_util::future::{BoxFuture, join_all};
 use mqtt_codec::{Publication, QoS};
-use mqtt_topic::TopicFilter;
+use mqtt_topic::SubscriptionFilter;
 use tokio::time::{Instant, sleep_until};
 
 use crate::auth::client_access::ClientAccess;
@@ -20,7 +20,19 @@ const REQUESTS_MAX: usize = 8;
 const DENIAL_PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// A filter in the client's view, and its QoS.
-pub(super) type Wanted = (TopicFilter, u8);
+pub(super) type Wanted = (SubscriptionFilter, u8);
+
+fn question_of(wish: Wish, access: &ClientAccess, origin: &Origin, priority: Priority) -> Question {
+    Question {
+        may_be_superuser: access.admission.may_be_superuser,
+        ..Question::new(
+            wish,
+            access.admission.principal.clone(),
+            origin.peer.port(),
+            priority,
+        )
+    }
+}
 
 pub(super) fn question_about_message(
     access: &ClientAccess,
@@ -35,12 +47,7 @@ pub(super) fn question_about_message(
         qos: qos as u8,
         retain,
         payload: publication.payload(),
-        ..Question::new(
-            Wish::Publish,
-            access.admission.principal.clone(),
-            origin.peer.port(),
-            priority,
-        )
+        ..question_of(Wish::Publish, access, origin, priority)
     }
 }
 
@@ -67,12 +74,8 @@ pub(super) fn about_filters(
     priority: Priority,
 ) -> BoxFuture<'static, Option<Vec<(Wanted, bool)>>> {
     let authenticator = Arc::clone(&node.authenticator);
-    let mut question = Question::new(
-        Wish::Subscribe,
-        access.admission.principal.clone(),
-        origin.peer.port(),
-        priority,
-    );
+    let sends_share = node.config.auth.http.share_in_topic;
+    let mut question = question_of(Wish::Subscribe, access, origin, priority);
     Box::pin(async move {
         let mut decided = Vec::new();
         // A new client waits with one question. The others go ahead, or it would never get all.
@@ -85,14 +88,18 @@ pub(super) fn about_filters(
         for some in first.chunks(1).chain(others.chunks(REQUESTS_MAX)) {
             let ask = |(filter, qos): &Wanted| {
                 authenticator.ask_about_topic(Question {
-                    topic: filter.to_string(),
+                    topic: if sends_share {
+                        filter.to_string()
+                    } else {
+                        filter.filter().to_string()
+                    },
                     qos: *qos,
                     ..question.clone()
                 })
             };
             for ((filter, qos), answer) in some.iter().zip(join_all(some.iter().map(ask)).await) {
                 // A copy, which does not pin the read buffer.
-                let filter = TopicFilter::parse(filter.as_str().into()).ok()?;
+                let filter = SubscriptionFilter::parse(filter.to_string().into()).ok()?;
                 decided.push(((filter, *qos), answer?.is_allowed));
             }
             question.priority = Priority::Begun;

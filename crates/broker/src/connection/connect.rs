@@ -172,6 +172,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         )?;
         if tenant.is_none() && self.node.tenants().is_on() {
             // Without a tenant, a superuser would reach the topics of all tenants.
+            admission.may_be_superuser = false;
             admission
                 .principal
                 .acl

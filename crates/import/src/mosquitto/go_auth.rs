@@ -182,6 +182,7 @@ impl GoAuth {
         lines.set("url", self.url("http_getuser_uri"));
         lines.set("publish_url", self.url("http_aclcheck_uri"));
         lines.set("subscribe_url", self.url("http_aclcheck_uri"));
+        lines.set("share_in_topic", true);
         if !self.value("http_superuser_uri").is_empty()
             && self.is_registered("superuser")
             && !self.is_on("disable_superuser")

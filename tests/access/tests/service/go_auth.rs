@@ -3,11 +3,11 @@
 use anyhow::{Result, ensure};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use harness::ConnectOptions;
+use harness::{ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
 use serde_json::json;
 
-use super::mock::{MockService, Request, reply};
+use super::mock::{MockService, Mode, Request, reply};
 use crate::common::*;
 
 const FORMS: &str = "preset = 'go-auth'
@@ -86,4 +86,46 @@ async fn a_service_for_go_auth_decides_in_json() -> Result<()> {
 async fn a_service_for_go_auth_gets_forms_and_decides_by_status() -> Result<()> {
     let service = MockService::start(by_status).await?;
     check_access(&service, FORMS).await
+}
+
+fn by_group(request: &Request) -> Option<Response> {
+    let body = request.json()?;
+    let is_allowed = match body["acc"].as_u64() {
+        Some(4) if body["username"] == "worker" => body["topic"] == "$share/workers/jobs",
+        Some(_) => body["topic"] == "jobs",
+        None => true,
+    };
+    Some(reply(json!({"Ok": is_allowed})))
+}
+
+#[tokio::test]
+async fn a_viewer_of_a_topic_does_not_get_into_its_group() -> Result<()> {
+    let service = MockService::start(by_group).await?;
+    let world = service.world("preset = 'go-auth-json'\nshare_in_topic = true\n")?;
+    let mut viewer = world
+        .client(("viewer", "secret"), ConnectOptions::v5("v"))
+        .await?;
+    ensure!(viewer.subscribe("jobs", 1).await? == ReasonCode::GrantedQoS1);
+    ensure!(viewer.subscribe("$share/workers/jobs", 1).await? == ReasonCode::NotAuthorized);
+    let resume = || world.client(("worker", "secret"), ConnectOptions::v5("w").persistent());
+    ensure!(resume().await?.subscribe("$share/workers/jobs", 1).await? == ReasonCode::GrantedQoS1);
+    let mut worker = resume().await?;
+    ensure!(may_send(&mut worker, "jobs").await?);
+    expect_topics(&mut worker, &["jobs"]).await?;
+    expect_topics(&mut viewer, &["jobs"]).await
+}
+
+#[tokio::test]
+async fn after_a_failed_superuser_check_an_allow_counts_and_a_deny_is_a_failure() -> Result<()> {
+    let service = MockService::start(by_json).await?;
+    let world = service.world("preset = 'go-auth-json'\nsuperuser_url = 'SERVICE/superuser'\n")?;
+    for (user, is_superuser) in [("anna", false), ("root", true)] {
+        service.set(Mode::Broken("/superuser"));
+        let mut client = world.client((user, "secret"), ConnectOptions::v5(user)).await?;
+        ensure!(may_send(&mut client, "open/1").await?);
+        ensure!(client.publish(Message::new("open/2", "x").qos(1)).await? == ReasonCode::UnspecifiedError);
+        service.set(Mode::Up);
+        ensure!(may_send(&mut client, "open/2").await? == is_superuser);
+    }
+    Ok(())
 }

@@ -28,6 +28,8 @@ pub(super) enum Mode {
     Holding(&'static str),
     /// Requests with this text get status 403.
     Denying(&'static str),
+    /// Requests for this path get status 500.
+    Broken(&'static str),
 }
 
 pub(super) struct Request {
@@ -139,6 +141,7 @@ async fn handle(
     match mode {
         Mode::Failing(status) => return status.into_response(),
         Mode::Denying(text) if body.contains(text) => return StatusCode::FORBIDDEN.into_response(),
+        Mode::Broken(path) if uri.path() == path => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         _ => {}
     }
     let request = Request {

@@ -284,11 +284,12 @@ impl GateState {
             Box::pin(service.ask(endpoint, question(Wish::Login, attempt.priority), Some(attempt))).await?;
         Ok(match answer {
             ServiceAnswer::Allow(mut allowed) => {
-                if let Some(endpoint) = policy.endpoint(Wish::Superuser) {
-                    let (answer, _) =
-                        Box::pin(service.ask(endpoint, question(Wish::Superuser, Priority::Begun), None))
-                            .await?;
-                    allowed.is_superuser = matches!(answer, ServiceAnswer::Allow(_));
+                let mut may_be_superuser = false;
+                match Box::pin(self.is_superuser(question(Wish::Superuser, Priority::Begun))).await {
+                    Ok(is_superuser) => allowed.is_superuser |= is_superuser,
+                    // The answer matters only once the service denies a topic.
+                    Err(_) if self.auth.http.checks_all_topics() => may_be_superuser = true,
+                    Err(error) => return Err(error.into()),
                 }
                 let mut principal = login.principal(allowed.user.or_else(|| login.username.clone()));
                 principal.groups = allowed.groups;
@@ -300,6 +301,7 @@ impl GateState {
                 };
                 let admission = Admission {
                     expires_at_ms: allowed.expires_at_ms,
+                    may_be_superuser,
                     ..Admission::new(principal, "http")
                 };
                 Decision::restricted(admission, acl)

@@ -78,6 +78,7 @@ struct GateState {
     service: Option<Arc<Service>>,
     /// Has its own cache and limits, so that questions about topics cannot crowd out logins.
     topic_service: Arc<Service>,
+    superuser_service: Arc<Service>,
     topic_problems: LogLimit,
     key_sets: Option<Arc<KeySets>>,
     /// Replaces old hashes in the password file.
@@ -223,6 +224,7 @@ impl Gate {
                 .is_some()
                 .then(|| Service::new(config, Arc::clone(&clock), &metrics.from_cache)),
             topic_service: Service::new(config, Arc::clone(&clock), &Counter::noop()),
+            superuser_service: Service::new(config, Arc::clone(&clock), &Counter::noop()),
             topic_problems: LogLimit::new(TOPIC_LOG_INTERVAL),
             key_sets: KeySets::new(&auth, Arc::clone(&clock), &metrics.key_fetches),
             renewals,
@@ -329,7 +331,12 @@ impl Authenticator for Gate {
     }
 
     fn forget_answers(&self) {
-        for service in self.inner.service.iter().chain([&self.inner.topic_service]) {
+        for service in self
+            .inner
+            .service
+            .iter()
+            .chain([&self.inner.topic_service, &self.inner.superuser_service])
+        {
             service.forget();
         }
     }

@@ -53,7 +53,7 @@ impl ServiceError {
     }
 }
 
-/// State of the service, either for logins or for topics. The endpoints are in `Policy`, since a
+/// State of the service, for logins, for superusers or for topics. The endpoints are in `Policy`, since a
 /// reload replaces them.
 pub(super) struct Service {
     settings: AuthHttp,
@@ -122,6 +122,10 @@ impl Service {
         if let Some(cached) = self.cached(&key, question.priority) {
             self.from_cache.increment(1);
             return Ok(cached);
+        }
+        // A login goes on without this answer, so it need not wait for the service to recover.
+        if question.wish == Wish::Superuser && self.settings.checks_all_topics() {
+            return self.request(endpoint, question, key, None).await;
         }
         self.outage
             .outlast(|| self.request(endpoint, question.clone(), key, attempt.cloned()))

@@ -4,15 +4,49 @@ use std::time::Duration;
 
 use access::http_auth::AuthResponse;
 use admission::Priority;
+use mqtt_topic::SubscriptionFilter;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::service::ServiceError;
 use super::{BackendVerdict, GateState};
 use crate::auth::question::{Question, TopicAnswer, Wish};
 
 impl GateState {
     /// `None`: the service has not decided.
     pub(super) async fn ask_about_topic(&self, question: Question) -> Option<TopicAnswer> {
+        let about_superuser = question.may_be_superuser.then(|| {
+            Box::new(Question::new(
+                Wish::Superuser,
+                question.principal.clone(),
+                question.port,
+                question.priority,
+            ))
+        });
+        let mut answer = self.ask_by_preset(question).await?;
+        if let Some(question) = about_superuser.filter(|_| !answer.is_allowed) {
+            // The denial does not count for a superuser, so it is a failure while that is unknown.
+            answer.is_allowed = Box::pin(self.is_superuser(*question)).await.ok()?;
+        }
+        Some(answer)
+    }
+
+    /// Asks `superuser_url`, if there is one.
+    pub(super) async fn is_superuser(&self, question: Question) -> Result<bool, ServiceError> {
+        let policy = self.policy.load_full();
+        let Some(endpoint) = policy.endpoint(Wish::Superuser) else {
+            return Ok(false);
+        };
+        let asked = self.superuser_service.ask(endpoint, question, None).await;
+        if let Err(problem) = &asked
+            && let Some(left_out) = self.topic_problems.line()
+        {
+            warn!(%problem, left_out, "auth.http.superuser_url has failed");
+        }
+        Ok(matches!(asked?.0, AuthResponse::Allow(_)))
+    }
+
+    async fn ask_by_preset(&self, question: Question) -> Option<TopicAnswer> {
         if self.auth.http.preset.is_go_auth() {
             // Boxed, so that other presets do not carry its state.
             return Box::pin(self.ask_like_go_auth(question)).await;
@@ -36,8 +70,13 @@ impl GateState {
             return self.ask_once(question).await;
         }
         // A service may allow every subscription, and restrict only reading.
+        let topic = match SubscriptionFilter::parse(question.topic.as_str().into()) {
+            Ok(filter) if self.auth.http.share_in_topic => filter.filter().to_string(),
+            _ => question.topic.clone(),
+        };
         let about_reading = Question {
             is_read: true,
+            topic,
             priority: Priority::Begun,
             ..question.clone()
         };

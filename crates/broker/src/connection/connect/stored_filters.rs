@@ -104,7 +104,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 DenialAge::Doubted => {}
                 DenialAge::Lasting => continue,
             }
-            found = Some(wanted.0.as_str());
+            found = Some(wanted.0.to_string());
         }
         if !first.is_empty() {
             self.recheck_later(connect, first);
@@ -156,7 +156,7 @@ fn wanted(access: &ClientAccess, stored: &Subscription, readers: &[StreamPositio
         None => (&stored.filter, stored.qos),
     };
     let filter = SubscriptionFilter::parse(filter.as_str().into()).ok()?;
-    Some((access.seen_filter(filter.filter())?, qos as u8))
+    Some((access.seen_filter(&filter)?, qos as u8))
 }
 
 #[cfg(test)]

@@ -91,7 +91,8 @@ impl AccessHandler<'_> {
         // A superuser from before there were tenants would reach the topics of all of them.
         let spans_tenants = access.tenant.is_none()
             && node.tenants().is_on()
-            && principal.acl.as_deref() == Some(&Permissions::unrestricted());
+            && (access.admission.may_be_superuser
+                || principal.acl.as_deref() == Some(&Permissions::unrestricted()));
         if spans_tenants
             || !node
                 .tenants()

@@ -24,7 +24,9 @@ pub(super) fn authorize(client: &Client, subscription: &mut Subscription) -> Res
     let coverage = if is_reserved {
         Coverage::Nothing
     } else {
-        client.access.coverage(filter, subscription.options.qos as u8)
+        client
+            .access
+            .coverage(&subscription.filter, subscription.options.qos as u8)
     };
     match coverage {
         Coverage::Whole => {}
@@ -58,7 +60,7 @@ pub(super) fn authorize(client: &Client, subscription: &mut Subscription) -> Res
 pub(super) fn is_judged_otherwise(client: &Client, subscription: &Subscription) -> bool {
     match client
         .access
-        .coverage_of_entered(subscription.filter.filter(), subscription.options.qos as u8)
+        .coverage_of_entered(&subscription.filter, subscription.options.qos as u8)
     {
         Coverage::Whole => false,
         Coverage::Part => !client.handle.mailbox.receive_filter.is_set(),

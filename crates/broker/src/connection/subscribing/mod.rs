@@ -112,7 +112,7 @@ impl Subscriptions {
         let used = self
             .by_name
             .values()
-            .filter_map(|known| Some((access.seen_filter(known.filter.filter())?, known.qos)));
+            .filter_map(|known| Some((access.seen_filter(&known.filter)?, known.qos)));
         let used: HashSet<Wanted> = used.collect();
         access
             .grants
@@ -137,7 +137,7 @@ impl Subscriptions {
     pub(super) fn review(&self, access: &ClientAccess) -> Result<Review, End> {
         let mut review = Review::default();
         for (name, entered) in &self.by_name {
-            let coverage = access.coverage_of_entered(entered.filter.filter(), entered.qos);
+            let coverage = access.coverage_of_entered(&entered.filter, entered.qos);
             review.is_wide |= coverage == Coverage::Part;
             match (coverage, entered.suspended.is_some()) {
                 (Coverage::Nothing, false) => return Err(End::Revoked),

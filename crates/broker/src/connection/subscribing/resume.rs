@@ -69,7 +69,7 @@ impl Subscriptions {
                 retained: positions.remove(stored.filter.as_str()),
             };
             let filter = &stored.subscription.filter;
-            match access.coverage_of_entered(filter.filter(), stored.subscription.options.qos as u8) {
+            match access.coverage_of_entered(filter, stored.subscription.options.qos as u8) {
                 Coverage::Nothing => {
                     handle
                         .node

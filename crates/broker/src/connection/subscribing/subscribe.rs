@@ -116,10 +116,7 @@ impl SubscribeHandler<'_> {
                 *entry = Err(code);
                 continue;
             }
-            wanted.push((
-                subscription.filter.filter().clone(),
-                subscription.options.qos as u8,
-            ));
+            wanted.push((subscription.filter, subscription.options.qos as u8));
         }
         wanted.retain(|(filter, qos)| client.access.needs_service(filter, *qos));
         let asked = asking::about_filters(

@@ -23,6 +23,7 @@ fn the_http_back_end_becomes_the_login_service() {
     ));
     let service = &config.auth.http;
     assert_eq!(service.preset, ServicePreset::GoAuthJson);
+    assert!(service.share_in_topic);
     assert_eq!(service.url.as_deref(), Some("http://auth.example:8000/user"));
     assert_eq!(
         service.publish_url.as_deref(),
