@@ -15,6 +15,8 @@ pub const CUT_BODIES: u32 = 7;
 pub const CALENDAR: u32 = 7;
 /// Messages of an outbox overtake those that wait for a lost shard.
 pub const OUTBOX_GAPS: u32 = 7;
+/// An integration's dead letters leave room for its backlog.
+pub const BACKLOG_ROOM: u32 = 7;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

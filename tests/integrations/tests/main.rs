@@ -3,6 +3,7 @@
 mod bridge;
 mod bridge_limits;
 mod bridge_retained;
+mod broken_device;
 mod common;
 mod failing_messages;
 mod hints;

@@ -150,7 +150,7 @@ pub enum StreamDrop {
     Backlog(SizeLimit),
     /// A group has refused new messages at a limit of size.
     Refused(SizeLimit),
-    /// The partition has too many dead letters. Only before protocol 6.
+    /// The partition has no room for further dead letters.
     DeadLetters,
     /// The messages have expired.
     Expired,

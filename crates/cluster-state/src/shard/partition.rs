@@ -47,6 +47,7 @@ pub struct Partition {
     skips_before: u64,
     refuses_until_ms: u64,
     refusing_limit: SizeLimit,
+    drops_dead_letters_until_ms: u64,
     finished_total: u64,
     dropped_total: u64,
     /// The backup that was restored last, and the next number of each of its series.
@@ -131,6 +132,7 @@ impl Partition {
             backlog: self.backlog(),
             oldest_ms: oldest.map_or(0, |block| block.time_of(first)),
             dead_letters: self.dead_letters.count(),
+            dead_letter_bytes: self.dead_letters.blocks.bytes,
             appended_total: self.end(),
             finished_total: self.finished_total,
             dropped_total: self.dropped_total,

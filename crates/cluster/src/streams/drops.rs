@@ -63,6 +63,7 @@ impl Drops {
                 counter_of(reason(limit)).increment(0);
             }
         }
+        counter_of(StreamDrop::DeadLetters).increment(0);
         Self {
             streams: BTreeMap::new(),
             unlogged: BTreeMap::new(),
@@ -121,6 +122,10 @@ fn log(stream: &str, reason: StreamDrop, count: u64) {
         }
         StreamDrop::History(_) => warn!(stream, limit, count, "oldest messages of a stream dropped"),
         StreamDrop::Refused(_) => warn!(stream, limit, count, "new messages of a full group dropped"),
+        StreamDrop::DeadLetters => warn!(
+            stream,
+            limit, count, "dead letters dropped: requeue or discard the stored ones"
+        ),
         _ => warn!(stream, limit, count, "unfinished messages of a group dropped"),
     }
 }

@@ -22,6 +22,8 @@ const SMALL_BACKLOGS_PART: u64 = 16;
 
 /// A partition's stream and shard.
 type PartitionId = (u64, u32);
+/// Gives the bytes of a partition that count against a limit.
+type SizeOf<'a> = &'a dyn Fn(&PartitionFacts) -> u64;
 
 /// The backlogs and dead letters that partitions had when one of their nodes reached its ceiling.
 #[derive(Default)]
@@ -36,6 +38,8 @@ pub(super) struct Sizes<'a> {
     pub(super) has_tenants: bool,
     /// A full group refuses new messages. Otherwise it drops the oldest.
     pub(super) refuses: bool,
+    /// The cluster uses `protocol::BACKLOG_ROOM`.
+    pub(super) has_backlog_room: bool,
     pub(super) now_ms: u64,
     pub(super) faults: FaultInjection,
 }
@@ -50,7 +54,7 @@ impl Sizes<'_> {
         let replicas = self.nodes.iter().flat_map(|node| &node.partitions);
         let led = replicas.filter(|facts| facts.leads && self.streams.contains_key(&facts.stream));
         let led: BTreeMap<_, _> = led.map(|facts| (id_of(facts), facts)).collect();
-        let mut limits = vec![(SizeLimit::Stream, self.own_limits(&led))];
+        let mut limits = vec![(SizeLimit::Stream, self.own_limits(&led, &|facts| facts.bytes))];
         let mut at_ceiling = BTreeMap::new();
         // 0: the node has not measured its volume yet.
         for node in self.nodes.iter().filter(|node| node.bytes_max > 0) {
@@ -65,6 +69,7 @@ impl Sizes<'_> {
             limits.push((SizeLimit::Disk, shares));
         }
         let mut trims = Vec::new();
+        let mut full_of_letters = self.full_of_dead_letters(&led);
         ceiling.backlogs.retain(|id, _| at_ceiling.contains_key(id));
         for (id, small_bytes) in at_ceiling {
             let Some(facts) = led.get(&id) else { continue };
@@ -75,17 +80,67 @@ impl Sizes<'_> {
             let keeps_up =
                 facts.oldest_ms + KEEPING_UP_MS > self.now_ms || facts.backlog_bytes() <= small_bytes;
             let letters_grow = facts.bytes_of(facts.dead_letters.saturating_sub(letters_max)) > small_bytes;
-            if letters_grow || !keeps_up && facts.backlog >= backlog_max {
+            if letters_grow && self.drops_dead_letters(id) {
+                full_of_letters.insert(id);
+            }
+            if letters_grow && !self.drops_dead_letters(id) || !keeps_up && facts.backlog >= backlog_max {
                 // A trim without a size makes the group refuse messages, and deletes nothing.
-                trims.push((id, self.trim(None, SizeLimit::Ceiling)));
+                trims.push((id, self.trim(id, None, SizeLimit::Ceiling)));
             }
         }
         let lowest = lowest(limits).into_iter();
-        trims.extend(lowest.map(|(id, (bytes_max, limit))| (id, self.trim(Some(bytes_max), limit))));
+        trims.extend(lowest.map(|(id, (bytes_max, limit))| (id, self.trim(id, Some(bytes_max), limit))));
+        let drops = Trim {
+            drops_dead_letters_until_ms: self.now_ms + REFUSAL_MS,
+            ..Trim::default()
+        };
+        trims.extend(full_of_letters.into_iter().map(|id| (id, drops)));
         trims
     }
 
-    fn usage(&self, facts: &PartitionFacts) -> Option<Usage<'_>> {
+    /// Whether a partition drops new dead letters rather than let them make it refuse messages.
+    /// Otherwise one broken device could cost all others their way to a healthy target.
+    fn drops_dead_letters(&self, (stream, _): PartitionId) -> bool {
+        let is_integration = self
+            .streams
+            .get(&stream)
+            .is_some_and(|stream| stream.integration().is_some());
+        self.refuses && self.has_backlog_room && is_integration
+    }
+
+    /// Those of these partitions whose dead letters take over half of the room that they can get.
+    fn full_of_dead_letters(&self, led: &BTreeMap<PartitionId, &PartitionFacts>) -> BTreeSet<PartitionId> {
+        let size = |facts: &PartitionFacts| {
+            if self.drops_dead_letters(id_of(facts)) {
+                2 * facts.dead_letter_bytes
+            } else {
+                facts.bytes
+            }
+        };
+        let mut limits = self.own_limits(led, &size);
+        for node in self.nodes.iter().filter(|node| node.bytes_max > 0) {
+            limits.extend(self.divide(node.partitions.iter(), &size, node.bytes_max));
+        }
+        limits
+            .into_keys()
+            .filter(|id| self.drops_dead_letters(*id))
+            .collect()
+    }
+
+    /// The limits that bring partitions of these sizes within a budget.
+    fn divide<'a>(
+        &self,
+        partitions: impl Iterator<Item = &'a PartitionFacts>,
+        size: SizeOf<'_>,
+        budget: u64,
+    ) -> Limits {
+        let mut usage: Vec<_> = partitions
+            .filter_map(|facts| self.usage(facts, size(facts)))
+            .collect();
+        divide(&mut usage, budget)
+    }
+
+    fn usage(&self, facts: &PartitionFacts, bytes: u64) -> Option<Usage<'_>> {
         let filter = self.streams.get(&facts.stream)?.filters.first();
         Some(Usage {
             tenant: match filter {
@@ -94,29 +149,23 @@ impl Sizes<'_> {
             },
             stream: facts.stream,
             shard: facts.shard,
-            bytes: facts.bytes,
+            bytes,
         })
     }
 
     /// The limits for the partitions of streams that exceed their `bytes_max`.
-    fn own_limits(&self, led: &BTreeMap<PartitionId, &PartitionFacts>) -> Limits {
+    fn own_limits(&self, led: &BTreeMap<PartitionId, &PartitionFacts>, size: SizeOf<'_>) -> Limits {
         let mut limits = Limits::new();
         for stream in self.streams.values().filter(|stream| stream.bytes_max > 0) {
             let partitions = led.range((stream.id, 0)..=(stream.id, u32::MAX));
-            let mut usage: Vec<_> = partitions.filter_map(|(_, facts)| self.usage(facts)).collect();
-            limits.extend(divide(&mut usage, stream.bytes_max));
+            limits.extend(self.divide(partitions.map(|(_, facts)| *facts), size, stream.bytes_max));
         }
         limits
     }
 
     /// The limits for the partitions of streams that exceed their share of a node's budget.
     fn shares(&self, node: &NodeStreams) -> Limits {
-        let mut usage: Vec<_> = node
-            .partitions
-            .iter()
-            .filter_map(|facts| self.usage(facts))
-            .collect();
-        let shares = divide(&mut usage, node.bytes_max);
+        let shares = self.divide(node.partitions.iter(), &|facts| facts.bytes, node.bytes_max);
         let halves = node
             .partitions
             .iter()
@@ -148,9 +197,10 @@ impl Sizes<'_> {
         node.partitions.iter().filter(is_group).map(id_of).collect()
     }
 
-    fn trim(&self, bytes_max: Option<u64>, limit: SizeLimit) -> Trim {
+    fn trim(&self, id: PartitionId, bytes_max: Option<u64>, limit: SizeLimit) -> Trim {
         let mut trim = Trim {
             bytes_max,
+            keeps_room_for_backlog: self.drops_dead_letters(id),
             ..Trim::default()
         };
         if self.refuses {
@@ -200,6 +250,7 @@ mod tests {
                 nodes: &nodes,
                 has_tenants: false,
                 refuses: true,
+                has_backlog_room: true,
                 now_ms: 10_000,
                 faults: FaultInjection::default(),
             };

@@ -36,6 +36,9 @@ impl Import {
         if matches!(line.key, "max_queued_messages" | "max_queued_bytes") && line.number::<i64>()? > 0 {
             // A full queue of mosquitto keeps its oldest messages.
             output.section("queues").set("when_full", "drop-new");
+            let text = "sets `queues.when_full = \"drop-new\"`, which also holds for the backlogs of shared \
+                        subscriptions, bridges and integrations: when full, they refuse new messages";
+            self.findings.note(&line.place, line.key, text);
         }
         let nearest = match line.key {
             "max_inflight_messages" => output.number("limits", "in_flight_max", unlimited(line.number()?)),

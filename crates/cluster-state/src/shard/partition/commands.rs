@@ -133,7 +133,7 @@ impl ShardState {
                 answer::done()
             }
             Some(Action::BuryBlock(block)) => {
-                partition.bury(&block.offsets, context.message(), body, store);
+                partition.bury(&block.offsets, context, body, store);
                 answer::done()
             }
             Some(Action::TakeDeadLetters(take)) => {

@@ -110,14 +110,24 @@ impl DeadLetters {
 
 impl Partition {
     /// Makes dead letters of a body's records, which have these offsets, unless they are finished.
-    pub(super) fn bury(&mut self, offsets: &[u64], id: MessageId, body: Publication, store: &mut Store<'_>) {
+    pub(super) fn bury(
+        &mut self,
+        offsets: &[u64],
+        context: &ApplyContext,
+        body: Publication,
+        store: &mut Store<'_>,
+    ) {
         let mut finished = Vec::new();
         for (place, offset) in offsets.iter().enumerate() {
             if self.finish(*offset..offset.saturating_add(1), store) == 0 {
                 finished.push(place as u64);
             }
         }
-        if finished.len() < offsets.len() {
+        let new = (offsets.len() - finished.len()) as u64;
+        if context.now_ms < self.drops_dead_letters_until_ms {
+            self.count_dropped(StreamDrop::DeadLetters, new, store);
+        } else if new > 0 {
+            let id = context.message();
             let first = self.push_dead_letters(id, offsets.len() as u32, store.insert(id, body));
             for place in finished {
                 self.dead_letters.taken.add(first + place);
@@ -144,6 +154,8 @@ impl Partition {
         body: Publication,
         store: &mut Store<'_>,
     ) -> u32 {
+        // This makes room, which requeued messages need if they fail again.
+        self.drops_dead_letters_until_ms = 0;
         let letters = &mut self.dead_letters;
         if !body.payload.is_empty() {
             if numbers.is_empty() || !numbers.ranges().flatten().all(|number| letters.contains(number)) {

@@ -42,6 +42,9 @@ impl Partition {
 
     /// Deletes what is cheapest to lose first: finished messages, dead letters, the backlog.
     pub(super) fn trim(&mut self, trim: &Trim, store: &mut Store<'_>) {
+        self.drops_dead_letters_until_ms = self
+            .drops_dead_letters_until_ms
+            .max(trim.drops_dead_letters_until_ms);
         let limit = trim.limit();
         if limit == SizeLimit::Ceiling {
             return self.refuse(trim);
@@ -69,6 +72,9 @@ impl Partition {
             left -= 1;
         }
         if self.bytes() <= bytes_max || left == 0 && !self.is_oldest_needed() {
+            return;
+        }
+        if trim.keeps_room_for_backlog && self.blocks.bytes <= bytes_max / 2 {
             return;
         }
         if trim.refuses_until_ms > 0 {
