@@ -4,6 +4,7 @@ mod client;
 mod content;
 mod endpoint;
 mod oauth;
+mod partial_write;
 mod signature;
 mod status;
 
@@ -65,6 +66,8 @@ struct Http {
 struct Request {
     head: Head,
     places: Vec<usize>,
+    /// For InfluxDB, the number of the last line of each message.
+    last_lines: Vec<usize>,
     body: Vec<u8>,
 }
 
@@ -113,10 +116,8 @@ impl Target for Http {
             let sent = chains
                 .into_values()
                 .map(|chain| self.send_chain(chain.requests, batch, &is_failing));
-            for (places, outcome) in join_all(sent).await.into_iter().flatten() {
-                for place in places {
-                    outcomes[place] = outcome.clone();
-                }
+            for (place, outcome) in join_all(sent).await.into_iter().flatten() {
+                outcomes[place] = outcome;
             }
             outcomes
         })
@@ -164,6 +165,7 @@ impl Http {
         let head = self.endpoint.head(message)?;
         let body = self.endpoint.content.part(message)?;
         let size = body.len();
+        let lines = self.endpoint.content.influx_lines(&body);
         let batch_max = self.endpoint.content.batch_max;
         let key = order_key(message, self.order_by);
         let earliest = chain.last_of.get(&key).copied().unwrap_or(0);
@@ -176,11 +178,15 @@ impl Http {
         match chain.requests.get_mut(index) {
             Some(request) => {
                 request.places.push(place);
+                request
+                    .last_lines
+                    .push(request.last_lines.last().unwrap_or(&0) + lines);
                 request.body.extend(body);
             }
             None => chain.requests.push(Request {
                 head,
                 places: vec![place],
+                last_lines: vec![lines],
                 body,
             }),
         }
@@ -196,10 +202,16 @@ impl Http {
         chain: Vec<Request>,
         batch: &[Arc<Message>],
         is_failing: &AtomicBool,
-    ) -> Vec<(Vec<usize>, Outcome)> {
+    ) -> Vec<(usize, Outcome)> {
         let mut results = Vec::new();
         let began = Instant::now();
-        for Request { head, places, body } in chain {
+        for Request {
+            head,
+            places,
+            last_lines,
+            body,
+        } in chain
+        {
             let slot = self.requests.acquire().await;
             if slot.is_err() || is_failing.load(Relaxed) {
                 break;
@@ -211,14 +223,15 @@ impl Http {
             };
             let Some(result) = self
                 .abandoned
-                .run_until_cancelled(self.exchange(&head, &id, body))
+                .run_until_cancelled(self.exchange(&head, &id, body, &last_lines))
                 .await
             else {
                 break;
             };
             let result = result.map_err(|failure| failure.shared_by(places.len()));
             let kind = result.as_ref().err().map(|failure| failure.kind);
-            results.push((places, result.into()));
+            let outcomes = result.unwrap_or_else(|failure| vec![failure.into(); places.len()]);
+            results.extend(places.into_iter().zip(outcomes));
             if kind.is_some_and(|kind| kind.is_of_target() || matches!(kind, Kind::Busy | Kind::Throttled)) {
                 is_failing.store(true, Relaxed);
             }
@@ -229,7 +242,14 @@ impl Http {
         results
     }
 
-    async fn exchange(&self, head: &Head, id: &str, body: Vec<u8>) -> Result<(), Failure> {
+    /// Returns the outcome of each message, or the failure that they share.
+    async fn exchange(
+        &self,
+        head: &Head,
+        id: &str,
+        body: Vec<u8>,
+        last_lines: &[usize],
+    ) -> Result<Vec<Outcome>, Failure> {
         let token = match &self.endpoint.oauth {
             Some(provider) => Some(Box::pin(self.token.header(provider, &self.client)).await?),
             None => None,
@@ -249,8 +269,11 @@ impl Http {
             self.token.discard(token);
         }
         let Some(kind) = status::kind_of(parts.status, self.endpoint.has_varying_head) else {
-            return Ok(());
+            return Ok(vec![Outcome::Done; last_lines.len()]);
         };
+        if let Some(outcomes) = partial_write::outcomes(parts.status, &answer, last_lines) {
+            return Ok(outcomes);
+        }
         let retry_after = parts
             .headers
             .get(RETRY_AFTER)

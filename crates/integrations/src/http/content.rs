@@ -98,6 +98,14 @@ impl Content {
         }
     }
 
+    /// The lines of InfluxDB's protocol in a message's part. 0: the body has another format.
+    pub(super) fn influx_lines(&self, part: &[u8]) -> usize {
+        match self.form {
+            Form::Influx(_) => part.split_inclusive(|byte| *byte == b'\n').count(),
+            _ => 0,
+        }
+    }
+
     fn is_array(&self) -> bool {
         !self.has_lines && self.batch_max > 1
     }
