@@ -11,7 +11,7 @@ use config::Integration;
 use http_body_util::Full;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{Request, Response};
-use percent_encoding::utf8_percent_encode;
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout};
@@ -48,6 +48,26 @@ enum Login {
         secret: String,
     },
     Key(Box<Account>),
+}
+
+impl Login {
+    /// Removes the credentials from a provider's text, which may repeat the request.
+    fn hide_in(&self, text: &str) -> String {
+        const HIDDEN: &str = "***";
+        match self {
+            Self::Secret { id, secret } => text
+                .replace(&STANDARD.encode(format!("{id}:{secret}")), HIDDEN)
+                .replace(secret, HIDDEN)
+                .replace(&*percent_decode_str(secret).decode_utf8_lossy(), HIDDEN),
+            Self::Key(_) => {
+                // An assertion begins with the Base64 of `{"`.
+                let words = text
+                    .split(' ')
+                    .map(|word| if word.contains("eyJ") { HIDDEN } else { word });
+                Vec::from_iter(words).join(" ")
+            }
+        }
+    }
 }
 
 struct Token {
@@ -155,7 +175,7 @@ impl Provider {
                 response = second;
             }
         }
-        token_of(&response, asked_at)
+        token_of(&response, asked_at, &self.login)
     }
 
     async fn ask(&self, client: &HttpClient, by_form: bool) -> Result<Response<Vec<u8>>, Failure> {
@@ -186,17 +206,17 @@ impl Provider {
     }
 }
 
-/// An error names only the standard's code, since the rest of an answer may repeat a secret.
-fn token_of(response: &Response<Vec<u8>>, asked_at: Instant) -> Result<Token, Failure> {
+fn token_of(response: &Response<Vec<u8>>, asked_at: Instant, login: &Login) -> Result<Token, Failure> {
     let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let status = response.status();
     if !status.is_success() {
         let is_passing = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
         let kind = if is_passing { Kind::Retry } else { Kind::Blocked };
-        return Err(Failure::new(
-            kind,
-            format!("{status} {}", answer["error"].as_str().unwrap_or_default()),
-        ));
+        let mut text = format!("{status} {}", answer["error"].as_str().unwrap_or_default());
+        if let Some(description) = answer["error_description"].as_str() {
+            text += &format!(": {}", login.hide_in(description));
+        }
+        return Err(Failure::new(kind, text));
     }
     let header = answer["access_token"]
         .as_str()
@@ -329,5 +349,20 @@ mod tests {
             .filter(|second| renewal.admit_refusal(start + Duration::from_secs(*second)))
             .collect();
         assert_eq!(renewed, [0, 10, 30, 70, 150, 310, 610, 910, 2000, 2010]);
+    }
+
+    #[test]
+    fn a_description_is_shown_without_the_secret() {
+        let login = Login::Secret {
+            id: "id".into(),
+            secret: encoded("a&b"),
+        };
+        let answer = br#"{"error":"invalid_client","error_description":"expired: a&b a%26b aWQ6YSUyNmI="}"#;
+        let response = Response::builder().status(401).body(answer.to_vec()).unwrap();
+        let failure = token_of(&response, Instant::now(), &login).err().unwrap();
+        assert_eq!(
+            failure.text,
+            "401 Unauthorized invalid_client: expired: *** *** ***"
+        );
     }
 }
