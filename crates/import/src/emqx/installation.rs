@@ -36,7 +36,7 @@ pub(super) struct Folders {
 }
 
 impl Installation {
-    /// Reads `emqx.conf` or `cluster.hocon`, and the files that belong to it. Variables override them.
+    /// Reads `emqx.conf` or `cluster.hocon`, and the files that belong to it. Adds the variables.
     pub(super) fn read(
         conf: &Path,
         variables: &Variables,
@@ -91,23 +91,37 @@ impl Installation {
             self.missing_includes.clear();
         }
         overrides.apply(&mut self.settings);
-        let layers = match self.data_file("configs/cluster-override.conf") {
-            // Nodes that began with EMQX 5.0 keep this file, and read neither of the other two.
-            Some(changes) => vec![main, Some(changes)],
-            None => vec![
-                base,
-                dashboard.or_else(|| self.data_file("configs/cluster.hocon")),
-                main,
-            ],
+        // Nodes that began with EMQX 5.0 keep `cluster-override.conf`. They read neither of the
+        // other two files, and their overrides win over the variables.
+        let (below_variables, above_variables) = match self.data_file("configs/cluster-override.conf") {
+            Some(changes) => {
+                self.is_complete = true;
+                (
+                    vec![main],
+                    vec![Some(changes), self.data_file("configs/local-override.conf")],
+                )
+            }
+            None => {
+                let changes = dashboard.or_else(|| self.data_file("configs/cluster.hocon"));
+                self.is_complete = changes.is_some();
+                (vec![base, changes, main], Vec::new())
+            }
         };
-        self.is_complete = layers[1].is_some();
-        for path in layers.iter().flatten() {
+        for path in below_variables.iter().flatten() {
             self.read_hocon(path, "", 0)?;
             if path != conf {
                 findings.note(&SourceLine::new(path, 0), "", "read as well");
             }
         }
         overrides.apply(&mut self.settings);
+        for path in above_variables.iter().flatten() {
+            self.read_hocon(path, "", 0)?;
+            findings.note(
+                &SourceLine::new(path, 0),
+                "",
+                "read as well: it wins over `EMQX_…` variables",
+            );
+        }
         if !self.is_complete {
             let text = "`data/configs/cluster.hocon` was not found, so changes made in the dashboard \
                         are not imported: if there is one, put it next to this file";

@@ -1,4 +1,4 @@
-//! Reads the `EMQX_…` variables, which override all files of a node. Their values may be secrets,
+//! Reads the `EMQX_…` variables, which override most files of a node. Their values may be secrets,
 //! so findings show only their names.
 
 use std::collections::BTreeMap;

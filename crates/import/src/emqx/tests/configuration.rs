@@ -150,13 +150,22 @@ fn later_files_and_lines_override_earlier_ones() {
     let acl = ("etc/acl.conf", "{allow, all, all, [\"a\"]}.");
     let (deny, allow) = ("authorization.no_match = deny", "authorization.no_match = allow");
     let dashboard = "data/configs/cluster.hocon";
+    let old_dashboard = "data/configs/cluster-override.conf";
+    let variable = ("env", "EMQX_AUTHORIZATION__NO_MATCH=allow");
     for (conf, files, is_allowed) in [
         ("", vec![], true),
         ("", vec![(dashboard, deny)], false),
         ("", vec![("etc/base.hocon", deny)], false),
         ("", vec![("etc/base.hocon", deny), (dashboard, allow)], true),
         (deny, vec![(dashboard, allow)], false),
-        (allow, vec![("data/configs/cluster-override.conf", deny)], false),
+        (allow, vec![(old_dashboard, deny)], false),
+        ("", vec![(old_dashboard, deny), variable], false),
+        ("", vec![(dashboard, deny), variable], true),
+        (
+            "",
+            vec![(old_dashboard, allow), ("data/configs/local-override.conf", deny)],
+            false,
+        ),
         (
             "node.data_dir = state",
             vec![("state/configs/cluster.hocon", deny)],
