@@ -32,6 +32,7 @@ use std::path::Path;
 use super::Check;
 use super::findings::Findings;
 use super::output::{Destination, Output};
+use crate::defaults;
 use authentication::Authentication;
 use authorization::Authorization;
 use hashes::Algorithm;
@@ -96,6 +97,8 @@ fn with_configuration(
     listeners.retain_mut(|listener| authentication.admit(node, listener, output, findings));
     limits::convert(&node.settings, &listeners, output, findings);
     limits::convert_delayed(&node.settings, output, findings);
+    limits::convert_session_expiry(&listeners, output, findings);
+    defaults::report(defaults::OF_EMQX, &node.main, output, findings);
     auto_subscribe::convert(node, output, findings);
     integrations::convert(node, output, findings);
     let (checked, unchecked) = split_by_rules(node, listeners, output, findings);

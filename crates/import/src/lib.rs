@@ -6,6 +6,7 @@
 extern crate terminal;
 
 mod arguments;
+mod defaults;
 mod emqx;
 mod findings;
 mod mosquitto;
