@@ -3,7 +3,8 @@
 {{- if and .Chart.IsRoot (eq (toString .Values.enabled) "false") -}}
 {{- fail "enabled: has no effect unless this chart is a dependency of another chart; use `helm uninstall` to remove the release" -}}
 {{- end -}}
-{{- if and .Release.IsInstall (not .Values.recover) (gt (int .Values.replicaCount) 16) -}}
+{{- /* Each `helm template` looks like an installation, also for a running cluster. */ -}}
+{{- if and .Release.IsInstall (gt (int .Values.replicaCount) 16) (not .Values.recover) (include "flotilla.isLive" .) -}}
 {{- fail "replicaCount: a new cluster can have at most 16 nodes; install with fewer and scale up afterwards" -}}
 {{- end -}}
 {{- if and (eq .Values.cluster.tls.mode "existing-secret") (not .Values.cluster.tls.existingSecret) -}}

@@ -54,6 +54,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 {{- end -}}
 
+{{/* The annotations, as JSON, of an object that holds data. Helm, Flux and Argo CD each need their
+     own to keep it when it leaves the rendering, or when the release is removed. */}}
+{{- define "flotilla.kept" -}}
+{{- dict "helm.sh/resource-policy" "keep" "kustomize.toolkit.fluxcd.io/prune" "disabled"
+      "argocd.argoproj.io/sync-options" "Prune=false,Delete=false"
+      "argocd.argoproj.io/compare-options" "IgnoreExtraneous" | toJson -}}
+{{- end -}}
+
 {{- define "flotilla.serviceAccountName" -}}
 {{- if .Values.serviceAccount.create -}}
 {{- default (include "flotilla.fullname" .) .Values.serviceAccount.name -}}

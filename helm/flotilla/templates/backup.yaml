@@ -13,7 +13,7 @@ metadata:
     {{- with .Values.commonLabels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
-  {{- include "flotilla.annotations" (list . (dict "helm.sh/resource-policy" "keep")) }}
+  {{- include "flotilla.annotations" (list . (include "flotilla.kept" . | fromJson)) }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- with $backup.storageClass }}

@@ -23,7 +23,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
-  {{- include "flotilla.annotations" (list . (dict "helm.sh/resource-policy" "keep")) }}
+  {{- include "flotilla.annotations" (list . (include "flotilla.kept" . | fromJson)) }}
 type: kubernetes.io/tls
 data:
   ca.crt: {{ index $data "ca.crt" }}

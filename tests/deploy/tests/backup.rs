@@ -75,7 +75,14 @@ fn a_restore_keeps_clients_out_and_pauses_backups_without_restarting_pods() -> R
         );
     }
     ensure!(object(&usual, "NetworkPolicy", "flotilla")?.contains("name: flotilla-backup"));
-    ensure!(object(&usual, "PersistentVolumeClaim", "flotilla-backup")?.contains("resource-policy: keep"));
+    let claim = object(&usual, "PersistentVolumeClaim", "flotilla-backup")?;
+    for mark in [
+        "resource-policy: keep",
+        "Prune=false,Delete=false",
+        "prune: disabled",
+    ] {
+        ensure!(claim.contains(mark), "{claim}");
+    }
     Ok(())
 }
 

@@ -7,8 +7,8 @@ use harness::program;
 use crate::integrations::INTEGRATION;
 use crate::mounted::write_files_of;
 use crate::support::{
-    self, broker_config, mounted_config_map, names, object, read, render, render_case, root, run, run_with,
-    tool,
+    self, KubernetesApi, broker_config, mounted_config_map, names, object, read, render, render_case, root,
+    run, run_with, tool,
 };
 
 /// The objects of the default values. The golden files of the other cases are patches to it.
@@ -346,7 +346,6 @@ fn contradicting_values_are_refused_with_a_solution() -> Result<()> {
     for (value, reason) in [
         ("enabled=false", "unless this chart is a dependency"),
         ("updateStrategy=OnDelete,updatePartition=1", "set it to 0"),
-        ("replicaCount=17", "can have at most 16 nodes"),
         ("cluster.tls.mode=existing-secret", "needs the name of a secret"),
         ("cluster.tls.existingSecret=x", "has no effect unless"),
         (
@@ -675,5 +674,16 @@ fn the_table_in_the_readme_matches_the_values() -> Result<()> {
         made == written,
         "helm/flotilla/README.md is out of date: FLOTILLA_UPDATE=1 cargo xtask test tests/deploy::chart"
     );
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn only_a_real_installation_is_limited_to_16_replicas() -> Result<()> {
+    let helm = tool("helm");
+    let many = ["--set", "replicaCount=17"];
+    ensure!(render(&helm, &many)?.contains("replicas: 17"));
+    let installed = KubernetesApi::start(Vec::new())?.install(&helm, &many);
+    ensure!(installed.is_err_and(|error| error.to_string().contains("at most 16 nodes")));
     Ok(())
 }

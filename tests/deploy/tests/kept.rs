@@ -21,6 +21,7 @@ fn an_upgrade_keeps_the_certificates_of_the_first_install() -> Result<()> {
         "tls.crt: S0VQVC1DUlQ=",
         "tls.key: S0VQVC1LRVk=",
         "helm.sh/resource-policy: keep",
+        "Prune=false,Delete=false",
     ] {
         ensure!(kept.contains(line), "{kept}");
     }

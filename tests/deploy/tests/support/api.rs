@@ -64,15 +64,19 @@ impl KubernetesApi {
     /// # Errors
     /// Helm refuses the values. The error is helm's output.
     pub(crate) fn upgrade(&self, helm: &Path, arguments: &[&str]) -> Result<String> {
+        self.install(helm, &[&["--is-upgrade"], arguments].concat())
+    }
+
+    /// Like `upgrade`, for the first installation.
+    pub(crate) fn install(&self, helm: &Path, arguments: &[&str]) -> Result<String> {
         let config = self.files.path().join("config.json").display().to_string();
-        let upgrade = [
-            "--is-upgrade",
+        let live = [
             "--dry-run=server",
             "--disable-openapi-validation",
             "--kubeconfig",
             &config,
         ];
-        crate::support::render(helm, &[&upgrade, arguments].concat())
+        crate::support::render(helm, &[&live, arguments].concat())
     }
 }
 
