@@ -39,7 +39,6 @@ const DECLARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reloads files and configuration, one reload at a time.
 pub(crate) struct Reloader {
-    flags: ConfigFlags,
     broker: SharedBroker,
     log: Arc<LogControl>,
     tokens: Tokens,
@@ -54,6 +53,8 @@ pub(crate) struct Reloader {
 }
 
 struct State {
+    /// Once a configuration file is in use, these name it, so that no other file can take its place.
+    flags: ConfigFlags,
     /// The configuration in use.
     config: Config,
     /// The watched files, and their state at the last successful reload.
@@ -86,7 +87,6 @@ impl Reloader {
         metrics.succeeded(&certificates, now_s(&broker));
         tokio::spawn(expiry::watch(Arc::clone(&certificates)));
         Self {
-            flags,
             declarer: Declarer::start(config.streams.clone(), broker.clone()),
             integrations,
             broker,
@@ -95,6 +95,7 @@ impl Reloader {
             certificates,
             admin_certificate,
             state: Mutex::new(State {
+                flags,
                 config,
                 read,
                 failed: None,
@@ -154,15 +155,16 @@ impl Reloader {
     }
 
     async fn read_again(&self, state: &mut State) -> Result<ReloadView, String> {
-        let flags = self.flags.clone();
+        let flags = state.flags.clone();
         let watched = state.read.clone();
         let loading = tokio::task::spawn_blocking(move || {
             // Taken before the files are read: a file that changes in between causes another
             // reload.
             let stamps = watched.again();
+            let with_found = stamps.clone().with(config::file_to_read(&flags).as_slice());
             let loaded = config::load(&flags);
             let named = loaded.as_ref().map(|loaded| files(None, &loaded.config));
-            let with_named = stamps.clone().with(&named.unwrap_or_default());
+            let with_named = with_found.with(&named.unwrap_or_default());
             (stamps, with_named, loaded)
         });
         let (stamps, with_named, loaded) = loading.await.map_err(|error| error.to_string())?;
@@ -172,7 +174,7 @@ impl Reloader {
         match outcome {
             Ok(mut view) => {
                 view.changed.splice(0..0, stamps.changed_since(&state.read));
-                state.read = with_named.only(&files(self.flags.config.as_deref(), &state.config));
+                state.read = with_named.only(&files(state.flags.config.as_deref(), &state.config));
                 state.failed = None;
                 self.metrics.succeeded(&self.certificates, now_s(&self.broker));
                 Ok(view)
@@ -224,6 +226,7 @@ impl Reloader {
             needs_restart,
         };
         self.apply(state, &loaded, &view.changed)?;
+        state.flags.config = loaded.file;
         self.tokens.set(access);
         self.declarer.declare(loaded.config.streams);
         self.integrations.configure(definitions);

@@ -59,10 +59,8 @@ fn run_node(flags: &ConfigFlags, build: BuildInfo, on_start: fn(SharedBroker)) -
     let report = StartReport::begin(flags, &loaded, build);
     files_limit::raise(&loaded, report.is_interactive);
     let runtime = runtime(loaded.config.node.worker_threads)?;
-    // A reload reads the same file as this start, whichever files appear later.
     let flags = ConfigFlags {
         config: loaded.file.clone(),
-        no_config: true,
         ..flags.clone()
     };
     let result = runtime.block_on(serve(

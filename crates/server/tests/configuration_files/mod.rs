@@ -157,3 +157,27 @@ fn found_file_is_watched_and_not_searched_for_again() {
     fs::remove_file(&file).unwrap();
     logged("reload failed");
 }
+
+#[test]
+fn reload_finds_a_file_that_was_created_after_the_start() {
+    let system = std::path::Path::new("/etc/flotilla/flotilla.toml");
+    let folder = folder_with(&[]);
+    let [file, log] = ["flotilla.toml", "log"].map(|name| folder.path().join(name));
+    assert!(!system.exists(), "this test cannot run beside {system:?}");
+    let mut command = searching(&folder, "start --mqtt 127.0.0.1:0 --admin 127.0.0.1:0");
+    let node = Running(command.stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
+    let logged = |part| wait_for(part, || fs::read_to_string(&log).unwrap().find(part));
+    logged("Not secured yet");
+    fs::write(&file, "limits.connections_max = 7").unwrap();
+    let signal = format!("kill -HUP {}", node.0.id());
+    assert!(
+        Command::new("sh")
+            .args(["-c", &signal])
+            .status()
+            .unwrap()
+            .success()
+    );
+    logged("\"limits.connections_max\"");
+    fs::remove_file(&file).unwrap();
+    logged("reload failed");
+}
