@@ -16,7 +16,11 @@ const RECEIVED = rate('in', 'in', 'messages_received');
 const SENT = rate('out', 'out', 'messages_sent');
 const QUEUED = gauge('queued', 'node-1', 'queued_messages');
 const BACKLOG = { ...gauge('backlogs', 'node-3'), value: (sample) => sample.backlog ?? undefined };
-const WAITING = { ...QUEUED, value: (sample) => sample.queued_messages + (sample.backlog ?? 0) };
+const WAITING = {
+  ...QUEUED,
+  // A sample that marks a gap has no values.
+  value: ({ queued_messages: queued, backlog }) => (queued === undefined ? undefined : queued + (backlog ?? 0)),
+};
 const CHARTS = [
   { title: 'Messages per second', lines: [RECEIVED, SENT, rate('dropped', 'bad', 'messages_dropped')] },
   { title: 'Clients', lines: [CONNECTIONS, gauge('sessions', 'node-6', 'sessions')] },
