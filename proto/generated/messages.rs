@@ -204,6 +204,20 @@ pub struct Timer {
     #[prost(string, tag = "8")]
     pub user: ::prost::alloc::string::String,
 }
+/// Sent with a message that may overtake earlier ones of its outbox by any distance. A destination
+/// remembers the numbers of such messages one by one, and these facts let it forget them again. The
+/// numbers are those of the outbox. Since protocol 7.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutboxGaps {
+    /// All messages below this number have left the outbox.
+    #[prost(uint64, tag = "1")]
+    pub oldest: u64,
+    /// So have those from `done_from` up to, but not including, `done_until`.
+    #[prost(uint64, tag = "2")]
+    pub done_from: u64,
+    #[prost(uint64, tag = "3")]
+    pub done_until: u64,
+}
 /// Consecutive sequence numbers or offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SequenceRange {
@@ -499,6 +513,8 @@ pub struct AppendRecord {
     /// protocol 7.
     #[prost(uint64, tag = "9")]
     pub block_span_max_ms: u64,
+    #[prost(message, optional, tag = "10")]
+    pub source_gaps: ::core::option::Option<OutboxGaps>,
 }
 /// Records what has become of a group's messages.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -595,6 +611,13 @@ pub struct Trim {
     /// Since protocol 5. With it, the messages that a stream loses count in its `dropped_total`.
     #[prost(enumeration = "SizeLimit", tag = "4")]
     pub limit: i32,
+    /// A refusal begins only when the backlog has half of `bytes_max`, whatever the dead letters take.
+    /// Since protocol 7.
+    #[prost(bool, tag = "5")]
+    pub keeps_room_for_backlog: bool,
+    /// New dead letters are dropped until this time. Since protocol 7.
+    #[prost(uint64, tag = "6")]
+    pub drops_dead_letters_until_ms: u64,
 }
 /// Appends a message from a backup, unless this backup has restored it before.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1194,6 +1217,8 @@ pub struct SetTimer {
     /// The timer is from a backup, so it does not replace an existing one.
     #[prost(bool, tag = "4")]
     pub is_restored: bool,
+    #[prost(message, optional, tag = "5")]
+    pub source_gaps: ::core::option::Option<OutboxGaps>,
 }
 /// The answer has one `existed` for each id. Since protocol 5.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1538,6 +1563,8 @@ pub struct Append {
     /// protocol 7.
     #[prost(bool, tag = "13")]
     pub copy_per_identifier: bool,
+    #[prost(message, optional, tag = "14")]
+    pub source_gaps: ::core::option::Option<OutboxGaps>,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
@@ -1671,10 +1698,16 @@ pub struct Assignment {
     #[prost(uint32, optional, tag = "4")]
     pub shard: ::core::option::Option<u32>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OutboxDone {
     #[prost(uint64, tag = "1")]
     pub up_to: u64,
+    /// Further delivered messages, which may have overtaken others. Since protocol 7.
+    #[prost(uint64, repeated, tag = "2")]
+    pub numbers: ::prost::alloc::vec::Vec<u64>,
+    /// The messages that remain up to this number wait for a lost shard. Since protocol 7.
+    #[prost(uint64, tag = "3")]
+    pub overtaken_to: u64,
 }
 /// Sets the retained message of a topic. An empty payload deletes it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1688,6 +1721,8 @@ pub struct Retain {
     /// Nobody is told that the message is stored, so a single node may sync it later. It changes no state.
     #[prost(bool, tag = "4")]
     pub may_sync_later: bool,
+    #[prost(message, optional, tag = "5")]
+    pub source_gaps: ::core::option::Option<OutboxGaps>,
 }
 /// Advances the time: publishes delayed wills and timers, and expires sessions and messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3150,6 +3185,9 @@ pub struct PartitionFacts {
     /// Set by the leader of an integration's first partition.
     #[prost(message, optional, tag = "15")]
     pub election: ::core::option::Option<Election>,
+    /// The part of `bytes` that dead letters take.
+    #[prost(uint64, tag = "16")]
+    pub dead_letter_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberLoans {
@@ -3575,6 +3613,8 @@ pub struct RetainedMessage {
     /// It may reach shards before lower numbers of its outbox. Since protocol 6.
     #[prost(bool, tag = "8")]
     pub is_unordered: bool,
+    #[prost(message, optional, tag = "9")]
+    pub source_gaps: ::core::option::Option<OutboxGaps>,
 }
 /// The facts about a publisher that only integrations need.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3610,6 +3650,9 @@ pub struct AwaitOutbox {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub number: u64,
+    /// Asks about this one message, and is answered at once. Since protocol 7.
+    #[prost(bool, tag = "3")]
+    pub is_single: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
@@ -3814,6 +3857,8 @@ pub mod failed {
         Refused = 6,
         /// The caller was removed from the cluster. Its id is never used again.
         Retired = 7,
+        /// The outbox has gone beyond the awaited messages, but some still wait for a lost shard.
+        Overtaken = 8,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3830,6 +3875,7 @@ pub mod failed {
                 Self::NoReplica => "NO_REPLICA",
                 Self::Refused => "REFUSED",
                 Self::Retired => "RETIRED",
+                Self::Overtaken => "OVERTAKEN",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3843,6 +3889,7 @@ pub mod failed {
                 "NO_REPLICA" => Some(Self::NoReplica),
                 "REFUSED" => Some(Self::Refused),
                 "RETIRED" => Some(Self::Retired),
+                "OVERTAKEN" => Some(Self::Overtaken),
                 _ => None,
             }
         }
@@ -4519,6 +4566,8 @@ pub struct ForwardMessage {
     /// overtake. Absent: there was none.
     #[prost(uint64, optional, tag = "8")]
     pub follows_ms: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "9")]
+    pub source_gaps: ::core::option::Option<OutboxGaps>,
 }
 /// Waits until the commands that a node has proposed to a shard are committed. Since protocol 4.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4690,6 +4739,9 @@ pub struct ShardRecord {
     /// The end of the last downtime that sessions have got back.
     #[prost(uint64, tag = "10")]
     pub downtime_until_ms: u64,
+    /// The highest `OutboxDone.overtaken_to`.
+    #[prost(uint64, tag = "11")]
+    pub outbox_overtaken_to: u64,
 }
 /// The last entry applied from one node. Records are ordered by when their node was last heard from.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4738,6 +4790,9 @@ pub struct SourceRecord {
     pub floor: u64,
     #[prost(message, repeated, tag = "7")]
     pub shared: ::prost::alloc::vec::Vec<SharedNumbers>,
+    /// The source numbers that have left the outbox, as far as `OutboxGaps` have told.
+    #[prost(message, repeated, tag = "8")]
+    pub done: ::prost::alloc::vec::Vec<SequenceRange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SharedNumbers {
@@ -4967,6 +5022,9 @@ pub struct PartitionRecord {
     /// Present from the first block of dead letters on. Since protocol 6.
     #[prost(message, optional, tag = "13")]
     pub dead_letters: ::core::option::Option<DeadLetterNumbers>,
+    /// See `Trim`. Since protocol 7.
+    #[prost(uint64, tag = "14")]
+    pub drops_dead_letters_until_ms: u64,
 }
 /// The numbering of a partition's dead letters.
 #[derive(Clone, PartialEq, ::prost::Message)]
