@@ -34,6 +34,11 @@ impl Offsets {
         self.ranges.keys().next().copied()
     }
 
+    /// The offset behind the highest one. 0: there is none.
+    pub fn end(&self) -> u64 {
+        self.ranges.values().next_back().copied().unwrap_or(0)
+    }
+
     /// The longest range of the set that contains an offset.
     pub fn around(&self, offset: u64) -> Option<Range<u64>> {
         let (start, end) = self.ranges.range(..=offset).next_back()?;

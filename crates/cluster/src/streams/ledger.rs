@@ -6,6 +6,7 @@
 
 mod keys;
 mod member;
+mod roster;
 #[cfg(test)]
 mod tests;
 
@@ -18,10 +19,13 @@ use cluster_state::placement::rank;
 use crate::base::ShareStrategy;
 use keys::KeyedMessages;
 use member::Member;
+use roster::Roster;
 
 /// Most entries for waiting messages: one for each with a key, and one for each run of others. It
 /// also bounds the gaps in the partition's finished offsets.
 const ENTRIES_MAX: usize = 100_000;
+/// The slowest of this many next members limits the length of a run.
+const COMPARED_MEMBERS: usize = 16;
 
 /// The client id, the connection's epoch, and the membership on that connection.
 pub(super) type MemberId = (String, u64, u64);
@@ -30,7 +34,10 @@ pub(super) type MemberId = (String, u64, u64);
 pub(super) struct Ledger {
     strategy: ShareStrategy,
     members: BTreeMap<MemberId, Member>,
+    roster: Roster,
     read_to: u64,
+    /// No member holds a message from this offset on.
+    lent_to: u64,
     /// Waiting messages whose key does not decide. With keys, all members have declined them.
     waiting: Offsets,
     /// Empty unless the strategy has keys.
@@ -85,6 +92,8 @@ impl Ledger {
         let returned = over.without(finished);
         member.loans.subtract(&over);
         self.keyed.forget(member, &over.without(&returned));
+        self.roster.update(member);
+        self.keyed.note_room(member);
         self.take_back(id, &returned);
         if leaves {
             self.remove(id);
@@ -107,6 +116,7 @@ impl Ledger {
         }
         self.waiting.subtract(&claimed);
         self.keyed.claim(&mut member, &claimed);
+        self.lent_to = self.lent_to.max(claimed.end());
         member.loans = claimed;
         self.members.insert(id.clone(), member);
         self.members_changed();
@@ -155,6 +165,7 @@ impl Ledger {
             follows_twin = precedes_twin;
         }
         self.keyed.offer_all_again(self.members.values_mut());
+        self.roster = Roster::of(&mut self.members);
     }
 
     /// Goes back to the first message that all members have declined, whose key is forgotten.
@@ -170,8 +181,13 @@ impl Ledger {
 
     fn empty_queues(&mut self) {
         let is_keyed = self.is_keyed();
-        for member in self.members.values_mut() {
+        for id in self.roster.with_queue() {
+            let Some(member) = self.members.get_mut(&id) else {
+                continue;
+            };
             let queue = std::mem::take(&mut member.queue);
+            self.roster.update(member);
+            self.keyed.note_room(member);
             if is_keyed {
                 self.keyed.take_back(member, &queue);
             } else {
@@ -183,7 +199,7 @@ impl Ledger {
     /// Adds the unfinished messages from `read_to` up to `next`.
     pub(super) fn add<'a>(&mut self, records: impl Iterator<Item = (u64, &'a StreamRecord)>, next: u64) {
         let from = self.read_to;
-        let members = self.members.values_mut();
+        let members = self.members.values_mut().take_while(|_| from < self.lent_to);
         let mut holders: Vec<&mut Member> = members
             .filter(|member| member.loans.range_from(from).is_some())
             .collect();
@@ -202,20 +218,21 @@ impl Ledger {
     /// Whether a member has room that `assign` could not fill.
     pub(super) fn wants_more(&self) -> bool {
         let entries = self.waiting.range_count() + self.keyed.waiting_count();
-        entries < ENTRIES_MAX && self.members.values().any(|member| member.room() > 0)
+        entries < ENTRIES_MAX && self.roster.count_with_room() > 0
     }
 
     /// Puts waiting messages into the queues of members that have room.
     pub(super) fn assign(&mut self) {
-        if !self.members.values().any(|member| member.room() > 0) {
+        if self.roster.count_with_room() == 0 {
             return;
         }
-        if self.is_keyed() {
+        if !self.is_keyed() {
+            while !self.waiting.is_empty() && self.assign_in_turn() {}
+        } else if self.keyed.is_due() {
             let mut members: Vec<&mut Member> = self.members.values_mut().collect();
             let declined = self.keyed.assign(self.strategy, &mut members);
             self.waiting.extend(&declined);
-        } else {
-            while self.assign_in_turn() {}
+            members.into_iter().for_each(|member| self.roster.update(member));
         }
     }
 
@@ -227,21 +244,39 @@ impl Ledger {
             ShareStrategy::Random => rank(0, self.read_to as u32) as usize % count,
             _ => self.turn % count,
         };
-        let members = self.members.values_mut().enumerate();
-        let mut hungry: Vec<_> = members.filter(|(_, member)| member.room() > 0).collect();
-        let earlier = hungry.partition_point(|(place, _)| *place < first);
-        hungry.rotate_left(earlier);
-        let share = self.waiting.len().div_ceil(hungry.len().max(1) as u64);
-        let slowest = hungry.iter().map(|(_, member)| member.request.run).min();
+        let hungry = self.roster.count_with_room();
+        let share = self.waiting.len().div_ceil(hungry.max(1) as u64);
+        let next = self.roster.with_room_from(first).take(COMPARED_MEMBERS);
+        let slowest = next
+            .map(|place| self.members[self.roster.id(place)].request.run)
+            .min();
         let run = share.max(slowest.unwrap_or(0).into());
         let mut any = false;
-        for (place, member) in hungry {
-            if member.take_from(&mut self.waiting, run) {
-                self.turn = place + 1;
+        let mut from = first;
+        for _ in 0..hungry {
+            let Some(place) = self
+                .roster
+                .with_room_from(from)
+                .next()
+                .filter(|_| !self.waiting.is_empty())
+            else {
+                break;
+            };
+            from = place + 1;
+            if let Some(member) = self.members.get_mut(self.roster.id(place))
+                && member.take_from(&mut self.waiting, run)
+            {
+                self.roster.update(member);
+                self.turn = from;
                 any = true;
             }
         }
         any
+    }
+
+    /// The members that have been assigned messages.
+    pub(super) fn with_queue(&self) -> Vec<MemberId> {
+        self.roster.with_queue()
     }
 
     /// The messages that a member may get now.
@@ -262,6 +297,9 @@ impl Ledger {
         member.request.credit -= lent.len() as u32;
         member.loans.extend(lent);
         self.keyed.forget(member, gone);
+        self.keyed.note_room(member);
+        self.roster.update(member);
+        self.lent_to = self.lent_to.max(lent.end());
     }
 
     /// Frees the entries of finished messages, and describes the members.

@@ -32,6 +32,8 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FACTS_INTERVAL: Duration = Duration::from_millis(250);
+/// The shortest time between two looks at all members, for their timeouts.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
 const REQUESTS_MAX: usize = 4096;
 /// Pages that are read before further requests are taken.
 const PAGES_PER_PASS: usize = 8;
@@ -161,13 +163,20 @@ impl Lender {
         let signal = self.group.machine.partition_signal(self.stream);
         let mut next = requests.recv().await;
         let mut facts_at = Instant::now();
+        let mut due = None;
         while self.group.leads() {
             let changed = signal.notified();
             self.follow_rewind();
             while let Some(request) = next.take().or_else(|| requests.try_recv().ok()) {
                 self.take(request);
             }
-            let due = self.expire();
+            let now = Instant::now();
+            if due.is_none_or(|due| now >= due) || self.polls.is_empty() {
+                // A request that arrives meanwhile ends after this look.
+                due = self
+                    .expire()
+                    .map(|due| due.clamp(now + EXPIRY_INTERVAL, now + POLL_TIMEOUT));
+            }
             let pass = self.pass().await;
             self.propose_settled();
             if Instant::now() >= facts_at {
@@ -312,14 +321,14 @@ impl Lender {
             pages += 1;
         }
         let mut has_more = pages == PAGES_PER_PASS;
-        let waiting = self.polls.iter().filter(|(_, poll)| poll.reply.is_some());
-        let lendable = waiting
-            .map(|(id, _)| (id, self.ledger.lendable(id)))
-            .filter(|(_, offsets)| !offsets.is_empty());
-        for (id, offsets) in lendable
-            .map(|(id, offsets)| (id.clone(), offsets))
-            .collect::<Vec<_>>()
-        {
+        for id in self.ledger.with_queue() {
+            if self.polls.get(&id).is_none_or(|poll| poll.reply.is_none()) {
+                continue;
+            }
+            let offsets = self.ledger.lendable(&id);
+            if offsets.is_empty() {
+                continue;
+            }
             let (records, gone) = self.gather(&offsets, key_of(&id.0)).await?;
             self.ledger
                 .lend(&id, &records.iter().map(|lent| lent.offset).collect(), &gone);

@@ -20,6 +20,8 @@ pub(super) struct KeyedMessages {
     waiting: BTreeSet<(u32, u64)>,
     /// Keys whose first waiting message has to be offered to a member.
     changed: BTreeSet<u32>,
+    /// A member with offers has got room since the last `assign`.
+    has_taker: bool,
 }
 
 /// The keys of one member.
@@ -58,6 +60,15 @@ impl MemberKeys {
 impl KeyedMessages {
     pub(super) fn waiting_count(&self) -> usize {
         self.waiting.len()
+    }
+
+    pub(super) fn note_room(&mut self, member: &Member) {
+        self.has_taker |= takes_offer(member);
+    }
+
+    /// Whether `assign` has anything to do.
+    pub(super) fn is_due(&self) -> bool {
+        self.has_taker || !self.changed.is_empty()
     }
 
     fn first_waiting(&self, key: u32) -> Option<u64> {
@@ -133,6 +144,7 @@ impl KeyedMessages {
     /// Fills the queues of members. Returns the messages that all have declined, and forgets them.
     pub(super) fn assign(&mut self, strategy: ShareStrategy, members: &mut [&mut Member]) -> Offsets {
         let mut declined = Offsets::default();
+        self.has_taker = false;
         while !self.changed.is_empty() || members.iter().any(|member| takes_offer(member)) {
             while let Some(key) = self.changed.pop_first() {
                 if let Some((offset, place)) = self.choose(key, strategy, members, &mut declined) {

@@ -7,6 +7,7 @@ use cluster_state::Offsets;
 use cluster_state::placement::key_of;
 
 use super::keys::{KeyedMessages, MemberKeys};
+use super::roster::RosterEntry;
 
 #[derive(Default)]
 pub(super) struct Member {
@@ -16,12 +17,13 @@ pub(super) struct Member {
     pub(super) hash: u32,
     /// Messages that it gets next.
     pub(super) queue: Offsets,
-    /// Those of an earlier leader may not be read yet.
+    /// Messages that it holds. An earlier leader may have lent some beyond the ledger's `read_to`.
     pub(super) loans: Offsets,
     /// Messages that it is not offered again. Finished ones between them are included.
     pub(super) declined: Offsets,
     pub(super) declined_count: u64,
     pub(super) keys: MemberKeys,
+    pub(super) in_roster: RosterEntry,
     /// It gets new messages.
     pub(super) is_eligible: bool,
     /// The same client has another membership, whose loans have to come back first.
