@@ -7,9 +7,10 @@ use std::time::Duration;
 use broker::operator::Operator;
 use cluster::proto::{IntegrationState, Stream, change_integration::Field};
 use config::OrderBy;
-use futures_util::future::{join_all, join4};
+use futures_util::future::join4;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -91,11 +92,16 @@ impl Run {
         }
     }
 
-    /// Delivers messages until `stop`.
+    /// Delivers messages until `stop`. Each lane has a task, so that they can use several cores.
     pub(crate) async fn deliver(self: Arc<Self>) {
-        let lanes = join_all((0..self.stream.shards.len()).map(|place| lane::run(&self, place)));
+        let mut lanes = JoinSet::new();
+        for place in 0..self.stream.shards.len() {
+            let run = Arc::clone(&self);
+            lanes.spawn(async move { lane::run(&run, place).await });
+        }
         let closing = async {
-            lanes.await;
+            // A panic has ended the process.
+            while lanes.join_next().await.is_some() {}
             self.context.closing.cancel();
         };
         let stopping = self.context.closing.run_until_cancelled(self.follow_stop());
