@@ -132,7 +132,7 @@ pub struct StreamDeclaration {
     pub name: String,
     /// A stream's 1 to 16 topic filters. A group has its filter in its name.
     pub filters: Option<Vec<String>>,
-    /// Number of partitions, 4 by default. It cannot be changed.
+    /// Number of partitions, 4 by default. It can be multiplied later.
     #[schema(minimum = 1, maximum = 16)]
     pub partitions: Option<u32>,
     /// The part of a message that selects its partition. It cannot be changed. By default `client`,

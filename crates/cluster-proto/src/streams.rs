@@ -1,8 +1,8 @@
 //! Conveniences for the messages of streams.
 
 use crate::{
-    PartitionCommand, PartitionFacts, PartitionPlan, Publication, ShardCommand, ShardId, Stream,
-    StreamRecord, partition_command::Action, shard_command::Command,
+    Growth, PartitionCommand, PartitionFacts, PartitionPlan, Publication, ShardCommand, ShardId, Stream,
+    StreamRecord, growth::Phase, partition_command::Action, shard_command::Command,
 };
 
 impl Stream {
@@ -24,14 +24,48 @@ impl Stream {
         self.is_group() && self.integration().is_none()
     }
 
-    /// The partition that stores a message.
-    pub fn partition_of(&self, record: &StreamRecord) -> usize {
-        let key = if self.is_keyed_by_topic {
-            record.topic_key
-        } else {
-            record.publisher_key
+    /// The partition that stores a message. `source` is its shard and number, if it comes from an
+    /// outbox.
+    pub fn partition_of(&self, record: &StreamRecord, source: Option<(ShardId, u64)>) -> usize {
+        let comes_before = |growth: &&Growth| {
+            growth.phase() < Phase::Routed
+                || source.is_some_and(|(shard, number)| {
+                    growth
+                        .outbox_ends
+                        .get(usize::from(shard))
+                        .is_some_and(|end| number < *end)
+                })
         };
-        key as usize % self.shards.len()
+        let later = self.growths.iter().find(comes_before);
+        let count = later.map_or(self.shards.len(), |growth| growth.partitions_before as usize);
+        record.partition_key(self.is_keyed_by_topic) as usize % count
+    }
+
+    /// Whether new messages have to wait, because all nodes are switching to more partitions.
+    pub fn is_switching(&self) -> bool {
+        self.growths
+            .last()
+            .is_some_and(|growth| growth.phase() == Phase::Paused)
+    }
+
+    /// Whether its newest partitions are not in full use yet.
+    pub fn is_growing(&self) -> bool {
+        self.growths
+            .last()
+            .is_some_and(|growth| growth.phase() < Phase::Sealed)
+    }
+
+    /// The partitions that may have earlier messages with the keys of this one. Each comes with the
+    /// offset at which those end, once that is known.
+    pub fn predecessors_of(&self, partition: usize) -> impl Iterator<Item = (usize, Option<u64>)> {
+        let open = self
+            .growths
+            .iter()
+            .filter(|growth| growth.finished_at_rewinds != Some(self.rewinds));
+        open.filter_map(move |growth| {
+            let earlier = partition % growth.partitions_before as usize;
+            (earlier != partition).then(|| (earlier, growth.ends.get(earlier).copied()))
+        })
     }
 
     /// The shard of a partition, whose number is below `shards.len()`.
@@ -47,6 +81,17 @@ impl Stream {
             keeps_finished: !self.is_group() || self.keep_for_ms > 0,
             rewinds: self.rewinds,
             rewound_to_ms: self.rewound_to_ms,
+        }
+    }
+}
+
+impl StreamRecord {
+    /// The key that selects its partition.
+    pub fn partition_key(&self, is_keyed_by_topic: bool) -> u32 {
+        if is_keyed_by_topic {
+            self.topic_key
+        } else {
+            self.publisher_key
         }
     }
 }

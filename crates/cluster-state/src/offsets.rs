@@ -74,6 +74,11 @@ impl Offsets {
         rest
     }
 
+    /// The offsets that another set has, too.
+    pub fn common(&self, other: &Self) -> Self {
+        self.without(&self.without(other))
+    }
+
     /// Adds the offsets of another set.
     pub fn extend(&mut self, other: &Self) {
         other.ranges().for_each(|range| _ = self.insert(range));

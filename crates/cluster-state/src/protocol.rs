@@ -17,6 +17,8 @@ pub const CALENDAR: u32 = 7;
 pub const OUTBOX_GAPS: u32 = 7;
 /// An integration's dead letters leave room for its backlog.
 pub const BACKLOG_ROOM: u32 = 7;
+/// A stream can get more partitions, and new ones are spread over the nodes.
+pub const GROWING_STREAMS: u32 = 7;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

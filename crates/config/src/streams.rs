@@ -20,7 +20,7 @@ section! {
         /// Topic filters whose messages a stream stores, 1 to 16. A group has its filter in its
         /// name instead.
         filters: Vec<String> = Vec::new();
-        /// Number of partitions, 1 to 16 and at most `storage.shards`. It cannot be changed later.
+        /// Number of partitions, 1 to 16 and at most `storage.shards`. It can be multiplied later.
         /// Not set: 4, or the number of the existing stream.
         partitions: Option<u32> = None;
         /// Selects the partition of a message: the publisher's client id, or the topic. Messages

@@ -74,7 +74,7 @@ pub(crate) struct StorageFlags {
     /// Size limit, such as `10GiB`. Default: `0B`, so that only `queues.disk_bytes_max` applies.
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     bytes_max: Option<ByteSize>,
-    /// Number of partitions, from 1 to 16. It cannot be changed later. Default: 4.
+    /// Number of partitions, from 1 to 16. It can be multiplied later. Default: 4.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=16))]
     partitions: Option<u32>,
     /// Messages keep their order for each publishing client, or for each topic. It cannot be

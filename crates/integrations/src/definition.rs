@@ -112,7 +112,11 @@ impl Definition {
             address,
             declaration: DeclareStream {
                 filters: entry.from.clone(),
-                partitions: has_one_order.then_some(1),
+                partitions: if has_one_order {
+                    Some(1)
+                } else {
+                    Some(entry.partitions).filter(|count| *count > 0)
+                },
                 is_keyed_by_topic: (entry.order_by == OrderBy::Topic).then_some(true),
                 keep_for_ms: entry.keep_for.get().as_millis() as u64,
                 bytes_max: entry.bytes_max.get(),
@@ -172,6 +176,7 @@ fn comparable(entry: &Integration) -> String {
     let default = Integration::default();
     format!("{entry:?}")
         .replace(&format!(" batch_wait: {:?},", default.batch_wait), "")
+        .replace(" partitions: 0,", "")
         .replace(" order_by: Publisher,", "")
         .replace(" oauth_key_file: None,", "")
         .replace(" partial_updates: false,", "")

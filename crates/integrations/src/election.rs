@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::operator::{DrainPhase, Operator};
-use cluster::proto::{Candidate, Stream, partition_request::Request};
+use cluster::proto::{Candidate, DeclareStream, Stream, partition_request::Request};
 use cluster::{CANDIDATE_TIMEOUT, StreamError};
-use futures_util::future::join;
+use futures_util::future::join3;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,6 +23,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const READY_POLL: Duration = Duration::from_millis(20);
 const DECLARE_RETRY_DELAY: Duration = Duration::from_secs(1);
+const GROW_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// A runner that has failed for so long lets the next node try. Its network or its secrets may be
 /// the cause.
 const FAILING_MAX: Duration = Duration::from_secs(60);
@@ -38,6 +39,7 @@ pub(crate) struct Channels {
 /// Runs until `stop`.
 pub(crate) async fn run(operator: Operator, channels: Channels) {
     let declaring = declare(&operator, channels.definition.clone(), &channels.declared);
+    let growing = grow(&operator, channels.definition.clone());
     let mut candidate = LocalCandidate {
         operator: operator.clone(),
         definition: channels.definition,
@@ -50,7 +52,7 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
     Counters::new(&candidate.definition.borrow().name);
     channels
         .stop
-        .run_until_cancelled(join(declaring, candidate.stand()))
+        .run_until_cancelled(join3(declaring, growing, candidate.stand()))
         .await;
     candidate.withdraw().await;
 }
@@ -78,6 +80,7 @@ async fn declare(
         {
             let mut declaration = definition.declaration.clone();
             if known.is_some() {
+                // `grow` changes these, so that a refusal holds up no other key.
                 declaration.partitions = None;
                 // The node that runs the integration changes the key.
                 declaration.is_keyed_by_topic = None;
@@ -102,6 +105,43 @@ async fn declare(
             biased;
             Ok(()) = current.changed() => {}
             () = streams.changed(generation) => {}
+        }
+    }
+}
+
+/// Gives the backlog the configured number of partitions. A refusal may pass, as in an upgrade.
+async fn grow(operator: &Operator, mut current: watch::Receiver<Arc<Definition>>) {
+    let streams = operator.cluster().streams();
+    let mut reported = None;
+    loop {
+        let definition = Arc::clone(&current.borrow_and_update());
+        let mut pause = DECLARE_RETRY_DELAY;
+        let name = definition.stream_name();
+        let wanted = definition
+            .declaration
+            .partitions
+            .filter(|_| !definition.has_one_order);
+        let wanted = wanted.map(|count| count.min(operator.cluster().shards().count().into()));
+        if let Some((wanted, known)) = wanted.zip(streams.find(&name))
+            && wanted as usize != known.shards.len()
+            && definition.fits(&known)
+            && operator.cluster().is_ready()
+        {
+            let declaration = DeclareStream {
+                is_keyed_by_topic: None,
+                ..definition.declaration.clone()
+            };
+            if let Err(error) = streams.declare(&name, declaration).await {
+                if reported.replace(wanted) != Some(wanted) {
+                    warn!(integration = definition.name, %error, "`partitions` is not applied");
+                }
+                pause = GROW_RETRY_DELAY;
+            }
+        }
+        tokio::select! {
+            biased;
+            Ok(()) = current.changed() => {}
+            () = sleep(pause) => {}
         }
     }
 }
@@ -205,7 +245,9 @@ impl LocalCandidate {
         let wanted = stream.filter(|stream| self.is_chosen() && !stream.is_paused);
         match (&self.running, wanted) {
             (Some((run, _)), Some(stream))
-                if Arc::ptr_eq(&run.definition, definition) && run.stream.id == stream.id => {}
+                if Arc::ptr_eq(&run.definition, definition)
+                    && run.stream.id == stream.id
+                    && run.stream.shards == stream.shards => {}
             (Some((run, _)), _) if self.is_chosen() && run.definition.address == definition.address => {
                 run.stop.cancel()
             }

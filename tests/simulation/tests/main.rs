@@ -11,6 +11,7 @@ mod fence;
 mod founded_once;
 mod full_disk;
 mod full_lines;
+mod growing_groups;
 mod idle_groups;
 mod joint_changes;
 mod keyed_routes;

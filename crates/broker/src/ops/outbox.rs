@@ -131,6 +131,10 @@ impl OutboxSender<'_> {
             let Some(terms) = self.terms_for(&messages, !lost.is_empty()) else {
                 return Ok(());
             };
+            // The partitions of these messages are known only when the switch has ended.
+            if !node.cluster.streams().await_switches().await {
+                return Err(ProposeError::Busy);
+            }
             fault!(node.cluster.faults(), repeats_timers => repeat_timers(node, &self.lane, &messages).await);
             tokio::select! {
                 biased;

@@ -39,10 +39,10 @@ impl GroupRoute {
 /// The request for a new group's stream.
 pub(crate) fn opening(dispatcher: &Dispatcher, abandoned_version: u64) -> OpenGroup {
     OpenGroup {
-        partitions: 0,
         is_keyed_by_topic: dispatcher.share_policy.strategy == SharedStrategy::HashTopic,
         abandoned_version,
         obeys_tenant_share: true,
+        ..OpenGroup::default()
     }
 }
 
@@ -86,7 +86,8 @@ impl Appending {
             ..AppendRecord::default()
         };
         Self {
-            shard: stream.shard(stream.partition_of(&record)),
+            shard: stream
+                .shard(stream.partition_of(&record, source.map(|source| (source.shard, source.number)))),
             stream: stream.id,
             record,
             append,

@@ -20,8 +20,20 @@ impl LookedUp {
     }
 }
 
-/// Finds the routes of topics. It waits only if other nodes have to be asked.
+/// Finds the routes of topics. It waits only if other nodes have to be asked, or while a stream
+/// switches to more partitions.
 pub(crate) async fn look_up(dispatcher: &Dispatcher, topics: Vec<TopicName>) -> LookedUp {
+    loop {
+        let mut routes = look_up_once(dispatcher, &topics).await;
+        let count = routes.0.len();
+        routes.0.retain(|_, route| !route.has_switching_stream());
+        if routes.0.len() == count || !dispatcher.cluster.streams().await_switches().await {
+            return routes;
+        }
+    }
+}
+
+async fn look_up_once(dispatcher: &Dispatcher, topics: &[TopicName]) -> LookedUp {
     let router = &dispatcher.router;
     let cluster = &dispatcher.cluster;
     let mut seen = HashSet::default();

@@ -75,6 +75,12 @@ impl PartialEq for Subscriber {
 }
 
 impl Route {
+    /// Whether messages have to wait, because one of its streams switches to more partitions.
+    pub(crate) fn has_switching_stream(&self) -> bool {
+        let backlogs = self.groups.iter().filter_map(|group| group.backlog.as_ref());
+        backlogs.chain(&self.streams).any(|stream| stream.is_switching())
+    }
+
     pub(crate) fn has_subscribers(&self) -> bool {
         !self.subscribers.is_empty() || self.with_fleets.is_some()
     }
@@ -139,6 +145,7 @@ impl Router {
                 route.groups.push(without_members(stream));
             }
         }
+        route.is_partial |= route.has_switching_stream();
         route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.persistent);
         route
     }

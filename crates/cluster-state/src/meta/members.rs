@@ -130,7 +130,7 @@ impl MetaState {
             return Err("the cluster id is empty");
         }
         self.cluster_id = command.cluster_id;
-        self.streams.skip_versions();
+        self.streams.recover();
         self.dirty.cluster = true;
         let others: Vec<u64> = self.members.keys().copied().collect();
         for other in others.into_iter().filter(|node| *node != command.node) {

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use cluster_proto::{ChangeIntegration, ChangeStream, DeclareStream, OpenGroup, RewindGroup, Stream};
+use cluster_proto::{
+    AdvanceGrowth, ChangeIntegration, ChangeStream, DeclareStream, Growth, OpenGroup, RewindGroup, Stream,
+    growth::Phase,
+};
 use cluster_proto::{change_integration::Field, change_stream::Change};
 use mqtt_topic::{FilterTree, TopicFilter};
 use prost::Message;
@@ -34,6 +37,8 @@ pub struct Catalog {
     declared: FilterTree<Vec<String>>,
     pub(super) version: u64,
     changed: BTreeSet<String>,
+    /// The names of the streams for which `Stream::is_switching` holds.
+    switching: BTreeSet<String>,
 }
 
 impl Catalog {
@@ -70,7 +75,15 @@ impl Catalog {
             .collect()
     }
 
+    /// Whether any stream holds its new messages back.
+    pub fn is_any_switching(&self) -> bool {
+        !self.switching.is_empty()
+    }
+
     pub(super) fn restore(&mut self, stream: Stream) {
+        if stream.is_switching() {
+            self.switching.insert(stream.name.clone());
+        }
         for filter in declared_filters(&stream) {
             self.declared
                 .get_or_insert_with(&filter, Vec::new)
@@ -82,6 +95,7 @@ impl Catalog {
     fn remove(&mut self, name: &str) {
         self.changed.insert(name.to_owned());
         self.version += 1;
+        self.switching.remove(name);
         let removed = self.streams.remove(name);
         for filter in removed.iter().flat_map(|stream| declared_filters(stream)) {
             let names = self.declared.get_or_insert_with(&filter, Vec::new);
@@ -98,7 +112,18 @@ impl Catalog {
         self.restore(stream);
     }
 
-    pub(super) fn skip_versions(&mut self) {
+    /// Prepares for a recovery, after which shards may use their offsets and outbox numbers again.
+    pub(super) fn recover(&mut self) {
+        for stream in self
+            .streams
+            .values_mut()
+            .filter(|stream| !stream.growths.is_empty())
+        {
+            Arc::make_mut(stream)
+                .growths
+                .retain(|growth| growth.phase() < Phase::Routed);
+            self.changed.insert(stream.name.clone());
+        }
         if self.version > 0 {
             self.version += SKIPPED_BY_RECOVERY;
         }
@@ -145,6 +170,7 @@ impl MetaState {
             Change::Declare(declare) => Some(self.declared(&name, known, declare)?),
             Change::Rewind(rewind) => Some(rewound(known.ok_or(NO_SUCH_STREAM)?, &rewind)?),
             Change::Integration(change) => Some(changed(known.ok_or(NO_SUCH_STREAM)?, change)?),
+            Change::Advance(advance) => Some(advanced(known.ok_or(NO_SUCH_STREAM)?, advance)?),
             Change::Delete(delete) if known.ok_or(NO_SUCH_STREAM)?.version == delete.version => None,
             Change::Delete(_) => return Err("the stream has changed meanwhile: try again"),
         };
@@ -169,7 +195,7 @@ impl MetaState {
         }
         match known.filter(|known| known.is_declared || known.version != open.abandoned_version) {
             Some(known) => Ok(known),
-            None => self.new_stream(name, open.partitions, open.is_keyed_by_topic),
+            None => self.new_stream(name, open.partitions, open.is_keyed_by_topic, open.spreads),
         }
     }
 
@@ -186,12 +212,21 @@ impl MetaState {
         let is_keyed_by_topic = declare.is_keyed_by_topic;
         let mut stream = match known {
             Some(known) => known,
-            None => self.new_stream(name, partitions.unwrap_or(0), is_keyed_by_topic == Some(true))?,
+            None => self.new_stream(
+                name,
+                partitions.unwrap_or(0),
+                is_keyed_by_topic == Some(true),
+                declare.may_grow,
+            )?,
         };
-        if partitions.is_some_and(|count| usize::from(self.partitions(count)) != stream.shards.len()) {
-            return Err(
-                "it exists with another number of partitions, which cannot be changed: leave that out, or delete it",
-            );
+        let count = partitions.map_or(stream.shards.len(), |wanted| self.partitions(wanted).into());
+        if count != stream.shards.len() {
+            if !declare.may_grow {
+                return Err(
+                    "it exists with another number of partitions, which cannot be changed before all nodes run version 0.5.0",
+                );
+            }
+            self.grow(&mut stream, count)?;
         }
         if is_keyed_by_topic.is_some_and(|by_topic| by_topic != stream.is_keyed_by_topic) {
             return Err("it exists with another key, which cannot be changed: leave that out, or delete it");
@@ -211,6 +246,45 @@ impl MetaState {
         Ok(stream)
     }
 
+    fn grow(&self, stream: &mut Stream, count: usize) -> Result<(), &'static str> {
+        if !count.is_multiple_of(stream.shards.len()) {
+            return Err(
+                "it exists with another number of partitions, which can only be multiplied: double it, or leave it out",
+            );
+        }
+        if stream.is_growing() {
+            return Err(
+                "its last new partitions are not in use yet: check that all shards have a leader, and try again",
+            );
+        }
+        stream.growths.push(Growth {
+            partitions_before: stream.shards.len() as u32,
+            ..Growth::default()
+        });
+        stream.shards = self.shards_for(&stream.name, &stream.shards, count, true);
+        Ok(())
+    }
+
+    /// Adds shards until there are `count`, beginning with that of the name. `spreads`: each one has
+    /// the preferred leader with the fewest partitions so far.
+    fn shards_for(&self, name: &str, present: &[u32], count: usize, spreads: bool) -> Vec<u32> {
+        let first = shard_of(name, self.shards);
+        let leader_of = |shard: &u32| self.replicas(*shard as u16).first().filter(|_| spreads);
+        let mut chosen = present.to_vec();
+        for _ in present.len()..count {
+            let circle = (first..first + self.shards).map(|shard| u32::from(shard % self.shards));
+            let load = |shard: &u32| {
+                chosen
+                    .iter()
+                    .filter(|own| leader_of(own) == leader_of(shard))
+                    .count()
+            };
+            let best = circle.filter(|shard| !chosen.contains(shard)).min_by_key(load);
+            chosen.extend(best);
+        }
+        chosen
+    }
+
     /// The number of partitions for a wish. 0: the default.
     fn partitions(&self, wanted: u32) -> u16 {
         let wanted = if wanted == 0 { PARTITIONS } else { wanted };
@@ -222,11 +296,11 @@ impl MetaState {
         name: &str,
         partitions: u32,
         is_keyed_by_topic: bool,
+        spreads: bool,
     ) -> Result<Stream, &'static str> {
         if self.streams.get(name).is_none() && self.streams.iter().len() >= STREAMS_MAX {
             return Err("the cluster has 1,000 streams and groups, which is the limit: delete one");
         }
-        let first = shard_of(name, self.shards);
         let count = self.partitions(partitions);
         if count == 0 {
             return Err("the cluster is not founded yet");
@@ -235,9 +309,7 @@ impl MetaState {
             id: self.streams.version + 1,
             name: name.to_owned(),
             filters: Vec::from_iter(group_filter(name)),
-            shards: (first..first + count)
-                .map(|shard| u32::from(shard % self.shards))
-                .collect(),
+            shards: self.shards_for(name, &[], count.into(), spreads),
             is_keyed_by_topic,
             deliveries_max: DELIVERIES,
             ..Stream::default()
@@ -253,6 +325,20 @@ fn changed(mut stream: Stream, change: ChangeIntegration) -> Result<Stream, &'st
         Field::CopiedFilters(list) => stream.copied_filters = list.filters,
         Field::RemoteFilters(list) => stream.remote_filters = list.filters,
     }
+    Ok(stream)
+}
+
+fn advanced(mut stream: Stream, advance: AdvanceGrowth) -> Result<Stream, &'static str> {
+    let next = advance.growth.ok_or("the command is empty")?;
+    let is_previous = |known: &&mut Growth| {
+        (known.partitions_before, known.step + 1) == (next.partitions_before, next.step)
+    };
+    let previous = stream
+        .growths
+        .iter_mut()
+        .find(is_previous)
+        .filter(|_| stream.id == advance.stream);
+    *previous.ok_or("the stream has changed meanwhile: try again")? = next;
     Ok(stream)
 }
 

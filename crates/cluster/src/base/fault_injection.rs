@@ -169,6 +169,8 @@ flags! {
     blocks_outboxes,
     /// A message that overtakes others in its outbox does not tell its destinations so.
     hides_outbox_gaps,
+    /// A new partition does not wait for the earlier messages of its keys.
+    ignores_predecessors,
     /// Every due timer is also sent without its number, so no destination recognizes it.
     repeats_timers,
     /// Timers are due after half of their delay.

@@ -58,6 +58,7 @@ impl Node {
         self.spawn_endless(async |node| node.routes.run_upkeep().await);
         self.spawn_endless(async |node| node.shards.run_body_cleanup().await);
         self.spawn_endless(async |node| node.streams.run_upkeep().await);
+        self.spawn_endless(async |node| node.streams.run_growth().await);
         self.spawn_endless(async |node| node.key_sharing().run().await);
         self.spawn(async |node| node.meta_duties().run().await);
         self.spawn(async |node| node.shard_duties().run().await);

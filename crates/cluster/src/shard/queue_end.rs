@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AskQueueEnd, AskQueueEnds, Empty, FlushProposals, NodeId, QueueEnds, call_response, failed::Reason,
+    AskQueueEnd, AskQueueEnds, Empty, FlushProposals, NodeId, QueueEnds, ShardId, call_response,
+    failed::Reason,
 };
+use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -96,6 +98,24 @@ impl Shards {
                 self.answer_flush(flush).await;
             }
         }
+    }
+
+    /// Waits for the proposals that all live nodes have made for a shard. False: some may be open.
+    pub(crate) async fn flush_all_nodes(&self, shard: ShardId) -> bool {
+        let flush = FlushProposals { shard: shard.into() };
+        let others = self
+            .meta
+            .live_members()
+            .into_iter()
+            .filter_map(|node| Some(self.local.peers_for(node)?.ask(node, flush)));
+        // Nodes also answer when their own time limit is over, so this one is shorter.
+        let flushed = timeout(
+            STEP_TIMEOUT * 3 / 4,
+            join(self.answer_flush(flush), join_all(others)),
+        );
+        flushed
+            .await
+            .is_ok_and(|(_, others)| others.iter().all(Result::is_ok))
     }
 
     pub(crate) async fn answer_flush(&self, flush: FlushProposals) -> call_response::Body {

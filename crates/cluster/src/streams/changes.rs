@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use super::dead_letters::block_body;
 use super::requests::shard_of;
 use super::{StreamError, Streams, record_body};
-use crate::base::ShareStrategy;
+use crate::base::{ShareStrategy, protocol};
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -34,7 +34,9 @@ impl Streams {
         if declare.is_keyed_by_topic.is_none() && self.defaults_to_topic_key(name) {
             declare.is_keyed_by_topic = Some(true);
         }
+        declare.may_grow = self.meta.uses_protocol(protocol::GROWING_STREAMS);
         self.change(name, Change::Declare(declare)).await?;
+        self.await_growth(name).await;
         self.sync_shards_of(name).await
     }
 
@@ -51,7 +53,12 @@ impl Streams {
     ///
     /// # Errors
     /// The change was not confirmed.
-    pub async fn open_group(&self, name: &str, open: OpenGroup) -> Result<Option<Arc<Stream>>, StreamError> {
+    pub async fn open_group(
+        &self,
+        name: &str,
+        mut open: OpenGroup,
+    ) -> Result<Option<Arc<Stream>>, StreamError> {
+        open.spreads = self.meta.uses_protocol(protocol::GROWING_STREAMS);
         if self.find(name).is_none() {
             match self.group_room().limit_for(name) {
                 Some(GroupLimit::Cluster) => return Ok(None),
@@ -242,7 +249,11 @@ impl Streams {
     }
 
     /// Commits a change, and waits until every node that serves clients has applied it.
-    fn change<'a>(&'a self, name: &'a str, change: Change) -> BoxFuture<'a, Result<(), StreamError>> {
+    pub(super) fn change<'a>(
+        &'a self,
+        name: &'a str,
+        change: Change,
+    ) -> BoxFuture<'a, Result<(), StreamError>> {
         Box::pin(async move {
             let command = Command::ChangeStream(ChangeStream {
                 name: name.to_owned(),
@@ -262,7 +273,7 @@ impl Streams {
     }
 
     /// Returns when the shards of a stream follow its settings.
-    async fn sync_shards_of(&self, name: &str) -> Result<Arc<Stream>, StreamError> {
+    pub(super) async fn sync_shards_of(&self, name: &str) -> Result<Arc<Stream>, StreamError> {
         let stream = self.find(name).ok_or(StreamError::NotFound)?;
         for partition in 0..stream.shards.len() {
             let shard = shard_of(&stream, partition)?;

@@ -16,6 +16,7 @@ use cluster_proto::{Borrow, MemberLoans, StreamRecord};
 use cluster_state::Offsets;
 use cluster_state::placement::rank;
 
+use super::predecessors::HeldKeys;
 use crate::base::ShareStrategy;
 use keys::KeyedMessages;
 use member::Member;
@@ -42,6 +43,9 @@ pub(super) struct Ledger {
     waiting: Offsets,
     /// Empty unless the strategy has keys.
     keyed: KeyedMessages,
+    held_keys: HeldKeys,
+    /// The messages with these keys, by offset. Each has its held key, and its key for the strategy.
+    deferred: BTreeMap<u64, (u32, Option<u32>)>,
     /// The place of the member that is served next.
     turn: usize,
 }
@@ -134,7 +138,8 @@ impl Ledger {
         self.members_changed();
     }
 
-    /// Lets messages wait again that a member no longer has. Unread ones come with their page.
+    /// Lets messages wait again that a member no longer has. Unread ones come with their page,
+    /// and deferred ones when their key is released.
     fn take_back(&mut self, id: &MemberId, offsets: &Offsets) {
         let is_keyed = self.is_keyed();
         let Some(member) = self.members.get_mut(id) else {
@@ -142,6 +147,9 @@ impl Ledger {
         };
         let mut read = offsets.clone();
         read.remove(self.read_to..u64::MAX);
+        for (offset, _) in offsets.ranges().flat_map(|range| self.deferred.range(range)) {
+            read.remove(*offset..offset + 1);
+        }
         if is_keyed {
             self.keyed.forget(member, &offsets.without(&read));
             self.keyed.take_back(member, &read);
@@ -176,6 +184,7 @@ impl Ledger {
             self.read_to = first;
             self.waiting = Offsets::default();
             self.keyed.forget_waiting_from(first);
+            self.deferred.split_off(&first);
         }
     }
 
@@ -198,26 +207,62 @@ impl Ledger {
 
     /// Adds the unfinished messages from `read_to` up to `next`.
     pub(super) fn add<'a>(&mut self, records: impl Iterator<Item = (u64, &'a StreamRecord)>, next: u64) {
-        let from = self.read_to;
+        let mut free = Vec::new();
+        for (offset, record) in records {
+            let key = key_of_record(self.strategy, record);
+            match self.held_keys.key_of(record) {
+                Some(held) => _ = self.deferred.insert(offset, (held, key)),
+                None => free.push((offset, key)),
+            }
+        }
+        self.add_free(free);
+        self.read_to = next.max(self.read_to);
+    }
+
+    /// Sets the keys that wait for other partitions, and releases the messages of all others.
+    pub(super) fn hold_keys(&mut self, held: HeldKeys) {
+        let free = self
+            .deferred
+            .extract_if(.., |_, (key, _)| !held.keys.contains(key));
+        let free = free.map(|(offset, (_, key))| (offset, key)).collect();
+        self.add_free(free);
+        self.held_keys = held;
+    }
+
+    /// The messages that later ones of their key need not wait for: those that all members have
+    /// declined, and the loans if no key is bound to a member.
+    pub(super) fn passable(&self) -> Offsets {
+        let declined = self.members.values().map(|member| member.declined.clone());
+        let mut passable = declined.reduce(|all, own| all.common(&own)).unwrap_or_default();
+        if !self.is_keyed() {
+            self.members
+                .values()
+                .for_each(|member| passable.extend(&member.loans));
+        }
+        passable
+    }
+
+    /// Adds messages that may be lent, in the order of their offsets, with their keys.
+    fn add_free(&mut self, messages: Vec<(u64, Option<u32>)>) {
+        let from = messages.first().map_or(u64::MAX, |(offset, _)| *offset);
         let members = self.members.values_mut().take_while(|_| from < self.lent_to);
         let mut holders: Vec<&mut Member> = members
             .filter(|member| member.loans.range_from(from).is_some())
             .collect();
-        for (offset, record) in records {
+        for (offset, key) in messages {
             let holder = holders.iter_mut().find(|member| member.loans.contains(offset));
-            match (key_of_record(self.strategy, record), holder) {
+            match (key, holder) {
                 (Some(key), Some(holder)) => self.keyed.add_lent(offset, key, holder),
                 (Some(key), None) => self.keyed.add_waiting(offset, key),
                 (None, Some(_)) => {}
                 (None, None) => self.waiting.add(offset),
             }
         }
-        self.read_to = next.max(from);
     }
 
     /// Whether a member has room that `assign` could not fill.
     pub(super) fn wants_more(&self) -> bool {
-        let entries = self.waiting.range_count() + self.keyed.waiting_count();
+        let entries = self.waiting.range_count() + self.keyed.waiting_count() + self.deferred.len();
         entries < ENTRIES_MAX && self.roster.count_with_room() > 0
     }
 

@@ -1,7 +1,7 @@
 //! The task that lends the messages of one partition to the members of its group. It runs on the
 //! shard's leader while members ask.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,14 +11,18 @@ use cluster_proto::{
 };
 use cluster_state::placement::key_of;
 use cluster_state::{Offsets, Partition};
+use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use storage::StorageError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
 use transport::FULL_LINE_WAIT_MAX;
 
 use super::kept::Kept;
 use super::ledger::{Ledger, MemberId, id_of};
+use super::predecessors::HeldKeys;
 use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
 use super::{Streams, reads};
 use crate::base::fault;
@@ -34,6 +38,9 @@ const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FACTS_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest time between two looks at all members, for their timeouts.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
+/// A member returns what it cannot send soon. So a loan that has outlasted this many renewals of the
+/// facts has reached its client.
+const RENEWALS_UNTIL_SENT: usize = 8;
 const REQUESTS_MAX: usize = 4096;
 /// Pages that are read before further requests are taken.
 const PAGES_PER_PASS: usize = 8;
@@ -41,7 +48,14 @@ const PAGES_PER_PASS: usize = 8;
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
 type Request = (Borrow, oneshot::Sender<Records>);
-type Loans = Arc<Mutex<Vec<MemberLoans>>>;
+
+/// What a lender shows to other tasks. It is renewed every `FACTS_INTERVAL`.
+#[derive(Default)]
+struct LenderFacts {
+    loans: Vec<MemberLoans>,
+    /// The messages that were passable at each of the last renewals, while the group has grown.
+    passable: VecDeque<Offsets>,
+}
 
 /// The running lenders of this node, by shard and stream.
 #[derive(Default)]
@@ -49,17 +63,31 @@ pub(super) struct Lenders(Mutex<BTreeMap<(ShardId, u64), Handle>>);
 
 struct Handle {
     requests: mpsc::Sender<Request>,
-    loans: Loans,
+    facts: Arc<Mutex<LenderFacts>>,
 }
 
 impl Lenders {
     /// The members that ask a partition, with the number of their unfinished messages.
     pub(super) fn loans(&self, shard: ShardId, stream: u64) -> Vec<MemberLoans> {
+        self.read(shard, stream, |facts| facts.loans.clone())
+    }
+
+    /// The unfinished messages that a new partition need not wait for.
+    pub(super) fn passable(&self, shard: ShardId, stream: u64) -> Offsets {
+        self.read(shard, stream, |facts| {
+            let lasting = facts.passable.iter().cloned().reduce(|all, one| all.common(&one));
+            lasting
+                .filter(|_| facts.passable.len() == RENEWALS_UNTIL_SENT)
+                .unwrap_or_default()
+        })
+    }
+
+    fn read<T: Default>(&self, shard: ShardId, stream: u64, look: impl FnOnce(&LenderFacts) -> T) -> T {
         let lenders = self.0.lock();
         let running = lenders
             .get(&(shard, stream))
             .filter(|handle| !handle.requests.is_closed());
-        running.map_or_else(Vec::new, |handle| handle.loans.lock().clone())
+        running.map_or_else(T::default, |handle| look(&handle.facts.lock()))
     }
 }
 
@@ -82,8 +110,8 @@ impl Streams {
             lenders.retain(|_, handle| !handle.requests.is_closed());
             let (requests, received) = mpsc::channel(REQUESTS_MAX);
             let lender = Lender::new(self.clone(), shard, stream, group);
-            let loans = lender.loans.clone();
-            lenders.insert((shard, stream), Handle { requests, loans });
+            let facts = lender.facts.clone();
+            lenders.insert((shard, stream), Handle { requests, facts });
             let stop = self.local.lifecycle.stop.clone();
             tokio::spawn(stop.run_until_cancelled_owned(lender.run(received)));
         }
@@ -113,7 +141,11 @@ struct Lender {
     /// them.
     awaited: (BTreeSet<String>, Instant),
     settled: Settled,
-    loans: Loans,
+    facts: Arc<Mutex<LenderFacts>>,
+    /// The ledger has been told which keys wait for the partition's predecessors.
+    knows_held_keys: bool,
+    /// The wait for a change of these keys. `None`: there are no predecessors.
+    next_held_keys: Option<AbortOnDropHandle<HeldKeys>>,
 }
 
 /// Messages that no member gets, and that the partition has not been told of yet.
@@ -155,7 +187,9 @@ impl Lender {
             kept: Kept::default(),
             awaited: (awaited.unwrap_or_default(), Instant::now() + COLLECT_TIMEOUT),
             settled: Settled::default(),
-            loans: Loans::default(),
+            facts: Arc::default(),
+            knows_held_keys: false,
+            next_held_keys: None,
         }
     }
 
@@ -164,9 +198,13 @@ impl Lender {
         let mut next = requests.recv().await;
         let mut facts_at = Instant::now();
         let mut due = None;
+        self.hold_keys(None);
         while self.group.leads() {
             let changed = signal.notified();
             self.follow_rewind();
+            if let Some(held) = self.next_held_keys.as_mut().and_then(FutureExt::now_or_never) {
+                self.hold_keys(held.ok());
+            }
             while let Some(request) = next.take().or_else(|| requests.try_recv().ok()) {
                 self.take(request);
             }
@@ -196,6 +234,7 @@ impl Lender {
                 Ok(false) => tokio::select! {
                     biased;
                     request = requests.recv() => next = request,
+                    Some(held) = OptionFuture::from(self.next_held_keys.as_mut()) => self.hold_keys(held.ok()),
                     () = changed => {}
                     () = sleep_until(due) => {}
                 },
@@ -214,11 +253,26 @@ impl Lender {
             .unwrap_or_default()
     }
 
+    /// Takes in the keys that wait for predecessors, and asks again. `None`: they are not known.
+    fn hold_keys(&mut self, held: Option<HeldKeys>) {
+        let streams = Arc::clone(&self.streams);
+        let has_predecessors = streams.has_predecessors(self.shard, self.stream, self.rewinds);
+        self.knows_held_keys = held.is_some() || !has_predecessors;
+        self.ledger
+            .hold_keys(held.clone().filter(|_| has_predecessors).unwrap_or_default());
+        self.next_held_keys = has_predecessors.then(|| {
+            let next = streams.next_held_keys(self.shard, self.stream, self.rewinds, held);
+            AbortOnDropHandle::new(tokio::spawn(next))
+        });
+    }
+
     /// Starts again after a rewind. The members ask again at once.
     fn follow_rewind(&mut self) {
         let rewinds = self.read(|partition| partition.plan().rewinds);
         if std::mem::replace(&mut self.rewinds, rewinds) != rewinds {
             self.ledger = Ledger::new(self.streams.local.observer.stream_policy().strategy);
+            self.facts.lock().passable.clear();
+            self.hold_keys(None);
             for reply in self.polls.values_mut().filter_map(|poll| poll.reply.take()) {
                 answer(reply, Vec::new(), rewinds);
             }
@@ -309,7 +363,7 @@ impl Lender {
 
     /// Reads as far as members have room, and answers them. True: there is more to do.
     async fn pass(&mut self) -> Result<bool, StorageError> {
-        if !self.awaited.0.is_empty() {
+        if !self.awaited.0.is_empty() || !self.knows_held_keys {
             return Ok(false);
         }
         let mut pages = 0;
@@ -446,10 +500,17 @@ impl Lender {
     fn tidy_up(&mut self) {
         self.group.machine.read(|state| {
             if let Some(partition) = state.partition(self.stream) {
-                *self.loans.lock() = self.ledger.tidy_up(partition.finished());
+                self.facts.lock().loans = self.ledger.tidy_up(partition.finished());
                 self.kept.forget(partition.finished());
             }
         });
+        // An integration keeps each key in order until its target has confirmed it.
+        let known = self.streams.partition_in(self.shard, self.stream);
+        if known.is_some_and(|(stream, _)| stream.is_shared() && !stream.growths.is_empty()) {
+            let mut facts = self.facts.lock();
+            facts.passable.truncate(RENEWALS_UNTIL_SENT - 1);
+            facts.passable.push_front(self.ledger.passable());
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use cluster_proto::{
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::{StreamError, Streams, reads};
+use super::{StreamError, Streams, predecessors, reads};
 use crate::base::Call;
 use crate::local::{failed, retry};
 use crate::shard::{PAUSE, READ_TIMEOUT};
@@ -140,6 +140,10 @@ impl Streams {
             Some(Request::DeadLetters(read)) => reads::dead_letters(group, stream, read).boxed(),
             Some(Request::Candidate(candidate)) => {
                 std::future::ready(Some(self.elect(stream, *candidate))).boxed()
+            }
+            Some(Request::Ends(_)) => Arc::clone(self).ends_here(slot.id, stream).boxed(),
+            Some(Request::OpenKeys(read)) => {
+                predecessors::open_keys(group, stream, read, self.lenders.passable(slot.id, stream)).boxed()
             }
             None => std::future::ready(None).boxed(),
         };

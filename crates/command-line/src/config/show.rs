@@ -292,7 +292,7 @@ reload. Messages that arrive before the first declaration are not stored.
 | --- | --- |
 | A block is added or changed. | The next reload declares it. A lower `keep_for` or `bytes_max` deletes messages. |
 | A block is removed. | Nothing is deleted. The stream collects until `flotilla ctl streams delete` or `flotilla ctl shares delete`. |
-| `partitions` or `key` differ from the existing stream. | The node logs an error, leaves this stream as it is, and declares the others. |
+| `key` differs from the existing stream, or `partitions` is no multiple of its number. | The node logs an error, leaves this stream as it is, and declares the others. |
 | The cluster is unavailable. | The node logs a warning, and retries each second. |
 | Nodes have different blocks for one name. | The last node to start or reload wins. Nodes do not repeat their declarations in between. |
 | `flotilla ctl` changes or deletes a stream that has a block. | That holds until a node starts or reloads, also for a renewed certificate. Change the block instead. |

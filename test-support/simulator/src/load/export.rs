@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use broker::config::Integration;
+use cluster::proto::DeclareStream;
 use futures_util::future::BoxFuture;
 use integrations::{Definition, Failure, Kind, Message, Outcome, Target};
 use mqtt_codec::ProtocolVersion::V5;
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::balanced_run;
+use super::{balanced_run, streams};
 use crate::World;
 
 const NAME: &str = "warehouse";
@@ -50,6 +51,7 @@ impl Warehouse {
     pub(crate) fn definition(self: &Arc<Self>) -> Definition {
         let entry = Integration {
             from: vec![format!("{NAME}/#")],
+            partitions: 1,
             ..Integration::default()
         };
         let warehouse = Arc::clone(self);
@@ -112,6 +114,18 @@ impl Target for Connection {
     }
 }
 
+async fn add_partitions(world: Arc<World>) {
+    let declare = |count| {
+        let declaration = DeclareStream {
+            filters: vec![format!("{NAME}/#")],
+            partitions: Some(count),
+            ..DeclareStream::default()
+        };
+        streams::declare(&world, format!("$integration/{NAME}"), declaration)
+    };
+    streams::grow(&world, [2, 4], declare).await;
+}
+
 pub(super) struct Export {
     world: Arc<World>,
     run: Run,
@@ -119,6 +133,7 @@ pub(super) struct Export {
     prefix: String,
     stop: watch::Sender<bool>,
     publishers: JoinSet<()>,
+    _growing: JoinSet<()>,
 }
 
 impl Export {
@@ -152,7 +167,10 @@ impl Export {
         for kind in [REJECTED, THROTTLED, MIXED] {
             publishers.spawn(Publisher::new(seldom.clone(), V5, &format!("{prefix}{kind}"), 1).run());
         }
+        let mut growing = JoinSet::new();
+        growing.spawn(add_partitions(world.clone()));
         Ok(Self {
+            _growing: growing,
             world: world.clone(),
             run,
             prefix,

@@ -1,6 +1,7 @@
 //! A declared stream and a declared group that collect the same messages. One reader follows the
 //! stream and disconnects now and then. Another one, and the group's first worker, come at the end.
 //! Each of them gets every acknowledged message, and the readers in each publisher's order.
+//! Both get more partitions meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,9 +57,7 @@ impl Streams {
             run: run.clone(),
             name: format!("log-{name}"),
         };
-        log.declare(log.name.clone(), vec![format!("{}/#", log.name)])
-            .await?;
-        log.declare(log.group(), Vec::new()).await?;
+        log.declare(1).await?;
         let follower = log.subscribe(FOLLOWER.0, log.stream(), None).await?;
         let (stop_receivers, stop) = watch::channel(false);
         let (mut publishers, mut receivers) = (JoinSet::new(), JoinSet::new());
@@ -68,6 +67,8 @@ impl Streams {
             publishers.spawn(Publisher::new(run.clone(), V5, &topic, qos).run());
         }
         publishers.spawn(log.clone().send_bursts());
+        let growing = log.clone();
+        receivers.spawn(async move { grow(&growing.world, [2, 4], |count| growing.declare(count)).await });
         Ok(Self {
             log,
             stop_publishers,
@@ -133,13 +134,19 @@ impl Log {
         topic
     }
 
-    async fn declare(&self, name: String, filters: Vec<String>) -> Result<()> {
-        let declaration = DeclareStream {
-            filters,
-            partitions: Some(2),
-            ..DeclareStream::default()
-        };
-        declare(&self.world, name, declaration).await
+    async fn declare(&self, partitions: u32) -> Result<()> {
+        for (name, filters) in [
+            (self.name.clone(), vec![format!("{}/#", self.name)]),
+            (self.group(), Vec::new()),
+        ] {
+            let declaration = DeclareStream {
+                filters,
+                partitions: Some(partitions),
+                ..DeclareStream::default()
+            };
+            declare(&self.world, name, declaration).await?;
+        }
+        Ok(())
     }
 
     /// Subscribes with a persistent session and leaves. Returns the client that resumes it.
@@ -205,6 +212,20 @@ impl Log {
             }
         }
         client.disconnect().await
+    }
+}
+
+/// Raises the partitions to these numbers, at times that depend on the seed and fall among the faults.
+pub(super) async fn grow<F: Future<Output = Result<()>>>(
+    world: &World,
+    counts: [u32; 2],
+    declare: impl Fn(u32) -> F,
+) {
+    for count in counts {
+        sleep(Duration::from_millis(2000 + world.options.seed * 1237 % 8000)).await;
+        // A cluster may have too few shards, or be down for long.
+        let result = declare(count).await;
+        world.note(format_args!("declared {count} partitions: {result:?}"));
     }
 }
 

@@ -148,7 +148,7 @@ async fn restore_stream(this: ThisNode, Json(request): Json<RestoreStream>) -> R
     // A message goes where later ones with its key will go, whatever partitions the backup had.
     let mut partitions = vec![Vec::new(); stream.shards.len()];
     for (restore, record) in records {
-        partitions[stream.partition_of(&record)].push((restore, record));
+        partitions[stream.partition_of(&record, None)].push((restore, record));
     }
     let restored = operator.restore_records(&stream, partitions).await;
     Ok(Json(StreamRestored {

@@ -129,19 +129,19 @@ impl Membership {
         let id = |stream: &Option<Arc<Stream>>| stream.as_ref().map(|stream| stream.id);
         if id(&stream) != id(&self.stream) {
             self.return_waiting(0);
-            self.partitions = match &stream {
-                Some(stream) => self.partitions_of(stream),
-                None => Vec::new(),
-            };
+            self.partitions.clear();
             self.commit_at = None;
             self.head_start = None;
             self.stop_fetching();
         }
+        if let Some(stream) = &stream {
+            self.partitions.extend(self.further_partitions(stream));
+        }
         self.stream = stream;
     }
 
-    /// The partitions of a stream. A reader continues at its stored offsets in that stream.
-    fn partitions_of(&self, stream: &Stream) -> Vec<Partition> {
+    /// The stream's partitions that it lacks. A reader continues at its stored offsets.
+    fn further_partitions(&self, stream: &Stream) -> Vec<Partition> {
         let offsets = match self.start() {
             Some(start) if start.stream == stream.id => &start.offsets[..],
             _ => &[],
@@ -150,7 +150,9 @@ impl Membership {
             let next = offsets.get(place).copied().unwrap_or(0);
             Partition::new(&self.borrower, stream, place, next)
         };
-        (0..stream.shards.len()).map(partition).collect()
+        (self.partitions.len()..stream.shards.len())
+            .map(partition)
+            .collect()
     }
 
     pub(super) fn retire(&mut self) {
@@ -180,9 +182,19 @@ impl Membership {
     }
 
     /// The number that a message's packet id follows from. It is the same on every connection,
-    /// without anything being stored for that. [MQTT-4.4.0-1]
+    /// also after the stream has grown, without anything being stored for that. [MQTT-4.4.0-1]
     pub(super) fn number_of(&self, loan: &Loan) -> u64 {
-        self.key + loan.offset * self.partitions.len() as u64 + loan.partition as u64
+        let mut growths = self.stream.iter().flat_map(|stream| &stream.growths);
+        let later = growths.find(|growth| {
+            growth
+                .ends
+                .get(loan.partition)
+                .map_or(growth.ends.is_empty(), |end| loan.offset < *end)
+        });
+        let partitions = later.map_or(self.partitions.len() as u64, |growth| {
+            growth.partitions_before.into()
+        });
+        self.key + loan.offset * partitions + loan.partition as u64
     }
 
     pub(super) fn peek(&self) -> Option<&Loan> {
@@ -319,7 +331,7 @@ impl Membership {
             self.head_start = None;
             return 0;
         }
-        if self.partitions[place].is_behind_with_dead_letters() {
+        if self.partitions[place].is_behind_with_dead_letters() || self.reads_predecessors_of(place) {
             return 0;
         }
         let wanted = target - self.waiting.len();
@@ -340,6 +352,17 @@ impl Membership {
             .min_by_key(|(_, partition)| partition.served)
             .map(|(next, _)| next);
         u32::from(*is_over || next == Some(place) || !self.partitions[place].is_busy)
+    }
+
+    /// Whether a reader has yet to get earlier messages with the keys of a partition.
+    fn reads_predecessors_of(&self, place: usize) -> bool {
+        let is_behind =
+            |(earlier, end): (usize, Option<u64>)| end.is_none_or(|end| self.partitions[earlier].next < end);
+        self.reader.is_some()
+            && self
+                .stream
+                .as_ref()
+                .is_some_and(|stream| stream.predecessors_of(place).any(is_behind))
     }
 
     fn ask(&mut self, place: usize, target: usize, steady: u64) {

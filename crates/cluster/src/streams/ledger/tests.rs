@@ -257,3 +257,21 @@ fn more_declined_messages_than_the_ledger_has_entries_hold_up_no_others() {
         }
     }
 }
+
+#[test]
+fn a_held_key_waits_alone_and_then_comes_in_order() {
+    for strategy in [ShareStrategy::RoundRobin, ShareStrategy::HashTopic] {
+        let mut ledger = Ledger::new(strategy);
+        ledger.hold_keys(HeldKeys {
+            keys: [0].into(),
+            is_keyed_by_topic: true,
+        });
+        let id = report(&mut ledger, request("a", 1, 100, &[]), &[]);
+        add(&mut ledger, 0..4, 2);
+        assert_eq!(take(&mut ledger, &id), [1, 3]);
+        ledger.hold_keys(HeldKeys::default());
+        add(&mut ledger, 4..6, 2);
+        assert_eq!(take(&mut ledger, &id), [0, 2, 4, 5]);
+        assert_eq!(ledger.passable().len(), if ledger.is_keyed() { 0 } else { 6 });
+    }
+}

@@ -1,0 +1,197 @@
+//! Brings a stream's new partitions into use while messages flow.
+//!
+//! With more partitions, a key may move: key 6 is in partition 2 of four, and in partition 6 of
+//! eight. The meta group's leader takes the stream through the phases of `Growth`, and a new leader
+//! goes on from the stored one. These invariants hold:
+//!
+//! - No node uses the new number while another still uses the old one. All pause in between.
+//! - An outbox sends a repetition to the partition that has the first copy.
+//! - All messages of a moved key that went to its old partition lie before that partition's end in
+//!   `Growth::ends`. The module `predecessors` makes the new partition wait for them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{
+    AdvanceGrowth, AskEnds, Growth, Records, ShardId, Stream, change_stream::Change, growth::Phase,
+    partition_request::Request,
+};
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::Streams;
+use crate::base::fault;
+use crate::shard::OutboxProgress;
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The time that shards have to state their ends. A pause is given up after it.
+const ENDS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time in which a message that has found its route before the pause is proposed.
+const ROUTING_TIME: Duration = Duration::from_millis(250);
+/// The longest wait of a declaration for its growth, and of a message for a pause.
+const WAIT_MAX: Duration = Duration::from_secs(8);
+
+impl Streams {
+    /// Whether any stream is in its pause.
+    pub fn is_any_switching(&self) -> bool {
+        self.meta.read(|state| state.streams().is_any_switching())
+    }
+
+    /// Waits until no stream is in its pause. False: one still is.
+    pub async fn await_switches(&self) -> bool {
+        self.await_catalog(|| !self.is_any_switching()).await
+    }
+
+    /// Gives a stream's growth some time to end. It goes on by itself after that.
+    pub(super) async fn await_growth(&self, name: &str) {
+        self.await_catalog(|| self.find(name).is_none_or(|stream| !stream.is_growing()))
+            .await;
+    }
+
+    async fn await_catalog(&self, is_reached: impl Fn() -> bool) -> bool {
+        let reached = async {
+            loop {
+                let generation = self.generation();
+                if is_reached() {
+                    return;
+                }
+                self.changed(generation).await;
+            }
+        };
+        is_reached() || Box::pin(timeout(WAIT_MAX, reached)).await.is_ok()
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run_growth(self: &Arc<Self>) {
+        loop {
+            let generation = self.generation();
+            let streams = self.all();
+            let growths = streams
+                .iter()
+                .flat_map(|stream| stream.growths.iter().map(move |growth| (stream, growth)));
+            let open: Vec<_> = growths
+                .filter(|(stream, growth)| is_open(stream, growth))
+                .collect();
+            if open.is_empty() {
+                self.changed(generation).await;
+                continue;
+            }
+            if self.are_managed_here() {
+                let mut steps = Vec::new();
+                for (stream, growth) in open {
+                    steps.push(self.advance(stream, growth.clone()));
+                }
+                join_all(steps).await;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Takes a growth as far as it can go now. `None`: it has to be continued later.
+    async fn advance(self: &Arc<Self>, stream: &Stream, mut growth: Growth) -> Option<()> {
+        let all_shards: Vec<u32> = (0..self.shards.count().into()).collect();
+        let earlier = &stream.shards[..growth.partitions_before as usize];
+        if growth.phase() == Phase::Announced {
+            // A pause begins only if all shards answer, so that it is short.
+            self.ends_in(&all_shards, stream.id).await?;
+            self.sync_shards_of(&stream.name).await.ok()?;
+        }
+        if growth.phase() <= Phase::Paused {
+            // A new leader repeats this step, to wait until all nodes have paused.
+            self.enter(stream, &mut growth, Phase::Paused).await?;
+            let Some(ends) = self.ends_in(&all_shards, stream.id).await else {
+                self.enter(stream, &mut growth, Phase::Announced).await;
+                return None;
+            };
+            growth.outbox_ends = ends.iter().map(|ends| ends.outbox_end).collect();
+            self.enter(stream, &mut growth, Phase::Routed).await?;
+        }
+        if growth.phase() == Phase::Routed {
+            self.await_earlier_messages(stream, &growth).await?;
+            growth.ends = self
+                .ends_in(earlier, stream.id)
+                .await?
+                .iter()
+                .map(|ends| ends.end)
+                .collect();
+            fault!(self.faults(), ignores_predecessors => growth.ends.fill(0));
+            self.enter(stream, &mut growth, Phase::Sealed).await?;
+            tracing::info!(
+                stream = stream.name,
+                partitions = stream.shards.len(),
+                "new partitions are in use"
+            );
+        }
+        let progress = self.ends_in(earlier, stream.id).await?;
+        let is_finished =
+            |(now, end): (&Records, &u64)| now.rewinds == stream.rewinds && now.first_unfinished >= *end;
+        if !stream.is_group() || !progress.iter().zip(&growth.ends).all(is_finished) {
+            return None;
+        }
+        // From here on, the new partitions work even if the shards of the earlier ones are lost.
+        growth.finished_at_rewinds = Some(stream.rewinds);
+        self.enter(stream, &mut growth, Phase::Sealed).await
+    }
+
+    /// Commits the next step of a growth, and waits until all serving nodes have applied it.
+    async fn enter(&self, stream: &Stream, growth: &mut Growth, phase: Phase) -> Option<()> {
+        growth.set_phase(phase);
+        growth.step += 1;
+        let advance = AdvanceGrowth {
+            stream: stream.id,
+            growth: Some(growth.clone()),
+        };
+        self.change(&stream.name, Change::Advance(advance)).await.ok()
+    }
+
+    /// Waits until all messages for the old number of partitions are stored.
+    async fn await_earlier_messages(&self, stream: &Stream, growth: &Growth) -> Option<()> {
+        sleep(ROUTING_TIME).await;
+        for (slot, end) in self.shards.slots.iter().zip(&growth.outbox_ends) {
+            let progress = self.shards.outbox_reached(slot, end - 1).await;
+            matches!(progress, OutboxProgress::Passed(_)).then_some(())?;
+        }
+        for partition in 0..growth.partitions_before as usize {
+            self.shards
+                .flush_all_nodes(stream.shard(partition))
+                .await
+                .then_some(())?;
+        }
+        Some(())
+    }
+
+    async fn ends_in(self: &Arc<Self>, shards: &[u32], stream: u64) -> Option<Vec<Records>> {
+        let mut asking = Vec::new();
+        for shard in shards {
+            asking.push(self.ask(ShardId::decode(*shard)?, stream, Request::Ends(AskEnds {})));
+        }
+        timeout(ENDS_TIMEOUT, join_all(asking))
+            .await
+            .ok()?
+            .into_iter()
+            .collect()
+    }
+
+    /// Answers `AskEnds`. The read index keeps a former leader from giving old ends.
+    pub(super) async fn ends_here(self: Arc<Self>, shard: ShardId, stream: u64) -> Option<Records> {
+        let index = self.shards.read_index(shard, ENDS_TIMEOUT).await.ok()?;
+        let replica = self.shards.replica_at(self.shards.slot(shard)?, index).await?;
+        Some(replica.machine.read(|state| {
+            let mut ends = Records {
+                outbox_end: state.outbox_end(),
+                ..Records::default()
+            };
+            if let Some(partition) = state.partition(stream) {
+                ends.end = partition.end();
+                ends.first_unfinished = partition.finished().next_missing(0);
+                ends.rewinds = partition.plan().rewinds;
+            }
+            ends
+        }))
+    }
+}
+
+/// Whether a growth has steps left. The readers of a stream keep their order by themselves.
+fn is_open(stream: &Stream, growth: &Growth) -> bool {
+    growth.phase() < Phase::Sealed || stream.is_group() && growth.finished_at_rewinds != Some(stream.rewinds)
+}

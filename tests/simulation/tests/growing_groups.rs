@@ -1,0 +1,177 @@
+//! A group and a stream get more partitions while messages flow. Each message arrives once, in its
+//! publisher's order.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cluster::proto::{DeclareStream, Stream};
+use futures_util::future::try_join_all;
+use harness::{Client, ConnectOptions, Message};
+use simulator::{Options, World, connect_at_last, for_seeds, is_caught, run};
+use tokio::time::sleep;
+
+use crate::common::{START, sound};
+
+const GROUP: &str = "$share/ingest/reports/#";
+const DEVICES: usize = 12;
+const REPORTS: usize = 60;
+const INTERVAL: Duration = Duration::from_millis(100);
+
+fn options(seed: u64) -> Options {
+    Options {
+        nodes: 5,
+        shards: 8,
+        ..sound(seed, 84_000)
+    }
+}
+
+async fn declare(world: &World, name: &'static str, partitions: u32) -> Result<Arc<Stream>> {
+    let declaration = DeclareStream {
+        filters: Vec::from_iter((name != GROUP).then(|| "reports/#".to_owned())),
+        partitions: Some(partitions),
+        keep_for_ms: 3_600_000,
+        ..DeclareStream::default()
+    };
+    let declared = world.command(2, move |cluster| async move {
+        cluster.streams().declare(name, declaration).await
+    });
+    Ok(declared.await??)
+}
+
+async fn subscriber(id: &str, filter: &str) -> Result<Client> {
+    let mut client = connect_at_last(3, ConnectOptions::v5(id).persistent().receive_maximum(4)).await?;
+    client.subscribe_from(filter, 1, Some("earliest")).await?;
+    Ok(client)
+}
+
+/// Each device changes between the paths of QoS 1, QoS 2 and retained messages.
+async fn report(count: usize) -> Result<()> {
+    let devices = (0..DEVICES).map(async |device| {
+        let options = ConnectOptions::v5(format!("device-{device}")).persistent();
+        let mut client = connect_at_last(1 + device % 5, options).await?;
+        for number in 0..count {
+            let message = Message::new(&format!("reports/{device}"), format!("{device} {number}"))
+                .qos(1 + number as u8 % 2);
+            let code = client
+                .publish(if number % 3 == 0 {
+                    message.retain()
+                } else {
+                    message
+                })
+                .await?;
+            ensure!(!code.is_error(), "{code:?}");
+            sleep(INTERVAL).await;
+        }
+        client.disconnect().await
+    });
+    try_join_all(devices).await.map(drop)
+}
+
+/// Takes the reports more slowly than they are sent, so that there is a backlog.
+async fn expect_reports(client: &mut Client, count: usize) -> Result<()> {
+    let mut next = [0; DEVICES];
+    for _ in 0..DEVICES * count {
+        let payload = client.receive().await?.publication.payload();
+        let (device, number) = std::str::from_utf8(&payload)?
+            .split_once(' ')
+            .context("a report")?;
+        let expected = &mut next[device.parse::<usize>()?];
+        ensure!(
+            number.parse() == Ok(*expected),
+            "out of order: report {number} of {device} instead of {expected}"
+        );
+        *expected += 1;
+        sleep(INTERVAL / 4).await;
+    }
+    client.expect_no_publish(Duration::from_secs(1)).await
+}
+
+async fn grow_under_load(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let declare_both =
+        async |count| tokio::try_join!(declare(world, GROUP, count), declare(world, "log", count));
+    declare_both(1).await?;
+    let mut worker = subscriber("worker", GROUP).await?;
+    let mut reader = subscriber("reader", "$stream/log").await?;
+    let growing = async {
+        for count in [2, 8] {
+            sleep(10 * INTERVAL).await;
+            declare_both(count).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(
+        report(REPORTS),
+        growing,
+        expect_reports(&mut worker, REPORTS),
+        expect_reports(&mut reader, REPORTS)
+    )?;
+    ensure!(
+        declare(world, GROUP, 4).await.is_err(),
+        "the partitions were lowered"
+    );
+    for status in world
+        .command(1, |cluster| async move { cluster.streams().status().await })
+        .await?
+    {
+        let used = status
+            .partitions
+            .iter()
+            .flatten()
+            .filter(|facts| facts.appended_total > 0);
+        ensure!(used.count() > 4, "the new partitions are not used");
+    }
+    world
+        .command(
+            1,
+            |cluster| async move { cluster.streams().rewind(GROUP, 0).await },
+        )
+        .await??;
+    let mut latecomer = subscriber("latecomer", "$stream/log").await?;
+    tokio::try_join!(
+        expect_reports(&mut worker, REPORTS),
+        expect_reports(&mut latecomer, REPORTS)
+    )
+    .map(drop)
+}
+
+#[test]
+fn reports_keep_their_order_through_growths_and_a_rewind() {
+    for_seeds("reports_keep_their_order_through_growths_and_a_rewind", |seed| {
+        run(&options(seed), async |world| grow_under_load(&world).await)
+    });
+}
+
+#[test]
+fn a_partition_that_overtakes_its_predecessor_is_caught() {
+    is_caught("out of order", |seed| {
+        let mut options = options(seed);
+        options.faults.ignores_predecessors = true;
+        run(&options, async |world| grow_under_load(&world).await)
+    });
+}
+
+async fn grow_past_a_hung_worker(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    declare(world, GROUP, 1).await?;
+    let mut hung = connect_at_last(1, ConnectOptions::v5("hung").receive_maximum(DEVICES as u16)).await?;
+    hung.subscribe(GROUP, 1).await?;
+    report(1).await?;
+    for _ in 0..DEVICES {
+        hung.expect_publish().await?;
+    }
+    let mut worker = subscriber("worker", GROUP).await?;
+    let group = declare(world, GROUP, 4).await?;
+    let shards = world.cluster(1).context("node 1 runs")?.ops().status().shards;
+    let leaders = BTreeSet::from_iter(group.shards.iter().map(|shard| shards[*shard as usize].placed[0]));
+    ensure!(leaders.len() == 4, "the partitions share leaders");
+    report(1).await?;
+    expect_reports(&mut worker, 1).await
+}
+
+#[test]
+fn a_hung_worker_does_not_hold_up_new_partitions() {
+    run(&options(0), async |world| grow_past_a_hung_worker(&world).await).unwrap();
+}
