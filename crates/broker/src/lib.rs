@@ -437,6 +437,7 @@ fn cluster_config(config: &Config, peers: transport::TcpNet) -> cluster::Config 
         adopts_shards: config.storage.shards.is_none(),
         queue_memory_bytes: config.queues.node_bytes_max.get(),
         session_expiry_max_s: config.limits.session_expiry_max.as_secs_u32(),
+        has_rounds: config.durability.rounds,
         checkpoint_interval: config.storage.checkpoint_interval.get(),
         checkpoint_log_bytes: config.storage.checkpoint_log_bytes.get(),
         ack: match config.durability.ack {

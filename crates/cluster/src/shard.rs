@@ -94,7 +94,11 @@ impl Shards {
             slots,
             log: Arc::new(log),
             context,
-            rounds: Arc::new(Rounds::new(local.clock.clone(), local.config.faults)),
+            rounds: Arc::new(Rounds::new(
+                local.clock.clone(),
+                local.config.has_rounds,
+                local.config.faults,
+            )),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),

@@ -75,7 +75,7 @@ pub struct Config {
     pub overload: Overload,
     /// Optional MQTT features.
     pub mqtt: Mqtt,
-    /// Meaning of an acknowledgement.
+    /// Meaning and timing of an acknowledgement.
     pub durability: Durability,
     /// Checkpoints and shards.
     pub storage: Storage,
@@ -355,12 +355,15 @@ section! {
 }
 
 section! {
-    /// Meaning of an acknowledgement to a publisher.
+    /// Meaning and timing of an acknowledgement to a publisher.
     pub struct Durability {
         /// When PUBACK and PUBREC are sent for messages that sessions or the retained store keep:
         /// after a majority of nodes has synced them to disk, after a majority has received them,
         /// or after this node has received them.
         ack: AckLevel = AckLevel::QuorumSynced;
+        /// Whether messages may wait up to 16 ms to share a commit, which saves CPU time. With
+        /// `false`, acknowledgements come sooner, and promise the same.
+        rounds: bool = true;
     }
 }
 

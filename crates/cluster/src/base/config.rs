@@ -57,6 +57,8 @@ pub struct Config {
     pub segment_bytes: u64,
     /// The guarantee that a complete proposal has.
     pub ack: AckLevel,
+    /// Whether proposals may wait for a round.
+    pub has_rounds: bool,
     /// Bytes of proposals that may wait in a shard before it is congested. At sixteen times this,
     /// it refuses proposals with `Busy`.
     pub proposal_queue_bytes: u64,
@@ -190,6 +192,7 @@ impl Default for Config {
             log_collect_bytes: LogOptions::default().collect_bytes,
             segment_bytes: 32 << 20,
             ack: AckLevel::QuorumSynced,
+            has_rounds: true,
             proposal_queue_bytes: 8 << 20,
             propose_timeout: Duration::from_secs(10),
             session_expiry_max_s: u32::MAX,

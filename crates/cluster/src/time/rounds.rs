@@ -75,6 +75,8 @@ impl Timing {
 pub(crate) struct Rounds {
     clock: Arc<dyn Clock>,
     load: Mutex<Load>,
+    /// False: nothing that a client waits for is delayed on this node.
+    are_allowed: bool,
     faults: FaultInjection,
 }
 
@@ -118,7 +120,7 @@ impl Load {
 }
 
 impl Rounds {
-    pub(crate) fn new(clock: Arc<dyn Clock>, faults: FaultInjection) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>, are_allowed: bool, faults: FaultInjection) -> Self {
         let now = Instant::now();
         let load = Mutex::new(Load {
             period_began: now,
@@ -128,7 +130,12 @@ impl Rounds {
             busy_until: now,
             asked_until: now,
         });
-        Self { clock, load, faults }
+        Self {
+            clock,
+            load,
+            are_allowed,
+            faults,
+        }
     }
 
     /// The load of the current period, and the time.
@@ -149,7 +156,7 @@ impl Rounds {
     pub(crate) fn timing(&self, mut role: RoundRole, leads: impl FnOnce() -> bool) -> Timing {
         fault!(self.faults, all_wait => role = RoundRole::Starts);
         fault!(self.faults, no_rounds => role = RoundRole::Skips);
-        if role == RoundRole::Skips {
+        if role == RoundRole::Skips || !self.are_allowed {
             return Timing::at_once();
         }
         let (mut load, now) = self.load();
@@ -189,7 +196,7 @@ impl Rounds {
     pub(crate) fn count_forwarded(&self) -> bool {
         let (mut load, now) = self.load();
         load.count(now);
-        now < load.busy_until
+        self.are_allowed && now < load.busy_until
     }
 
     /// Keeps to rounds for a busy leader. This is not passed on, or nodes would ask each other for ever.
@@ -201,7 +208,7 @@ impl Rounds {
     /// Whether this node keeps to rounds now.
     pub(crate) fn are_on(&self) -> bool {
         let (load, now) = self.load();
-        load.has_rounds(now)
+        self.are_allowed && load.has_rounds(now)
     }
 
     /// The time until which a leader waits for more entries. `None`: none are due about now.

@@ -16,7 +16,11 @@ impl Clock for PausedClock {
 }
 
 fn rounds() -> Rounds {
-    Rounds::new(Arc::new(PausedClock(Instant::now())), FaultInjection::default())
+    Rounds::new(
+        Arc::new(PausedClock(Instant::now())),
+        true,
+        FaultInjection::default(),
+    )
 }
 
 /// Calls `propose` 32 times, and returns its last result.
@@ -86,5 +90,20 @@ async fn long_rounds_are_shared_and_keep_each_limit() {
         let due = rounds.timing_within(LONG_ROUND).due;
         assert!((now..=now + LONG_ROUND).contains(&due));
         assert_eq!((due - began).as_millis() % LONG_ROUND.as_millis(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_rounds_neither_waits_nor_asks_others_to() {
+    let rounds = Rounds::new(
+        Arc::new(PausedClock(Instant::now())),
+        false,
+        FaultInjection::default(),
+    );
+    rounds.join();
+    for _ in 0..1000 {
+        assert_eq!(rounds.timing(RoundRole::Starts, || true).due, Instant::now());
+        assert!(!rounds.count_forwarded() && !rounds.are_on());
+        tokio::time::advance(Duration::from_millis(1)).await;
     }
 }
