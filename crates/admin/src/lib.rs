@@ -17,6 +17,7 @@ mod process;
 mod routes;
 mod runbooks;
 mod stream_metrics;
+mod suggestions;
 mod tls;
 
 use std::io;

@@ -22,6 +22,9 @@ pub struct Overview {
     pub shards: Vec<ShardView>,
     /// Conditions that need attention, the most severe first.
     pub alarms: Vec<Alarm>,
+    /// Changes that would let the cluster carry more. They are no faults.
+    #[serde(default)]
+    pub suggestions: Vec<String>,
 }
 
 /// Totals over shards.

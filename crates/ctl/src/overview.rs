@@ -15,7 +15,11 @@ pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
             .alarms
             .iter()
             .map(|alarm| alarm_lines(alarm, &ctl.endpoint));
-        summary.into_iter().chain(alarms).collect()
+        let suggestions = overview
+            .suggestions
+            .iter()
+            .map(|text| format!("\nSuggestion: {}\n", plain(text)));
+        summary.into_iter().chain(alarms).chain(suggestions).collect()
     })?;
     let mut alarms = overview.alarms.iter();
     Ok(exit_code(

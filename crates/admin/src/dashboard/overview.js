@@ -46,6 +46,7 @@ export function overview(page) {
   const [alarms, welcome] = [h('div', { class: 'optional' }), h('div', { class: 'optional' })];
   const [nodes, shards, totals, incidents] = [h('div'), body(), body(), h('div', { class: 'incidents' })];
   const resources = h('div');
+  const suggestions = h('div');
   const [tiles, charts] = [tileRow(), CHARTS.map(plot)];
   const chartCards = CHARTS.map(({ title, lines }, index) =>
     card(title, legend(lines), body(charts[index].element)),
@@ -57,6 +58,7 @@ export function overview(page) {
   page.append(
     heading('Overview', subtitle, health, periods),
     alarms,
+    suggestions,
     welcome,
     tiles.element,
     h('div', { class: 'half' }, chartCards.slice(0, 2)),
@@ -83,6 +85,8 @@ export function overview(page) {
     update(subtitle, summary(seen));
     update(health, error ? pill('bad', 'No response') : healthPill(seen.alarms));
     update(alarms, seen.alarms.length > 0 && card('Alarms', null, h('div', {}, seen.alarms.map(alarmRow))));
+    const advice = (seen.suggestions ?? []).map((text) => h('p', {}, text));
+    update(suggestions, advice.length > 0 && card('Suggestions', null, body(advice)));
     // The card stays when its first command connects a client: the second one is still needed.
     if (!welcome.firstChild && seen.node.state === 'ready' && !seen.totals.sessions)
       welcome.append(connectCard());

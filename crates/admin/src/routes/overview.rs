@@ -7,10 +7,10 @@ use cluster::{Census, NodeId};
 use utoipa_axum::routes;
 
 use super::Routes;
-use crate::alarms;
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::{MemberNames, Node, ThisNode};
+use crate::{alarms, suggestions};
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(overview))
@@ -83,6 +83,7 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
     ));
     Ok(Overview {
         alarms: alarms::of(&node, &cluster, &shards, &nodes, found),
+        suggestions: suggestions::more_partitions(&operator.cluster().streams().all(), census),
         node,
         cluster,
         covers: this.covers(&operator, census.shards.len()),

@@ -306,6 +306,7 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         resources: Some(resources(node)),
         is_admin_encrypted: node.config.admin.cert.is_some(),
         certificate_notices: node.certificates.notices(),
+        busy_groups: node.cluster.streams().busy_here(),
         conditions: node.audit.conditions.lock().clone(),
     }
 }

@@ -51,6 +51,7 @@ pub(crate) struct Route {
     pub(crate) nodes: Vec<NodeRoute>,
     pub(crate) shards: Vec<ShardId>,
     /// `nodes` and `shards` may lack keyed routes, which have to be looked up for each message.
+    /// Or a stream switches to more partitions, which a look-up waits for.
     pub(crate) is_partial: bool,
 }
 

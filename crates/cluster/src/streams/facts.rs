@@ -18,6 +18,9 @@ const SAMPLES: usize = 6;
 /// Deleted messages may always keep this part of the disk budget in the files.
 const DEAD_PART: u64 = 16;
 
+/// A partition is busy if it gets this many messages a second.
+const BUSY_PER_SECOND: f64 = 250.0;
+
 /// A stream and the figures of its partitions.
 #[derive(Clone, Debug)]
 pub struct StreamStatus {
@@ -35,6 +38,7 @@ type Totals = BTreeMap<(u64, u32), (u64, u64)>;
 pub(super) struct Samples {
     totals: Mutex<VecDeque<(Instant, Totals)>>,
     volume_bytes: AtomicU64,
+    busy: Mutex<Vec<u64>>,
 }
 
 impl Streams {
@@ -89,6 +93,11 @@ impl Streams {
             bytes_max,
             partitions,
         }
+    }
+
+    /// The ids of the streams that have a busy partition led by this node.
+    pub fn busy_here(&self) -> Vec<u64> {
+        self.samples.busy.lock().clone()
     }
 
     fn add_elections(&self, streams: &[Arc<Stream>], partitions: &mut [PartitionFacts]) {
@@ -165,6 +174,10 @@ impl Streams {
         let facts = self.local_facts();
         self.limit_files(&facts);
         let partitions = facts.partitions;
+        let busy = partitions
+            .iter()
+            .filter(|facts| facts.appended_per_second >= BUSY_PER_SECOND);
+        *self.samples.busy.lock() = busy.map(|facts| facts.stream).collect();
         // A volume can be enlarged while the node runs.
         if !partitions.is_empty() || self.samples.volume_bytes.load(Relaxed) == 0 {
             let segments = self.shards.context.segments.clone();

@@ -1,0 +1,48 @@
+//! Advice in the overview on how the cluster could carry more.
+
+use std::sync::Arc;
+
+use cluster::Census;
+use cluster::proto::Stream;
+
+const PARTITIONS_MAX: usize = 16;
+
+/// Names the busy worker groups that have fewer partitions than the cluster has nodes.
+pub(crate) fn more_partitions(streams: &[Arc<Stream>], census: &Census) -> Vec<String> {
+    let nodes: Vec<_> = census.members.iter().flat_map(|(_, numbers)| numbers).collect();
+    let is_busy = |group: &&Arc<Stream>| {
+        group.is_shared() && nodes.iter().any(|node| node.busy_groups.contains(&group.id))
+    };
+    let suggest = |group: &Arc<Stream>| {
+        let present = group.shards.len();
+        let better = better_count(present, nodes.len(), census.shards.len())?;
+        Some(format!(
+            "At most {present} of {} nodes carry the busy group {}. Declare it with {better} partitions.",
+            nodes.len(),
+            group.name
+        ))
+    };
+    streams.iter().filter(is_busy).filter_map(suggest).collect()
+}
+
+/// The partitions after the doublings that give every node one, if a third of the nodes has none.
+fn better_count(partitions: usize, nodes: usize, shards: usize) -> Option<usize> {
+    let mut better = partitions;
+    while better < nodes && 2 * better <= PARTITIONS_MAX.min(shards) {
+        better *= 2;
+    }
+    (better > partitions && 3 * partitions <= 2 * nodes).then_some(better)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_partitions_are_suggested_if_nodes_and_shards_can_use_them() {
+        let suggested = [3, 5, 6, 9, 40].map(|nodes| better_count(4, nodes, 64));
+        assert_eq!(suggested, [None, None, Some(8), Some(16), Some(16)]);
+        assert_eq!(better_count(4, 9, 6), None);
+        assert_eq!(better_count(16, 40, 64), None);
+    }
+}
