@@ -190,3 +190,50 @@ async fn every_node_routes_to_all_kinds_of_subscriptions_when_a_restore_ends() -
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_moves_a_cluster_to_another_number_of_shards() -> Result<()> {
+    const GROUP: &str = "$share/workers/orders/+";
+    let start = |nodes, shards| {
+        block_in_place(|| {
+            Cluster::start(ClusterOptions::of(
+                nodes,
+                format!("[storage]\nshards = {shards}\n"),
+            ))
+        })
+    };
+    let old = start(1, 8)?;
+    let mut office = persistent(&old, 0, "office").await?;
+    subscribe(&mut office, "orders/+", 1).await?;
+    office.disconnect().await?;
+    // The group grows in between, so one publisher's messages may be in several partitions.
+    let texts = ["1", "2", "8"];
+    let mut sender = client(&old, 0, "sender").await?;
+    for text in texts {
+        ensure!(
+            ctl(&old, 0, &["shares", "declare", GROUP, "--partitions", text])?
+                .status
+                .success()
+        );
+        sender
+            .publish(Message::new("orders/1", text).qos(1).retain())
+            .await?;
+    }
+    let file = backup_file(&old);
+    ensure!(ctl(&old, 0, &["backup", &file])?.status.success());
+    for (nodes, shards) in [(3, 24), (1, 3)] {
+        let new = start(nodes, shards)?;
+        let done = ctl(&new, 0, &["restore", &file])?;
+        ensure!(done.status.success(), "{done:?}");
+        let mut office = persistent(&new, 0, "office").await?;
+        let mut worker = persistent(&new, 0, "worker").await?;
+        subscribe(&mut worker, GROUP, 1).await?;
+        for text in texts {
+            expect_text(&mut office, text).await?;
+            expect_text(&mut worker, text).await?;
+        }
+        subscribe(&mut office, "orders/1", 1).await?;
+        expect_text(&mut office, "8").await?;
+    }
+    Ok(())
+}
