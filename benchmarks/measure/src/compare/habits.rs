@@ -3,6 +3,7 @@
 mod brokers;
 mod chart;
 mod clients;
+mod curve;
 mod load;
 mod nats;
 mod rabbitmq;
@@ -22,7 +23,6 @@ use brokers::Running;
 use load::{Fleet, Habit, Pace};
 use results::{Results, Run, Sample};
 
-const CHART: &str = "docs/images/habits.svg";
 /// The size of a complete run.
 const NODES: [usize; 2] = [3, 6];
 const DEVICES: u32 = 3000;
@@ -45,7 +45,10 @@ pub(super) struct Options {
     /// Events per second for --habits.
     #[arg(long, requires = "habits", default_value_t = RATE, value_parser = value_parser!(u32).range(1..))]
     rate: u32,
-    /// Writes the tables and the chart of --habits from saved results, without measuring.
+    /// Measures one habit at these rates, with and without rounds, on three nodes.
+    #[arg(long, requires = "habits", num_args = 0.., value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
+    curve: Option<Vec<u32>>,
+    /// Writes the tables of --habits from saved results, without measuring.
     #[arg(long, requires = "habits", value_name = "FILE")]
     redraw: Option<PathBuf>,
 }
@@ -81,6 +84,9 @@ pub(super) fn run(options: &super::Options) -> Result<()> {
     );
     fleet::raise_files_limit()?;
     let flotilla = options.flotilla.program()?;
+    if let Some(rates) = &options.habits.curve {
+        return curve::run(options, &flotilla, rates);
+    }
     let mut brokers = vec![Peer::flotilla(&flotilla)];
     brokers.extend_from_slice(&options.peers);
     let mut results = Results {
@@ -136,7 +142,7 @@ fn measure(
     let mut habits = options.habits.chosen();
     habits.retain(|habit| peer.product.supports(*habit));
     let start = || {
-        let started = start(peer, nodes, options.habits.devices, seed);
+        let started = start(peer, "", nodes, options.habits.devices, seed);
         started.inspect_err(|error| println!("    {error:#}"))
     };
     let mut started = None;
@@ -161,8 +167,9 @@ fn measure(
     samples
 }
 
-fn start(peer: &Peer, nodes: usize, devices: u32, seed: u64) -> Result<(Running, Fleet)> {
-    let cluster = Running::start(peer, nodes)?;
+/// `config` has further sections for Flotilla.
+fn start(peer: &Peer, config: &str, nodes: usize, devices: u32, seed: u64) -> Result<(Running, Fleet)> {
+    let cluster = Running::start(peer, config, nodes)?;
     let begun = Instant::now();
     let fleet =
         Fleet::connect(peer.product, &cluster.addresses(), devices, seed).context("connecting the fleet")?;
@@ -188,10 +195,7 @@ fn publish(results: &Results, is_complete: bool) -> Result<()> {
     let is_written = is_complete && !has_failed;
     let text = results.introduction.clone() + &results.tables();
     page::publish_text("compare --habits", &text, is_written)?;
-    if is_written {
-        fs::write(programs::root().join(CHART), chart::svg(results))?;
-        println!("written: {CHART}");
-    }
+
     ensure!(!has_failed, "Flotilla has failed");
     Ok(())
 }

@@ -79,12 +79,12 @@ pub(super) enum Running {
 }
 
 impl Running {
-    pub(super) fn start(peer: &Peer, count: usize) -> Result<Self> {
+    pub(super) fn start(peer: &Peer, config: &str, count: usize) -> Result<Self> {
         match peer.product {
             Product::RabbitMq => rabbitmq::start(&peer.program, count).map(Self::Other),
             Product::Nats => nats::start(&peer.program, count).map(Self::Other),
             Product::Custom => {
-                let nodes = Nodes::start(&peer.program, count, "")?;
+                let nodes = Nodes::start(&peer.program, count, config)?;
                 let deadline = Instant::now() + BALANCE_TIMEOUT;
                 while !is_balanced(&nodes.cluster)? {
                     ensure!(

@@ -187,12 +187,14 @@ impl Fleet {
             self.play(habit, pace.rate, WARM_UP_SECONDS).await?;
             self.tally.lock().latencies.clear();
             let cpu_before = cpu_seconds(pids)?;
+            let begun = Instant::now();
             self.play(habit, pace.rate, pace.seconds as f64).await?;
             self.await_events().await?;
             let mut tally = self.tally.lock();
             let kinds = tally.latencies.iter_mut();
             Ok(Sample {
                 events: self.events - first_event,
+                overtime: begun.elapsed().as_secs_f64() / pace.seconds as f64 - 1.0,
                 cores: (cpu_seconds(pids)? - cpu_before) / pace.seconds as f64,
                 p99_ms: kinds
                     .map(|(kind, times)| (kind.to_string(), p99(times)))

@@ -18,6 +18,9 @@ pub(super) struct Sample {
     /// Number of events, with those of the warm-up.
     pub(super) events: usize,
     pub(super) cores: f64,
+    /// The time from the planned end to the last delivery, as a part of the planned time.
+    #[serde(default)]
+    pub(super) overtime: f64,
     /// Latency by kind of acknowledgement.
     pub(super) p99_ms: BTreeMap<String, f64>,
     /// Flotilla's commits, syncs and calls for each event.
@@ -26,7 +29,12 @@ pub(super) struct Sample {
 
 impl fmt::Display for Sample {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:.3} cores", self.cores)?;
+        write!(
+            out,
+            "{:.3} cores, {:.0} % overtime",
+            self.cores,
+            self.overtime * 100.0
+        )?;
         for (name, count) in &self.work {
             write!(out, ", {count:.2} {name}")?;
         }
@@ -56,10 +64,10 @@ pub(super) struct Results {
 }
 
 /// The rounds of one habit on one cluster. A failed round is `None`.
-pub(super) struct Series<'a> {
+struct Series<'a> {
     rounds: Vec<Option<&'a Sample>>,
     /// The text that stands for missing figures.
-    pub(super) absence: &'static str,
+    absence: &'static str,
 }
 
 impl Series<'_> {
@@ -67,12 +75,12 @@ impl Series<'_> {
         median(self.rounds.iter().filter_map(|sample| figure((*sample)?)))
     }
 
-    pub(super) fn cores(&self) -> Option<f64> {
+    fn cores(&self) -> Option<f64> {
         self.median(|sample| Some(sample.cores))
     }
 
     /// The p99 of the slowest kind of acknowledgement.
-    pub(super) fn p99_ms(&self) -> Option<f64> {
+    fn p99_ms(&self) -> Option<f64> {
         self.median(|sample| sample.p99_ms.values().copied().reduce(f64::max))
     }
 
@@ -95,7 +103,7 @@ impl Results {
         self.runs.iter().any(|run| run.broker == 0 && run.sample.is_err())
     }
 
-    pub(super) fn series(&self, broker: usize, nodes: usize, habit: Habit) -> Series<'_> {
+    fn series(&self, broker: usize, nodes: usize, habit: Habit) -> Series<'_> {
         let is_wanted = |run: &&Run| run.broker == broker && run.nodes == nodes && run.habit == habit;
         let runs = self.runs.iter().filter(is_wanted);
         let rounds = Vec::from_iter(runs.map(|run| run.sample.as_ref().ok()));
@@ -173,6 +181,7 @@ mod tests {
     fn a_row_has_the_slowest_acknowledgement_and_explains_missing_figures() {
         let sample = |cores| Sample {
             events: 1,
+            overtime: 0.0,
             cores,
             p99_ms: [("CONNACK".into(), 9.0), ("PUBACK".into(), 4.0)].into(),
             work: [("syncs".into(), 1.5)].into(),
