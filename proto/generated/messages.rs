@@ -227,7 +227,7 @@ pub struct SequenceRange {
     pub last: u64,
 }
 /// A stored sequence of messages. Also the value of the meta group's key `t`, name.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stream {
     /// Never used again. Set by the meta group.
     #[prost(uint64, tag = "1")]
@@ -277,13 +277,16 @@ pub struct Stream {
     /// A declared group gives its stored QoS 0 messages to members with QoS 1. Since protocol 5.
     #[prost(bool, tag = "16")]
     pub raises_qos_0: bool,
+    /// The times that its partitions were multiplied, the oldest first. Since protocol 7.
+    #[prost(message, repeated, tag = "17")]
+    pub growths: ::prost::alloc::vec::Vec<Growth>,
 }
 /// A command of the meta group.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeStream {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    #[prost(oneof = "change_stream::Change", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "change_stream::Change", tags = "2, 3, 4, 5, 6, 7")]
     pub change: ::core::option::Option<change_stream::Change>,
 }
 /// Nested message and enum types in `ChangeStream`.
@@ -300,6 +303,8 @@ pub mod change_stream {
         Rewind(super::RewindGroup),
         #[prost(message, tag = "6")]
         Integration(super::ChangeIntegration),
+        #[prost(message, tag = "7")]
+        Advance(super::AdvanceGrowth),
     }
 }
 /// Sets one field of an integration's `Stream`.
@@ -341,6 +346,9 @@ pub struct OpenGroup {
     /// Refused if the group's tenant has its share of the cluster's groups. Since protocol 5.
     #[prost(bool, tag = "4")]
     pub obeys_tenant_share: bool,
+    /// The partitions are spread over the nodes. Since protocol 7.
+    #[prost(bool, tag = "5")]
+    pub spreads: bool,
 }
 /// Creates a stream or a group, or changes it. The fields are those of `Stream`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -348,7 +356,7 @@ pub struct DeclareStream {
     /// Empty for a shared subscription, whose name has the filter.
     #[prost(string, repeated, tag = "1")]
     pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Absent: the default, or the value of the existing stream. Neither of them can be changed.
+    /// Absent: the default, or the value of the existing stream. The key cannot be changed.
     #[prost(uint32, optional, tag = "2")]
     pub partitions: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "3")]
@@ -363,6 +371,10 @@ pub struct DeclareStream {
     /// Absent: the group keeps its value, which is false at first. Since protocol 5.
     #[prost(bool, optional, tag = "7")]
     pub raises_qos_0: ::core::option::Option<bool>,
+    /// An existing stream may get more partitions, and new ones are spread over the nodes. Since
+    /// protocol 7.
+    #[prost(bool, tag = "8")]
+    pub may_grow: bool,
 }
 /// Deletes a stream with its messages, if it has this version.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -488,7 +500,7 @@ pub mod partition_command {
         TakeDeadLetters(super::TakeDeadLetters),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendRecord {
     #[prost(uint64, tag = "1")]
     pub stored_at_ms: u64,
@@ -513,8 +525,8 @@ pub struct AppendRecord {
     /// protocol 7.
     #[prost(uint64, tag = "9")]
     pub block_span_max_ms: u64,
-    #[prost(message, optional, tag = "10")]
-    pub source_gaps: ::core::option::Option<OutboxGaps>,
+    #[prost(message, optional, boxed, tag = "10")]
+    pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
 }
 /// Records what has become of a group's messages.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -611,8 +623,8 @@ pub struct Trim {
     /// Since protocol 5. With it, the messages that a stream loses count in its `dropped_total`.
     #[prost(enumeration = "SizeLimit", tag = "4")]
     pub limit: i32,
-    /// A refusal begins only when the backlog has half of `bytes_max`, whatever the dead letters take.
-    /// Since protocol 7.
+    /// A refusal begins only when the backlog has half of `bytes_max`, whatever the dead letters
+    /// take. Since protocol 7.
     #[prost(bool, tag = "5")]
     pub keeps_room_for_backlog: bool,
     /// New dead letters are dropped until this time. Since protocol 7.
@@ -673,6 +685,85 @@ pub struct StreamPosition {
     pub stream: u64,
     #[prost(uint64, repeated, tag = "7")]
     pub offsets: ::prost::alloc::vec::Vec<u64>,
+}
+/// A multiplication of a stream's partitions. The keys of a new partition `p` come from the earlier
+/// partition `p % partitions_before`. Since protocol 7.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Growth {
+    #[prost(uint32, tag = "1")]
+    pub partitions_before: u32,
+    #[prost(enumeration = "growth::Phase", tag = "2")]
+    pub phase: i32,
+    /// For each shard, the first number of its outbox that goes to all partitions. So a repetition of
+    /// an earlier message meets its first copy.
+    #[prost(uint64, repeated, tag = "3")]
+    pub outbox_ends: ::prost::alloc::vec::Vec<u64>,
+    /// For each earlier partition, the offset from which it has no key of a new one.
+    #[prost(uint64, repeated, tag = "4")]
+    pub ends: ::prost::alloc::vec::Vec<u64>,
+    /// The group has finished all messages before `ends`, at this number of rewinds.
+    #[prost(uint64, optional, tag = "5")]
+    pub finished_at_rewinds: ::core::option::Option<u64>,
+    /// Counts the changes, so that a late `AdvanceGrowth` is refused.
+    #[prost(uint64, tag = "6")]
+    pub step: u64,
+}
+/// Nested message and enum types in `Growth`.
+pub mod growth {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Phase {
+        /// Shards create the new partitions. Messages still go to the earlier ones.
+        Announced = 0,
+        /// Nodes hold the stream's messages back, and outboxes send nothing.
+        Paused = 1,
+        /// Messages go to all partitions. The new ones hand out nothing yet.
+        Routed = 2,
+        /// All messages from before the switch are stored, and `ends` is set.
+        Sealed = 3,
+    }
+    impl Phase {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Announced => "ANNOUNCED",
+                Self::Paused => "PAUSED",
+                Self::Routed => "ROUTED",
+                Self::Sealed => "SEALED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ANNOUNCED" => Some(Self::Announced),
+                "PAUSED" => Some(Self::Paused),
+                "ROUTED" => Some(Self::Routed),
+                "SEALED" => Some(Self::Sealed),
+                _ => None,
+            }
+        }
+    }
+}
+/// Replaces the growth that has the same `partitions_before`, and the previous `step`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdvanceGrowth {
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    #[prost(message, optional, tag = "2")]
+    pub growth: ::core::option::Option<Growth>,
 }
 /// The limit that a `Trim` enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1217,8 +1308,8 @@ pub struct SetTimer {
     /// The timer is from a backup, so it does not replace an existing one.
     #[prost(bool, tag = "4")]
     pub is_restored: bool,
-    #[prost(message, optional, tag = "5")]
-    pub source_gaps: ::core::option::Option<OutboxGaps>,
+    #[prost(message, optional, boxed, tag = "5")]
+    pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
 }
 /// The answer has one `existed` for each id. Since protocol 5.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1563,8 +1654,8 @@ pub struct Append {
     /// protocol 7.
     #[prost(bool, tag = "13")]
     pub copy_per_identifier: bool,
-    #[prost(message, optional, tag = "14")]
-    pub source_gaps: ::core::option::Option<OutboxGaps>,
+    #[prost(message, optional, boxed, tag = "14")]
+    pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
@@ -1721,8 +1812,8 @@ pub struct Retain {
     /// Nobody is told that the message is stored, so a single node may sync it later. It changes no state.
     #[prost(bool, tag = "4")]
     pub may_sync_later: bool,
-    #[prost(message, optional, tag = "5")]
-    pub source_gaps: ::core::option::Option<OutboxGaps>,
+    #[prost(message, optional, boxed, tag = "5")]
+    pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
 }
 /// Advances the time: publishes delayed wills and timers, and expires sessions and messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2940,7 +3031,7 @@ pub struct PartitionRequest {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub stream: u64,
-    #[prost(oneof = "partition_request::Request", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "partition_request::Request", tags = "3, 4, 5, 6, 7, 8")]
     pub request: ::core::option::Option<partition_request::Request>,
 }
 /// Nested message and enum types in `PartitionRequest`.
@@ -2956,6 +3047,11 @@ pub mod partition_request {
         /// Only for the first partition of an integration.
         #[prost(message, tag = "6")]
         Candidate(::prost::alloc::boxed::Box<super::Candidate>),
+        /// Since protocol 7.
+        #[prost(message, tag = "7")]
+        Ends(super::AskEnds),
+        #[prost(message, tag = "8")]
+        OpenKeys(super::ReadOpenKeys),
     }
 }
 /// A node that has an integration in its configuration. It reports twice a second.
@@ -3090,6 +3186,20 @@ pub struct ReadRecords {
     #[prost(bool, tag = "4")]
     pub waits: bool,
 }
+/// Asks for the committed ends of the partition, if the shard has one, and of the shard's outbox.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskEnds {}
+/// Reads the keys of the messages that a new partition has to wait for. The answer's `next` equals
+/// `from` while they are too many.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadOpenKeys {
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    #[prost(bool, tag = "3")]
+    pub is_keyed_by_topic: bool,
+}
 /// Reads dead letters. The offsets of the request and the answer are their numbers. The answer's
 /// `end` is behind the last one, but nodes of protocol 5 leave it at 0.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3115,6 +3225,14 @@ pub struct Records {
     /// The answer to a `Candidate`.
     #[prost(message, optional, boxed, tag = "5")]
     pub election: ::core::option::Option<::prost::alloc::boxed::Box<Election>>,
+    /// The answer to `AskEnds`: the outbox's next number, and the group's first unfinished offset.
+    #[prost(uint64, tag = "6")]
+    pub outbox_end: u64,
+    #[prost(uint64, tag = "7")]
+    pub first_unfinished: u64,
+    /// The answer to `ReadOpenKeys`.
+    #[prost(fixed32, repeated, tag = "8")]
+    pub keys: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetRecord {
@@ -3613,8 +3731,8 @@ pub struct RetainedMessage {
     /// It may reach shards before lower numbers of its outbox. Since protocol 6.
     #[prost(bool, tag = "8")]
     pub is_unordered: bool,
-    #[prost(message, optional, tag = "9")]
-    pub source_gaps: ::core::option::Option<OutboxGaps>,
+    #[prost(message, optional, boxed, tag = "9")]
+    pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
 }
 /// The facts about a publisher that only integrations need.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3703,6 +3821,9 @@ pub struct NodeNumbers {
     /// Established connections that ended against the client's will. Version 0.3.0 leaves it out.
     #[prost(uint64, optional, tag = "17")]
     pub connections_lost: ::core::option::Option<u64>,
+    /// The ids of the groups that have a busy partition led by this node.
+    #[prost(uint64, repeated, tag = "18")]
+    pub busy_groups: ::prost::alloc::vec::Vec<u64>,
 }
 /// A rule of the alarms that the metrics of a node meet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4566,8 +4687,8 @@ pub struct ForwardMessage {
     /// overtake. Absent: there was none.
     #[prost(uint64, optional, tag = "8")]
     pub follows_ms: ::core::option::Option<u64>,
-    #[prost(message, optional, tag = "9")]
-    pub source_gaps: ::core::option::Option<OutboxGaps>,
+    #[prost(message, optional, boxed, tag = "9")]
+    pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
 }
 /// Waits until the commands that a node has proposed to a shard are committed. Since protocol 4.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -271,6 +271,7 @@ fn enforce(limit: SizeLimit, bytes_max: Option<u64>, refuses_until_ms: u64) -> C
         bytes_max,
         refuses_until_ms,
         limit: limit.into(),
+        ..Trim::default()
     };
     command(Action::Trim(trim), None)
 }
@@ -567,4 +568,24 @@ fn restart(shard: &mut Shard) {
     let restored = ShardState::restore(&shard.records).unwrap();
     assert_eq!(restored.records(), shard.state.records());
     shard.state = restored;
+}
+
+#[test]
+fn dead_letters_beyond_the_whole_limit_stay_and_leave_room_for_the_backlog() {
+    let mut shard = filled(GROUP, 39);
+    shard.apply(bury(0..39));
+    let trim = Trim {
+        bytes_max: Some(100),
+        refuses_until_ms: u64::MAX,
+        keeps_room_for_backlog: true,
+        drops_dead_letters_until_ms: u64::MAX,
+        ..Trim::default()
+    };
+    shard.apply(command(Action::Trim(trim), None));
+    shard.restart();
+    shard.apply(command(Action::Append(AppendRecord::default()), body(39, 10)));
+    assert_eq!(facts(&shard).backlog, 1);
+    shard.apply(bury(39..40));
+    assert!(has_dropped(&shard, StreamDrop::DeadLetters, 1));
+    assert_eq!((facts(&shard).backlog, facts(&shard).dead_letters), (0, 39));
 }

@@ -53,7 +53,8 @@ pub(crate) struct Reloader {
 }
 
 struct State {
-    /// Once a configuration file is in use, these name it, so that no other file can take its place.
+    /// Once a configuration file is in use, these name it, so that no other file can take its
+    /// place.
     flags: ConfigFlags,
     /// The configuration in use.
     config: Config,

@@ -61,6 +61,7 @@ fn declaration(stream: &Stream) -> DeclareStream {
         bytes_max: stream.bytes_max.get(),
         deliveries_max: stream.deliveries_max.unwrap_or(0),
         raises_qos_0: stream.raise_qos_0,
+        ..DeclareStream::default()
     }
 }
 

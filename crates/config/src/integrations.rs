@@ -65,8 +65,9 @@ section! {
         /// Size of the backlog. Beyond it, `queues.when_full` applies. 0B: only
         /// `queues.disk_bytes_max` limits it.
         bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1 << 20);
-        /// http, postgres, kafka: partitions of the backlog, each with batches of its own. The number
-        /// can be multiplied later, but not lowered. 0: four, or those of the existing backlog.
+        /// http, postgres, kafka: partitions of the backlog, each with batches of its own. The
+        /// number can be multiplied later, but not lowered. 0: four, or those of the existing
+        /// backlog.
         partitions: u32 = 0, 0 => 16;
         /// mqtt, kafka: the topic at the target, with placeholders. Not set for `mqtt`: the
         /// message's own topic, changed by `prefixes`.

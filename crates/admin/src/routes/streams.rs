@@ -131,6 +131,7 @@ fn declaration_of(request: StreamDeclaration, present: &Stream) -> Result<Declar
         bytes_max: request.bytes_max.unwrap_or(present.bytes_max),
         deliveries_max: request.deliveries_max.unwrap_or(deliveries_max),
         raises_qos_0: request.raise_qos_0,
+        ..DeclareStream::default()
     })
 }
 

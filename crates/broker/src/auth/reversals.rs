@@ -9,13 +9,13 @@ use mqtt_topic::TopicName;
 
 /// A connection remembers at least half as many allowed topics.
 const TOPICS_MAX: usize = 4096;
-/// After a reversal has lasted, further ones are believed at once for this time. Otherwise a gateway
-/// that loses a thousand topics would hold up its allowed messages a thousand times.
+/// After a reversal has lasted, further ones are believed at once for this time. Otherwise a
+/// gateway that loses a thousand topics would hold up its allowed messages a thousand times.
 const BELIEVED_FOR_MS: u64 = 60_000;
 
 pub(crate) struct Reversals {
     /// The hashes of the topics whose last decision was `allow`.
-    allowed: RecentMap<u64, ()>,
+    allowed: RecentMap<u32, ()>,
     /// On the node's steady clock.
     believed_until_ms: u64,
 }

@@ -148,7 +148,7 @@ impl<S: Stream> Connection<S> {
 /// The request that the client would make for a change. `None`: it could not.
 fn action_for(client: &Client, change: &ChangeSubscription) -> Option<Action> {
     let filter = SubscriptionFilter::parse(change.filter.as_str().into()).ok()?;
-    client.access.seen_filter(filter.filter())?;
+    client.access.seen_filter(&filter)?;
     let filter = client.access.seen(&filter).into();
     match change.qos {
         Some(qos) => subscribing(

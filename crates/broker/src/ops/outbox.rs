@@ -160,7 +160,8 @@ impl OutboxSender<'_> {
         let is_direct = |message| Path::of(message, shards.count()) == Path::Direct;
         Some(BatchTerms {
             role: shards.outbox_role(self.shard),
-            // Ascending numbers are cheaper for shards to remember, and a single path keeps them so.
+            // Ascending numbers are cheaper for shards to remember, and a single path keeps them
+            // so.
             is_unordered: has_gaps || !messages.iter().all(is_direct),
             gaps: has_gaps.then_some(gaps),
         })

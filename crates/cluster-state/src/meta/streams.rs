@@ -265,8 +265,8 @@ impl MetaState {
         Ok(())
     }
 
-    /// Adds shards until there are `count`, beginning with that of the name. `spreads`: each one has
-    /// the preferred leader with the fewest partitions so far.
+    /// Adds shards until there are `count`, beginning with that of the name. `spreads`: each one
+    /// has the preferred leader with the fewest partitions so far.
     fn shards_for(&self, name: &str, present: &[u32], count: usize, spreads: bool) -> Vec<u32> {
         let first = shard_of(name, self.shards);
         let leader_of = |shard: &u32| self.replicas(*shard as u16).first().filter(|_| spreads);

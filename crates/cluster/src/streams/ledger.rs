@@ -44,7 +44,8 @@ pub(super) struct Ledger {
     /// Empty unless the strategy has keys.
     keyed: KeyedMessages,
     held_keys: HeldKeys,
-    /// The messages with these keys, by offset. Each has its held key, and its key for the strategy.
+    /// The messages with these keys, by offset. Each has its held key, and its key for the
+    /// strategy.
     deferred: BTreeMap<u64, (u32, Option<u32>)>,
     /// The place of the member that is served next.
     turn: usize,

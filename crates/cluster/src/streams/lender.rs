@@ -38,8 +38,8 @@ const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FACTS_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest time between two looks at all members, for their timeouts.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
-/// A member returns what it cannot send soon. So a loan that has outlasted this many renewals of the
-/// facts has reached its client.
+/// A member returns what it cannot send soon. So a loan that has outlasted this many renewals of
+/// the facts has reached its client.
 const RENEWALS_UNTIL_SENT: usize = 8;
 const REQUESTS_MAX: usize = 4096;
 /// Pages that are read before further requests are taken.

@@ -1,9 +1,9 @@
 //! Keeps a key's messages in order after it has moved to a new partition of its group.
 //!
 //! The new partition asks its *predecessors* for the keys of their *open* messages from before the
-//! growth, and lends nothing with these keys. A message is open until it is finished, or until later
-//! ones could pass it within one partition, too. So a worker that hangs, or a message that keeps
-//! failing, holds up no more than it did before.
+//! growth, and lends nothing with these keys. A message is open until it is finished, or until
+//! later ones could pass it within one partition, too. So a worker that hangs, or a message that
+//! keeps failing, holds up no more than it did before.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

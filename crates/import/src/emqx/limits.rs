@@ -8,7 +8,8 @@ use super::settings::{Setting, Settings};
 
 /// The default of `mqtt.max_packet_size`, which is lower than the one here.
 const PACKET_BYTES_DEFAULT: u64 = 1 << 20;
-/// The default of `max_inflight`. EMQX writes it into its files, and here it would throttle back ends.
+/// The default of `max_inflight`. EMQX writes it into its files, and here it would throttle back
+/// ends.
 const IN_FLIGHT_DEFAULT: u64 = 32;
 const UNLIMITED: u64 = u64::MAX;
 

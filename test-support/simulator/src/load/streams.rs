@@ -215,7 +215,8 @@ impl Log {
     }
 }
 
-/// Raises the partitions to these numbers, at times that depend on the seed and fall among the faults.
+/// Raises the partitions to these numbers, at times that depend on the seed and fall among the
+/// faults.
 pub(super) async fn grow<F: Future<Output = Result<()>>>(
     world: &World,
     counts: [u32; 2],

@@ -387,6 +387,7 @@ async fn target_of(
                 bytes_max: saved.bytes_max,
                 deliveries_max: saved.deliveries_max,
                 raises_qos_0: saved.name.starts_with("$share/").then_some(saved.raise_qos_0),
+                ..DeclareStream::default()
             };
             let declared = operator.cluster().streams().declare(&saved.name, declaration);
             declared.await.map_err(failed)

@@ -53,8 +53,8 @@ impl ServiceError {
     }
 }
 
-/// State of the service, for logins, for superusers or for topics. The endpoints are in `Policy`, since a
-/// reload replaces them.
+/// State of the service, for logins, for superusers or for topics. The endpoints are in `Policy`,
+/// since a reload replaces them.
 pub(super) struct Service {
     settings: AuthHttp,
     protocols: HashMap<String, Protocol>,

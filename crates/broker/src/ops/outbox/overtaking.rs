@@ -30,11 +30,11 @@ const RETRY_AFTER_PER_KEY: Duration = Duration::from_millis(1);
 /// Messages with the same key stay in order. A collision of hashes only makes a message wait.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum OrderKey {
-    Topic(u64),
-    Publisher(u64),
+    Topic(u32),
+    Publisher(u32),
     /// The presence events or the receipts about a client. Its own messages do not wait for them.
-    Presence(u64),
-    Receipts(u64),
+    Presence(u32),
+    Receipts(u32),
 }
 
 /// The facts about a message that decide which earlier ones it has to follow.
@@ -132,8 +132,8 @@ impl Overtaking {
         must_wait
     }
 
-    /// Removes the messages of a batch that can reach no destination yet: a lost shard has to retain
-    /// them first or has their routes, or they follow a waiting message.
+    /// Removes the messages of a batch that can reach no destination yet: a lost shard has to
+    /// retain them first or has their routes, or they follow a waiting message.
     pub(super) async fn leave_out_waiting(
         &mut self,
         dispatcher: &Dispatcher,

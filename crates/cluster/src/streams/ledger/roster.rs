@@ -1,5 +1,5 @@
-//! Finds the members of a ledger that need attention, so that a request costs the same in a group of
-//! any size.
+//! Finds the members of a ledger that need attention, so that a request costs the same in a group
+//! of any size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
