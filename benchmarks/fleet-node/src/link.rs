@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc};
 
 use crate::wire::{self, Frame, FrameKind, StreamId};
 
@@ -74,6 +74,7 @@ struct Input {
     reader: Option<Waker>,
 }
 
+type Backlog = mpsc::Sender<(VirtualStream, SocketAddr)>;
 type Inputs = HashMap<StreamId, Arc<Mutex<Input>>>;
 
 fn feed(input: &Mutex<Input>, bytes: &[u8], is_last: bool) {
@@ -88,7 +89,7 @@ fn feed(input: &Mutex<Input>, bytes: &[u8], is_last: bool) {
 }
 
 /// Serves a link until the generator closes it.
-pub(crate) async fn serve(socket: TcpStream, backlog: mpsc::Sender<VirtualStream>) {
+pub(crate) async fn serve(socket: TcpStream, backlog: Backlog) {
     socket.set_nodelay(true).ok();
     let (mut reader, writer) = socket.into_split();
     let output = Arc::new(Output::default());
@@ -106,12 +107,7 @@ pub(crate) async fn serve(socket: TcpStream, backlog: mpsc::Sender<VirtualStream
     writing.abort();
 }
 
-fn dispatch(
-    frame: &Frame<'_>,
-    inputs: &mut Inputs,
-    output: &Arc<Output>,
-    backlog: &mpsc::Sender<VirtualStream>,
-) {
+fn dispatch(frame: &Frame<'_>, inputs: &mut Inputs, output: &Arc<Output>, backlog: &Backlog) {
     match frame.kind {
         FrameKind::Open => {
             let Ok(place) = backlog.try_reserve() else {
@@ -120,13 +116,14 @@ fn dispatch(
             let input = Arc::new(Mutex::default());
             feed(&input, frame.data, false);
             inputs.insert(frame.id, Arc::clone(&input));
-            place.send(VirtualStream {
+            let stream = VirtualStream {
                 id: frame.id,
                 input,
                 output: Arc::clone(output),
-                unanswered: None,
                 is_shut_down: false,
-            });
+            };
+            let peer = stream.peer();
+            place.send((stream, peer));
         }
         FrameKind::Data => {
             if let Some(input) = inputs.get(&frame.id) {
@@ -146,22 +143,13 @@ pub(crate) struct VirtualStream {
     id: StreamId,
     input: Arc<Mutex<Input>>,
     output: Arc<Output>,
-    /// Dropped at the first write.
-    unanswered: Option<oneshot::Sender<()>>,
     is_shut_down: bool,
 }
 
 impl VirtualStream {
-    pub(crate) fn peer(&self) -> SocketAddr {
+    fn peer(&self) -> SocketAddr {
         let ip = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + self.id.device);
         SocketAddr::from((ip, self.id.attempt))
-    }
-
-    /// A channel that closes when the broker first writes to the stream, or drops it.
-    pub(crate) fn first_answer(&mut self) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.unanswered = Some(sender);
-        receiver
     }
 
     fn shut_down(&mut self) {
@@ -190,13 +178,8 @@ impl AsyncRead for VirtualStream {
 }
 
 impl AsyncWrite for VirtualStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         std::task::ready!(self.output.poll_room(context));
-        self.unanswered = None;
         self.output.put(FrameKind::Data, self.id, bytes);
         Poll::Ready(Ok(bytes.len()))
     }

@@ -2,7 +2,6 @@
 //! multiplexed sockets. It can hold more connections than the limit of open files allows.
 
 mod link;
-mod listener;
 mod wire;
 
 use std::net::IpAddr;
@@ -36,7 +35,9 @@ async fn serve_links(broker: SharedBroker, listener_name: String, ip: IpAddr) {
     let socket = TcpListener::bind((ip, wire::LINK_PORT))
         .await
         .expect("binding the port for links");
-    let backlog = listener::start(broker, listener_name);
+    let backlog = broker
+        .with(|broker| broker.listen_to_streams(&listener_name))
+        .expect("the broker has just started");
     while let Ok((stream, _)) = socket.accept().await {
         tokio::spawn(link::serve(stream, backlog.clone()));
     }

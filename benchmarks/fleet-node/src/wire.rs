@@ -5,8 +5,6 @@
 pub(crate) const LINK_PORT: u16 = 1884;
 /// Port that answers each connection with one line. It is blank if the node's outboxes are empty.
 pub(crate) const OUTBOX_PORT: u16 = 1885;
-/// Environment variable with the node's memory budget in MiB.
-pub(crate) const BUDGET_VARIABLE: &str = "FLEET_BUDGET_MIB";
 /// Bytes that are read from a link at a time.
 pub(crate) const READ_BYTES: usize = 64 << 10;
 

@@ -34,7 +34,7 @@ use config::{AckLevel, Config, Problem};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tracing::{debug, info};
 
@@ -47,7 +47,6 @@ use crate::limits::quotas::Quotas;
 use crate::net::certificates::Certificates;
 use crate::net::peer_net;
 use crate::net::tls::{self, ListenerTls};
-use crate::net::{Origin, Stream};
 use crate::node::Node;
 use crate::node::drain::DrainPhase;
 use crate::observe::expired_sessions::ExpiredSessions;
@@ -200,30 +199,16 @@ impl Broker {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
     {
-        let mut known = self.node.config.listeners.iter();
-        let known = known.find(|known| known.name == listener);
-        let transport = known.map_or(config::Protocol::Tcp, |listener| listener.protocol);
-        let permits_anonymous = known.is_some_and(|known| known.permits_anonymous(&self.node.config.auth));
-        let origin = Origin::new(peer, listener.into(), transport, permits_anonymous);
-        self.serve_boxed(Box::new(Box::pin(stream)), origin);
+        listener::streams::spawn(&self.node, Box::new(Box::pin(stream)), peer, listener);
     }
 
-    /// Waits while the node is saturated. A caller of `serve_stream` does this after every few
-    /// streams, as a listener does.
-    pub fn give_way(&self) -> BoxFuture<'static, ()> {
-        let crowd = Arc::clone(&self.node.crowd);
-        Box::pin(async move { crowd.give_way().await })
-    }
-
-    fn serve_boxed(&self, stream: Box<dyn Stream + Sync>, origin: Origin) {
-        let node = Arc::clone(&self.node);
-        tokio::spawn(self.node.crowd.in_turns(async move {
-            let within = node.live().limits.connect_timeout.get();
-            if let Some(accepted) = connection::accept(&node, stream, origin, within, None).await {
-                // A new task, because this one is large.
-                tokio::spawn(connection::serve(accepted));
-            }
-        }));
+    /// Like `serve_stream`, for many streams, which wait for their turn as sockets do. Returns the
+    /// backlog, which takes each stream with the address of its client.
+    pub fn listen_to_streams<S>(&self, listener: &str) -> mpsc::Sender<(S, SocketAddr)>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+    {
+        listener::streams::listen(Arc::clone(&self.node), listener.into())
     }
 
     /// Reads the files of users, keys and rules again, and the listeners' certificates and lists of

@@ -1,5 +1,7 @@
 //! Listeners: accept sockets, and run the handshakes before MQTT: PROXY protocol, TLS, WebSocket.
 
+pub(crate) mod streams;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,16 +125,16 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
     let name: Arc<str> = listener.name.as_str().into();
     let mut descriptors = DescriptorLimit::default();
     for count in 1_u64.. {
-        // With TLS, `tls_turns` lets the other tasks go first.
-        if entrance.tls.is_none() && count.is_multiple_of(ACCEPTS_PER_TURN) {
-            node.crowd.give_way().await;
-        }
-        tokio::select! {
-            () = pace(&node) => {}
-            () = node.stopping.cancelled() => return,
-        }
+        let accepting = async {
+            // With TLS, `tls_turns` lets the other tasks go first.
+            if entrance.tls.is_none() {
+                give_way(&node, count).await;
+            }
+            pace(&node).await;
+            bound.socket.accept().await
+        };
         let accepted = tokio::select! {
-            accepted = bound.socket.accept() => accepted,
+            accepted = accepting => accepted,
             () = node.stopping.cancelled() => return,
         };
         let (stream, peer) = match accepted {
@@ -164,13 +166,8 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
 async fn admit(entrance: Arc<Entrance>, stream: TcpStream, origin: Origin) {
     let Entrance { node, listener, .. } = &*entrance;
     entrance.handshakes.await_first_bytes(&stream).await;
-    let Ok(place) = entrance.handshakes.take().await else {
-        node.metrics.rejected(Rejected::Handshakes);
-        let cause = Cause::rejected(
-            Rejected::Handshakes,
-            "too many connections wait for their handshake",
-        );
-        return node.audit.refusals.note(Refused::connect(&origin, cause));
+    let Some(place) = take_slot(node, &entrance.handshakes, &origin).await else {
+        return;
     };
     let socket = AcceptedSocket {
         node,
@@ -182,6 +179,27 @@ async fn admit(entrance: Arc<Entrance>, stream: TcpStream, origin: Origin) {
         place,
     };
     socket.run(stream).await;
+}
+
+/// Waits for a slot. Without one, the connection is counted as refused.
+async fn take_slot(node: &Node, handshakes: &Arc<Handshakes>, origin: &Origin) -> Option<HandshakeSlot> {
+    let slot = handshakes.take().await.ok();
+    if slot.is_none() {
+        node.metrics.rejected(Rejected::Handshakes);
+        let cause = Cause::rejected(
+            Rejected::Handshakes,
+            "too many connections wait for their handshake",
+        );
+        node.audit.refusals.note(Refused::connect(origin, cause));
+    }
+    slot
+}
+
+/// Lets a saturated node run its other tasks after every few connections.
+async fn give_way(node: &Node, accepted: u64) {
+    if accepted.is_multiple_of(ACCEPTS_PER_TURN) {
+        node.crowd.give_way().await;
+    }
 }
 
 /// Counts a connection that is closed at once, because it took a reserved file descriptor.

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 
 use super::monitor::{ProcessUsage, number_after};
 use super::steps::Step;
-use super::{Scene, checks, wire};
+use super::{Scene, checks};
 
 const LEADER_CHANGES: &str = "flotilla_replication_leader_changes_total ";
 
@@ -33,10 +33,7 @@ impl Processes {
         // The harness sets this key unless the text names it.
         let comment = "# drain.load_balancer_wait has its default.";
         let config = format!("{comment}\n[overload]\nmemory_max = \"{budget_mib}MiB\"\n");
-        let mut options = ClusterOptions::of(nodes, config);
-        options
-            .env
-            .push((wire::BUDGET_VARIABLE.to_owned(), budget_mib.to_string()));
+        let options = ClusterOptions::of(nodes, config);
         let cluster = Cluster::prepare_for(program, options)?;
         let mut logs = Vec::new();
         for node in cluster.all() {
