@@ -24,8 +24,6 @@ use cases::Case;
 use results::{Comparison, Moved};
 use run::Run;
 
-/// Names the program under test, once this process runs in its namespace.
-const ISOLATED: &str = "FIELD_PROGRAM";
 const SECONDS: u64 = 180;
 
 #[derive(clap::Args)]
@@ -41,8 +39,8 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if let Some(flotilla) = std::env::var_os(ISOLATED) {
-        return compare(options, Path::new(&flotilla));
+    if let Some(flotilla) = programs::isolated_flotilla() {
+        return compare(options, &flotilla);
     }
     // The namespace has no network from which to install them.
     for tool in [
@@ -56,13 +54,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     ] {
         programs::installed(tool)?;
     }
-    let mut isolated = test_tools::isolated().context("network namespaces are not permitted: run as root")?;
-    isolated
-        .arg(std::env::current_exe()?)
-        .args(std::env::args_os().skip(1));
-    let status = isolated.env(ISOLATED, options.flotilla.program()?).status()?;
-    ensure!(status.success(), "the runs have failed");
-    Ok(())
+    options.flotilla.run_isolated()
 }
 
 fn compare(options: &Options, flotilla: &Path) -> Result<()> {

@@ -30,8 +30,8 @@ enum Task {
     Fleet(fleet::Options),
     /// Measures time, memory and waiting clients while a node's state grows.
     Growth(growth::Options),
-    /// Counts the work for a device on real and simulated clusters.
-    Scale(scale::Options),
+    /// Measures three, six and nine nodes whose lines are limited.
+    Scale(programs::Flotilla),
     /// Measures admissions of slow, impatient devices under overload, beside Mosquitto.
     Storm(storm::Options),
     /// Measures durable groups, and JetStream.
@@ -53,7 +53,7 @@ fn main() -> Result<()> {
         Task::Field(options) => field::run(&options),
         Task::Fleet(options) => fleet::run(&options),
         Task::Growth(options) => growth::run(&options),
-        Task::Scale(options) => scale::run(&options),
+        Task::Scale(flotilla) => scale::run(&flotilla),
         Task::Storm(options) => storm::run(&options),
         Task::Streams(options) => streams::run(&options),
         Task::Train(flotilla) => compare::training::run(&flotilla),

@@ -24,7 +24,10 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts the nodes with these sections in their configuration.
     pub(crate) fn start(flotilla: &Path, count: usize, config: &str) -> Result<Self> {
-        let options = ClusterOptions::of(count, config);
+        Self::start_with(flotilla, ClusterOptions::of(count, config))
+    }
+
+    pub(crate) fn start_with(flotilla: &Path, options: ClusterOptions) -> Result<Self> {
         let mut cluster = Cluster::prepare_for(flotilla, options)?;
         launch(&mut cluster)?;
         thread::sleep(SETTLE);

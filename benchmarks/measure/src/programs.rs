@@ -5,6 +5,9 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
+/// Names the program under test, once this process runs in its namespace.
+const ISOLATED: &str = "MEASURED_PROGRAM";
+
 /// Top of the source tree.
 pub(crate) fn root() -> &'static Path {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -27,6 +30,31 @@ impl Flotilla {
     pub(crate) fn program(&self) -> Result<PathBuf> {
         given_or_built(self.flotilla.as_deref(), "release", "flotilla", "flotilla")
     }
+
+    /// Runs this process again in a network namespace of its own: see `isolated_flotilla`.
+    pub(crate) fn run_isolated(&self) -> Result<()> {
+        let mut isolated =
+            test_tools::isolated().context("network namespaces are not permitted: run as root")?;
+        isolated
+            .arg(std::env::current_exe()?)
+            .args(std::env::args_os().skip(1));
+        let status = isolated.env(ISOLATED, self.program()?).status()?;
+        ensure!(status.success(), "the runs have failed");
+        Ok(())
+    }
+}
+
+/// The program to measure, if `run_isolated` has started this process.
+pub(crate) fn isolated_flotilla() -> Option<PathBuf> {
+    std::env::var_os(ISOLATED).map(PathBuf::from)
+}
+
+/// Runs a command whose words are separated by spaces.
+pub(crate) fn run_line(line: &str) -> Result<()> {
+    let mut words = line.split(' ');
+    let mut command = Command::new(words.next().unwrap_or_default());
+    output(command.args(words)).with_context(|| line.to_owned())?;
+    Ok(())
 }
 
 /// The absolute path of the given program. Without one, builds the package's binary.

@@ -1,14 +1,9 @@
-//! Counts the metrics of simulated nodes separately. Each node runs on a Tokio runtime of its own,
-//! so a metric belongs to the runtime that registers it.
+//! Counts the work of all simulated nodes, from their metrics.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::{Context, Result};
 use metrics::{Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit};
-use parking_lot::Mutex;
-use tokio::runtime::{self, Handle};
 
 /// Entries, syncs, calls and log bytes. Of the histogram, the number of samples counts.
 pub const METRICS: [&str; 4] = [
@@ -18,12 +13,12 @@ pub const METRICS: [&str; 4] = [
     "flotilla_storage_log_bytes_total",
 ];
 
-/// One node's values of [`METRICS`].
+/// The values of [`METRICS`].
 pub type Counts = [f64; METRICS.len()];
 
-/// The counters by runtime and by their index in [`METRICS`].
+/// The counters of [`METRICS`].
 #[derive(Default)]
-pub struct NodeRecorder(Mutex<HashMap<(runtime::Id, usize), Arc<AtomicU64>>>);
+pub struct NodeRecorder([Arc<AtomicU64>; METRICS.len()]);
 
 impl NodeRecorder {
     /// Runs a simulation, and counts the metrics of its nodes.
@@ -33,28 +28,14 @@ impl NodeRecorder {
 
     /// The counters of all nodes together.
     pub fn totals(&self) -> Counts {
-        let mut totals = Counts::default();
-        for ((_, index), counter) in self.0.lock().iter() {
-            totals[*index] += counter.load(Ordering::Relaxed) as f64;
-        }
-        totals
-    }
-
-    /// The counters of the node that runs on this runtime.
-    pub fn counts(&self, runtime: runtime::Id) -> Result<Counts> {
-        let (counters, mut counts) = (self.0.lock(), Counts::default());
-        for (index, metric) in METRICS.iter().enumerate() {
-            let counter = counters.get(&(runtime, index));
-            let counter = counter.with_context(|| format!("a node has not registered {metric}"))?;
-            counts[index] = counter.load(Ordering::Relaxed) as f64;
-        }
-        Ok(counts)
+        self.0
+            .each_ref()
+            .map(|counter| counter.load(Ordering::Relaxed) as f64)
     }
 
     fn counter(&self, key: &Key) -> Option<Arc<AtomicU64>> {
         let index = METRICS.iter().position(|metric| *metric == key.name())?;
-        let runtime = Handle::current().id();
-        Some(self.0.lock().entry((runtime, index)).or_default().clone())
+        Some(Arc::clone(&self.0[index]))
     }
 }
 

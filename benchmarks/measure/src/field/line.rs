@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::Ipv4Addr;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
@@ -17,7 +16,7 @@ use parking_lot::Mutex;
 use tun_tap::{Iface, Mode};
 
 use super::nat::{self, Nat};
-use crate::programs::output;
+use crate::programs::run_line;
 
 const PACKET_BYTES_MAX: usize = 1500;
 
@@ -38,14 +37,9 @@ impl Shape {
 
 /// Starts the namespace's loopback device, and leaves the addresses outside 127.0.0.0/16 to lines.
 pub(super) fn prepare_loopback() -> Result<()> {
-    ip("link set lo up")?;
-    ip("address add 127.0.0.1/16 dev lo")?;
-    ip("address delete 127.0.0.1/8 dev lo")
-}
-
-fn ip(arguments: &str) -> Result<()> {
-    output(Command::new("ip").args(arguments.split(' '))).with_context(|| format!("ip {arguments}"))?;
-    Ok(())
+    run_line("ip link set lo up")?;
+    run_line("ip address add 127.0.0.1/16 dev lo")?;
+    run_line("ip address delete 127.0.0.1/8 dev lo")
 }
 
 /// A line. Its threads end with the process.
@@ -60,9 +54,9 @@ impl Line {
         let address = Ipv4Addr::new(127, 1, number, 1);
         let device = Arc::new(Iface::without_packet_info(&name, Mode::Tun).context("opening /dev/net/tun")?);
         std::fs::write(format!("/proc/sys/net/ipv4/conf/{name}/route_localnet"), "1")?;
-        ip(&format!("link set {name} up"))?;
-        ip(&format!(
-            "route add {address} dev {name} src 127.0.0.1 congctl cubic"
+        run_line(&format!("ip link set {name} up"))?;
+        run_line(&format!(
+            "ip route add {address} dev {name} src 127.0.0.1 congctl cubic"
         ))?;
         let nat = Arc::new(Mutex::new(Nat::new(server_port)));
         let line = Self {
