@@ -257,7 +257,9 @@ impl OutboxSender<'_> {
             numbers: taken.iter().map(|keys| keys.number).collect(),
             overtaken_to: up_to,
         }));
-        self.node.cluster.shards().request(self.shard, done).await?;
+        if !taken.is_empty() || !self.overtaking.has_reached(up_to) {
+            self.node.cluster.shards().request(self.shard, done).await?;
+        }
         for OrderKeys { number, .. } in taken {
             self.node
                 .dispatcher

@@ -1,16 +1,16 @@
 //! Lets an outbox go on while some shards are lost.
 //!
 //! A message that needs a lost shard reaches its other destinations, and stays in the outbox. Later
-//! messages overtake it, unless they have its client or its topic. For example, the retained will
-//! of `a` waits for the shard of `status/a`. The next QoS 2 message of `a` waits behind it, but the
-//! will of `b` is published.
+//! messages overtake it, unless they have its client, or both are retained or timed on one topic.
+//! For example, the retained will of `a` waits for the shard of `status/a`. The next QoS 2 message
+//! of `a` waits behind it, but the will of `b` is published.
 //!
 //! Only the leader's memory has the reasons for waiting. A new leader finds them again, because it
 //! begins with the oldest message.
 
 use std::time::Duration;
 
-use cluster::{OutboxKind, OutboxMessage, ShardId, Shards, key_of};
+use cluster::{Offsets, OutboxKind, OutboxMessage, ShardId, Shards, key_of};
 use foldhash::HashMap;
 use mqtt_topic::TopicName;
 use tokio::time::{Instant, sleep};
@@ -24,8 +24,8 @@ use crate::routing::outbox_dedup::PLACEHOLDER_TOPIC;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Waiting messages are also tried again after this time, since their routes may have changed.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
-/// Each waiting client or topic adds this, so that the retries take a small part of the time.
-const RETRY_AFTER_PER_KEY: Duration = Duration::from_millis(1);
+/// Each waiting message adds this, so that the retries take a small part of the time.
+const RETRY_AFTER_PER_MESSAGE: Duration = Duration::from_millis(1);
 
 /// Messages with the same key stay in order. A collision of hashes only makes a message wait.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -57,7 +57,11 @@ impl OrderKeys {
             // A publisher's timers are spread over the shards, so they have no order to keep.
             OutboxKind::Fired(_) => None,
         };
-        let topic = (stored.topic != PLACEHOLDER_TOPIC).then(|| OrderKey::Topic(key_of(&stored.topic)));
+        // Other messages of different clients have no order. Through a common topic, one waiting
+        // client would hold up the whole fleet.
+        let is_ordered_by_topic = stored.retain || client.is_none();
+        let topic = (is_ordered_by_topic && stored.topic != PLACEHOLDER_TOPIC)
+            .then(|| OrderKey::Topic(key_of(&stored.topic)));
         Self {
             number: message.number,
             keys: [client, topic],
@@ -74,16 +78,21 @@ pub(super) struct Overtaking {
     waiting: HashMap<OrderKey, u64>,
     /// The time at which the first message had to wait.
     waiting_since: Option<Instant>,
+    /// The numbers of the waiting messages.
+    held: Offsets,
     read_to: u64,
+    /// The highest number that this or an earlier pass has read.
+    reached: u64,
 }
 
 impl Overtaking {
     /// Begins a new pass if waiting messages may get through now.
     pub(super) fn begin_again_if_due(&mut self, lost: &[ShardId]) {
-        let pause = RETRY_AFTER + RETRY_AFTER_PER_KEY * self.waiting.len() as u32;
+        let pause = RETRY_AFTER + RETRY_AFTER_PER_MESSAGE * self.held.len() as u32;
         if self.lost != lost || self.waiting_since.is_some_and(|since| since.elapsed() >= pause) {
             *self = Self {
                 lost: lost.to_vec(),
+                reached: self.reached,
                 ..Self::default()
             };
         }
@@ -102,8 +111,14 @@ impl Overtaking {
         self.read_to
     }
 
+    /// Whether the shard knows already that the messages up to this number hold up no others.
+    pub(super) fn has_reached(&self, number: u64) -> bool {
+        number <= self.reached
+    }
+
     /// Records that each message up to this number is marked as done, or waits.
     pub(super) fn advance(&mut self, number: u64) {
+        self.reached = self.reached.max(number);
         if self.has_waiting() {
             self.read_to = number;
         }
@@ -112,6 +127,7 @@ impl Overtaking {
     /// Makes a message wait, and all later ones with one of its keys.
     pub(super) fn hold(&mut self, message: OrderKeys) {
         self.waiting_since.get_or_insert_with(Instant::now);
+        self.held.add(message.number);
         for key in message.keys.into_iter().flatten() {
             let oldest = self.waiting.entry(key).or_insert(message.number);
             *oldest = message.number.min(*oldest);
@@ -185,6 +201,7 @@ mod tests {
             publication: Publication {
                 publisher: publisher.into(),
                 topic: topic.into(),
+                retain: topic != "events",
                 ..Publication::default()
             },
             kind: OutboxKind::Plain,
@@ -201,6 +218,8 @@ mod tests {
         assert!(pass.must_wait(message(5, "c", "alarm")));
         assert!(pass.must_wait(message(6, "c", PLACEHOLDER_TOPIC)));
         assert!(!pass.must_wait(message(7, "b", PLACEHOLDER_TOPIC)));
+        assert!(pass.must_wait(message(8, "a", "events")));
+        assert!(!pass.must_wait(message(9, "b", "events")));
     }
 
     #[test]
