@@ -11,7 +11,7 @@ use mqtt_topic::TopicName;
 const TOPICS_MAX: usize = 4096;
 /// After a reversal has lasted, further ones are believed at once for this time. Otherwise a
 /// gateway that loses a thousand topics would hold up its allowed messages a thousand times.
-const BELIEVED_FOR_MS: u64 = 60_000;
+const BELIEVED_FOR_MS: u64 = 10_000;
 
 pub(crate) struct Reversals {
     /// The hashes of the topics whose last decision was `allow`.

@@ -10,6 +10,7 @@ use bytestring::ByteString;
 use cluster::RefusalKind;
 use cluster::proto::{Connected, StreamPosition, Subscription};
 use mqtt_topic::{StreamFilter, SubscriptionFilter};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::renewed_token::may_resume;
 use super::{CheckedConnect, PendingConnection, Refusal};
@@ -22,6 +23,9 @@ use crate::observe::cause::Cause;
 /// Clients pause for up to this time before they try again, at first and after many attempts.
 const FIRST_PAUSE_MS: u64 = 15_000;
 const LATER_PAUSE_MS: u64 = 300_000;
+/// Few clients give up a CONNECT within this time.
+const CONNACK_WAIT_MAX: Duration = Duration::from_secs(3);
+const DENIAL_PAUSE: Duration = Duration::from_millis(500);
 /// The time after which the node asks about a new denial again: shortly before it would believe it.
 const RECHECK_AFTER: Duration = Duration::from_millis(DOUBT_MS - 10_000);
 
@@ -58,7 +62,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         connect: &mut CheckedConnect,
         connected: &Connected,
     ) -> Result<(), Refusal> {
-        let decided = self
+        let mut decided = self
             .ask_about_stored(
                 connect,
                 &connected.subscriptions,
@@ -69,6 +73,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         // The claim has stopped the expiry.
         if outlasts_next_pause(connect.handshake.session_expiry_interval, None) {
             self.doubt_denials(connect, &decided)?;
+        } else {
+            Box::pin(self.outlast_denials(connect, &mut decided)).await?;
         }
         asking::note(&mut connect.access, decided);
         Ok(())
@@ -91,6 +97,42 @@ impl<S: Stream> PendingConnection<'_, S> {
         let decided = decided.ok_or_else(|| Refusal::undecided(connect.handshake.version))?;
         forget_denials(self.node, &connect.client, &decided);
         Ok(decided)
+    }
+
+    /// Lets the CONNACK wait while it asks about new denials again. This serves a session that
+    /// might expire if its client were turned away.
+    async fn outlast_denials(
+        &mut self,
+        connect: &CheckedConnect,
+        decided: &mut Vec<(Wanted, bool)>,
+    ) -> Result<(), Refusal> {
+        let node = self.node;
+        let is_new = |wanted: &Wanted| {
+            let age = node
+                .stored_denials
+                .lock()
+                .denied((&connect.client, wanted), node.steady_ms());
+            matches!(age, DenialAge::First)
+        };
+        let mut open: Vec<_> = decided
+            .extract_if(.., |(wanted, is_allowed)| !*is_allowed && is_new(wanted))
+            .collect();
+        let until = Instant::now() + CONNACK_WAIT_MAX;
+        while !open.is_empty() && Instant::now() < until {
+            sleep(DENIAL_PAUSE).await;
+            let wanted = open.iter().map(|(wanted, _)| wanted.clone()).collect();
+            let asked = asking::about_filters(node, &connect.access, &self.origin, wanted, Priority::Renewal);
+            if let Ok(Some(answers)) = self
+                .unless_gone(Box::pin(timeout_at(until + DENIAL_PAUSE, asked)))
+                .await?
+            {
+                forget_denials(node, &connect.client, &answers);
+                open = answers;
+                decided.extend(open.extract_if(.., |(_, is_allowed)| *is_allowed));
+            }
+        }
+        decided.extend(open);
+        Ok(())
     }
 
     /// Records the denials, and turns the client away if one is too new to be believed.
@@ -123,7 +165,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let node = Arc::clone(self.node);
         let client = connect.client.clone();
         let recheck = async move {
-            tokio::time::sleep(RECHECK_AFTER).await;
+            sleep(RECHECK_AFTER).await;
             forget_denials(&node, &client, &asked.await.unwrap_or_default());
         };
         tokio::spawn(self.node.stopping.clone().run_until_cancelled_owned(recheck));
