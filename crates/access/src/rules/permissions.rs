@@ -77,6 +77,14 @@ impl Permissions {
         }
     }
 
+    /// Whether any of its rules denies.
+    pub fn has_denials(&self) -> bool {
+        self.publish
+            .iter()
+            .chain(&self.subscribe)
+            .any(|rule| rule.effect == Effect::Deny)
+    }
+
     /// Whether this `acl` decides on all topics by itself.
     pub fn is_final(&self) -> bool {
         !matches!(self.fallback, Fallback::BrokerRules(_))

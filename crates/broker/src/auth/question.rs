@@ -36,6 +36,8 @@ pub struct Question {
     pub(crate) principal: Principal,
     /// See `Admission::may_be_superuser`.
     pub(crate) may_be_superuser: bool,
+    /// The asker can go on without an answer, so it does not wait for the service to recover.
+    pub(crate) is_optional: bool,
     pub(crate) port: u16,
     /// `tcp`, `tls`, `ws` or `wss`.
     pub(crate) protocol: Option<&'static str>,
@@ -74,6 +76,7 @@ impl Question {
             principal,
             port,
             may_be_superuser: false,
+            is_optional: false,
             protocol: None,
             password: None,
             clean_start: false,

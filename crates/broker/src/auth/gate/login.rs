@@ -284,16 +284,19 @@ impl GateState {
             Box::pin(service.ask(endpoint, question(Wish::Login, attempt.priority), Some(attempt))).await?;
         Ok(match answer {
             ServiceAnswer::Allow(mut allowed) => {
-                let mut may_be_superuser = false;
-                match Box::pin(self.is_superuser(question(Wish::Superuser, Priority::Begun))).await {
-                    Ok(is_superuser) => allowed.is_superuser |= is_superuser,
-                    // The answer matters only once the service denies a topic.
-                    Err(_) if self.auth.http.checks_all_topics() => may_be_superuser = true,
-                    Err(error) => return Err(error.into()),
-                }
                 let mut principal = login.principal(allowed.user.or_else(|| login.username.clone()));
                 principal.groups = allowed.groups;
                 principal.claims = allowed.claims;
+                let is_optional = allowed.acl.is_none() && self.only_service_denies(&principal);
+                let about_superuser = Question {
+                    is_optional,
+                    ..question(Wish::Superuser, Priority::Begun)
+                };
+                let is_superuser = Box::pin(self.is_superuser(about_superuser)).await;
+                let may_be_superuser = is_superuser.is_err() && is_optional;
+                if !may_be_superuser {
+                    allowed.is_superuser |= is_superuser?;
+                }
                 let acl = if allowed.is_superuser {
                     Some(Ok(Permissions::unrestricted()))
                 } else {

@@ -123,8 +123,7 @@ impl Service {
             self.from_cache.increment(1);
             return Ok(cached);
         }
-        // A login goes on without this answer, so it need not wait for the service to recover.
-        if question.wish == Wish::Superuser && self.settings.checks_all_topics() {
+        if question.is_optional {
             return self.request(endpoint, question, key, None).await;
         }
         self.outage

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use access::Principal;
 use access::http_auth::AuthResponse;
 use admission::Priority;
 use mqtt_topic::SubscriptionFilter;
@@ -29,6 +30,18 @@ impl GateState {
             answer.is_allowed = Box::pin(self.is_superuser(*question)).await.ok()?;
         }
         Some(answer)
+    }
+
+    /// Whether every denial for this client comes from the service. Its login then does not depend
+    /// on `superuser_url`, since each denial can repeat that question.
+    pub(super) fn only_service_denies(&self, principal: &Principal) -> bool {
+        let principal = self.with_stored_groups(principal);
+        let sources = [self.policy.load().rules.clone(), self.stored_rules()];
+        self.auth.http.checks_all_topics()
+            && !sources
+                .iter()
+                .flatten()
+                .any(|rules| rules.permissions(&principal).has_denials())
     }
 
     /// Asks `superuser_url`, if there is one.
