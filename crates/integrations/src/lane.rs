@@ -223,17 +223,16 @@ impl Lane<'_> {
         }
         let now = Instant::now();
         let now_ms = self.run.context.operator.now_ms();
-        let mut hints = definition.hints.lock();
         let batch_wait = self.run.batch_wait(now);
         for lent in answer.page.records {
             match Message::new(self.origin, lent.offset, lent.record.unwrap_or_default()) {
                 Ok(message) if definition.selects(&message) => {
-                    hints.observe(&message, &definition.each, true);
+                    definition.hints.lock().observe(&message, &definition.each, true);
                     let age = Duration::from_millis(now_ms.saturating_sub(message.record.stored_at_ms));
                     self.window.add(message, now + batch_wait.saturating_sub(age));
                 }
                 Ok(message) => {
-                    hints.observe(&message, &definition.each, false);
+                    definition.hints.lock().observe(&message, &definition.each, false);
                     self.run.context.health.counters.filtered.increment(1);
                     self.partition.finish(lent.offset);
                 }

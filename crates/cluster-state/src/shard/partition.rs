@@ -48,6 +48,8 @@ pub struct Partition {
     refuses_until_ms: u64,
     refusing_limit: SizeLimit,
     drops_dead_letters_until_ms: u64,
+    /// Messages before this offset may have been dead letters. They are kept if they fail again.
+    requeued_until: u64,
     finished_total: u64,
     dropped_total: u64,
     /// The backup that was restored last, and the next number of each of its series.

@@ -20,7 +20,7 @@ use tower_service::Service;
 use crate::failure::{Failure, Kind, kind_of_connect, with_causes};
 
 /// The part of a response that is read. A longer one costs its connection.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Shorter than the time after which common servers close an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 

@@ -124,7 +124,8 @@ impl Partition {
             }
         }
         let new = (offsets.len() - finished.len()) as u64;
-        if context.now_ms < self.drops_dead_letters_until_ms {
+        let may_be_requeued = offsets.iter().any(|offset| *offset < self.requeued_until);
+        if context.now_ms < self.drops_dead_letters_until_ms && !may_be_requeued {
             self.count_dropped(StreamDrop::DeadLetters, new, store);
         } else if new > 0 {
             let id = context.message();
@@ -154,8 +155,8 @@ impl Partition {
         body: Publication,
         store: &mut Store<'_>,
     ) -> u32 {
-        // This makes room, which requeued messages need if they fail again.
-        self.drops_dead_letters_until_ms = 0;
+        // This makes room for further dead letters.
+        self.drops_dead_letters_until_ms = self.drops_dead_letters_until_ms.min(context.now_ms);
         let letters = &mut self.dead_letters;
         if !body.payload.is_empty() {
             if numbers.is_empty() || !numbers.ranges().flatten().all(|number| letters.contains(number)) {
@@ -164,6 +165,10 @@ impl Partition {
             let bytes = store.insert(context.message(), body);
             self.blocks
                 .push(context.message(), numbers.len() as u32, bytes, context.now_ms);
+            // Before the first drop, replicas of 0.4.0 may be present, which lack this field.
+            if self.drops_dead_letters_until_ms != 0 {
+                self.requeued_until = self.blocks.end;
+            }
         }
         numbers
             .ranges()
