@@ -707,6 +707,9 @@ pub struct Growth {
     /// Counts the changes, so that a late `AdvanceGrowth` is refused.
     #[prost(uint64, tag = "6")]
     pub step: u64,
+    /// The backups that were restored into the earlier partitions. A repeated restore goes there, too.
+    #[prost(uint64, repeated, tag = "7")]
+    pub restored_backups: ::prost::alloc::vec::Vec<u64>,
 }
 /// Nested message and enum types in `Growth`.
 pub mod growth {
@@ -3233,6 +3236,9 @@ pub struct Records {
     /// The answer to `ReadOpenKeys`.
     #[prost(fixed32, repeated, tag = "8")]
     pub keys: ::prost::alloc::vec::Vec<u32>,
+    /// With the answer to `AskEnds`: the backup that was last restored into the partition.
+    #[prost(uint64, optional, tag = "9")]
+    pub restored_backup: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetRecord {
@@ -5146,6 +5152,9 @@ pub struct PartitionRecord {
     /// See `Trim`. Since protocol 7.
     #[prost(uint64, tag = "14")]
     pub drops_dead_letters_until_ms: u64,
+    /// Dead letters with a lower offset are not dropped. Since protocol 7.
+    #[prost(uint64, tag = "15")]
+    pub requeued_until: u64,
 }
 /// The numbering of a partition's dead letters.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use cluster::Census;
 use cluster::proto::Stream;
 
-const PARTITIONS_MAX: usize = 16;
-
 /// Names the busy worker groups that have fewer partitions than the cluster has nodes.
 pub(crate) fn more_partitions(streams: &[Arc<Stream>], census: &Census) -> Vec<String> {
     let nodes: Vec<_> = census.members.iter().flat_map(|(_, numbers)| numbers).collect();
@@ -28,7 +26,7 @@ pub(crate) fn more_partitions(streams: &[Arc<Stream>], census: &Census) -> Vec<S
 /// The partitions after the doublings that give every node one, if a third of the nodes has none.
 fn better_count(partitions: usize, nodes: usize, shards: usize) -> Option<usize> {
     let mut better = partitions;
-    while better < nodes && 2 * better <= PARTITIONS_MAX.min(shards) {
+    while better < nodes && 2 * better <= shards.min(cluster::PARTITIONS_MAX as usize) {
         better *= 2;
     }
     (better > partitions && 3 * partitions <= 2 * nodes).then_some(better)

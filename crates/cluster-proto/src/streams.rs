@@ -27,16 +27,27 @@ impl Stream {
     /// The partition that stores a message. `source` is its shard and number, if it comes from an
     /// outbox.
     pub fn partition_of(&self, record: &StreamRecord, source: Option<(ShardId, u64)>) -> usize {
-        let comes_before = |growth: &&Growth| {
-            growth.phase() < Phase::Routed
-                || source.is_some_and(|(shard, number)| {
-                    growth
-                        .outbox_ends
-                        .get(usize::from(shard))
-                        .is_some_and(|end| number < *end)
-                })
-        };
-        let later = self.growths.iter().find(comes_before);
+        self.partition_before(record, |growth| {
+            source.is_some_and(|(shard, number)| {
+                growth
+                    .outbox_ends
+                    .get(usize::from(shard))
+                    .is_some_and(|end| number < *end)
+            })
+        })
+    }
+
+    /// The partition that stores a message of this backup.
+    pub fn restored_partition_of(&self, record: &StreamRecord, backup: u64) -> usize {
+        self.partition_before(record, |growth| growth.restored_backups.contains(&backup))
+    }
+
+    /// A message that may have been stored before a growth has to meet that copy.
+    fn partition_before(&self, record: &StreamRecord, may_precede: impl Fn(&Growth) -> bool) -> usize {
+        let later = self
+            .growths
+            .iter()
+            .find(|growth| growth.phase() < Phase::Routed || may_precede(growth));
         let count = later.map_or(self.shards.len(), |growth| growth.partitions_before as usize);
         record.partition_key(self.is_keyed_by_topic) as usize % count
     }

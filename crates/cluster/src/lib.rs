@@ -38,7 +38,7 @@ pub use base::{
 pub use base::{FaultInjection, simulation_env::simulate};
 pub use cluster_proto as proto;
 pub use cluster_proto::{Date, Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
-pub use cluster_state::meta::{GroupLimit, GroupRoom, STREAMS_MAX, declaration_problems};
+pub use cluster_state::meta::{GroupLimit, GroupRoom, PARTITIONS_MAX, STREAMS_MAX, declaration_problems};
 pub use cluster_state::placement::{key_of, rank};
 pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::{

@@ -54,7 +54,10 @@ pub(crate) async fn run(node: Arc<Node>) {
             };
             node.sys.replace(&message);
             let route = publisher.route(&node.dispatcher, message.publication.topic());
-            publisher.publish(&node.dispatcher, (message, route), (), None);
+            // The next update replaces a value whose stream is just switching to more partitions.
+            if !route.has_switching_stream() {
+                publisher.publish(&node.dispatcher, (message, route), (), None);
+            }
         }
         // Every node publishes its own values, so only messages for members of shared subscriptions
         // are forwarded to other nodes.

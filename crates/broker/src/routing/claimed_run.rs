@@ -157,12 +157,13 @@ impl ClaimedRun {
     /// Routes messages in parts: QoS 0 takes another path to persistent sessions than a higher QoS.
     async fn route(&mut self, messages: Placed) {
         // Routes are looked up after the messages are stored: a later subscriber reads them.
-        let topics = messages
+        let topics: Vec<_> = messages
             .iter()
             .map(|(_, one)| one.message.publication.topic().clone())
             .collect();
         OptionFuture::from(self.earlier.routed.take()).await;
-        let routes = look_up(&self.dispatcher, topics).await;
+        let mut generation = self.dispatcher.cluster.streams().generation();
+        let mut routes = look_up(&self.dispatcher, topics.clone()).await;
         let mut follows_qos_0 = self.earlier.ends_with_qos_0;
         let mut messages = messages.into_iter().peekable();
         while let Some((_, first)) = messages.peek() {
@@ -171,6 +172,11 @@ impl ClaimedRun {
             if follows_qos_0 && !is_qos_0 {
                 OptionFuture::from(self.earlier.arrived.take()).await;
                 self.await_last_part().await;
+                // A stream may have got more partitions meanwhile.
+                let current = self.dispatcher.cluster.streams().generation();
+                if std::mem::replace(&mut generation, current) != current {
+                    routes = Box::pin(look_up(&self.dispatcher, topics.clone())).await;
+                }
             }
             follows_qos_0 = is_qos_0;
             let (places, part) =

@@ -119,9 +119,10 @@ impl Catalog {
             .values_mut()
             .filter(|stream| !stream.growths.is_empty())
         {
-            Arc::make_mut(stream)
-                .growths
-                .retain(|growth| growth.phase() < Phase::Routed);
+            for growth in &mut Arc::make_mut(stream).growths {
+                growth.outbox_ends.clear();
+                growth.set_phase(growth.phase().min(Phase::Routed));
+            }
             self.changed.insert(stream.name.clone());
         }
         if self.version > 0 {

@@ -77,6 +77,12 @@ impl Store<'_> {
 }
 
 impl Partition {
+    /// The backup whose messages it would recognize as restored.
+    pub fn restored_backup(&self) -> Option<u64> {
+        let (backup, series) = &self.restored;
+        (!series.is_empty()).then_some(*backup)
+    }
+
     /// The stream's settings.
     pub fn plan(&self) -> &PartitionPlan {
         &self.plan

@@ -76,12 +76,11 @@ impl Streams {
                 self.changed(generation).await;
                 continue;
             }
-            if self.are_managed_here() {
-                let mut steps = Vec::new();
-                for (stream, growth) in open {
-                    steps.push(self.advance(stream, growth.clone()));
+            for (stream, growth) in open {
+                // A pause that has been left open stops the outboxes, for which other growths wait.
+                if self.are_managed_here() && (growth.phase() == Phase::Paused || !self.is_any_switching()) {
+                    self.advance(stream, growth.clone()).await;
                 }
-                join_all(steps).await;
             }
             sleep(RETRY_DELAY).await;
         }
@@ -92,9 +91,10 @@ impl Streams {
         let all_shards: Vec<u32> = (0..self.shards.count().into()).collect();
         let earlier = &stream.shards[..growth.partitions_before as usize];
         if growth.phase() == Phase::Announced {
-            // A pause begins only if all shards answer, so that it is short.
+            // A pause begins only if all shards and nodes answer, so that it is short.
             self.ends_in(&all_shards, stream.id).await?;
             self.sync_shards_of(&stream.name).await.ok()?;
+            self.enter(stream, &mut growth, Phase::Announced).await?;
         }
         if growth.phase() <= Phase::Paused {
             // A new leader repeats this step, to wait until all nodes have paused.
@@ -104,16 +104,17 @@ impl Streams {
                 return None;
             };
             growth.outbox_ends = ends.iter().map(|ends| ends.outbox_end).collect();
+            growth.restored_backups = ends.iter().filter_map(|ends| ends.restored_backup).collect();
             self.enter(stream, &mut growth, Phase::Routed).await?;
         }
         if growth.phase() == Phase::Routed {
             self.await_earlier_messages(stream, &growth).await?;
-            growth.ends = self
-                .ends_in(earlier, stream.id)
-                .await?
-                .iter()
-                .map(|ends| ends.end)
-                .collect();
+            let present = self.ends_in(earlier, stream.id).await?;
+            // After a recovery, the growth has ends already, which a partition may no longer reach.
+            growth.ends.resize(earlier.len(), u64::MAX);
+            for (end, present) in growth.ends.iter_mut().zip(present) {
+                *end = present.end.min(*end);
+            }
             fault!(self.faults(), ignores_predecessors => growth.ends.fill(0));
             self.enter(stream, &mut growth, Phase::Sealed).await?;
             tracing::info!(
@@ -183,6 +184,7 @@ impl Streams {
             };
             if let Some(partition) = state.partition(stream) {
                 ends.end = partition.end();
+                ends.restored_backup = partition.restored_backup();
                 ends.first_unfinished = partition.finished().next_missing(0);
                 ends.rewinds = partition.plan().rewinds;
             }

@@ -38,9 +38,9 @@ const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FACTS_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest time between two looks at all members, for their timeouts.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
-/// A member returns what it cannot send soon. So a loan that has outlasted this many renewals of
-/// the facts has reached its client.
-const RENEWALS_UNTIL_SENT: usize = 8;
+/// A member returns what it cannot send soon, and a silent one loses its loans. So a loan of this
+/// age has reached its client.
+const SENT_AFTER: Duration = MEMBER_TIMEOUT.saturating_add(Duration::from_millis(500));
 const REQUESTS_MAX: usize = 4096;
 /// Pages that are read before further requests are taken.
 const PAGES_PER_PASS: usize = 8;
@@ -53,8 +53,9 @@ type Request = (Borrow, oneshot::Sender<Records>);
 #[derive(Default)]
 struct LenderFacts {
     loans: Vec<MemberLoans>,
-    /// The messages that were passable at each of the last renewals, while the group has grown.
-    passable: VecDeque<Offsets>,
+    /// The messages that were passable at each renewal within `SENT_AFTER`, and at the one before.
+    /// It is empty unless the group has grown.
+    passable: VecDeque<(Instant, Offsets)>,
 }
 
 /// The running lenders of this node, by shard and stream.
@@ -75,10 +76,16 @@ impl Lenders {
     /// The unfinished messages that a new partition need not wait for.
     pub(super) fn passable(&self, shard: ShardId, stream: u64) -> Offsets {
         self.read(shard, stream, |facts| {
-            let lasting = facts.passable.iter().cloned().reduce(|all, one| all.common(&one));
-            lasting
-                .filter(|_| facts.passable.len() == RENEWALS_UNTIL_SENT)
-                .unwrap_or_default()
+            let Some(((first, oldest), (last, _))) = facts.passable.front().zip(facts.passable.back()) else {
+                return Offsets::default();
+            };
+            if *last < *first + SENT_AFTER {
+                return Offsets::default();
+            }
+            facts
+                .passable
+                .iter()
+                .fold(oldest.clone(), |all, (_, one)| all.common(one))
         })
     }
 
@@ -508,8 +515,14 @@ impl Lender {
         let known = self.streams.partition_in(self.shard, self.stream);
         if known.is_some_and(|(stream, _)| stream.is_shared() && !stream.growths.is_empty()) {
             let mut facts = self.facts.lock();
-            facts.passable.truncate(RENEWALS_UNTIL_SENT - 1);
-            facts.passable.push_front(self.ledger.passable());
+            while facts
+                .passable
+                .get(1)
+                .is_some_and(|(at, _)| at.elapsed() >= SENT_AFTER)
+            {
+                facts.passable.pop_front();
+            }
+            facts.passable.push_back((Instant::now(), self.ledger.passable()));
         }
     }
 }

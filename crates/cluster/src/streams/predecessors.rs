@@ -64,17 +64,16 @@ impl Streams {
         rewinds: u64,
         known: Option<HeldKeys>,
     ) -> HeldKeys {
-        if known.is_some() {
-            sleep(PAUSE_MIN).await;
-        }
         while self.has_predecessors(shard, id, rewinds) {
             let began = Instant::now();
-            if let Some(held) = self.held_keys(shard, id, rewinds).await
-                && Some(&held) != known.as_ref()
-            {
+            let held = self.held_keys(shard, id, rewinds).await;
+            // Only the first answer is urgent, because nothing is lent without it.
+            if known.is_some() || held.is_none() {
+                sleep(PAUSE_MIN + began.elapsed() * PAUSE_FACTOR).await;
+            }
+            if let Some(held) = held.filter(|held| Some(held) != known.as_ref()) {
                 return held;
             }
-            sleep(PAUSE_MIN + began.elapsed() * PAUSE_FACTOR).await;
         }
         HeldKeys::default()
     }

@@ -148,7 +148,7 @@ async fn restore_stream(this: ThisNode, Json(request): Json<RestoreStream>) -> R
     // A message goes where later ones with its key will go, whatever partitions the backup had.
     let mut partitions = vec![Vec::new(); stream.shards.len()];
     for (restore, record) in records {
-        partitions[stream.partition_of(&record, None)].push((restore, record));
+        partitions[stream.restored_partition_of(&record, backup)].push((restore, record));
     }
     let restored = operator.restore_records(&stream, partitions).await;
     Ok(Json(StreamRestored {
@@ -320,8 +320,12 @@ fn record_of(
     backup: u64,
     saved: SavedStreamMessage,
 ) -> Result<(RestoreRecord, StreamRecord), String> {
-    if saved.partition >= stream.partitions.min(DEAD_LETTER_SERIES) {
-        return Err(format!("there are only {} partitions", stream.partitions));
+    // The stream may have got more partitions during its backup.
+    if saved.partition >= cluster::PARTITIONS_MAX {
+        return Err(format!(
+            "a stream has at most {} partitions",
+            cluster::PARTITIONS_MAX
+        ));
     }
     if saved.qos > 2 {
         return Err("`qos` must be 0, 1 or 2".to_owned());

@@ -37,10 +37,7 @@ async fn stored_messages(
     let operator = this.ready()?;
     let stream = find(&operator, &query.name)?;
     let mut readers = Vec::new();
-    for (partition, end) in ends_of(&query.after, stream.shards.len())?
-        .into_iter()
-        .enumerate()
-    {
+    for (partition, end) in ends_of(&query.after, &stream)?.into_iter().enumerate() {
         readers.push(BackwardReader::open(&operator, &stream, partition, end).await?);
     }
     let mut items = Vec::new();
@@ -66,12 +63,23 @@ async fn stored_messages(
 }
 
 /// The offset in each partition before which the page begins.
-fn ends_of(cursor: &str, partitions: usize) -> Result<Vec<u64>, AdminError> {
+fn ends_of(cursor: &str, stream: &Stream) -> Result<Vec<u64>, AdminError> {
+    let partitions = stream.shards.len();
+    let has_had = |count| {
+        stream
+            .growths
+            .iter()
+            .any(|growth| growth.partitions_before as usize == count)
+    };
     if cursor.is_empty() {
         return Ok(vec![u64::MAX; partitions]);
     }
     match cursor.split('-').map(str::parse).collect::<Result<Vec<u64>, _>>() {
-        Ok(ends) if ends.len() == partitions => Ok(ends),
+        // Partitions that were added since have only newer messages.
+        Ok(mut ends) if ends.len() == partitions || has_had(ends.len()) => {
+            ends.resize(partitions, 0);
+            Ok(ends)
+        }
         _ => Err(AdminError::wrong_cursor("page")),
     }
 }
