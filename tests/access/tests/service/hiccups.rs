@@ -190,3 +190,22 @@ async fn a_lasting_denial_passes_nothing_and_is_doubted_once() -> Result<()> {
     may_send(&mut meter, "end").await?;
     expect_topics(&mut office, &["readings", "end"]).await
 }
+
+#[tokio::test]
+async fn a_short_session_is_not_turned_away_and_outlives_a_brief_denial() -> Result<()> {
+    let service = permissive().await?;
+    let world = service.world("allow_for = '0s'\ndeny_for = '1h'\n")?;
+    let options = ConnectOptions::v5("device").persistent().session_expiry(120);
+    let mut half_open = world.client(ANNA, options.clone()).await?;
+    half_open.subscribe("commands/#", 1).await?;
+    let mut office = world.client(ANNA, ConnectOptions::v5("office")).await?;
+    ensure!(may_send(&mut office, "commands/1").await?);
+    service.set(Mode::Denying("commands/#"));
+    let recovery = async {
+        wait_for(async || service.asked("commands/#") > 2, LIMIT).await?;
+        service.set(Mode::Up);
+        Ok(())
+    };
+    let (mut device, ()) = tokio::try_join!(world.client(ANNA, options), recovery)?;
+    expect_topics(&mut device, &["commands/1"]).await
+}

@@ -354,3 +354,17 @@ async fn a_requeued_message_has_the_time_of_its_requeue() {
     ctl(&broker, "shares dead-letters requeue GROUP --all");
     assert!(stored_at_ms() > first_ms);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_that_is_repeated_after_a_growth_adds_nothing() {
+    let old = start_alone();
+    ctl(&old, "shares declare GROUP --partitions 2 --key topic");
+    publish_numbers(&old, 100);
+    // The group has grown after the backup has read its definition.
+    let backup = ctl(&old, "sessions backup").replace("\"partitions\":2", "\"partitions\":1");
+    let new = start_alone();
+    let restored = || restore(new.admin_addr(), &backup).unwrap()["restored"]["messages"].take();
+    assert_eq!(restored(), 100);
+    ctl(&new, "shares declare GROUP --partitions 3");
+    assert_eq!(restored(), 0);
+}
