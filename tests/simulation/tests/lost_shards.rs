@@ -1,5 +1,5 @@
 //! While some shards are lost, an operation completes if neither it nor its client's will needs one
-//! of them. What had to wait arrives once and in order when they return.
+//! of them. The waiting messages arrive once and in order when they return.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
