@@ -18,6 +18,8 @@ use crate::node::Node;
 const REQUESTS_MAX: usize = 8;
 /// The first pause before a denied question is repeated. Each further one is twice as long.
 const DENIAL_PAUSE_MIN: Duration = Duration::from_millis(250);
+/// A short `timeout` says that the service answers quickly, not that it recovers quickly.
+const DOUBT_MIN: Duration = Duration::from_secs(5);
 
 /// A filter in the client's view, and its QoS.
 pub(super) type Wanted = (SubscriptionFilter, u8);
@@ -55,7 +57,7 @@ pub(super) fn question_about_message(
 /// has not decided.
 pub(super) async fn outlast_denial(node: Arc<Node>, question: Question) -> Option<TopicAnswer> {
     let mut answer = node.authenticator.ask_about_topic(question.clone()).await?;
-    let until = Instant::now() + node.config.auth.http.timeout.get();
+    let until = Instant::now() + node.config.auth.http.timeout.get().max(DOUBT_MIN);
     let mut pause = DENIAL_PAUSE_MIN;
     while !answer.is_allowed && Instant::now() < until {
         sleep_until(until.min(Instant::now() + pause)).await;

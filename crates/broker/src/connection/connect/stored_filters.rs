@@ -20,9 +20,8 @@ use crate::net::Stream;
 use crate::node::Node;
 use crate::observe::cause::Cause;
 
-/// Clients pause for up to this time before they try again, at first and after many attempts.
-const FIRST_PAUSE_MS: u64 = 15_000;
-const LATER_PAUSE_MS: u64 = 300_000;
+/// Clients pause for up to this time before they try again.
+const PAUSE_MS_MAX: u64 = 300_000;
 /// Few clients give up a CONNECT within this time.
 const CONNACK_WAIT_MAX: Duration = Duration::from_secs(3);
 const DENIAL_PAUSE: Duration = Duration::from_millis(500);
@@ -179,10 +178,8 @@ impl<S: Stream> PendingConnection<'_, S> {
 /// Without a running expiry, that absence is not known.
 fn outlasts_next_pause(expiry_s: u32, left_ms: Option<u64>) -> bool {
     let expiry_ms = u64::from(expiry_s) * 1000;
-    match left_ms {
-        Some(left_ms) => left_ms > FIRST_PAUSE_MS.max(3 * expiry_ms.saturating_sub(left_ms)),
-        None => expiry_ms >= LATER_PAUSE_MS,
-    }
+    let left_ms = left_ms.unwrap_or(expiry_ms);
+    left_ms >= PAUSE_MS_MAX.max(3 * expiry_ms.saturating_sub(left_ms))
 }
 
 /// Forgets the earlier denials of the subscriptions that are allowed now.
@@ -223,6 +220,7 @@ mod tests {
                 left_ms = whole_ms;
             }
         }
-        assert!(outlasts_next_pause(60, Some(58_000)));
+        assert!(!outlasts_next_pause(60, Some(58_000)));
+        assert!(outlasts_next_pause(3600, Some(3_598_000)));
     }
 }
