@@ -209,7 +209,8 @@ impl Provider {
 fn token_of(response: &Response<Vec<u8>>, asked_at: Instant, login: &Login) -> Result<Token, Failure> {
     let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let status = response.status();
-    if !status.is_success() {
+    // Some providers report errors with status 200.
+    if !status.is_success() || answer["access_token"].is_null() && answer["error"].is_string() {
         let is_passing = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
         let kind = if is_passing { Kind::Retry } else { Kind::Blocked };
         let mut text = format!("{status} {}", answer["error"].as_str().unwrap_or_default());
