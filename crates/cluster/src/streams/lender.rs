@@ -440,7 +440,7 @@ impl Lender {
         // The read may wait for memory, so it must not hold much itself.
         let is_short = self.streams.shards.context.bodies.pool().is_exhausted();
         self.kept.shrink_to(if is_short { 0 } else { KEPT_BYTES_MAX });
-        reads::page(&self.group.machine, self.stream, from, 0).await
+        reads::page(&self.group.machine, self.stream, from).await
     }
 
     /// The first of these messages, for a member. Also returns those that nobody gets any more.

@@ -139,7 +139,7 @@ pub(super) async fn open_keys(
             answer.next = read.end;
             break;
         };
-        let page = reads::page(&group.machine, stream, run.start, 0).await;
+        let page = reads::page(&group.machine, stream, run.start).await;
         let page = page.inspect_err(|error| reads::report(error, stream)).ok()?;
         let records = page.records.iter().filter(|(offset, _)| open.contains(*offset));
         keys.extend(records.map(|(_, record)| record.partition_key(read.is_keyed_by_topic)));

@@ -30,13 +30,20 @@ pub(super) struct Page {
     pub(super) end: u64,
 }
 
-/// Reads messages from an offset on, without the leading blocks that end before a time.
-pub(super) async fn page(
-    shard: &Arc<Shard>,
-    stream: u64,
-    from: u64,
-    from_ms: u64,
-) -> Result<Page, StorageError> {
+/// Reads a whole page from an offset on.
+pub(super) async fn page(shard: &Arc<Shard>, stream: u64, from: u64) -> Result<Page, StorageError> {
+    let read = ReadRecords {
+        from,
+        count_max: PAGE_MESSAGES,
+        ..ReadRecords::default()
+    };
+    page_for(shard, stream, read).await
+}
+
+/// Reads only the blocks that a request needs, since each can take a disk read.
+async fn page_for(shard: &Arc<Shard>, stream: u64, read: ReadRecords) -> Result<Page, StorageError> {
+    let ReadRecords { from, from_ms, .. } = read;
+    let count_max = u64::from(read.count_max.clamp(1, PAGE_MESSAGES));
     let select = |partition: &Partition| {
         let mut bytes = 0;
         let mut count = 0;
@@ -44,9 +51,9 @@ pub(super) async fn page(
             .blocks_from(from)
             .skip_while(|block| block.last_ms < from_ms);
         let fitting = blocks.take_while(|block| {
-            let has_room = bytes < PAGE_BYTES && count < PAGE_MESSAGES;
+            let has_room = bytes < PAGE_BYTES && count < count_max;
             bytes += block.bytes;
-            count += block.count;
+            count += block.end().saturating_sub(block.first.max(from));
             has_room
         });
         (fitting.copied().collect::<Vec<Block>>(), partition.end())
@@ -92,7 +99,7 @@ pub(super) async fn records(
     }
     let mut from = read.from;
     fault!(faults, skips_blocks => from = from.max(1));
-    let page = page(shard, stream, from, read.from_ms).await;
+    let page = page_for(shard, stream, ReadRecords { from, ..read }).await;
     let page = page.inspect_err(|error| report(error, stream)).ok()?;
     let mut answer = Records {
         next: page.next,
