@@ -5,7 +5,8 @@ use std::sync::Arc;
 use cluster::Census;
 use cluster::proto::Stream;
 
-/// Names the busy worker groups that have fewer partitions than the cluster has nodes.
+/// Names the busy worker groups that have fewer partitions than the cluster has nodes, and the
+/// streams that wait for their new ones.
 pub(crate) fn more_partitions(streams: &[Arc<Stream>], census: &Census) -> Vec<String> {
     let nodes: Vec<_> = census.members.iter().flat_map(|(_, numbers)| numbers).collect();
     let is_busy = |group: &&Arc<Stream>| {
@@ -20,7 +21,15 @@ pub(crate) fn more_partitions(streams: &[Arc<Stream>], census: &Census) -> Vec<S
             group.name
         ))
     };
-    streams.iter().filter(is_busy).filter_map(suggest).collect()
+    let waiting = streams.iter().filter(|stream| stream.is_growing()).map(|stream| {
+        format!(
+            "The new partitions of {} are not in use yet. They need a leader for each shard.",
+            stream.name
+        )
+    });
+    waiting
+        .chain(streams.iter().filter(is_busy).filter_map(suggest))
+        .collect()
 }
 
 /// The partitions after the doublings that give every node one, if a third of the nodes has none.

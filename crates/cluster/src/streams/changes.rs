@@ -12,6 +12,7 @@ use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
 use futures_util::future::BoxFuture;
 
 use super::dead_letters::block_body;
+use super::growth::check_growth;
 use super::requests::shard_of;
 use super::{StreamError, Streams, record_body};
 use crate::base::{ShareStrategy, protocol};
@@ -35,6 +36,15 @@ impl Streams {
             declare.is_keyed_by_topic = Some(true);
         }
         declare.may_grow = self.meta.uses_protocol(protocol::GROWING_STREAMS);
+        if let Some((known, wanted)) = self.find(name).zip(declare.partitions) {
+            check_growth(
+                known.shards.len() as u32,
+                wanted,
+                self.shards.count().into(),
+                declare.may_grow,
+            )
+            .map_err(|problem| StreamError::Conflict(format!("{name:?}: {problem}")))?;
+        }
         self.change(name, Change::Declare(declare)).await?;
         self.await_growth(name).await;
         self.sync_shards_of(name).await

@@ -16,6 +16,7 @@ use cluster_proto::{
     AdvanceGrowth, AskEnds, Growth, Records, ShardId, Stream, change_stream::Change, growth::Phase,
     partition_request::Request,
 };
+use cluster_state::meta::PARTITIONS_MAX;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -196,4 +197,36 @@ impl Streams {
 /// Whether a growth has steps left. The readers of a stream keep their order by themselves.
 fn is_open(stream: &Stream, growth: &Growth) -> bool {
     growth.phase() < Phase::Sealed || stream.is_group() && growth.finished_at_rewinds != Some(stream.rewinds)
+}
+
+/// Explains why the meta group would refuse this number of partitions.
+pub(super) fn check_growth(present: u32, wanted: u32, shards: u32, may_grow: bool) -> Result<(), String> {
+    let wanted = wanted.min(shards);
+    if wanted == present || may_grow && wanted.is_multiple_of(present) {
+        return Ok(());
+    }
+    let advice = if !may_grow {
+        "it can get more when all nodes run version 0.5.0".to_owned()
+    } else if shards < PARTITIONS_MAX {
+        format!("use a multiple of that, up to the {shards} of `storage.shards`")
+    } else {
+        format!("use a multiple of that, up to {PARTITIONS_MAX}")
+    };
+    Err(format!(
+        "it exists with another number of partitions, {present}: {advice}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_the_limit_that_applies() {
+        let problem = |wanted, shards, may_grow| check_growth(4, wanted, shards, may_grow).unwrap_err();
+        assert!(problem(8, 6, true).contains("storage.shards"));
+        assert!(problem(2, 16, true).ends_with("up to 16"));
+        assert!(problem(8, 16, false).contains("0.5.0"));
+        assert_eq!(check_growth(4, 16, 8, true), Ok(()));
+    }
 }
