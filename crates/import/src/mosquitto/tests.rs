@@ -137,8 +137,8 @@ fn typical_file_is_converted_completely() {
     assert_eq!(config.limits.session_expiry_max.get().as_secs(), 14 * 86_400);
     assert_eq!(config.mqtt.sys_interval.get().as_secs(), 60);
     assert_eq!(config.log.level, "debug");
-    // Plain text, as before, and pages of the same host.
-    assert_eq!(lines(&findings, Severity::Note), [2, 9], "{findings}");
+    // Differing defaults, plain text, pages of the same host, and full backlogs.
+    assert_eq!(lines(&findings, Severity::Note), [0, 2, 9, 16, 17], "{findings}");
 }
 
 #[test]
