@@ -177,7 +177,7 @@ mod tests {
     fn a_will_of_an_oversized_principal_has_an_empty_author() {
         let mut client = everything();
         client.groups = vec!["x".repeat(BYTES_MAX)];
-        let admission = Admission::new(client, "jwt");
+        let admission = Admission::new(client, crate::auth::AdmittedBy::Jwt);
         let access = ClientAccess::new(&Anonymous, WideSubscriptions::Filter, admission, None);
         let topic = TopicName::parse("t".into()).unwrap();
         let will = Will {

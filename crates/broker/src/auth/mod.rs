@@ -87,13 +87,44 @@ impl std::fmt::Debug for Secret {
     }
 }
 
+/// The method that has authenticated a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AdmittedBy {
+    /// No credentials.
+    Anonymous,
+    /// A client certificate.
+    Certificate,
+    /// A password in the CONNECT.
+    Password,
+    /// A SCRAM exchange.
+    Scram,
+    /// A token.
+    Jwt,
+    /// The login service.
+    Http,
+}
+
+impl AdmittedBy {
+    /// Its name in the audit log.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Anonymous => "anonymous",
+            Self::Certificate => "certificate",
+            Self::Password => "password",
+            Self::Scram => "scram",
+            Self::Jwt => "jwt",
+            Self::Http => "http",
+        }
+    }
+}
+
 /// Result of a successful authentication.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Admission {
     /// The authenticated client.
     pub principal: Principal,
-    /// Method that authenticated the client, such as `password`, `jwt` or `anonymous`.
-    pub by: &'static str,
+    /// Method that authenticated the client.
+    pub by: AdmittedBy,
     /// Expiry of the credentials, in milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
     /// Revision of the password that authenticated the client. If it changes, the client is
@@ -105,7 +136,7 @@ pub struct Admission {
 
 impl Admission {
     /// An admission that does not expire.
-    pub fn new(principal: Principal, by: &'static str) -> Self {
+    pub fn new(principal: Principal, by: AdmittedBy) -> Self {
         Self {
             principal,
             by,
@@ -241,7 +272,7 @@ pub struct Anonymous;
 impl Authenticator for Anonymous {
     fn login(&self, login: Login) -> Pin<Box<dyn Future<Output = Judgement> + Send + '_>> {
         let judgement = if login.username.is_some() || login.permits_anonymous {
-            Ok(Admission::new(login.principal(None), "anonymous"))
+            Ok(Admission::new(login.principal(None), AdmittedBy::Anonymous))
         } else {
             Err(Denial {
                 reason_code: ReasonCode::NotAuthorized,

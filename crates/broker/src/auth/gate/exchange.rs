@@ -9,7 +9,7 @@ use mqtt_codec::ReasonCode;
 
 use super::login_queue::{Attempt, LoginKeys, Progress};
 use super::{GateState, LoginResult, Refusal};
-use crate::auth::{Admission, Exchange, Login, Step};
+use crate::auth::{Admission, AdmittedBy, Exchange, Login, Step};
 
 pub(super) struct ScramExchange {
     gate: Arc<GateState>,
@@ -58,7 +58,7 @@ impl ScramExchange {
                 attempt.succeed();
                 let admission = Admission {
                     mark: self.mark,
-                    ..Admission::new(self.login.principal(Some(user)), "scram")
+                    ..Admission::new(self.login.principal(Some(user)), AdmittedBy::Scram)
                 };
                 self.gate.check_client_id(&admission)?;
                 Ok(Step::Success(Some(message.into()), Box::new(admission)))

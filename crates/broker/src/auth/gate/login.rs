@@ -18,7 +18,7 @@ use super::policy::{Policy, Tokens};
 use super::sources::Passwords;
 use super::{BackendVerdict, GateState, LoginResult, Refusal, causes};
 use crate::auth::question::{Question, Wish};
-use crate::auth::{Admission, Denial, DenialCause, Judgement, Login, Secret};
+use crate::auth::{Admission, AdmittedBy, Denial, DenialCause, Judgement, Login, Secret};
 
 /// Decision of one authentication method.
 enum Decision {
@@ -109,7 +109,7 @@ impl GateState {
         // If no method checks user names, a client that sends one is still anonymous.
         let claims_identity = is_denied || (has_credentials && self.knows_users());
         if login.permits_anonymous && !claims_identity && !self.is_closed_by_stored_users(&login.listener) {
-            return Ok(Admission::new(login.principal(None), "anonymous"));
+            return Ok(Admission::new(login.principal(None), AdmittedBy::Anonymous));
         }
         Err(Refusal {
             reason_code: if claims_identity {
@@ -155,7 +155,7 @@ impl GateState {
         match certificate.name(self.auth.certificate_user.into()) {
             Some(name) => Decision::known(Admission::new(
                 login.principal(Some(name.to_owned())),
-                "certificate",
+                AdmittedBy::Certificate,
             )),
             None => Decision::NotMine,
         }
@@ -184,7 +184,7 @@ impl GateState {
         Ok(match (is_correct, file.knows(user)) {
             (true, _) => Decision::known(Admission {
                 mark: file.revision(user),
-                ..Admission::new(login.principal(Some(user.clone())), "password")
+                ..Admission::new(login.principal(Some(user.clone())), AdmittedBy::Password)
             }),
             (false, true) => Decision::Wrong(None),
             (false, false) => Decision::Unknown(None),
@@ -207,7 +207,7 @@ impl GateState {
                 let acl = accepted.acl.map(|acl| Permissions::from_acl(&acl, &principal));
                 let admission = Admission {
                     expires_at_ms: Some(self.to_cluster_time(accepted.expires_at)),
-                    ..Admission::new(principal, "jwt")
+                    ..Admission::new(principal, AdmittedBy::Jwt)
                 };
                 Decision::restricted(admission, acl)
             }
@@ -305,7 +305,7 @@ impl GateState {
                 let admission = Admission {
                     expires_at_ms: allowed.expires_at_ms,
                     may_be_superuser,
-                    ..Admission::new(principal, "http")
+                    ..Admission::new(principal, AdmittedBy::Http)
                 };
                 Decision::restricted(admission, acl)
             }

@@ -38,7 +38,7 @@ use mqtt_topic::TopicName;
 use tracing::info;
 
 use crate::auth::question::{Question, TopicAnswer};
-use crate::auth::{Admission, Authenticator, DenialCause, Exchange, Judgement, Login};
+use crate::auth::{Admission, AdmittedBy, Authenticator, DenialCause, Exchange, Judgement, Login};
 use crate::limits::capacity::Capacity;
 use crate::limits::log_limit::LogLimit;
 use exchange::ScramExchange;
@@ -377,7 +377,7 @@ impl Authenticator for Gate {
 
     fn still_admits(&self, admission: &Admission) -> bool {
         let Principal { user, listener, .. } = &admission.principal;
-        if admission.by == "anonymous" {
+        if admission.by == AdmittedBy::Anonymous {
             return !self
                 .inner
                 .is_closed_by_stored_users(listener.as_deref().unwrap_or_default());

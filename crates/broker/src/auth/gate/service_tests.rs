@@ -179,7 +179,7 @@ async fn service_is_asked_about_users_not_in_the_password_file() {
         .await
         .unwrap();
     assert_eq!(
-        (admission.by, admission.principal.user.as_deref()),
+        (admission.by.as_str(), admission.principal.user.as_deref()),
         ("http", Some("carl-7"))
     );
     assert_eq!(admission.principal.groups, ["ops"]);
@@ -435,7 +435,7 @@ async fn denied_client_is_not_accepted_as_anonymous() {
     assert_eq!(gate.judge(shown()).await, Err(ReasonCode::BadUserNameOrPassword));
     gate.reload().unwrap();
     server.set_reply(Reply::Answer(r#"{"result":"ignore"}"#));
-    assert_eq!(gate.judge(shown()).await.unwrap().by, "anonymous");
+    assert_eq!(gate.judge(shown()).await.unwrap().by.as_str(), "anonymous");
 }
 
 #[tokio::test]

@@ -127,7 +127,7 @@ async fn only_correct_passwords_are_accepted() {
     let mut nameless = from("10.0.0.1", None);
     assert_eq!(gate.judge(nameless.clone()).await, Err(ReasonCode::NotAuthorized));
     nameless.permits_anonymous = true;
-    assert_eq!(gate.judge(nameless).await.unwrap().by, "anonymous");
+    assert_eq!(gate.judge(nameless).await.unwrap().by.as_str(), "anonymous");
 }
 
 #[tokio::test]
@@ -403,7 +403,7 @@ async fn certificate_login_does_not_reset_failures_of_a_user() {
     shown.certificate = Some(Arc::new(Certificate::from_proxy("device-7")));
     let admission = gate.judge(shown.clone()).await.unwrap();
     assert_eq!(
-        (admission.principal.user.as_deref(), admission.by),
+        (admission.principal.user.as_deref(), admission.by.as_str()),
         (Some("device-7"), "certificate")
     );
     shown.username = Some("anna".to_owned());

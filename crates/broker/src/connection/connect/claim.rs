@@ -270,7 +270,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         node.logins
             .accepted(sent_id, sent_user, origin.peer.ip(), node.steady_ms() / 1000);
         if let Some(user) = access.user().map(cluster::shown_user) {
-            info!(target: "audit", event = "login", by = access.admission.by, client_id = ?&**client, ?user,
+            info!(target: "audit", event = "login", by = access.admission.by.as_str(), client_id = ?&**client, ?user,
                 address = %origin.peer, listener = %origin.listener);
         }
         node.sys.totals.connected(node.registry.len() as u64);

@@ -7,6 +7,7 @@ use cluster::proto::{Connect, ShardResponse, rejected::Reason, shard_response::R
 use cluster::{Cluster, ProposeError, is_other_user, split_at_token};
 use serde_json::{Map, Value};
 
+use crate::auth::AdmittedBy;
 use crate::auth::client_access::ClientAccess;
 
 /// Claims that identify the holder of a token, or the scope in which its subject is unique.
@@ -38,7 +39,7 @@ impl<'a> Identity<'a> {
     }
 
     fn vouched(access: &'a ClientAccess) -> Option<Self> {
-        if access.admission.by != "http" {
+        if access.admission.by != AdmittedBy::Http {
             return None;
         }
         Self::of(access.user()?)

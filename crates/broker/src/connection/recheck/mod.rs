@@ -10,7 +10,7 @@ use mqtt_topic::TopicName;
 
 use super::{Attachment, Client, Delivering, End};
 use crate::auth::client_access::{ClientAccess, Denied};
-use crate::auth::{author, bans};
+use crate::auth::{AdmittedBy, author, bans};
 use crate::node::Node;
 use crate::routing::mailbox::Close;
 use reauthentication::Method;
@@ -156,7 +156,7 @@ fn check_admission(client: &Client) -> Result<(), End> {
     let admission = &client.access.admission;
     if client.node.authenticator.still_admits(admission) {
         Ok(())
-    } else if admission.by == "anonymous" {
+    } else if admission.by == AdmittedBy::Anonymous {
         Err(End::LoginRequired)
     } else {
         Err(End::Revoked)
