@@ -61,7 +61,12 @@ impl<S: Stream> Connection<S> {
             return Ok(false);
         }
         let before = self.socket.buffered();
-        let has_packet = self.contained(|this| this.socket.has_ping_or_puback(cx));
+        let has_packet = self.contained(|this| {
+            if this.operation.holds_message() {
+                this.socket.advance_ping(cx)?;
+            }
+            this.socket.has_ping_or_puback(cx)
+        });
         self.client.tally.received.bytes += (self.socket.buffered() - before) as u64;
         match has_packet {
             Ok(true) => self.decode_packets(true),

@@ -168,9 +168,12 @@ async fn a_brief_denial_of_an_allowed_topic_loses_no_acknowledged_message() -> R
     let held = meter.send_publish(Message::new("readings", "x").qos(1)).await?;
     wait_for(async || service.asked("readings") > 2, LIMIT).await?;
     meter.ping().await?;
+    let second = meter.send_publish(Message::new("readings", "x").qos(1)).await?;
+    meter.ping().await?;
     service.set(Mode::Up);
-    meter.expect_puback(held.context("a packet id")?).await?;
-    ensure!(may_send(&mut meter, "readings").await?);
+    for packet_id in [held, second] {
+        meter.expect_puback(packet_id.context("a packet id")?).await?;
+    }
     expect_topics(&mut office, &["readings"; 3]).await
 }
 

@@ -1,6 +1,7 @@
 //! The client's byte stream: from reads to packets, and from the output to writes. Idle connections
 //! hold no read buffer: all connections of a thread share one.
 
+mod look_ahead;
 mod pace;
 mod stall;
 mod upload;
@@ -141,31 +142,6 @@ impl<S: Stream> Socket<S> {
             return Poll::Ready(Ok(0));
         }
         poll_read(&mut self.stream, cx, &mut self.input, room)
-    }
-
-    /// Whether the next packet is a whole PINGREQ or PUBACK without properties. Reads at most six
-    /// bytes to find out. A later read finds the end of the stream, also after an error.
-    pub(super) fn has_ping_or_puback(&mut self, cx: &mut Context<'_>) -> std::io::Result<bool> {
-        const PINGREQ: u8 = 0xC0;
-        const PUBACK: u8 = 0x40;
-        loop {
-            let size = match self.input[..] {
-                [] | [_] | [PINGREQ, 0, ..] => 2,
-                [PUBACK, length @ 2..=4, ..] => 2 + usize::from(length),
-                _ => return Ok(false),
-            };
-            if self.input.len() >= size {
-                return Ok(true);
-            }
-            match self.poll_read(cx, size - self.input.len()) {
-                Poll::Pending | Poll::Ready(Ok(0)) => return Ok(false),
-                Poll::Ready(Ok(_)) => {}
-                Poll::Ready(Err(error)) => {
-                    self.has_failed_read = true;
-                    return Err(error);
-                }
-            }
-        }
     }
 
     /// Records that `read` bytes of a packet of `size` bytes have arrived.
