@@ -13,7 +13,7 @@ use crate::net::websocket::Failed;
 use crate::net::{handshakes, tls};
 
 pub(crate) const CHECK_CLUSTER: &str =
-    "check `flotilla ctl cluster status`: a majority of the nodes has to be up";
+    "check `flotilla ctl cluster status`: each shard needs a majority of its nodes";
 pub(crate) const CHECK_RULES: &str = "correct the client's topic, or allow it in the access rules";
 pub(crate) const HAS_LEFT: &str = "this node has left the cluster";
 pub(crate) const LOGIN_REQUIRED: &str = "anonymous access has ended: log in with a user name and password";

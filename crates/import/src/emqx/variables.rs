@@ -93,7 +93,7 @@ impl Variables {
             0 => "no settings were found in `EMQX_…` variables: if a container has some, save them with \
                   `docker exec CONTAINER env > FILE`, and pass that as `--env-file`"
                 .to_owned(),
-            count => format!("`EMQX_…` variables that override the files: {count}"),
+            count => format!("`EMQX_…` variables that were read: {count}"),
         }
     }
 

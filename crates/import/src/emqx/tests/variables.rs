@@ -37,7 +37,7 @@ fn variables_locate_and_override_the_files() {
     let conf = "listeners.tcp.default.bind = 1884";
     let mut result = imported(conf, &[USERS, dashboard, ("env", env)]).clean();
     result.reports("note", "`EMQX_NAME`, `EMQX_PORT_1883_TCP`");
-    result.reports("note", "override the files: 2");
+    result.reports("note", "were read: 2");
     let config = result.config();
     assert_eq!(config.listeners[0].bind.to_string(), "[::]:1885");
     assert_eq!(config.mqtt.maximum_qos, 1);
