@@ -685,7 +685,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: flotilla-secret-3284a3cf
+  name: flotilla-secret-697d26bf
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
@@ -737,7 +737,7 @@ spec:
           - --label=app.kubernetes.io/managed-by=Helm
           - --label=flotilla/created-by=hook
           - --annotation=argocd.argoproj.io/compare-options=IgnoreExtraneous
-          - --annotation=argocd.argoproj.io/sync-options=Prune=false
+          - --annotation=argocd.argoproj.io/sync-options=Prune=false,Delete=false
           - --annotation=helm.sh/resource-policy=keep
           - --annotation=kustomize.toolkit.fluxcd.io/prune=disabled
           - --annotation=meta.helm.sh/release-name=flotilla

@@ -683,7 +683,9 @@ fn only_a_real_installation_is_limited_to_16_replicas() -> Result<()> {
     let helm = tool("helm");
     let many = ["--set", "replicaCount=17"];
     ensure!(render(&helm, &many)?.contains("replicas: 17"));
-    let installed = KubernetesApi::start(Vec::new())?.install(&helm, &many);
+    // The chart recognizes a real cluster by this list.
+    let list = serde_json::json!({"apiVersion": "v1", "kind": "ConfigMapList", "items": []});
+    let installed = KubernetesApi::start(vec![list])?.install(&helm, &many);
     ensure!(installed.is_err_and(|error| error.to_string().contains("at most 16 nodes")));
     Ok(())
 }

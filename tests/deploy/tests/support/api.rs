@@ -155,6 +155,9 @@ fn kinds(group: &str) -> Value {
 }
 
 fn path_of(object: &Value) -> Option<String> {
+    if object["kind"] == "ConfigMapList" {
+        return Some("/api/v1/namespaces/mqtt/configmaps".to_owned());
+    }
     let (group, _, resource) = KINDS.iter().find(|(_, kind, _)| object["kind"] == *kind)?;
     let root = if group.is_empty() {
         "/api/v1".to_owned()
