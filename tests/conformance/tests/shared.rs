@@ -227,11 +227,13 @@ async fn messages_are_queued_if_all_members_are_disconnected() -> Result<()> {
 async fn busy_member(id: &str, topic: &str) -> Result<Client> {
     let mut member = connected(ConnectOptions::v5(id).persistent().receive_maximum(1)).await?;
     member.subscribe(&format!("$share/g/{topic}"), 1).await?;
-    for number in 0..5 {
-        publish(Message::new(topic, number.to_string()).qos(1)).await?;
-    }
+    publish(Message::new(topic, "0").qos(1)).await?;
+    // Each message has a publisher of its own, so a later one could arrive first.
     let first = member.expect_publish().await?;
     ensure!(text(&first) == "0", "{first:?}");
+    for number in 1..5 {
+        publish(Message::new(topic, number.to_string()).qos(1)).await?;
+    }
     Ok(member)
 }
 
