@@ -110,6 +110,9 @@ impl Sizes<'_> {
 
     /// Those of these partitions whose dead letters take over half of the room that they can get.
     fn full_of_dead_letters(&self, led: &BTreeMap<PartitionId, &PartitionFacts>) -> BTreeSet<PartitionId> {
+        if !self.refuses {
+            return BTreeSet::new();
+        }
         let size = |facts: &PartitionFacts| {
             if self.drops_dead_letters(id_of(facts)) {
                 2 * facts.dead_letter_bytes

@@ -287,7 +287,8 @@ impl GateState {
                 let mut principal = login.principal(allowed.user.or_else(|| login.username.clone()));
                 principal.groups = allowed.groups;
                 principal.claims = allowed.claims;
-                let is_optional = allowed.acl.is_none() && self.only_service_denies(&principal);
+                let has_check = self.policy.load().endpoint(Wish::Superuser).is_some();
+                let is_optional = has_check && allowed.acl.is_none() && self.only_service_denies(&principal);
                 let about_superuser = Question {
                     is_optional,
                     ..question(Wish::Superuser, Priority::Begun)
