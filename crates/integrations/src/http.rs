@@ -66,7 +66,7 @@ struct Http {
 struct Request {
     head: Head,
     places: Vec<usize>,
-    /// For InfluxDB, the number of the last line of each message.
+    /// The number of each message's last line. Only InfluxDB's format needs it.
     last_lines: Vec<usize>,
     body: Vec<u8>,
 }

@@ -105,7 +105,7 @@ pub enum AdmittedBy {
 }
 
 impl AdmittedBy {
-    /// Its name in the audit log.
+    /// The method's name in the audit log.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Anonymous => "anonymous",

@@ -16,7 +16,7 @@ const BELIEVED_FOR_MS: u64 = 10_000;
 pub(crate) struct Reversals {
     /// The hashes of the topics whose last decision was `allow`.
     allowed: RecentMap<u32, ()>,
-    /// On the node's steady clock.
+    /// Denials count at once until this time of the node's steady clock.
     believed_until_ms: u64,
 }
 

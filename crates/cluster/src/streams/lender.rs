@@ -49,7 +49,7 @@ const KEPT_BYTES_MAX: usize = 2 << 20;
 
 type Request = (Borrow, oneshot::Sender<Records>);
 
-/// What a lender shows to other tasks. It is renewed every `FACTS_INTERVAL`.
+/// The part of a lender's state that other tasks read. It is renewed every `FACTS_INTERVAL`.
 #[derive(Default)]
 struct LenderFacts {
     loans: Vec<MemberLoans>,

@@ -17,7 +17,7 @@ use super::{Streams, reads};
 use crate::raft::RaftGroup;
 use crate::shard::Shard;
 
-/// With more open messages in a predecessor, all keys wait. Reading them would cost too much.
+/// All keys wait while a predecessor has more open messages, since reading them costs too much.
 const OPEN_MESSAGES_MAX: u64 = 100_000;
 const PAGES_PER_ANSWER: usize = 16;
 /// Predecessors are asked again after this time, plus a multiple of the time that it has taken.

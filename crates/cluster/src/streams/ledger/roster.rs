@@ -16,7 +16,7 @@ pub(super) struct Roster {
     with_queue: BTreeSet<usize>,
 }
 
-/// What the roster has recorded about a member.
+/// A member's place, and the lists of the roster that contain it.
 #[derive(Default)]
 pub(super) struct RosterEntry {
     place: usize,
