@@ -274,11 +274,11 @@ impl Ledger {
         }
         if !self.is_keyed() {
             while !self.waiting.is_empty() && self.assign_in_turn() {}
-        } else if self.keyed.is_due() {
-            let mut members: Vec<&mut Member> = self.members.values_mut().collect();
-            let declined = self.keyed.assign(self.strategy, &mut members);
+        } else {
+            let declined = self
+                .keyed
+                .assign(self.strategy, &mut self.members, &mut self.roster);
             self.waiting.extend(&declined);
-            members.into_iter().for_each(|member| self.roster.update(member));
         }
     }
 

@@ -8,8 +8,9 @@ use cluster_state::Offsets;
 use cluster_state::placement::rank;
 use foldhash::{HashMap, HashSet};
 
-use super::ENTRIES_MAX;
 use super::member::Member;
+use super::roster::Roster;
+use super::{ENTRIES_MAX, MemberId};
 use crate::base::ShareStrategy;
 
 #[derive(Default)]
@@ -20,15 +21,45 @@ pub(super) struct KeyedMessages {
     waiting: BTreeSet<(u32, u64)>,
     /// Keys whose first waiting message has to be offered to a member.
     changed: BTreeSet<u32>,
-    /// A member with offers has got room since the last `assign`.
-    has_taker: bool,
+    /// The number of messages with each key in the queues and loans of all members.
+    held: KeyCounts,
+    /// The places of the members that may have both offers and room.
+    takers: BTreeSet<usize>,
+    /// The members that get new messages. The list is made again after they have changed.
+    candidates: Vec<Candidate>,
+}
+
+/// The few bytes of a member that decide which keys it gets, so that many are compared quickly.
+struct Candidate {
+    place: usize,
+    hash: u32,
+    since_ms: u64,
+}
+
+impl Candidate {
+    fn of(member: &Member) -> Self {
+        Self {
+            place: member.in_roster.place,
+            hash: member.hash,
+            since_ms: member.request.since_ms,
+        }
+    }
+
+    /// A key belongs to the member with the highest priority.
+    fn priority(&self, key: u32, strategy: ShareStrategy) -> (u64, Reverse<usize>) {
+        let by_strategy = match strategy {
+            ShareStrategy::Sticky => u64::MAX - self.since_ms,
+            _ => rank(self.hash, key),
+        };
+        (by_strategy, Reverse(self.place))
+    }
 }
 
 /// The keys of one member.
 #[derive(Default)]
 pub(super) struct MemberKeys {
     /// The number of messages with each key in its queue and loans.
-    held: HashMap<u32, u32>,
+    held: KeyCounts,
     /// Keys of messages that it has declined. Other members are asked first for these.
     declined: HashSet<u32>,
     /// Keys by their first waiting message. An offer is checked again when it is taken.
@@ -39,21 +70,29 @@ impl MemberKeys {
     pub(super) fn forget_declined(&mut self) {
         self.declined = HashSet::default();
     }
+}
 
-    fn hold(&mut self, key: u32) {
-        *self.held.entry(key).or_default() += 1;
+/// A number of messages for each key.
+#[derive(Default)]
+struct KeyCounts(HashMap<u32, u32>);
+
+impl KeyCounts {
+    fn get(&self, key: u32) -> u32 {
+        self.0.get(&key).copied().unwrap_or(0)
     }
 
-    /// True: this was its last message with the key.
-    fn release(&mut self, key: u32) -> bool {
-        if let Some(count) = self.held.get_mut(&key)
+    fn add(&mut self, key: u32) {
+        *self.0.entry(key).or_default() += 1;
+    }
+
+    fn remove(&mut self, key: u32) {
+        if let Some(count) = self.0.get_mut(&key)
             && *count > 1
         {
             *count -= 1;
-            return false;
+        } else {
+            self.0.remove(&key);
         }
-        self.held.remove(&key);
-        true
     }
 }
 
@@ -63,12 +102,9 @@ impl KeyedMessages {
     }
 
     pub(super) fn note_room(&mut self, member: &Member) {
-        self.has_taker |= takes_offer(member);
-    }
-
-    /// Whether `assign` has anything to do.
-    pub(super) fn is_due(&self) -> bool {
-        self.has_taker || !self.changed.is_empty()
+        if takes_offer(member) {
+            self.takers.insert(member.in_roster.place);
+        }
     }
 
     fn first_waiting(&self, key: u32) -> Option<u64> {
@@ -85,7 +121,8 @@ impl KeyedMessages {
     /// Adds a message that was lent before it was read.
     pub(super) fn add_lent(&mut self, offset: u64, key: u32, holder: &mut Member) {
         if self.keys.insert(offset, key).is_none() {
-            holder.keys.hold(key);
+            holder.keys.held.add(key);
+            self.held.add(key);
         }
     }
 
@@ -93,14 +130,16 @@ impl KeyedMessages {
     pub(super) fn claim(&mut self, member: &mut Member, offsets: &Offsets) {
         for (offset, key) in offsets.ranges().flat_map(|range| self.keys.range(range)) {
             self.waiting.remove(&(*key, *offset));
-            member.keys.hold(*key);
+            member.keys.held.add(*key);
+            self.held.add(*key);
         }
     }
 
     /// Lets messages of a member wait again.
     pub(super) fn take_back(&mut self, member: &mut Member, offsets: &Offsets) {
         for (offset, key) in offsets.ranges().flat_map(|range| self.keys.range(range)) {
-            member.keys.release(*key);
+            member.keys.held.remove(*key);
+            self.held.remove(*key);
             self.waiting.insert((*key, *offset));
             self.changed.insert(*key);
         }
@@ -110,7 +149,9 @@ impl KeyedMessages {
     pub(super) fn forget(&mut self, member: &mut Member, offsets: &Offsets) {
         for range in offsets.ranges() {
             for (_, key) in self.keys.extract_if(range, |_, _| true) {
-                if member.keys.release(key) {
+                self.held.remove(key);
+                member.keys.held.remove(key);
+                if member.keys.held.get(key) == 0 {
                     self.changed.insert(key);
                 }
             }
@@ -134,6 +175,8 @@ impl KeyedMessages {
         for member in members {
             member.keys.offers.clear();
         }
+        self.takers.clear();
+        self.candidates.clear();
         let mut next = self.waiting.first();
         while let Some((key, _)) = next {
             self.changed.insert(*key);
@@ -142,34 +185,48 @@ impl KeyedMessages {
     }
 
     /// Fills the queues of members. Returns the messages that all have declined, and forgets them.
-    pub(super) fn assign(&mut self, strategy: ShareStrategy, members: &mut [&mut Member]) -> Offsets {
+    pub(super) fn assign(
+        &mut self,
+        strategy: ShareStrategy,
+        members: &mut BTreeMap<MemberId, Member>,
+        roster: &mut Roster,
+    ) -> Offsets {
+        if self.candidates.is_empty() {
+            let eligible = members.values().filter(|member| member.is_eligible);
+            self.candidates.extend(eligible.map(Candidate::of));
+        }
         let mut declined = Offsets::default();
-        self.has_taker = false;
-        while !self.changed.is_empty() || members.iter().any(|member| takes_offer(member)) {
+        loop {
             while let Some(key) = self.changed.pop_first() {
-                if let Some((offset, place)) = self.choose(key, strategy, members, &mut declined) {
-                    members[place].keys.offers.insert(offset, key);
+                if let Some((offset, place)) = self.choose(key, strategy, members, roster, &mut declined)
+                    && let Some(member) = members.get_mut(roster.id(place))
+                {
+                    member.keys.offers.insert(offset, key);
+                    self.note_room(member);
                 }
             }
-            for place in 0..members.len() {
-                while takes_offer(members[place])
-                    && let Some((offset, key)) = members[place].keys.offers.pop_first()
-                {
-                    if self.choose(key, strategy, members, &mut declined) == Some((offset, place)) {
-                        self.put_in_queue(members[place], offset, key);
-                    } else {
-                        self.changed.insert(key);
-                    }
+            let Some(place) = self.takers.pop_first() else {
+                return declined;
+            };
+            while let Some(member) = members.get_mut(roster.id(place))
+                && member.room() > 0
+                && let Some((offset, key)) = member.keys.offers.pop_first()
+            {
+                if self.choose(key, strategy, members, roster, &mut declined) != Some((offset, place)) {
+                    self.changed.insert(key);
+                } else if let Some(member) = members.get_mut(roster.id(place)) {
+                    self.put_in_queue(member, offset, key);
+                    roster.update(member);
                 }
             }
         }
-        declined
     }
 
     fn put_in_queue(&mut self, member: &mut Member, offset: u64, key: u32) {
         self.waiting.remove(&(key, offset));
         member.queue.add(offset);
-        member.keys.hold(key);
+        member.keys.held.add(key);
+        self.held.add(key);
         if let Some(next) = self.first_waiting(key) {
             member.keys.offers.insert(next, key);
         }
@@ -181,20 +238,25 @@ impl KeyedMessages {
         &mut self,
         key: u32,
         strategy: ShareStrategy,
-        members: &[&mut Member],
+        members: &BTreeMap<MemberId, Member>,
+        roster: &Roster,
         declined: &mut Offsets,
     ) -> Option<(u64, usize)> {
         loop {
             let offset = self.first_waiting(key)?;
-            let places = 0..members.len();
-            let is_willing = |member: &Member| member.is_eligible && !member.declined.contains(offset);
-            let willing = places.clone().filter(|place| is_willing(members[*place]));
-            let best =
-                willing.max_by_key(|place| (priority(members[*place], key, strategy), Reverse(*place)));
+            let favourite = self
+                .candidates
+                .iter()
+                .max_by_key(|candidate| candidate.priority(key, strategy));
+            let mut best = favourite.map(|candidate| &members[roster.id(candidate.place)]);
+            if best
+                .is_some_and(|member| member.declined.contains(offset) || member.keys.declined.contains(&key))
+            {
+                best = substitute(members, offset, key, strategy);
+            }
             if let Some(best) = best {
-                let mut others = places.filter(|place| *place != best);
-                let is_held = others.any(|place| members[place].keys.held.contains_key(&key));
-                return (!is_held).then_some((offset, best));
+                let is_held_by_others = self.held.get(key) > best.keys.held.get(key);
+                return (!is_held_by_others).then_some((offset, best.in_roster.place));
             }
             self.waiting.remove(&(key, offset));
             self.keys.remove(&offset);
@@ -207,11 +269,18 @@ fn takes_offer(member: &Member) -> bool {
     member.room() > 0 && !member.keys.offers.is_empty()
 }
 
-/// A key belongs to the member with the highest priority.
-fn priority(member: &Member, key: u32, strategy: ShareStrategy) -> (bool, u64) {
-    let by_strategy = match strategy {
-        ShareStrategy::Sticky => u64::MAX - member.request.since_ms,
-        _ => rank(member.hash, key),
-    };
-    (!member.keys.declined.contains(&key), by_strategy)
+/// The member for a message whose key has been declined by its usual member.
+fn substitute(
+    members: &BTreeMap<MemberId, Member>,
+    offset: u64,
+    key: u32,
+    strategy: ShareStrategy,
+) -> Option<&Member> {
+    let willing = members
+        .values()
+        .filter(|member| member.is_eligible && !member.declined.contains(offset));
+    willing.max_by_key(|member| {
+        let takes_key = !member.keys.declined.contains(&key);
+        (takes_key, Candidate::of(member).priority(key, strategy))
+    })
 }

@@ -19,7 +19,7 @@ pub(super) struct Roster {
 /// A member's place, and the lists of the roster that contain it.
 #[derive(Default)]
 pub(super) struct RosterEntry {
-    place: usize,
+    pub(super) place: usize,
     has_room: bool,
     has_queue: bool,
 }
