@@ -116,6 +116,7 @@ async fn grow(operator: &Operator, mut current: watch::Receiver<Arc<Definition>>
     loop {
         let definition = Arc::clone(&current.borrow_and_update());
         let mut pause = DECLARE_RETRY_DELAY;
+        let mut refusal = None;
         let name = definition.stream_name();
         let wanted = definition
             .declaration
@@ -135,9 +136,11 @@ async fn grow(operator: &Operator, mut current: watch::Receiver<Arc<Definition>>
                 if reported.replace(wanted) != Some(wanted) {
                     warn!(integration = definition.name, %error, "`partitions` is not applied");
                 }
+                refusal = Some(format!("`partitions = {wanted}` is not applied: {error}"));
                 pause = GROW_RETRY_DELAY;
             }
         }
+        definition.hints.lock().refused_partitions = refusal;
         tokio::select! {
             biased;
             Ok(()) = current.changed() => {}

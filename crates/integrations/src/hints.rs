@@ -20,6 +20,8 @@ pub(crate) struct Hints {
     unseen: Vec<(usize, u64)>,
     /// Recent publishers by hash. Empty if the order is by topic.
     publishers: Vec<PublisherSlot>,
+    /// The reason why the backlog does not have the configured number of partitions.
+    pub(crate) refused_partitions: Option<String>,
 }
 
 struct Placeholder {
@@ -53,6 +55,7 @@ impl Hints {
             integration: name.to_owned(),
             unseen: (0..placeholders.len()).map(|index| (index, 0)).collect(),
             placeholders,
+            refused_partitions: None,
             publishers: match entry.order_by {
                 OrderBy::Publisher => vec![PublisherSlot::default(); PUBLISHER_SLOTS],
                 OrderBy::Topic => Vec::new(),
@@ -93,7 +96,7 @@ impl Hints {
 
     /// The hints for a running integration.
     pub(crate) fn current(&self, retried: Option<&RetriedMessage>) -> Vec<String> {
-        let mut hints = Vec::new();
+        let mut hints = Vec::from_iter(self.refused_partitions.clone());
         for (index, _) in self.unseen.iter().filter(|(_, count)| *count > 0) {
             let label = &self.placeholders[*index].label;
             hints.push(format!("no message has had {label}: check its spelling"));

@@ -66,3 +66,23 @@ async fn the_suggested_order_frees_other_topics_and_the_key_follows_the_backlog(
         .await
         .map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_number_of_partitions_is_shown_until_it_is_corrected() -> Result<()> {
+    let server = Server::start(|_, _| 200).await?;
+    let keys = server.keys("/") + "partitions = 2";
+    let cluster = cluster(
+        1,
+        &format!("[node]\nwatch_files = '0s'\n[integrations.out]\n{keys}\n"),
+    )?;
+    let admin = cluster.admin_addr(0);
+    wait_state(admin, "running").await?;
+    edit(&cluster, 0, "partitions = 2", "partitions = 3")?;
+    wait_view(admin, |view| view["hints"].to_string().contains("use a multiple")).await?;
+    edit(&cluster, 0, "partitions = 3", "partitions = 4")?;
+    wait_view(admin, |view| {
+        view["hints"] == json!([]) && view["stream"]["partitions"] == 4
+    })
+    .await?;
+    Ok(())
+}

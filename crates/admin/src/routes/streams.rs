@@ -81,6 +81,7 @@ async fn declare_stream(
         )));
     }
     let declaration = declaration_of(request, &streams.find(&name).unwrap_or_default())?;
+    let wanted_partitions = declaration.partitions.unwrap_or(0) as usize;
     let stream = streams.declare(&name, declaration).await;
     let stream = stream.map_err(|error| failure(&name, &error))?;
     info!(target: "audit", event = "stream declared", name = ?name, filters = ?stream.filters,
@@ -90,7 +91,14 @@ async fn declare_stream(
         .filters
         .iter()
         .filter_map(|filter| this.config.doubt_about_filter(filter));
-    Ok(Warned(doubts.collect(), NoContent))
+    let mut warnings: Vec<String> = doubts.collect();
+    let partitions = stream.shards.len();
+    if partitions < wanted_partitions {
+        warnings.push(format!(
+            "{name:?} has {partitions} partitions, because `storage.shards` allows no more"
+        ));
+    }
+    Ok(Warned(warnings, NoContent))
 }
 
 /// Deletes a stream or group with its messages and dead letters.
