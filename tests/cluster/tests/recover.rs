@@ -337,6 +337,21 @@ async fn expect_no_skip_with_older_shards(filter: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_partitions_do_not_wait_for_messages_that_a_recovery_has_lost() -> Result<()> {
+    let mut cluster = single()?;
+    operate(&cluster, "streams declare history news --partitions 1")?;
+    subscribe_readers(&cluster, "$stream/history").await?;
+    let older = copy_disk(&mut cluster)?;
+    expect_round(&cluster, "before").await?;
+    operate(&cluster, "streams declare history news --partitions 4")?;
+    expect_round(&cluster, "grown").await?;
+    set_back(&mut cluster, &older, 1..=16)?;
+    expect_round(&cluster, "recovered").await?;
+    operate(&cluster, DECLARE)?;
+    expect_round(&cluster, "regrown").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn readers_beyond_an_older_partition_skip_no_new_message() -> Result<()> {
     expect_no_skip_with_older_shards("$stream/history").await
 }
