@@ -15,7 +15,7 @@ use crate::compare::peer::Peer;
 use crate::{page, programs};
 
 const CHART: &str = "docs/images/curve.svg";
-const RATES: [u32; 8] = [30, 100, 300, 500, 2000, 5000, 10_000, 30_000];
+const RATES: [u32; 9] = [30, 100, 300, 500, 2000, 5000, 10_000, 20_000, 30_000];
 /// A broker with a higher p99 does not keep up, and gets no higher rate.
 const P99_MS_MAX: f64 = 2000.0;
 /// The same holds if a run takes longer than planned by this part.
