@@ -698,10 +698,10 @@ pub struct Growth {
     /// an earlier message meets its first copy.
     #[prost(uint64, repeated, tag = "3")]
     pub outbox_ends: ::prost::alloc::vec::Vec<u64>,
-    /// For each earlier partition, the offset from which it has no key of a new one.
+    /// For each earlier partition, the offset from which it gets no new message whose key has moved.
     #[prost(uint64, repeated, tag = "4")]
     pub ends: ::prost::alloc::vec::Vec<u64>,
-    /// The group has finished all messages before `ends`, at this number of rewinds.
+    /// The group has finished all messages before `ends` and `requeue_ends`, at this number of rewinds.
     #[prost(uint64, optional, tag = "5")]
     pub finished_at_rewinds: ::core::option::Option<u64>,
     /// Counts the changes, so that a late `AdvanceGrowth` is refused.
@@ -710,6 +710,9 @@ pub struct Growth {
     /// The backups that were restored into the earlier partitions. A repeated restore goes there, too.
     #[prost(uint64, repeated, tag = "7")]
     pub restored_backups: ::prost::alloc::vec::Vec<u64>,
+    /// For each earlier partition, the offset after the last requeued dead letter whose key has moved.
+    #[prost(uint64, repeated, tag = "8")]
+    pub requeue_ends: ::prost::alloc::vec::Vec<u64>,
 }
 /// Nested message and enum types in `Growth`.
 pub mod growth {

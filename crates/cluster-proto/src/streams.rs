@@ -75,7 +75,7 @@ impl Stream {
             .filter(|growth| growth.finished_at_rewinds != Some(self.rewinds));
         open.filter_map(move |growth| {
             let earlier = partition % growth.partitions_before as usize;
-            (earlier != partition).then(|| (earlier, growth.ends.get(earlier).copied()))
+            (earlier != partition).then(|| (earlier, growth.end_of_moved_keys(earlier)))
         })
     }
 
@@ -104,6 +104,16 @@ impl StreamRecord {
         } else {
             self.publisher_key
         }
+    }
+}
+
+impl Growth {
+    /// The offset from which an earlier partition has no message whose key belongs to a new one.
+    /// It is unknown until the growth is sealed.
+    pub fn end_of_moved_keys(&self, partition: usize) -> Option<u64> {
+        let sealed = *self.ends.get(partition)?;
+        let requeued = self.requeue_ends.get(partition).copied().unwrap_or(0);
+        Some(sealed.max(requeued))
     }
 }
 

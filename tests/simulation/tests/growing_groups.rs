@@ -2,13 +2,16 @@
 //! publisher's order.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cluster::Removal;
 use cluster::proto::{DeclareStream, Stream};
 use futures_util::future::try_join_all;
-use harness::{Client, ConnectOptions, Message};
+use harness::{Client, ConnectOptions, Message, Packet};
+use mqtt_codec::{Acknowledgement, ReasonCode};
 use simulator::{Options, World, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::sleep;
 
@@ -47,11 +50,11 @@ async fn subscriber(id: &str, filter: &str) -> Result<Client> {
 }
 
 /// Each device changes between the paths of QoS 1, QoS 2 and retained messages.
-async fn report(count: usize) -> Result<()> {
+async fn report(numbers: Range<usize>) -> Result<()> {
     let devices = (0..DEVICES).map(async |device| {
         let options = ConnectOptions::v5(format!("device-{device}")).persistent();
         let mut client = connect_at_last(1 + device % 5, options).await?;
-        for number in 0..count {
+        for number in numbers.clone() {
             let message = Message::new(&format!("reports/{device}"), format!("{device} {number}"))
                 .qos(1 + number as u8 % 2);
             let code = client
@@ -103,7 +106,7 @@ async fn grow_under_load(world: &World) -> Result<()> {
         Ok(())
     };
     tokio::try_join!(
-        report(REPORTS),
+        report(0..REPORTS),
         growing,
         expect_reports(&mut worker, REPORTS),
         expect_reports(&mut reader, REPORTS)
@@ -158,7 +161,7 @@ async fn grow_past_a_hung_worker(world: &World) -> Result<()> {
     declare(world, GROUP, 1).await?;
     let mut hung = connect_at_last(1, ConnectOptions::v5("hung").receive_maximum(DEVICES as u16)).await?;
     hung.subscribe(GROUP, 1).await?;
-    report(1).await?;
+    report(0..1).await?;
     for _ in 0..DEVICES {
         hung.expect_publish().await?;
     }
@@ -167,11 +170,74 @@ async fn grow_past_a_hung_worker(world: &World) -> Result<()> {
     let shards = world.cluster(1).context("node 1 runs")?.ops().status().shards;
     let leaders = BTreeSet::from_iter(group.shards.iter().map(|shard| shards[*shard as usize].placed[0]));
     ensure!(leaders.len() == 4, "the partitions share leaders");
-    report(1).await?;
+    report(0..1).await?;
     expect_reports(&mut worker, 1).await
 }
 
 #[test]
 fn a_hung_worker_does_not_hold_up_new_partitions() {
     run(&options(0), async |world| grow_past_a_hung_worker(&world).await).unwrap();
+}
+
+async fn requeue_all(world: &World) -> Result<u64> {
+    let requeued = world.command(1, |cluster| async move {
+        let streams = cluster.streams();
+        let group = streams.find(GROUP).context("the group")?;
+        let mut count = 0;
+        for partition in 0..group.shards.len() {
+            let mut removal = Removal {
+                numbers: Vec::new(),
+                discards: false,
+                left: 0..u64::MAX,
+            };
+            while !removal.left.is_empty() {
+                count += streams
+                    .remove_dead_letters(&group, partition, &mut removal)
+                    .await?;
+            }
+        }
+        Ok(count)
+    });
+    requeued.await?
+}
+
+async fn count_dead_letters(world: &World) -> Result<u64> {
+    let all = world
+        .command(1, |cluster| async move { cluster.streams().status().await })
+        .await?;
+    Ok(all[0]
+        .partitions
+        .iter()
+        .flatten()
+        .map(|facts| facts.dead_letters)
+        .sum())
+}
+
+/// A third of the reports fails with each number of partitions.
+async fn requeue_across_growths(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    declare(world, GROUP, 1).await?;
+    let mut worker = subscriber("worker", GROUP).await?;
+    let third = REPORTS / 3;
+    for (round, partitions) in [1, 2, 8].into_iter().enumerate() {
+        declare(world, GROUP, partitions).await?;
+        report(round * third..(round + 1) * third).await?;
+        for _ in 0..DEVICES * third {
+            let id = worker.expect_publish().await?.packet_id.context("QoS 1")?;
+            let refusal = Acknowledgement::new(id, ReasonCode::UnspecifiedError);
+            worker.send(&Packet::PubAck(refusal)).await?;
+        }
+    }
+    let all = (DEVICES * REPORTS) as u64;
+    harness::wait_for(async || count_dead_letters(world).await.ok() == Some(all), START).await?;
+    let (requeued, ()) = tokio::try_join!(requeue_all(world), expect_reports(&mut worker, REPORTS))?;
+    ensure!(requeued == all, "{requeued} were requeued");
+    Ok(())
+}
+
+#[test]
+fn requeued_dead_letters_keep_their_order_across_growths() {
+    for_seeds("requeued_dead_letters_keep_their_order_across_growths", |seed| {
+        run(&options(seed), async |world| requeue_across_growths(&world).await)
+    });
 }

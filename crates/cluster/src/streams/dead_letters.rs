@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_proto::{
     BuryBlock, DeadLetter, Publication, ReadDeadLetters, ShardCommand, Stream, StreamBlock, StreamRecord,
@@ -11,9 +12,12 @@ use cluster_state::{Block, Offsets};
 use prost::Message;
 
 use super::{StreamError, Streams};
+use crate::local::retry;
 
 /// Most dead letters that one log entry requeues or discards.
 const REMOVED_MAX: u32 = 8192;
+const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
+const ORDER_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A requeue or discard in one partition, and its progress.
 #[derive(Debug)]
@@ -88,11 +92,41 @@ impl Streams {
             commands.push(take(stream.id, &Offsets::from_iter(numbers), Some(body)));
         }
         let count = self.append(stream, partition, commands).await?;
+        self.keep_order_of_moved_keys(&stream.name, partition, &letters)
+            .await?;
         // Otherwise some have gone since the read, and the next step reads the others again.
         if count == letters.len() as u64 {
             removal.advance(page.next);
         }
         Ok(count)
+    }
+
+    /// A dead letter is requeued in its own partition, so that one log entry moves it. If a growth
+    /// has given its key to another partition, that partition has to wait for it.
+    async fn keep_order_of_moved_keys(
+        self: &Arc<Self>,
+        name: &str,
+        partition: usize,
+        requeued: &[(u64, StreamRecord)],
+    ) -> Result<(), StreamError> {
+        let stream = self.find(name).ok_or(StreamError::NotFound)?;
+        let has_successors = stream
+            .growths
+            .iter()
+            .any(|growth| partition < growth.partitions_before as usize);
+        let has_moved = |(_, record): &(u64, StreamRecord)| stream.partition_of(record, None) != partition;
+        if !has_successors || !requeued.iter().any(has_moved) {
+            return Ok(());
+        }
+        let held = retry(ORDER_TIMEOUT, ORDER_RETRY_DELAY, || {
+            self.hold_successors(name, partition)
+        });
+        held.await.map_err(|_| {
+            StreamError::Conflict(format!(
+                "{name:?}: the cluster did not confirm the order of the requeued messages: \
+                 wait until they are finished, then requeue the rest"
+            ))
+        })
     }
 
     /// The commands that make dead letters of these messages.

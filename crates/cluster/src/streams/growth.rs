@@ -6,8 +6,8 @@
 //!
 //! - No node uses the new number while another still uses the old one. All pause in between.
 //! - An outbox sends a repetition to the partition that has the first copy.
-//! - All messages of a moved key that went to its old partition lie before that partition's end in
-//!   `Growth::ends`. The module `predecessors` makes the new partition wait for them.
+//! - All messages of a moved key that went to its old partition lie before
+//!   `Growth::end_of_moved_keys`. The module `predecessors` makes the new partition wait for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,14 +125,31 @@ impl Streams {
             );
         }
         let progress = self.ends_in(earlier, stream.id).await?;
-        let is_finished =
-            |(now, end): (&Records, &u64)| now.rewinds == stream.rewinds && now.first_unfinished >= *end;
-        if !stream.is_group() || !progress.iter().zip(&growth.ends).all(is_finished) {
+        let is_finished = |(partition, now): (usize, &Records)| {
+            let end = growth.end_of_moved_keys(partition);
+            now.rewinds == stream.rewinds && end.is_some_and(|end| now.first_unfinished >= end)
+        };
+        if !stream.is_group() || !progress.iter().enumerate().all(is_finished) {
             return None;
         }
         // From here on, the new partitions work even if the shards of the earlier ones are lost.
         growth.finished_at_rewinds = Some(stream.rewinds);
         self.enter(stream, &mut growth, Phase::Sealed).await
+    }
+
+    /// Makes the partitions that have taken keys from this one wait for all that it has now.
+    /// `None`: that was not confirmed.
+    pub(super) async fn hold_successors(self: &Arc<Self>, name: &str, partition: usize) -> Option<()> {
+        let stream = self.find(name)?;
+        // The first growth after a partition was made applies to all of its successors.
+        let is_later = |growth: &&Growth| partition < growth.partitions_before as usize;
+        let mut growth = stream.growths.iter().find(is_later)?.clone();
+        let present = self.ends_in(&[stream.shards[partition]], stream.id).await?;
+        growth.requeue_ends.resize(growth.partitions_before as usize, 0);
+        growth.requeue_ends[partition] = present.first()?.end;
+        growth.finished_at_rewinds = None;
+        let phase = growth.phase();
+        self.enter(&stream, &mut growth, phase).await
     }
 
     /// Commits the next step of a growth, and waits until all serving nodes have applied it.

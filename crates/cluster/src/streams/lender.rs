@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    Borrow, MemberLoans, NodeId, OffsetRecord, Records, SequenceRange, Settle, ShardId, StreamRecord,
+    Borrow, MemberLoans, NodeId, OffsetRecord, Records, SequenceRange, Settle, ShardId, Stream, StreamRecord,
     partition_command::Action,
 };
 use cluster_state::placement::key_of;
@@ -153,6 +153,9 @@ struct Lender {
     knows_held_keys: bool,
     /// The wait for a change of these keys. `None`: there are no predecessors.
     next_held_keys: Option<AbortOnDropHandle<HeldKeys>>,
+    /// The stream's definition, and the generation of the catalog in which it was looked up.
+    definition: Option<Arc<Stream>>,
+    catalog_generation: Option<u64>,
 }
 
 /// Messages that no member gets, and that the partition has not been told of yet.
@@ -197,6 +200,8 @@ impl Lender {
             facts: Arc::default(),
             knows_held_keys: false,
             next_held_keys: None,
+            definition: None,
+            catalog_generation: None,
         }
     }
 
@@ -205,10 +210,12 @@ impl Lender {
         let mut next = requests.recv().await;
         let mut facts_at = Instant::now();
         let mut due = None;
+        self.follow_catalog();
         self.hold_keys(None);
         while self.group.leads() {
             let changed = signal.notified();
             self.follow_rewind();
+            self.follow_catalog();
             if let Some(held) = self.next_held_keys.as_mut().and_then(FutureExt::now_or_never) {
                 self.hold_keys(held.ok());
             }
@@ -265,12 +272,34 @@ impl Lender {
         let streams = Arc::clone(&self.streams);
         let has_predecessors = streams.has_predecessors(self.shard, self.stream, self.rewinds);
         self.knows_held_keys = held.is_some() || !has_predecessors;
-        self.ledger
-            .hold_keys(held.clone().filter(|_| has_predecessors).unwrap_or_default());
+        if !has_predecessors {
+            self.ledger.hold_keys(HeldKeys::default());
+        } else if let Some(held) = &held {
+            self.ledger.hold_keys(held.clone());
+        }
         self.next_held_keys = has_predecessors.then(|| {
             let next = streams.next_held_keys(self.shard, self.stream, self.rewinds, held);
             AbortOnDropHandle::new(tokio::spawn(next))
         });
+    }
+
+    /// Asks the predecessors again if dead letters were requeued in one of them.
+    fn follow_catalog(&mut self) {
+        let generation = self.streams.generation();
+        if self.catalog_generation.replace(generation) == Some(generation) {
+            return;
+        }
+        let Some((stream, partition)) = self.streams.partition_in(self.shard, self.stream) else {
+            return;
+        };
+        let known = self.definition.replace(Arc::clone(&stream));
+        if known.is_none_or(|known| {
+            known
+                .predecessors_of(partition)
+                .ne(stream.predecessors_of(partition))
+        }) {
+            self.hold_keys(None);
+        }
     }
 
     /// Starts again after a rewind. The members ask again at once.
@@ -414,6 +443,11 @@ impl Lender {
             return Ok(false);
         }
         let page = self.load(from).await?;
+        // The page may be younger than a requeue in a predecessor, whose keys are not known yet.
+        self.follow_catalog();
+        if !self.knows_held_keys {
+            return Ok(false);
+        }
         self.group.machine.read(|state| {
             let Some(partition) = state.partition(self.stream) else {
                 return;
@@ -512,8 +546,11 @@ impl Lender {
             }
         });
         // An integration keeps each key in order until its target has confirmed it.
-        let known = self.streams.partition_in(self.shard, self.stream);
-        if known.is_some_and(|(stream, _)| stream.is_shared() && !stream.growths.is_empty()) {
+        if self
+            .definition
+            .as_ref()
+            .is_some_and(|stream| stream.is_shared() && !stream.growths.is_empty())
+        {
             let mut facts = self.facts.lock();
             while facts
                 .passable
