@@ -22,7 +22,7 @@ pub(crate) use disk::{Disk, checkpoint_margin, kept_free};
 pub(crate) use identity::{NodeIdentity, first_series};
 pub(crate) use leader_call::{KnowsLeader, failed, retry};
 pub(crate) use lease::Lease;
-pub(crate) use life::{CatchUp, DataState, LifeAction, LifeEvent, Phase, Renewal, RenewalStep};
+pub(crate) use life::{CatchUp, DataState, LeaseAnswer, LifeAction, LifeEvent, Phase, RenewalStep};
 pub(crate) use lifecycle::Lifecycle;
 pub(crate) use links::Links;
 pub(crate) use volume::{CANNOT_CATCH_UP, OLDER_COPY, Volume};

@@ -26,7 +26,7 @@ pub struct Sessions {
     shards: Arc<Shards>,
     membership: Arc<Membership>,
     /// One for each shard.
-    admissions: Vec<Arc<admission::Admission>>,
+    admissions: Vec<Arc<admission::ConnectQueue>>,
     takeovers: takeover::Takeovers,
 }
 
@@ -42,7 +42,7 @@ impl Sessions {
             meta: meta.clone(),
             shards: shards.clone(),
             membership: membership.clone(),
-            admissions: admission::Admission::of_shards(
+            admissions: admission::ConnectQueue::of_shards(
                 shards.count(),
                 &shards.context.long_work,
                 local.config.faults,

@@ -14,7 +14,7 @@ use std::time::Duration;
 use admin::{TlsCertificate, Tokens};
 use api::{ReloadView, Setting};
 use broker::Broker;
-use broker::certificates::{self, Certificates, Renewal, RenewalError};
+use broker::certificates::{self, Certificates, RenewalError, VerifiedFiles};
 use broker::config::{Config, Integration, Section};
 use integrations::{Definition, Integrations};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
@@ -236,7 +236,7 @@ impl Reloader {
     }
 
     /// Reads and verifies the TLS files of the node, and the key pair of the admin listener.
-    async fn read_certificates(&self) -> Result<(Renewal, Option<CertifiedKey>), RenewalError> {
+    async fn read_certificates(&self) -> Result<(VerifiedFiles, Option<CertifiedKey>), RenewalError> {
         let certificates = Arc::clone(&self.certificates);
         let admin = self.admin_certificate.clone();
         let reading = tokio::task::spawn_blocking(move || {

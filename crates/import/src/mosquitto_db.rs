@@ -61,14 +61,14 @@ pub struct Client<'a> {
     /// Subscriptions. Their filters are not validated.
     pub subscriptions: Vec<api::SavedSubscription>,
     /// Messages for the client, in the order of delivery.
-    pub queue: Vec<Delivery>,
+    pub queue: Vec<QueueEntry>,
     /// Ids of the client's own QoS 2 messages that await its PUBREL.
     pub unreleased: Vec<u64>,
 }
 
 /// A message in the queue of a session.
 #[derive(Debug, Clone, Default)]
-pub struct Delivery {
+pub struct QueueEntry {
     /// Id of the message.
     pub message: u64,
     /// Packet identifier. 0: none.

@@ -17,7 +17,7 @@ use crate::health::Source;
 use crate::message::{Message, Origin};
 use crate::pace::UNTRIED_DELAY;
 use crate::run::Run;
-use crate::window::{Failures, Retry, Window};
+use crate::window::{Failures, Retry, Scheduler};
 
 /// Time that a stopping lane gives its last commit.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ struct Lane<'a> {
     commit_at: Instant,
     /// The size of the dead letters since the last time that none waited for a commit.
     letter_bytes: usize,
-    window: Window,
+    window: Scheduler,
     attempts: FuturesUnordered<BoxFuture<'a, Attempt>>,
     /// Ends with the offset of the first failing message, if that has left the backlog.
     skip_check: Option<BoxFuture<'a, Option<u64>>>,
@@ -88,7 +88,7 @@ pub(crate) async fn run(run: &Run, place: usize) {
         },
         commit_at: Instant::now(),
         letter_bytes: 0,
-        window: Window::new(run.definition.order_by, run.definition.has_one_order, failures),
+        window: Scheduler::new(run.definition.order_by, run.definition.has_one_order, failures),
         attempts: FuturesUnordered::new(),
         skip_check: None,
         fruitless_attempts: 0,
@@ -216,7 +216,7 @@ impl Lane<'_> {
     fn take(&mut self, answer: Lent) {
         let definition = &self.run.definition;
         if answer.is_rewound {
-            self.window = Window::new(definition.order_by, definition.has_one_order, Failures::new());
+            self.window = Scheduler::new(definition.order_by, definition.has_one_order, Failures::new());
             self.attempts.clear();
             self.skip_check = None;
             self.report_retried();

@@ -60,7 +60,7 @@ struct Sender {
     failed_at: Option<Instant>,
 }
 
-pub(crate) struct Window {
+pub(crate) struct Scheduler {
     order_by: OrderBy,
     /// All messages keep their order through a reconnect.
     has_one_order: bool,
@@ -77,7 +77,7 @@ pub(crate) struct Window {
     overtaking: Overtaking,
 }
 
-impl Window {
+impl Scheduler {
     pub(crate) fn new(order_by: OrderBy, has_one_order: bool, inherited: Failures) -> Self {
         Self {
             order_by,

@@ -28,9 +28,9 @@ use crate::peers::{LaneStats, Peer};
 /// must not block.
 pub type ForwardDone = Box<dyn FnOnce(Result<(), PeerError>) + Send>;
 
-pub(crate) struct Lane {
+pub(crate) struct OutgoingLane {
     number: u32,
-    /// Random number that identifies this numbering. Each `Lane` has its own, because a node that
+    /// Random number that identifies this numbering. Each `OutgoingLane` has its own, because a node that
     /// was removed and added again gets a new lane.
     series: u64,
     state: Mutex<State>,
@@ -60,7 +60,7 @@ struct State {
     waker: Option<Waker>,
 }
 
-impl Lane {
+impl OutgoingLane {
     pub(crate) fn new(number: u32) -> Arc<Self> {
         Arc::new(Self {
             number,
@@ -379,7 +379,7 @@ impl State {
 
 /// The requests of one stream.
 struct Outgoing {
-    lane: Arc<Lane>,
+    lane: Arc<OutgoingLane>,
     stream: u64,
     opening: Option<Box<ForwardRequest>>,
 }

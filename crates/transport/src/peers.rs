@@ -22,14 +22,14 @@ use crate::connection::connect;
 use crate::dial::PeerLocation;
 use crate::error::{PeerError, text_of};
 use crate::heartbeats::Heartbeats;
-use crate::lane::{ForwardDone, Lane};
+use crate::lane::{ForwardDone, OutgoingLane};
 use crate::limits::{
     BULK_DELAY, BULK_RATE_MIN, BULK_TIMEOUT_MAX, CLIENT_CALLS_MAX, FULL_LINE_MEMORY, LANES,
     OPEN_AHEAD_INTERVAL, PIECE_DELAY, ROUND_TRIP_MAX,
 };
 use crate::line::{Line, Period};
 use crate::net::Net;
-use crate::window::Window;
+use crate::window::PeerWindow;
 
 /// The stream of a call. Calls on different streams do not delay each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,11 +119,11 @@ pub(crate) struct Node {
     /// Permits for `call_in_turn`, by channel.
     client_calls: [Semaphore; 4],
     /// Limits the bulk requests to the node.
-    window: Window,
+    window: PeerWindow,
     /// Limits the pieces of bodies that are read from it.
-    pub(crate) body_window: Window,
+    pub(crate) body_window: PeerWindow,
     round_trip_us: AtomicU64,
-    lanes: Vec<Arc<Lane>>,
+    lanes: Vec<Arc<OutgoingLane>>,
     /// Permit to send a snapshot, one at a time.
     snapshots: Arc<Semaphore>,
 }
@@ -524,10 +524,10 @@ impl Node {
             waiting: Arc::default(),
             bulk: Arc::default(),
             client_calls: [const { Semaphore::const_new(CLIENT_CALLS_MAX) }; 4],
-            window: Window::new(BULK_DELAY),
-            body_window: Window::new(PIECE_DELAY),
+            window: PeerWindow::new(BULK_DELAY),
+            body_window: PeerWindow::new(PIECE_DELAY),
             round_trip_us: AtomicU64::new(0),
-            lanes: (0..LANES).map(Lane::new).collect(),
+            lanes: (0..LANES).map(OutgoingLane::new).collect(),
             snapshots: Arc::new(Semaphore::new(1)),
         }
     }

@@ -138,10 +138,10 @@ impl Drop for LaneStream {
 /// its acknowledgements is not read either.
 pub(crate) struct Acknowledging {
     first: Option<ForwardResponse>,
-    lane: Option<Lane>,
+    lane: Option<IncomingLane>,
 }
 
-struct Lane {
+struct IncomingLane {
     requests: Streaming<ForwardRequest>,
     from: Introduction,
     service: Arc<dyn PeerService>,
@@ -169,7 +169,7 @@ impl Acknowledging {
         };
         Self {
             first: Some(acknowledgement(stream.next)),
-            lane: Some(Lane {
+            lane: Some(IncomingLane {
                 requests,
                 from,
                 service,

@@ -14,7 +14,7 @@ const FIRST_RATE: f64 = 2.0 * 1024.0 * 1024.0;
 const BYTES_MAX: usize = CALL_BYTES_MAX / 2;
 
 /// The bytes in flight to a peer, and their limit.
-pub(crate) struct Window {
+pub(crate) struct PeerWindow {
     /// The wanted time from sending a request to its answer, without the link's round trip.
     delay: Duration,
     state: Mutex<State>,
@@ -30,13 +30,13 @@ struct State {
 
 /// Room for one request. It is given back when this is dropped.
 pub(crate) struct WindowPermit<'a> {
-    window: &'a Window,
+    window: &'a PeerWindow,
     bytes: usize,
     /// Bytes in flight when the request was sent, its own included.
     pub(crate) queued: usize,
 }
 
-impl Window {
+impl PeerWindow {
     pub(crate) fn new(delay: Duration) -> Self {
         Self {
             delay,
@@ -108,7 +108,7 @@ mod tests {
 
     /// Sends full windows in four parts over a link with this many bytes a second.
     fn limit_after_rounds(rate: f64) -> usize {
-        let window = Window::new(BULK_DELAY);
+        let window = PeerWindow::new(BULK_DELAY);
         for _ in 0..20 {
             let part = window.limit() / 4;
             let rooms: Vec<WindowPermit> = std::iter::from_fn(|| window.try_enter(part)).collect();
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_request_above_the_limit_is_sent_alone() {
-        let window = Window::new(BULK_DELAY);
+        let window = PeerWindow::new(BULK_DELAY);
         let small = window.try_enter(1);
         assert!(window.try_enter(2 * window.limit()).is_none());
         drop(small);

@@ -7,7 +7,7 @@ use super::file::is_comment;
 
 /// A hash to be replaced by a stronger one.
 #[derive(Debug, Clone)]
-pub struct Renewal {
+pub struct HashUpgrade {
     /// The user name.
     pub user: String,
     /// The old hash.
@@ -18,8 +18,8 @@ pub struct Renewal {
 
 /// Replaces the old hashes in the text of a password file. Also returns the renewals that were
 /// applied: a line may have changed since it was read.
-pub fn with_renewals<'a>(text: &str, renewals: &'a [Renewal]) -> (String, Vec<&'a Renewal>) {
-    let by_user: HashMap<&str, &Renewal> = renewals
+pub fn with_renewals<'a>(text: &str, renewals: &'a [HashUpgrade]) -> (String, Vec<&'a HashUpgrade>) {
+    let by_user: HashMap<&str, &HashUpgrade> = renewals
         .iter()
         .map(|renewal| (renewal.user.as_str(), renewal))
         .collect();
@@ -33,7 +33,10 @@ pub fn with_renewals<'a>(text: &str, renewals: &'a [Renewal]) -> (String, Vec<&'
     (changed, found)
 }
 
-fn renewed_line<'a>(line: &str, by_user: &HashMap<&str, &'a Renewal>) -> Option<(String, &'a Renewal)> {
+fn renewed_line<'a>(
+    line: &str,
+    by_user: &HashMap<&str, &'a HashUpgrade>,
+) -> Option<(String, &'a HashUpgrade)> {
     let (name, rest) = line.split_once(':').filter(|_| !is_comment(line))?;
     // The first line may begin with a byte-order mark.
     let renewal = *by_user.get(name.trim_start_matches('\u{feff}').trim())?;
@@ -52,13 +55,13 @@ mod tests {
     use super::*;
     use crate::password::ArgonCost;
 
-    fn renewal(user: &str, old: &str) -> Renewal {
+    fn renewal(user: &str, old: &str) -> HashUpgrade {
         let cost = ArgonCost {
             memory_kib: 8,
             passes: 1,
             lanes: 1,
         };
-        Renewal {
+        HashUpgrade {
             user: user.to_owned(),
             old: PasswordHash::parse(old).unwrap(),
             new: PasswordHash::argon2id(b"secret", [1; 16], cost),

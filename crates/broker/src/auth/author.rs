@@ -139,7 +139,7 @@ mod tests {
     use mqtt_topic::TopicName;
 
     use super::*;
-    use crate::auth::{Admission, Anonymous};
+    use crate::auth::{AcceptedLogin, Anonymous};
 
     fn everything() -> Principal {
         Principal {
@@ -177,7 +177,7 @@ mod tests {
     fn a_will_of_an_oversized_principal_has_an_empty_author() {
         let mut client = everything();
         client.groups = vec!["x".repeat(BYTES_MAX)];
-        let admission = Admission::new(client, crate::auth::AdmittedBy::Jwt);
+        let admission = AcceptedLogin::new(client, crate::auth::AdmittedBy::Jwt);
         let access = ClientAccess::new(&Anonymous, WideSubscriptions::Filter, admission, None);
         let topic = TopicName::parse("t".into()).unwrap();
         let will = Will {

@@ -10,13 +10,13 @@ use mqtt_topic::{SubscriptionFilter, TopicName};
 
 use crate::auth::receive_filter::{ReadableTopics, ReceiveFilter};
 use crate::auth::service_grants::ServiceGrants;
-use crate::auth::{Admission, Authenticator};
+use crate::auth::{AcceptedLogin, Authenticator};
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::limits::tenants::Tenant;
 
 pub(crate) struct ClientAccess {
-    pub(crate) admission: Admission,
+    pub(crate) admission: AcceptedLogin,
     /// The client's tenant. Topics and filters here are in the tenant's view, unless a method says
     /// otherwise.
     pub(crate) tenant: Option<Arc<Tenant>>,
@@ -55,7 +55,7 @@ impl ClientAccess {
     pub(crate) fn new(
         authenticator: &dyn Authenticator,
         wide_subscriptions: WideSubscriptions,
-        mut admission: Admission,
+        mut admission: AcceptedLogin,
         tenant: Option<Arc<Tenant>>,
     ) -> Self {
         admission.principal.tenant = tenant.as_ref().map(|tenant| tenant.name().to_owned());

@@ -120,7 +120,7 @@ impl AdmittedBy {
 
 /// Result of a successful authentication.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Admission {
+pub struct AcceptedLogin {
     /// The authenticated client.
     pub principal: Principal,
     /// Method that authenticated the client.
@@ -134,7 +134,7 @@ pub struct Admission {
     pub may_be_superuser: bool,
 }
 
-impl Admission {
+impl AcceptedLogin {
     /// An admission that does not expire.
     pub fn new(principal: Principal, by: AdmittedBy) -> Self {
         Self {
@@ -168,7 +168,7 @@ pub struct DenialCause {
 }
 
 /// Result of a login.
-pub type Judgement = Result<Admission, Denial>;
+pub type Judgement = Result<AcceptedLogin, Denial>;
 
 /// Authenticates clients and provides their permissions.
 pub trait Authenticator: Send + Sync + 'static {
@@ -223,7 +223,7 @@ pub trait Authenticator: Send + Sync + 'static {
 
     /// Whether a client that was admitted earlier would still be admitted, as far as that can be
     /// known.
-    fn still_admits(&self, _admission: &Admission) -> bool {
+    fn still_admits(&self, _admission: &AcceptedLogin) -> bool {
         true
     }
 
@@ -259,7 +259,7 @@ pub enum Step {
     Continue(Bytes),
     /// The client is authenticated. The data is sent in CONNACK, or in AUTH with reason code 0x00
     /// (success).
-    Success(Option<Bytes>, Box<Admission>),
+    Success(Option<Bytes>, Box<AcceptedLogin>),
     /// Authentication has failed.
     Refuse(ReasonCode),
 }
@@ -272,7 +272,7 @@ pub struct Anonymous;
 impl Authenticator for Anonymous {
     fn login(&self, login: Login) -> Pin<Box<dyn Future<Output = Judgement> + Send + '_>> {
         let judgement = if login.username.is_some() || login.permits_anonymous {
-            Ok(Admission::new(login.principal(None), AdmittedBy::Anonymous))
+            Ok(AcceptedLogin::new(login.principal(None), AdmittedBy::Anonymous))
         } else {
             Err(Denial {
                 reason_code: ReasonCode::NotAuthorized,

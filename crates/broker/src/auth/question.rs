@@ -34,7 +34,7 @@ pub struct Question {
     pub(crate) priority: Priority,
     /// The client. Its user name is not verified yet if the question is about a login.
     pub(crate) principal: Principal,
-    /// See `Admission::may_be_superuser`.
+    /// See `AcceptedLogin::may_be_superuser`.
     pub(crate) may_be_superuser: bool,
     /// The asker can go on without an answer, so it does not wait for the service to recover.
     pub(crate) is_optional: bool,

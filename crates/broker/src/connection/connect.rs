@@ -26,7 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use crate::auth::client_access::ClientAccess;
-use crate::auth::{Admission, Login, Secret, Step, bans};
+use crate::auth::{AcceptedLogin, Login, Secret, Step, bans};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
@@ -293,7 +293,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         &mut self,
         connect: &Connect,
         handshake: &Handshake,
-    ) -> Result<(Admission, Option<Bytes>), Refusal> {
+    ) -> Result<(AcceptedLogin, Option<Bytes>), Refusal> {
         let mut login = Login::new(&self.origin, &handshake.client_id);
         let (admission, data) = match &connect.properties.authentication_method {
             Some(method) => Box::pin(self.exchange(connect, method, login)).await?,
@@ -324,7 +324,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     /// Finds the client's tenant. Returns it with the client id, prefixed by the tenant.
     fn assign_tenant(
         &self,
-        admission: &Admission,
+        admission: &AcceptedLogin,
         handshake: &Handshake,
     ) -> Result<(ByteString, Option<Arc<Tenant>>), Refusal> {
         let version = handshake.version;
@@ -408,7 +408,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         connect: &Connect,
         method: &ByteString,
         login: Login,
-    ) -> Result<(Admission, Option<Bytes>), Refusal> {
+    ) -> Result<(AcceptedLogin, Option<Bytes>), Refusal> {
         let refuse = |why, reason, detail| Refusal::new(why, connect.version, reason, detail);
         let Some(mut exchange) = self.node.authenticator.exchange(method, &login) else {
             // [MQTT-4.12.0-1]

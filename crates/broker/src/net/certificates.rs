@@ -32,7 +32,7 @@ pub struct Certificates {
 }
 
 /// Files that were read and verified, and are not in use yet.
-pub struct Renewal {
+pub struct VerifiedFiles {
     inventory: Inventory,
     peers: Option<TlsSettings>,
 }
@@ -91,12 +91,12 @@ impl Certificates {
     ///
     /// # Errors
     /// A certificate has a problem that the one in use does not have.
-    pub fn read_again(&self, now_s: i64) -> Result<Renewal, RenewalError> {
+    pub fn read_again(&self, now_s: i64) -> Result<VerifiedFiles, RenewalError> {
         let peers = read_peers(peer_net::tls_files(&self.config.cluster))?;
         let inventory = Inventory::read(&self.config);
         let worse = inventory.worse_than(&self.in_use(), now_s);
         if worse.is_empty() {
-            return Ok(Renewal { inventory, peers });
+            return Ok(VerifiedFiles { inventory, peers });
         }
         let problems: Vec<String> = worse.iter().map(|entry| entry.describe(now_s)).collect();
         let starts = worse.iter().map(|entry| entry.validity.not_before_s);
@@ -107,7 +107,7 @@ impl Certificates {
     }
 
     /// Uses the files of `read_again`. Closes connections to nodes that are no longer trusted.
-    pub fn apply(&self, Renewal { inventory, peers }: Renewal) {
+    pub fn apply(&self, VerifiedFiles { inventory, peers }: VerifiedFiles) {
         for (entry, hosts) in inventory.lost_hosts(&self.in_use()) {
             warn!(listener = entry.listener, file = %entry.file.display(), ?hosts,
                 "the new certificate lacks hosts of the previous one: clients that connect to them refuse it");

@@ -35,7 +35,7 @@ const HANDOVERS_MAX: usize = 1024;
 /// State that the lanes of all nodes share.
 #[derive(Debug)]
 pub(crate) struct Incoming {
-    resting: Mutex<Vec<Lane>>,
+    resting: Mutex<Vec<LaneRouter>>,
     handovers: Arc<Semaphore>,
 }
 
@@ -49,12 +49,12 @@ impl Default for Incoming {
 }
 
 #[derive(Debug)]
-struct Lane {
+struct LaneRouter {
     routes: RouteCache<1>,
     local: LocalBatch,
 }
 
-impl Default for Lane {
+impl Default for LaneRouter {
     fn default() -> Self {
         Self {
             routes: RouteCache::new(ROUTES_MAX),
@@ -109,7 +109,7 @@ pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, node: NodeId, messages: Vec<
     }
 }
 
-impl Lane {
+impl LaneRouter {
     /// Delivers a message to all its subscribers, then the same message with each further payload.
     fn plain(
         &mut self,

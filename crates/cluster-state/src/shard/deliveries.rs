@@ -13,7 +13,7 @@ use super::rising::shrink;
 /// of a long queue does not rewrite all of it.
 pub(crate) const CHUNK: u64 = 256;
 
-/// Low bits of `Delivery::index_and_offset` and `Delivery::command_and_flags` that hold the offset
+/// Low bits of `QueuedDelivery::index_and_offset` and `QueuedDelivery::command_and_flags` that hold the offset
 /// and the flags.
 const LOW_BITS: u32 = 8;
 
@@ -31,14 +31,14 @@ pub(crate) fn can_store(message: MessageId) -> bool {
 
 /// A reference to a message, with the options of its delivery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Delivery {
+pub(crate) struct QueuedDelivery {
     /// The index of the message's log entry, and the offset of the sequence number in its chunk.
     index_and_offset: u64,
     command_and_flags: u32,
     ids: u32,
 }
 
-impl Delivery {
+impl QueuedDelivery {
     /// `ids` refers to the subscription identifiers, as defined by `Queue`.
     pub(crate) fn new(message: MessageId, qos: u8, retain: bool, from_share: bool, ids: u32) -> Self {
         let mut flags = u32::from(qos) & QOS;
@@ -136,7 +136,7 @@ struct Chunk {
     /// The sequence numbers of its deliveries, divided by `CHUNK`.
     number: u64,
     /// Ordered by offset.
-    deliveries: VecDeque<Delivery>,
+    deliveries: VecDeque<QueuedDelivery>,
 }
 
 impl Chunk {
@@ -145,7 +145,7 @@ impl Chunk {
     }
 
     /// Deliveries from this offset on, with their sequence numbers.
-    fn from(&self, offset: u64) -> impl Iterator<Item = (u64, Delivery)> {
+    fn from(&self, offset: u64) -> impl Iterator<Item = (u64, QueuedDelivery)> {
         let (Ok(place) | Err(place)) = self.find(offset);
         let first = self.number * CHUNK;
         let rest = self.deliveries.range(place..);
@@ -168,7 +168,7 @@ impl Deliveries {
     }
 
     /// Deliveries from this sequence number on, in order.
-    pub(crate) fn from(&self, sequence: u64) -> impl Iterator<Item = (u64, Delivery)> {
+    pub(crate) fn from(&self, sequence: u64) -> impl Iterator<Item = (u64, QueuedDelivery)> {
         let number = sequence / CHUNK;
         let (Ok(place) | Err(place)) = self.find(number);
         self.chunks.range(place..).flat_map(move |chunk| {
@@ -200,14 +200,14 @@ impl Deliveries {
     }
 
     /// All deliveries of one chunk.
-    pub(crate) fn of_chunk(&self, number: u64) -> impl Iterator<Item = Delivery> {
+    pub(crate) fn of_chunk(&self, number: u64) -> impl Iterator<Item = QueuedDelivery> {
         let found = self.find(number).ok().and_then(|place| self.chunks.get(place));
         found
             .into_iter()
             .flat_map(|chunk| chunk.deliveries.iter().copied())
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut Delivery)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut QueuedDelivery)> {
         self.chunks.iter_mut().flat_map(|chunk| {
             let first = chunk.number * CHUNK;
             let deliveries = chunk.deliveries.iter_mut();
@@ -215,7 +215,7 @@ impl Deliveries {
         })
     }
 
-    pub(crate) fn get_mut(&mut self, sequence: u64) -> Option<&mut Delivery> {
+    pub(crate) fn get_mut(&mut self, sequence: u64) -> Option<&mut QueuedDelivery> {
         let place = self.find(sequence / CHUNK).ok()?;
         let chunk = self.chunks.get_mut(place)?;
         let place = chunk.find(sequence % CHUNK).ok()?;
@@ -223,7 +223,7 @@ impl Deliveries {
     }
 
     /// Adds a delivery. Returns false and changes nothing if the sequence number is in use.
-    pub(crate) fn insert(&mut self, sequence: u64, mut delivery: Delivery) -> bool {
+    pub(crate) fn insert(&mut self, sequence: u64, mut delivery: QueuedDelivery) -> bool {
         let (number, offset) = (sequence / CHUNK, sequence % CHUNK);
         let place = self.find(number).unwrap_or_else(|place| {
             if self.chunks.is_empty() {
@@ -244,7 +244,7 @@ impl Deliveries {
         true
     }
 
-    pub(crate) fn remove(&mut self, sequence: u64) -> Option<Delivery> {
+    pub(crate) fn remove(&mut self, sequence: u64) -> Option<QueuedDelivery> {
         let place = self.find(sequence / CHUNK).ok()?;
         let chunk = self.chunks.get_mut(place)?;
         let within = chunk.find(sequence % CHUNK).ok()?;
@@ -287,15 +287,15 @@ mod tests {
 
     use super::*;
 
-    fn delivery(index: u64) -> Delivery {
-        Delivery::new(MessageId { index, command: 3 }, 1, false, false, 0)
+    fn delivery(index: u64) -> QueuedDelivery {
+        QueuedDelivery::new(MessageId { index, command: 3 }, 1, false, false, 0)
     }
 
     /// Bytes allocated by the lists.
     fn reserved(deliveries: &Deliveries) -> usize {
         let chunks = deliveries.chunks.iter();
         let in_chunks: usize = chunks.map(|chunk| chunk.deliveries.capacity()).sum();
-        in_chunks * size_of::<Delivery>() + deliveries.chunks.capacity() * size_of::<Chunk>()
+        in_chunks * size_of::<QueuedDelivery>() + deliveries.chunks.capacity() * size_of::<Chunk>()
     }
 
     #[test]

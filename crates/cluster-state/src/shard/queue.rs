@@ -9,11 +9,11 @@ use cluster_proto::{QueueChunk, SequenceRange, SubscriptionIds, Tracking};
 use prost::Message;
 
 use super::MessageId;
-use super::deliveries::{CHUNK, Deliveries, Delivery};
+use super::deliveries::{CHUNK, Deliveries, QueuedDelivery};
 use super::record;
 use crate::encoding::Changes;
 
-/// Flag of `Delivery::ids`: the other bits are an index into `Queue::id_sets`, which has several
+/// Flag of `QueuedDelivery::ids`: the other bits are an index into `Queue::id_sets`, which has several
 /// identifiers or a shared subscription. Without the flag, the value is the only subscription
 /// identifier, which has at most 28 bits, or 0 for none.
 const IN_SET: u32 = 1 << 31;
@@ -93,7 +93,7 @@ impl Queue {
         self.sent_before = sent.clamp(self.sent_before.min(self.next_sequence), self.next_sequence);
     }
 
-    pub(crate) fn from(&self, sequence: u64) -> impl Iterator<Item = (u64, Delivery)> {
+    pub(crate) fn from(&self, sequence: u64) -> impl Iterator<Item = (u64, QueuedDelivery)> {
         self.deliveries.from(sequence)
     }
 
@@ -123,16 +123,16 @@ impl Queue {
         true
     }
 
-    fn delivery(&mut self, message: MessageId, options: &DeliveryOptions<'_>) -> Delivery {
+    fn delivery(&mut self, message: MessageId, options: &DeliveryOptions<'_>) -> QueuedDelivery {
         let ids = match (options.share, options.subscription_ids) {
             (None, []) => 0,
             (None, [id]) if *id < IN_SET => *id,
             (share, ids) => self.intern(ids, share.unwrap_or_default()),
         };
-        Delivery::new(message, options.qos, options.retain, options.share.is_some(), ids)
+        QueuedDelivery::new(message, options.qos, options.retain, options.share.is_some(), ids)
     }
 
-    pub(crate) fn subscription_ids(&self, delivery: Delivery) -> Vec<u32> {
+    pub(crate) fn subscription_ids(&self, delivery: QueuedDelivery) -> Vec<u32> {
         match delivery.ids() {
             0 => Vec::new(),
             ids if ids & IN_SET == 0 => vec![ids],
@@ -145,7 +145,7 @@ impl Queue {
     }
 
     /// The shared subscription that selected the session for this delivery.
-    pub(crate) fn share_of(&self, delivery: Delivery) -> Option<&str> {
+    pub(crate) fn share_of(&self, delivery: QueuedDelivery) -> Option<&str> {
         if delivery.ids() & IN_SET == 0 {
             return None;
         }
@@ -195,7 +195,7 @@ impl Queue {
     }
 
     /// The deliveries with receipts in a range. A queue without any is not searched.
-    pub(crate) fn tracked_in(&self, sequences: Range<u64>) -> impl Iterator<Item = (u64, Delivery)> {
+    pub(crate) fn tracked_in(&self, sequences: Range<u64>) -> impl Iterator<Item = (u64, QueuedDelivery)> {
         self.from(sequences.start)
             .take_while(move |(sequence, _)| *sequence < sequences.end)
             .filter(|(_, delivery)| delivery.is_tracked())
@@ -203,7 +203,7 @@ impl Queue {
     }
 
     /// Removes a delivery whose message has this size.
-    pub(crate) fn remove(&mut self, sequence: u64, size: u64) -> Option<Delivery> {
+    pub(crate) fn remove(&mut self, sequence: u64, size: u64) -> Option<QueuedDelivery> {
         let delivery = self.deliveries.remove(sequence)?;
         self.tracked -= usize::from(delivery.is_tracked());
         self.changed(sequence);
@@ -215,7 +215,7 @@ impl Queue {
     }
 
     /// The first unfinished delivery in a range.
-    pub(crate) fn first_in(&self, range: RangeInclusive<u64>) -> Option<(u64, Delivery)> {
+    pub(crate) fn first_in(&self, range: RangeInclusive<u64>) -> Option<(u64, QueuedDelivery)> {
         let first = self.from(*range.start()).next();
         first.filter(|(sequence, _)| range.contains(sequence))
     }
@@ -367,7 +367,7 @@ impl Queue {
         for (place, offset) in record.offsets.iter().enumerate() {
             let sequence = chunk * CHUNK + u64::from(*offset);
             let delivery =
-                Delivery::of_record(record, place).ok_or("the log index of a delivery is too large")?;
+                QueuedDelivery::of_record(record, place).ok_or("the log index of a delivery is too large")?;
             let size = size_of(delivery.message()).ok_or("the message of a delivery is missing")?;
             if u64::from(*offset) >= CHUNK || sequence >= self.next_sequence {
                 return Err("the sequence number of a delivery is higher than the last one assigned");
@@ -397,7 +397,7 @@ impl Queue {
     /// The first delivery that may be dropped to make room. Deliveries that may have been sent are
     /// kept: a QoS 2 packet id must not be reused half-way. While the client is connected, any QoS
     /// 2 delivery may have been sent, and the first `window` deliveries go only if there are no others.
-    pub(crate) fn droppable(&self, connected: bool, window: u32) -> Option<(u64, Delivery)> {
+    pub(crate) fn droppable(&self, connected: bool, window: u32) -> Option<(u64, QueuedDelivery)> {
         const CHECKED_MAX: usize = 256;
         if !connected {
             return self.from(self.sent_before).next();

@@ -55,7 +55,7 @@ struct Applied {
     appended: bool,
     retained: bool,
     shares: BTreeSet<String>,
-    window: Window,
+    window: AppliedCommands,
 }
 
 impl Applied {
@@ -89,7 +89,7 @@ impl Applied {
 
 /// The applied commands of one source that may arrive out of order.
 #[derive(Default, Debug)]
-struct Window {
+struct AppliedCommands {
     /// All below this number are done.
     floor: u64,
     /// The numbers from `floor` on, by `SourceCommand::name_in_window`.
@@ -98,7 +98,7 @@ struct Window {
     done: Offsets,
 }
 
-impl Window {
+impl AppliedCommands {
     fn has(&self, filter: &str, number: u64) -> bool {
         number < self.floor || self.contains(filter, number)
     }
@@ -261,7 +261,7 @@ impl Sources {
             appended: record.appended,
             retained: record.retained,
             shares: record.share_filters.into_iter().collect(),
-            window: Window {
+            window: AppliedCommands {
                 floor: record.floor,
                 done: Offsets::decode(&record.done),
                 numbers: record.shared.into_iter().map(shared).collect(),

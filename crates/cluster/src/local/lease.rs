@@ -124,7 +124,7 @@ mod tests {
     use cluster_proto::LogIndex;
 
     use super::*;
-    use crate::local::{DataState, Renewal};
+    use crate::local::{DataState, LeaseAnswer};
 
     #[test]
     fn readers_see_the_end_of_the_lease_without_an_event() {
@@ -135,7 +135,7 @@ mod tests {
         assert!(!lease.is_held());
 
         let meta_index = LogIndex(0);
-        handle(LifeEvent::Answered(Renewal::Granted { until, meta_index }));
+        handle(LifeEvent::Answered(LeaseAnswer::Granted { until, meta_index }));
         assert!(lease.is_held() && !lease.serves(), "it has not caught up");
         assert!(!lease.has_lapsed_at(until - Duration::from_nanos(1)) && lease.has_lapsed_at(until));
 

@@ -56,7 +56,7 @@ pub(crate) enum DataState {
 
 /// The meta group leader's answer to a renewal.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Renewal {
+pub(crate) enum LeaseAnswer {
     /// A lease, and the meta group's commit index.
     Granted {
         until: Instant,
@@ -81,7 +81,7 @@ pub(crate) struct CatchUp {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LifeEvent {
     Admitted,
-    Answered(Renewal),
+    Answered(LeaseAnswer),
     /// An attempt has succeeded, and the meta group's log is applied up to this index.
     CaughtUp(CatchUp, LogIndex),
     /// The node has started all groups by itself, so it has nothing to catch up with.
@@ -244,21 +244,21 @@ impl Life {
         }
     }
 
-    fn on_answer(&mut self, renewal: Renewal) {
+    fn on_answer(&mut self, renewal: LeaseAnswer) {
         match (self.phase, renewal) {
-            (Phase::Sick, Renewal::Sick) => {}
+            (Phase::Sick, LeaseAnswer::Sick) => {}
             (Phase::Sick, _) => self.end_incarnation("this node has recovered"),
-            (_, Renewal::Sick) => {
+            (_, LeaseAnswer::Sick) => {
                 self.enter(Phase::Sick, "this node is sick");
                 self.actions.push(LifeAction::Next(RenewalStep::ReportSickness));
             }
             // An earlier process may have used this incarnation. Shards would take the entries of
             // this one for repetitions.
-            (Phase::Joining, Renewal::Granted { .. }) => {
+            (Phase::Joining, LeaseAnswer::Granted { .. }) => {
                 self.end_incarnation("the incarnation is in use: the data directory may be an older copy");
             }
-            (_, Renewal::Granted { until, meta_index }) => self.on_grant(until, meta_index),
-            (phase, Renewal::Refused) => {
+            (_, LeaseAnswer::Granted { until, meta_index }) => self.on_grant(until, meta_index),
+            (phase, LeaseAnswer::Refused) => {
                 // A node that serves keeps the rest of its lease: the others wait for that.
                 if matches!(phase, Phase::CatchingUp | Phase::Paused) {
                     self.enter(Phase::Waiting, "this node was declared down");

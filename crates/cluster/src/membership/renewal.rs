@@ -14,7 +14,7 @@ use tracing::{error, warn};
 use super::Membership;
 use crate::base::times::{BEAT, DEFAULT_LEASE, RENEW_INTERVAL, RENEW_RETRY_DELAY};
 use crate::base::{Call, fault, simulation_env};
-use crate::local::{KnowsLeader, LifeEvent, Renewal, RenewalStep, first_series};
+use crate::local::{KnowsLeader, LeaseAnswer, LifeEvent, RenewalStep, first_series};
 use crate::time::{Ticks, next_tick};
 
 const LAPSE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -83,13 +83,13 @@ impl Membership {
     }
 
     /// Takes in the news that comes with the leader's answer, and returns its decision.
-    fn read_answer(&self, lease: &Granted, asked: Instant) -> Renewal {
+    fn read_answer(&self, lease: &Granted, asked: Instant) -> LeaseAnswer {
         self.compare_clocks(lease, asked);
         if self.health.apply_lease(lease) == Restriction::Service {
-            return Renewal::Sick;
+            return LeaseAnswer::Sick;
         }
         if !lease.granted {
-            return Renewal::Refused;
+            return LeaseAnswer::Refused;
         }
         self.draining.apply_lease(lease);
         self.compare_volumes(self.local.id, &lease.marks);
@@ -107,7 +107,7 @@ impl Membership {
         let overdue = Instant::now() + RENEW_INTERVAL + BEAT;
         self.shards.context.long_work.hold_during(overdue..until);
         let meta_index = LogIndex(lease.meta_index);
-        Renewal::Granted { until, meta_index }
+        LeaseAnswer::Granted { until, meta_index }
     }
 
     async fn ask_lease(&self) -> Option<Granted> {

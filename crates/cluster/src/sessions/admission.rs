@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Sessions;
 use crate::base::{FaultInjection, fault};
 use crate::raft::LongWork;
-use window::Window;
+use window::ConnectWindow;
 
 /// Maximum number of unanswered CONNECTs on a node. It is divided among the shards.
 const TICKETS_MAX: usize = 16_384;
@@ -42,7 +42,7 @@ pub enum NotAdmitted {
 }
 
 /// The CONNECTs of this node for one shard.
-pub(super) struct Admission {
+pub(super) struct ConnectQueue {
     queue: Queue,
     state: Mutex<State>,
     tickets_max: usize,
@@ -52,7 +52,7 @@ pub(super) struct Admission {
 }
 
 struct State {
-    window: Window,
+    window: ConnectWindow,
     /// Number of tickets that exist.
     tickets: usize,
     /// Number of SUBSCRIBEs of new connections that are under way.
@@ -65,12 +65,12 @@ struct State {
 
 /// One of a shard's unanswered CONNECTs. Hold it until the client is answered.
 pub struct ConnectTicket {
-    admission: Arc<Admission>,
+    admission: Arc<ConnectQueue>,
 }
 
 /// Permission to propose a CONNECT. Dropping it passes the turn on.
 pub struct ConnectTurn<'a> {
-    admission: &'a Admission,
+    admission: &'a ConnectQueue,
     begun: Instant,
     _turn: Turn,
 }
@@ -80,7 +80,7 @@ struct CountedWait<'a>(&'a Gauge);
 
 /// The room that a new connection's SUBSCRIBE takes in the window until this is dropped. It is
 /// boxed, because every connection has a field for it.
-pub struct SubscribeRoom(Box<(Arc<Admission>, Instant)>);
+pub struct SubscribeRoom(Box<(Arc<ConnectQueue>, Instant)>);
 
 impl Sessions {
     /// Counts a CONNECT among those for the client's shard.
@@ -96,13 +96,13 @@ impl Sessions {
         self.admission_of(client).subscribe_room()
     }
 
-    fn admission_of(&self, client: &str) -> &Arc<Admission> {
+    fn admission_of(&self, client: &str) -> &Arc<ConnectQueue> {
         fault!(self.local.config.faults, one_connect_queue => return &self.admissions[0]);
         &self.admissions[usize::from(self.shards.shard_of_client(client))]
     }
 }
 
-impl Admission {
+impl ConnectQueue {
     /// One for each shard.
     pub(super) fn of_shards(
         shards: u16,
@@ -113,7 +113,7 @@ impl Admission {
         let tickets_max = SHARD_TICKETS_MIN.max(TICKETS_MAX / shards);
         let new = |_| {
             let state = State {
-                window: Window::new(shards),
+                window: ConnectWindow::new(shards),
                 tickets: 0,
                 subscribes: 0,
                 progress_at: None,

@@ -162,10 +162,10 @@ impl Authentication {
                 return false;
             }
         };
-        let mut is_anonymous = admission != Admission::Password;
+        let mut is_anonymous = admission != AdmittedClients::Password;
         client_ids(listener, output, findings);
         if let Some(setting) = common_name(listener, "peer_cert_as_username", findings) {
-            if admission != Admission::Unchecked && self.has_logins() {
+            if admission != AdmittedClients::Unchecked && self.has_logins() {
                 let text = "a password cannot be bound to the name in a certificate: use either \
                             certificates or passwords on this listener";
                 findings.error(&setting.place, &setting.key, text);
@@ -190,12 +190,12 @@ impl Authentication {
         true
     }
 
-    fn admission(&self, listener: &Listener<'_>, findings: &mut Findings) -> Admission {
+    fn admission(&self, listener: &Listener<'_>, findings: &mut Findings) -> AdmittedClients {
         match listener.get("enable_authn") {
-            Some(switch) if switch.value == "quick_deny_anonymous" => Admission::Password,
-            Some(switch) if !switch.flag(findings) => Admission::Unchecked,
-            _ if self.is_absent => Admission::Unchecked,
-            _ => Admission::Password,
+            Some(switch) if switch.value == "quick_deny_anonymous" => AdmittedClients::Password,
+            Some(switch) if !switch.flag(findings) => AdmittedClients::Unchecked,
+            _ if self.is_absent => AdmittedClients::Unchecked,
+            _ => AdmittedClients::Password,
         }
     }
 
@@ -203,7 +203,7 @@ impl Authentication {
         &self,
         listener: &Listener<'a>,
         findings: &mut Findings,
-    ) -> Result<Admission, Obstacle<'a>> {
+    ) -> Result<AdmittedClients, Obstacle<'a>> {
         let anonymous = listener
             .mqtt("allow_anonymous")
             .filter(|switch| switch.value != "false_quick_deny");
@@ -212,10 +212,10 @@ impl Authentication {
             .mqtt("bypass_auth_plugins")
             .filter(|switch| switch.flag(findings))
         {
-            Some(_) if is_anonymous => Ok(Admission::Unchecked),
+            Some(_) if is_anonymous => Ok(AdmittedClients::Unchecked),
             Some(bypass) => Err((Some(bypass), "admits no client without `allow_anonymous`")),
-            None if is_anonymous && self.is_absent => Ok(Admission::PasswordOrAnonymous),
-            None => Ok(Admission::Password),
+            None if is_anonymous && self.is_absent => Ok(AdmittedClients::PasswordOrAnonymous),
+            None => Ok(AdmittedClients::Password),
         }
     }
 
@@ -239,7 +239,7 @@ impl Authentication {
 
 /// The clients that a listener of EMQX admits.
 #[derive(Clone, Copy, PartialEq)]
-enum Admission {
+enum AdmittedClients {
     Password,
     /// Known users need their password, and all others are admitted.
     PasswordOrAnonymous,

@@ -3,7 +3,7 @@
 use api::SavedSubscription;
 
 use super::cursor::Cursor;
-use super::{Client, Damage, Database, Delivery, Message, Stage};
+use super::{Client, Damage, Database, Message, QueueEntry, Stage};
 
 // Types of chunks.
 pub(super) const SETTINGS: u32 = 1;
@@ -151,7 +151,7 @@ impl<'a> ChunkReader<'a> {
             return Ok(());
         }
         let is_duplicate = flags & 0x0f != 0;
-        client.queue.push(Delivery {
+        client.queue.push(QueueEntry {
             message,
             packet_id,
             qos,

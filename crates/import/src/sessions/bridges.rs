@@ -5,7 +5,7 @@ use toml::{Table, Value};
 
 use super::{BRIDGE_PREFIX, Backup, lines};
 use crate::findings::{Findings, SourceLine};
-use crate::mosquitto_db::{Database, Delivery};
+use crate::mosquitto_db::{Database, QueueEntry};
 
 /// Moves the messages that a configured bridge forwards, and removes its session if none is
 /// left. An ambiguous session stays, since its messages could reach the wrong broker.
@@ -30,7 +30,7 @@ pub(super) fn move_queues(
         }
         let from = bridge.get("from").and_then(Value::as_array).into_iter().flatten();
         let filters: Vec<_> = from.filter_map(Value::as_str).collect();
-        let is_forwarded = |one: &mut Delivery| covers(&filters, messages[&one.message].topic);
+        let is_forwarded = |one: &mut QueueEntry| covers(&filters, messages[&one.message].topic);
         let queue: Vec<_> = client.queue.extract_if(.., is_forwarded).collect();
         if client.queue.is_empty() {
             clients.remove(id);

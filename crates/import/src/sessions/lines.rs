@@ -5,7 +5,7 @@ use api::{SavedMessage, SavedSession, SessionLine};
 use serde_json::{Value, json};
 
 use super::Backup;
-use crate::mosquitto_db::{Client, Database, Delivery, Message, Stage};
+use crate::mosquitto_db::{Client, Database, Message, QueueEntry, Stage};
 
 /// Number of packet ids. A queued message has the id `1 + sequence % PACKET_IDS`.
 const PACKET_IDS: u64 = 65_535;
@@ -44,7 +44,7 @@ pub(super) fn sessions<'a>(database: &'a Database<'a>, now_s: u64) -> impl Itera
 }
 
 /// The stream of a bridge, followed by its messages. A configured bridge keeps its own settings.
-pub(super) fn backlog(backup: &Backup<'_>, name: &str, from: &[&str], queue: &[Delivery]) -> Vec<Value> {
+pub(super) fn backlog(backup: &Backup<'_>, name: &str, from: &[&str], queue: &[QueueEntry]) -> Vec<Value> {
     let mut lines = vec![json!({"stream": {
         "name": format!("$integration/{name}"), "origin": format!("mosquitto/{name}"),
         "is_declared": true, "filters": from, "partitions": 1, "key": "client",
@@ -65,7 +65,7 @@ pub(super) fn backlog(backup: &Backup<'_>, name: &str, from: &[&str], queue: &[D
 
 /// Chooses rising sequence numbers that keep the packet ids. A client that holds the id of a QoS 2
 /// message would discard another message with that id as a duplicate.
-fn sequences(queue: &[Delivery]) -> Vec<u64> {
+fn sequences(queue: &[QueueEntry]) -> Vec<u64> {
     let mut sequences = Vec::with_capacity(queue.len());
     let mut next = 0;
     for delivery in queue {
@@ -101,7 +101,7 @@ fn saved_session(id: &str, client: &Client<'_>, sequences: &[u64], now_s: u64) -
 fn saved_message(
     id: &str,
     sequence: u64,
-    delivery: &Delivery,
+    delivery: &QueueEntry,
     message: &Message<'_>,
     now_s: u64,
 ) -> SavedMessage {

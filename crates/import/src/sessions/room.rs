@@ -4,7 +4,7 @@ use config::{ByteSize, Limits, Queues};
 use toml::{Table, Value};
 
 use crate::findings::{Findings, SourceLine};
-use crate::mosquitto_db::{Database, Delivery};
+use crate::mosquitto_db::{Database, QueueEntry};
 use crate::output::Output;
 
 /// Size of a queue entry. `queues.bytes_max` limits their sum, too.
@@ -85,7 +85,7 @@ pub(super) fn admit_client_ids(
 
 /// The most messages, and the most bytes, in any queue.
 fn needed(database: &Database<'_>) -> (u64, u64) {
-    let size = |delivery: &Delivery| {
+    let size = |delivery: &QueueEntry| {
         let message = &database.messages[&delivery.message];
         (message.topic.len() + message.properties.len() + message.payload.len()) as u64
     };

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Backup, lines};
 use crate::findings::{Findings, Severity, SourceLine};
-use crate::mosquitto_db::{Client, Database, Delivery, Message, Stage};
+use crate::mosquitto_db::{Client, Database, Message, QueueEntry, Stage};
 use crate::output::Output;
 
 const NOW_S: u64 = 1000;
@@ -64,7 +64,7 @@ fn message(topic: &str) -> Message<'_> {
     }
 }
 
-fn client<'a>(queue: Vec<Delivery>) -> Client<'a> {
+fn client<'a>(queue: Vec<QueueEntry>) -> Client<'a> {
     Client {
         expiry_s: 60,
         queue,
@@ -84,13 +84,13 @@ fn subscriber<'a>(filters: &[(&str, u8)]) -> Client<'a> {
     client
 }
 
-fn delivery(message: u64, packet_id: u16, qos: u8, stage: Stage) -> Delivery {
-    Delivery {
+fn delivery(message: u64, packet_id: u16, qos: u8, stage: Stage) -> QueueEntry {
+    QueueEntry {
         message,
         packet_id,
         qos,
         stage,
-        ..Delivery::default()
+        ..QueueEntry::default()
     }
 }
 

@@ -7,14 +7,14 @@ use mqtt_topic::{FilterTree, SubscriptionFilter};
 
 use super::is_past;
 use crate::findings::{Findings, SourceLine};
-use crate::mosquitto_db::{Client, Database, Delivery, Message, Stage};
+use crate::mosquitto_db::{Client, Database, Message, QueueEntry, Stage};
 
 /// The subscriptions of each filter, with their client ids.
 type Subscribers<'a> = FilterTree<Vec<(&'a str, SavedSubscription)>>;
 
 /// Lists the clients with unfinished exchanges: in a note if these are allowed, else in an error.
 pub(super) fn report(database: &Database<'_>, is_allowed: bool, place: &SourceLine, findings: &mut Findings) {
-    let is_under_way = |delivery: &Delivery| delivery.qos == 2 && delivery.stage != Stage::Queued;
+    let is_under_way = |delivery: &QueueEntry| delivery.qos == 2 && delivery.stage != Stage::Queued;
     let clients: Vec<String> = database
         .clients
         .iter()
@@ -92,8 +92,8 @@ fn deliveries<'a>(
     subscribers: &Subscribers<'a>,
     id: u64,
     message: &Message<'_>,
-) -> BTreeMap<&'a str, Delivery> {
-    let mut deliveries: BTreeMap<&'a str, Delivery> = BTreeMap::new();
+) -> BTreeMap<&'a str, QueueEntry> {
+    let mut deliveries: BTreeMap<&'a str, QueueEntry> = BTreeMap::new();
     subscribers.for_each_match(message.topic, |matching| {
         for (client_id, subscription) in matching {
             if subscription.no_local && *client_id == message.publisher {

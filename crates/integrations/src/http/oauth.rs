@@ -81,12 +81,12 @@ struct Token {
 #[derive(Default)]
 pub(super) struct TokenCache {
     token: parking_lot::Mutex<Option<Token>>,
-    renewal: Mutex<Renewal>,
+    renewal: Mutex<TokenRequests>,
     refusal: Notify,
 }
 
 #[derive(Default)]
-struct Renewal {
+struct TokenRequests {
     /// The provider has accepted the login in the body, and not in the header.
     logs_in_by_form: bool,
     backoff: Backoff,
@@ -96,7 +96,7 @@ struct Renewal {
     refusal_interval: Duration,
 }
 
-impl Renewal {
+impl TokenRequests {
     /// Whether a refusal at this time may cause a renewal. If so, it counts.
     fn admit_refusal(&mut self, now: Instant) -> bool {
         let since = self.refused_at.map_or(Duration::MAX, |at| now - at);
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn lasting_refusals_renew_rarely_and_a_quiet_time_resets_that() {
         let start = Instant::now();
-        let mut renewal = Renewal::default();
+        let mut renewal = TokenRequests::default();
         let renewed: Vec<u64> = (0..1000)
             .chain(2000..2020)
             .filter(|second| renewal.admit_refusal(start + Duration::from_secs(*second)))

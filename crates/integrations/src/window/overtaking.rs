@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Breaker, Window};
+use super::{Breaker, Scheduler};
 use crate::attempt::Attempt;
 
 /// A target that recovers during such a probe causes needless dead letters. So the next one waits
@@ -31,7 +31,7 @@ impl Overtaking {
     }
 }
 
-impl Window {
+impl Scheduler {
     /// The places of a failing message and the next ones of its key. The keys take turns.
     pub(super) fn next_overtaking(&self, now: Instant, breaker: &Breaker) -> Option<Vec<usize>> {
         let first_failed_at = self.failures.values().map(|retry| retry.since).min();

@@ -7,7 +7,7 @@ use cluster::Offsets;
 use foldhash::HashSet;
 use tokio::time::Instant;
 
-use super::{Entry, Held, Window};
+use super::{Entry, Held, Scheduler};
 use crate::failure::Kind;
 
 /// Messages and bytes that fill a window. Stuck messages are counted apart from the others.
@@ -55,7 +55,7 @@ impl Parking {
     }
 }
 
-impl Window {
+impl Scheduler {
     /// The number of further messages that it takes.
     pub(crate) fn room(&self) -> usize {
         let messages = self.entries.len().saturating_sub(self.parking.stuck_messages);

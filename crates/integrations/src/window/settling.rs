@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Breaker, Entry, Held, MEMORY, Overtaking, Sender, Window};
+use super::{Breaker, Entry, Held, MEMORY, Overtaking, Scheduler, Sender};
 use crate::attempt::{Attempt, Track};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
@@ -103,7 +103,7 @@ pub(crate) struct Settled {
     pub(crate) failure: Option<Arc<Failure>>,
 }
 
-impl Window {
+impl Scheduler {
     /// Removes messages that are not being sent, and returns their offsets.
     pub(crate) fn remove(&mut self, is_gone: impl Fn(&Message) -> bool) -> Vec<u64> {
         let mut offsets = Vec::new();

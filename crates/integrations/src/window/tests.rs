@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_millis(100);
 
 /// A lane with its own clock, and a target that answers as a test says.
 struct Rig {
-    window: Window,
+    window: Scheduler,
     breaker: Breaker,
     now: Instant,
     makes_room_at: Instant,
@@ -40,7 +40,7 @@ impl Rig {
     fn new(messages: impl IntoIterator<Item = (&'static str, &'static str)>) -> Self {
         let backlog = Vec::from_iter(messages);
         Self {
-            window: Window::new(OrderBy::Publisher, false, Failures::new()),
+            window: Scheduler::new(OrderBy::Publisher, false, Failures::new()),
             breaker: Breaker::default(),
             now: Instant::now(),
             makes_room_at: Instant::now(),
@@ -307,7 +307,7 @@ fn frequent_reloads_do_not_keep_a_bad_message() {
     for _ in 0..4 {
         rig.unlent
             .extend(rig.window.entries.iter().map(|entry| entry.message.offset));
-        rig.window = Window::new(OrderBy::Publisher, false, rig.window.failures);
+        rig.window = Scheduler::new(OrderBy::Publisher, false, rig.window.failures);
         rig.run(1, chain(Kind::Unclear));
     }
     assert_eq!((rig.rejected, rig.taken), (vec![0], vec![1]));
@@ -316,7 +316,7 @@ fn frequent_reloads_do_not_keep_a_bad_message() {
 #[test]
 fn many_failing_publishers_hold_up_no_other_and_recover_in_batches() {
     let mut rig = Rig::new((0..200).map(|number| (&*number.to_string().leak(), "bad")));
-    rig.window = Window::new(OrderBy::Publisher, true, Failures::new());
+    rig.window = Scheduler::new(OrderBy::Publisher, true, Failures::new());
     rig.run(1, each(Kind::Unclear));
     rig.publish("other", "good");
     rig.run(3, each(Kind::Unclear));
@@ -340,7 +340,7 @@ fn a_success_just_before_an_outage_rejects_nothing() {
 #[test]
 fn a_bridge_keeps_the_order_of_a_retained_topic_across_publishers() {
     let mut rig = Rig::new([("a", "bad"), ("a", "lamp"), ("b", "lamp"), ("c", "door")]);
-    rig.window = Window::new(OrderBy::Publisher, true, Failures::new());
+    rig.window = Scheduler::new(OrderBy::Publisher, true, Failures::new());
     rig.run(3, chain(Kind::Unclear));
     rig.run(15, healthy);
     assert_eq!(rig.taken, [3, 0, 1, 2]);
@@ -402,7 +402,7 @@ fn a_batch_waits_until_it_is_full_or_its_time_is_over() {
 #[test]
 fn an_order_by_topic_holds_up_only_the_failing_topic() {
     let mut rig = Rig::new([("a", "bad"), ("b", "bad"), ("a", "good")]);
-    rig.window = Window::new(OrderBy::Topic, false, Failures::new());
+    rig.window = Scheduler::new(OrderBy::Topic, false, Failures::new());
     rig.run(5, chain(Kind::Throttled));
     rig.run(15, healthy);
     assert_eq!(rig.taken, [2, 0, 1]);
@@ -513,7 +513,7 @@ fn further_bad_messages_of_a_lone_publisher_take_about_a_second_each() {
 #[test]
 fn a_bridge_keeps_its_order_after_a_dead_letter() {
     let mut rig = Rig::new([("a", "bad")]);
-    rig.window = Window::new(OrderBy::Publisher, true, Failures::new());
+    rig.window = Scheduler::new(OrderBy::Publisher, true, Failures::new());
     rig.run(1, each(Kind::Rejected));
     rig.publish("b", "lamp");
     rig.publish("a", "door");
@@ -646,7 +646,7 @@ proptest! {
     ) {
         let topic = |is_bad| if is_bad { "bad" } else { "good" };
         let mut rig = Rig::new(messages.iter().map(|(client, is_bad)| (["a", "b", "c"][*client], topic(*is_bad))));
-        rig.window = Window::new(OrderBy::Publisher, has_one_order, Failures::new());
+        rig.window = Scheduler::new(OrderBy::Publisher, has_one_order, Failures::new());
         let may_repeat = style == 0 || outages.iter().any(Option::is_some);
         let mut outages = outages.into_iter();
         let mut target = |batch: &[Arc<Message>]| {

@@ -17,7 +17,7 @@ use mqtt_topic::TopicName;
 use super::Gate;
 use super::policy::Policy;
 use crate::auth::question::{Question, TopicAnswer};
-use crate::auth::{Admission, Authenticator, Exchange, Judgement, Login};
+use crate::auth::{AcceptedLogin, Authenticator, Exchange, Judgement, Login};
 
 /// Problems with the user and rule files in `[auth]`, `[access]` and the listeners that would
 /// prevent a start.
@@ -155,7 +155,7 @@ impl Authenticator for Gates {
         }
     }
 
-    fn still_admits(&self, admission: &Admission) -> bool {
+    fn still_admits(&self, admission: &AcceptedLogin) -> bool {
         let listener = admission.principal.listener.as_deref();
         self.of(listener.unwrap_or_default()).still_admits(admission)
     }

@@ -9,7 +9,7 @@ use mqtt_codec::ReasonCode;
 
 use super::login_queue::{Attempt, LoginKeys, Progress};
 use super::{GateState, LoginResult, Refusal};
-use crate::auth::{Admission, AdmittedBy, Exchange, Login, Step};
+use crate::auth::{AcceptedLogin, AdmittedBy, Exchange, Login, Step};
 
 pub(super) struct ScramExchange {
     gate: Arc<GateState>,
@@ -56,9 +56,9 @@ impl ScramExchange {
             }
             ExchangeStep::Success { user, message } => {
                 attempt.succeed();
-                let admission = Admission {
+                let admission = AcceptedLogin {
                     mark: self.mark,
-                    ..Admission::new(self.login.principal(Some(user)), AdmittedBy::Scram)
+                    ..AcceptedLogin::new(self.login.principal(Some(user)), AdmittedBy::Scram)
                 };
                 self.gate.check_client_id(&admission)?;
                 Ok(Step::Success(Some(message.into()), Box::new(admission)))
@@ -78,7 +78,7 @@ impl Exchange for ScramExchange {
         match processed {
             Ok(Step::Success(message, admission)) => {
                 self.gate
-                    .note(&self.login, user, &Ok(Admission::clone(&admission)));
+                    .note(&self.login, user, &Ok(AcceptedLogin::clone(&admission)));
                 Step::Success(message, admission)
             }
             Ok(step) => step,

@@ -18,11 +18,11 @@ use super::policy::{Policy, Tokens};
 use super::sources::Passwords;
 use super::{BackendVerdict, GateState, LoginResult, Refusal, causes};
 use crate::auth::question::{Question, Wish};
-use crate::auth::{Admission, AdmittedBy, Denial, DenialCause, Judgement, Login, Secret};
+use crate::auth::{AcceptedLogin, AdmittedBy, Denial, DenialCause, Judgement, Login, Secret};
 
 /// Decision of one authentication method.
 enum Decision {
-    Known(Box<Admission>),
+    Known(Box<AcceptedLogin>),
     /// The login has no credentials for this method.
     NotMine,
     /// The method does not know the client; another one may.
@@ -32,12 +32,12 @@ enum Decision {
 }
 
 impl Decision {
-    fn known(admission: Admission) -> Self {
+    fn known(admission: AcceptedLogin) -> Self {
         Self::Known(Box::new(admission))
     }
 
     /// Admits a client with the result of reading its `acl`, if it has one.
-    fn restricted(mut admission: Admission, acl: Option<Result<Permissions, String>>) -> Self {
+    fn restricted(mut admission: AcceptedLogin, acl: Option<Result<Permissions, String>>) -> Self {
         match acl.transpose() {
             Ok(acl) => {
                 admission.principal.acl = acl.map(Arc::new);
@@ -64,7 +64,7 @@ impl GateState {
         })
     }
 
-    async fn authenticate(&self, login: &Login) -> Result<Admission, Refusal> {
+    async fn authenticate(&self, login: &Login) -> Result<AcceptedLogin, Refusal> {
         let has_credentials = login.username.is_some() || login.password.is_some();
         let mut attempt = Attempt::new(&self.login_queue, self.keys(login));
         if has_credentials && self.knows_users() {
@@ -109,7 +109,7 @@ impl GateState {
         // If no method checks user names, a client that sends one is still anonymous.
         let claims_identity = is_denied || (has_credentials && self.knows_users());
         if login.permits_anonymous && !claims_identity && !self.is_closed_by_stored_users(&login.listener) {
-            return Ok(Admission::new(login.principal(None), AdmittedBy::Anonymous));
+            return Ok(AcceptedLogin::new(login.principal(None), AdmittedBy::Anonymous));
         }
         Err(Refusal {
             reason_code: if claims_identity {
@@ -153,7 +153,7 @@ impl GateState {
             return Decision::NotMine;
         };
         match certificate.name(self.auth.certificate_user.into()) {
-            Some(name) => Decision::known(Admission::new(
+            Some(name) => Decision::known(AcceptedLogin::new(
                 login.principal(Some(name.to_owned())),
                 AdmittedBy::Certificate,
             )),
@@ -182,9 +182,9 @@ impl GateState {
             renewals.note(&file, user, password);
         }
         Ok(match (is_correct, file.knows(user)) {
-            (true, _) => Decision::known(Admission {
+            (true, _) => Decision::known(AcceptedLogin {
                 mark: file.revision(user),
-                ..Admission::new(login.principal(Some(user.clone())), AdmittedBy::Password)
+                ..AcceptedLogin::new(login.principal(Some(user.clone())), AdmittedBy::Password)
             }),
             (false, true) => Decision::Wrong(None),
             (false, false) => Decision::Unknown(None),
@@ -205,9 +205,9 @@ impl GateState {
                 principal.groups = accepted.groups;
                 principal.claims = accepted.claims;
                 let acl = accepted.acl.map(|acl| Permissions::from_acl(&acl, &principal));
-                let admission = Admission {
+                let admission = AcceptedLogin {
                     expires_at_ms: Some(self.to_cluster_time(accepted.expires_at)),
-                    ..Admission::new(principal, AdmittedBy::Jwt)
+                    ..AcceptedLogin::new(principal, AdmittedBy::Jwt)
                 };
                 Decision::restricted(admission, acl)
             }
@@ -303,10 +303,10 @@ impl GateState {
                 } else {
                     allowed.acl.map(|acl| Permissions::from_acl(&acl, &principal))
                 };
-                let admission = Admission {
+                let admission = AcceptedLogin {
                     expires_at_ms: allowed.expires_at_ms,
                     may_be_superuser,
-                    ..Admission::new(principal, AdmittedBy::Http)
+                    ..AcceptedLogin::new(principal, AdmittedBy::Http)
                 };
                 Decision::restricted(admission, acl)
             }

@@ -38,7 +38,7 @@ use mqtt_topic::TopicName;
 use tracing::info;
 
 use crate::auth::question::{Question, TopicAnswer};
-use crate::auth::{Admission, AdmittedBy, Authenticator, DenialCause, Exchange, Judgement, Login};
+use crate::auth::{AcceptedLogin, AdmittedBy, Authenticator, DenialCause, Exchange, Judgement, Login};
 use crate::limits::capacity::Capacity;
 use crate::limits::log_limit::LogLimit;
 use exchange::ScramExchange;
@@ -375,7 +375,7 @@ impl Authenticator for Gate {
         }
     }
 
-    fn still_admits(&self, admission: &Admission) -> bool {
+    fn still_admits(&self, admission: &AcceptedLogin) -> bool {
         let Principal { user, listener, .. } = &admission.principal;
         if admission.by == AdmittedBy::Anonymous {
             return !self
@@ -429,7 +429,7 @@ impl GateState {
     }
 
     /// Checks that the client id matches the certificate or is allowed for the user.
-    fn check_client_id(&self, admission: &Admission) -> Result<(), Refusal> {
+    fn check_client_id(&self, admission: &AcceptedLogin) -> Result<(), Refusal> {
         let principal = &admission.principal;
         let rule = ClientIdRule::from(self.auth.client_ids);
         let is_known = |name: &str| self.is_user(name);
@@ -448,7 +448,7 @@ impl GateState {
     }
 
     /// Counts the result of a login, and logs a refusal at a limited rate.
-    fn note(&self, login: &Login, user: Option<&str>, result: &Result<Admission, Refusal>) {
+    fn note(&self, login: &Login, user: Option<&str>, result: &Result<AcceptedLogin, Refusal>) {
         let outcome = result
             .as_ref()
             .map_or_else(|refusal| refusal.result, |_| LoginResult::Accepted);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use access::password::{PasswordFile, PasswordHash, Renewal, with_renewals};
+use access::password::{HashUpgrade, PasswordFile, PasswordHash, with_renewals};
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -35,7 +35,7 @@ struct Request {
 
 /// A new hash that is ready to be written.
 struct Hashed {
-    renewal: Renewal,
+    renewal: HashUpgrade,
     /// Hashes of the user's entry before and after the change.
     mark: u64,
     mark_after: Option<u64>,
@@ -120,7 +120,7 @@ impl Renewals {
                     batch.push(Hashed {
                         mark: request.mark,
                         mark_after: request.file.revision_with(&request.user, &new),
-                        renewal: Renewal {
+                        renewal: HashUpgrade {
                             user: request.user,
                             old: request.old,
                             new,
@@ -171,7 +171,7 @@ impl Renewals {
 /// replaced entries before the new text can be read, so that clients admitted by an old hash stay
 /// connected.
 fn renewed(text: &str, batch: &[Hashed], marks: &Mutex<HashMap<u64, Option<u64>>>) -> Option<String> {
-    let renewals: Vec<Renewal> = batch.iter().map(|hashed| hashed.renewal.clone()).collect();
+    let renewals: Vec<HashUpgrade> = batch.iter().map(|hashed| hashed.renewal.clone()).collect();
     let (text, found) = with_renewals(text, &renewals);
     if found.is_empty() {
         return None;

@@ -82,11 +82,11 @@ impl World {
 
 /// Logins whose refusals are reduced to what the client learns.
 pub(super) trait Judge {
-    fn judge(&self, login: Login) -> impl Future<Output = Result<Admission, ReasonCode>> + Send;
+    fn judge(&self, login: Login) -> impl Future<Output = Result<AcceptedLogin, ReasonCode>> + Send;
 }
 
 impl<A: Authenticator> Judge for A {
-    async fn judge(&self, login: Login) -> Result<Admission, ReasonCode> {
+    async fn judge(&self, login: Login) -> Result<AcceptedLogin, ReasonCode> {
         self.login(login).await.map_err(|denial| denial.reason_code)
     }
 }

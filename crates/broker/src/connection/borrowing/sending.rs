@@ -11,7 +11,7 @@ use tracing::error;
 
 use super::membership::Membership;
 use super::partition::Outcome;
-use super::suspicion::Admission;
+use super::suspicion::SendMode;
 use super::turns::Pause;
 use super::{Borrowing, Loan};
 use crate::connection::client::Failure;
@@ -78,7 +78,7 @@ impl Borrowing {
             let admission = self
                 .suspicion
                 .admit(next.failures, in_flight, window, client.steady);
-            if admission == Admission::Later {
+            if admission == SendMode::Later {
                 membership.is_held_back = true;
                 self.pause = Some(Pause::Suspect);
                 break;
@@ -88,7 +88,7 @@ impl Borrowing {
             if stored.qos.min(membership.grant.qos as u32) == 2 {
                 self.begin_transfer(client, place, count_max)?;
             } else if let Some(mut loan) = membership.pop() {
-                loan.was_alone = admission == Admission::Alone;
+                loan.was_alone = admission == SendMode::Alone;
                 self.send_loan(client, delivering, place, loan, &stored);
             }
         }

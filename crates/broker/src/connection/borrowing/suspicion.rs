@@ -27,7 +27,7 @@ pub(super) struct Suspicion {
 
 /// The way in which a message may be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Admission {
+pub(super) enum SendMode {
     Later,
     /// It gets the blame if the connection fails before its acknowledgement.
     Alone,
@@ -41,21 +41,21 @@ pub(super) fn is_last_delivery(earlier_failures: u32, deliveries_max: u32) -> bo
 
 impl Suspicion {
     /// Decides whether a message with so many failures may join those in flight.
-    pub(super) fn admit(&mut self, failures: u32, in_flight: usize, window: usize, steady: u64) -> Admission {
+    pub(super) fn admit(&mut self, failures: u32, in_flight: usize, window: usize, steady: u64) -> SendMode {
         let worst_in_flight = self.in_flight.keys().next_back().copied().unwrap_or(0);
         let worst = failures.max(worst_in_flight);
         let limit = self.limit(worst, window);
         if limit.is_some_and(|limit| in_flight >= limit) {
             if steady < *self.waits_until.get_or_insert(steady + PATIENCE_MS) {
-                return Admission::Later;
+                return SendMode::Later;
             }
             self.excused_failures = worst;
         }
         self.waits_until = None;
         if limit == Some(1) && in_flight == 0 {
-            Admission::Alone
+            SendMode::Alone
         } else {
-            Admission::Together
+            SendMode::Together
         }
     }
 
@@ -109,7 +109,7 @@ mod tests {
     /// Sends messages with so many failures until one is held back or the window is full.
     fn fill(suspicion: &mut Suspicion, failures: u32, steady: u64) -> usize {
         let mut count = 0;
-        while count < WINDOW && suspicion.admit(failures, count, WINDOW, steady) != Admission::Later {
+        while count < WINDOW && suspicion.admit(failures, count, WINDOW, steady) != SendMode::Later {
             suspicion.sent(failures);
             count += 1;
         }
@@ -122,7 +122,7 @@ mod tests {
         for (failures, window) in [(2, WINDOW), (3, 16), (4, 4), (5, 1), (1000, 1)] {
             let mut suspicion = Suspicion::default();
             assert_eq!(fill(&mut suspicion, failures, 0), 1);
-            assert_eq!(suspicion.admit(0, 1, WINDOW, 0), Admission::Later);
+            assert_eq!(suspicion.admit(0, 1, WINDOW, 0), SendMode::Later);
             suspicion.acknowledged(failures);
             assert_eq!(fill(&mut suspicion, failures, 0), window, "{failures} failures");
         }
@@ -133,14 +133,14 @@ mod tests {
         for failures in [2, 19] {
             let mut suspicion = Suspicion::default();
             let end = 100 + PATIENCE_MS;
-            assert_eq!(suspicion.admit(failures, 0, WINDOW, 100), Admission::Alone);
+            assert_eq!(suspicion.admit(failures, 0, WINDOW, 100), SendMode::Alone);
             suspicion.sent(failures);
             for (failures, steady, expected) in [
-                (failures, 100, Admission::Later),
-                (failures, end - 1, Admission::Later),
-                (failures, end, Admission::Together),
-                (failures, end, Admission::Together),
-                (failures + 1, end, Admission::Later),
+                (failures, 100, SendMode::Later),
+                (failures, end - 1, SendMode::Later),
+                (failures, end, SendMode::Together),
+                (failures, end, SendMode::Together),
+                (failures + 1, end, SendMode::Later),
             ] {
                 assert_eq!(suspicion.admit(failures, 1, WINDOW, steady), expected);
             }

@@ -6,7 +6,7 @@ use bytestring::ByteString;
 use mqtt_codec::{Auth, Packet, ReasonCode, encode};
 use mqtt_session::ProtocolError;
 
-use crate::auth::{Admission, Exchange, Login, Step};
+use crate::auth::{AcceptedLogin, Exchange, Login, Step};
 use crate::limits::tenants::Tenant;
 
 use super::{AccessHandler, Changed, End};
@@ -62,7 +62,7 @@ impl AccessHandler<'_> {
     }
 
     /// Takes on the new credentials. The session stays with the user and tenant that opened it.
-    fn readmit(&mut self, admission: Admission) -> Result<(), End> {
+    fn readmit(&mut self, admission: AcceptedLogin) -> Result<(), End> {
         let name = |tenant: &Option<Arc<Tenant>>| tenant.as_ref().map(|tenant| tenant.name().to_owned());
         let tenants = self.client.node.tenants();
         let tenant = tenants.of(&admission.principal, self.client.node.steady_ms());

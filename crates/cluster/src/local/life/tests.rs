@@ -77,11 +77,11 @@ impl ObservedNode {
     fn note_event(&mut self, event: LifeEvent) {
         match event {
             LifeEvent::Admitted => self.is_admitted = true,
-            LifeEvent::Answered(Renewal::Granted { until, .. }) if self.is_admitted => {
+            LifeEvent::Answered(LeaseAnswer::Granted { until, .. }) if self.is_admitted => {
                 self.granted_until = self.granted_until.max(until);
             }
-            LifeEvent::Answered(Renewal::Sick) => self.is_sick = true,
-            LifeEvent::Answered(Renewal::Refused) => self.first_valid_attempt = self.attempts.len(),
+            LifeEvent::Answered(LeaseAnswer::Sick) => self.is_sick = true,
+            LifeEvent::Answered(LeaseAnswer::Refused) => self.first_valid_attempt = self.attempts.len(),
             LifeEvent::Promised(index) => self.promised = self.promised.max(index),
             LifeEvent::DataChecked(data) => self.is_contradicted = data == DataState::Contradicted,
             LifeEvent::DeclaredDown => self.is_admitted = false,
@@ -156,7 +156,7 @@ impl ObservedNode {
     /// The grant of a lease that was requested some time ago.
     fn grant(&self, delay: Duration) -> LifeEvent {
         let until = self.now + LEASE - delay;
-        LifeEvent::Answered(Renewal::Granted {
+        LifeEvent::Answered(LeaseAnswer::Granted {
             until,
             meta_index: LogIndex(0),
         })
@@ -204,8 +204,8 @@ fn any_step() -> impl Strategy<Value = Step> {
         peers(false, true),
     ];
     let rare = vec![
-        LifeEvent::Answered(Renewal::Refused),
-        LifeEvent::Answered(Renewal::Sick),
+        LifeEvent::Answered(LeaseAnswer::Refused),
+        LifeEvent::Answered(LeaseAnswer::Sick),
         LifeEvent::StartedAlone,
         LifeEvent::Promised(LogIndex(2)),
         LifeEvent::DataChecked(DataState::OlderCopy),
@@ -281,11 +281,11 @@ fn the_observer_catches_a_node_that_ignores_events() {
             other => other,
         }),
         ("without permission", |event, life| match event {
-            LifeEvent::Answered(Renewal::Sick) if life.phase == Phase::Serving => NOTHING,
+            LifeEvent::Answered(LeaseAnswer::Sick) if life.phase == Phase::Serving => NOTHING,
             other => other,
         }),
         ("without a reason", |event, life| match event {
-            LifeEvent::Answered(Renewal::Granted { .. }) if life.phase == Phase::Paused => NOTHING,
+            LifeEvent::Answered(LeaseAnswer::Granted { .. }) if life.phase == Phase::Paused => NOTHING,
             other => other,
         }),
         ("for too long", |event, _| match event {
@@ -340,7 +340,7 @@ fn a_pause_ends_sooner_if_clients_have_another_place() {
 #[test]
 fn a_refused_node_serves_until_its_lease_ends() {
     let mut node = ObservedNode::serving();
-    let refused = LifeEvent::Answered(Renewal::Refused);
+    let refused = LifeEvent::Answered(LeaseAnswer::Refused);
     let join = LifeAction::Next(RenewalStep::Join);
     assert_eq!(node.handle(refused), [join]);
     node.now += LEASE;

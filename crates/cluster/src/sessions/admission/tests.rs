@@ -9,11 +9,11 @@ use super::*;
 /// The first window with 16 shards.
 const WINDOW: usize = 64;
 
-fn admission() -> Arc<Admission> {
-    Admission::of_shards(16, &LongWork::new(), FaultInjection::default()).swap_remove(0)
+fn admission() -> Arc<ConnectQueue> {
+    ConnectQueue::of_shards(16, &LongWork::new(), FaultInjection::default()).swap_remove(0)
 }
 
-fn tickets(admission: &Arc<Admission>, count: usize) -> Vec<ConnectTicket> {
+fn tickets(admission: &Arc<ConnectQueue>, count: usize) -> Vec<ConnectTicket> {
     (0..count).map(|_| admission.ticket().unwrap()).collect()
 }
 

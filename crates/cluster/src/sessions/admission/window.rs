@@ -22,7 +22,7 @@ const SUBSCRIBE_TOLERANCE: Duration = Duration::from_millis(500);
 /// Number of commits that a SUBSCRIBE may need, one after the other.
 const SUBSCRIBE_COMMITS: u32 = 4;
 
-pub(super) struct Window {
+pub(super) struct ConnectWindow {
     size: usize,
     min: usize,
     /// Duration of a commit that the CONNECTs themselves do not delay.
@@ -37,7 +37,7 @@ pub(super) struct Window {
     subscribes_took: Duration,
 }
 
-impl Window {
+impl ConnectWindow {
     pub(super) fn new(shards: usize) -> Self {
         let min = (NODE_MIN / shards).clamp(*SHARD_MIN.start(), *SHARD_MIN.end());
         Self {
@@ -93,7 +93,7 @@ mod tests {
 
     /// The sizes in twenty batches of a storm, after a quiet time with commits of 2 ms.
     fn sizes(commit_ms: impl Fn(usize) -> usize) -> Vec<usize> {
-        let mut window = Window::new(16);
+        let mut window = ConnectWindow::new(16);
         (0..1000).for_each(|_| window.record(Duration::from_millis(2), false));
         assert_eq!(window.size(), 64, "it grows only while CONNECTs wait");
         let batch = |_| {
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn slow_subscribes_close_the_window() {
-        let mut window = Window::new(16);
+        let mut window = ConnectWindow::new(16);
         for _ in 0..1000 {
             window.record_subscribe(Duration::from_secs(1));
             window.record(Duration::from_millis(2), true);
