@@ -33,4 +33,8 @@ timeout --signal KILL 110 unshare "${namespaces[@]}" bash "$root/tests/clients/s
 sed -n 's/.*# prints: //p' "$page" | while read -r expected; do
     grep -qF "$expected" "$files/output" || { echo "not printed: $expected" >&2; exit 1; }
 done
+if grep -q '^check failed' "$files/output"; then
+    echo "the loop that waits for the nodes prints failed health checks" >&2
+    exit 1
+fi
 awk 'NR > 1 { printf "%7.1f s %s\n", $1 - began, name } { began = $1; $1 = ""; name = $0 }' "$files/times"
