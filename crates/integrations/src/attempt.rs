@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 
-/// Attempts for the first of a run of failing messages, before it is overtaken.
+/// The attempts that a message gets within an overtaking batch, if its failure may be chance. A
+/// message that fails in the same way as its predecessor gets only one.
 const LAST_ATTEMPTS: usize = 4;
 
 /// Messages with the same order key reach the target in order.
@@ -23,25 +24,26 @@ pub(crate) fn order_key(message: &Message, order_by: OrderBy) -> u32 {
 pub(crate) struct Batch {
     pub(crate) messages: Vec<Arc<Message>>,
     pub(crate) track: Track,
-    /// It has a failing message and the next ones of its key. They are sent one by one until one
-    /// passes. Those before it then become dead letters, which keeps the order.
+    /// Whether the batch tests the target with a failing message and the next ones of its order
+    /// key. They are sent one by one until one is delivered. The earlier ones then become dead
+    /// letters, which keeps the order.
     pub(crate) overtakes: bool,
-    /// The target's last success before this batch, if the breaker was closed.
+    /// The target's last success before this batch, unless an outage was suspected at that time.
     pub(crate) worked_at: Option<Instant>,
 }
 
-/// The messages that may share a batch.
+/// A class of messages that may share a batch. Each track has at most one batch in flight.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Track {
     /// Messages that have failed.
     Retry,
-    /// Messages whose order key has just had a dead letter.
-    Apart,
+    /// Messages whose order key has just had a dead letter. They might spoil the batches of others.
+    Quarantine,
     Main,
 }
 
 impl Track {
-    pub(crate) const ALL: [Self; 3] = [Self::Retry, Self::Apart, Self::Main];
+    pub(crate) const ALL: [Self; 3] = [Self::Retry, Self::Quarantine, Self::Main];
 }
 
 /// A batch that was sent.
@@ -70,13 +72,13 @@ impl Batch {
         for (message, outcome) in self.messages.chunks(1).zip(&mut outcomes) {
             for _ in 0..LAST_ATTEMPTS {
                 *outcome = send(message).await.pop().unwrap_or(Outcome::Untried);
-                let may_be_random = matches!(kind_of(outcome), Some(Kind::Unclear | Kind::Doubtful));
+                let may_be_random = matches!(kind_of(outcome), Some(Kind::RetryableError | Kind::RetryableRefusal));
                 if !may_be_random || kind_of(outcome) == previous {
                     break;
                 }
             }
             previous = kind_of(outcome);
-            if !previous.is_some_and(|kind| kind.is_ambiguous() || kind == Kind::Rejected) {
+            if !previous.is_some_and(|kind| kind.is_ambiguous() || kind == Kind::Permanent) {
                 break;
             }
         }

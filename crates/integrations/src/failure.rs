@@ -1,4 +1,5 @@
-//! The results of sending a message.
+//! The results of sending a message to an integration's target. The target classifies each failure
+//! as a [`Kind`], from which the scheduler decides between a retry and a dead letter.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -11,48 +12,54 @@ const TEXT_CHARS_MAX: usize = 500;
 /// The result of one message of a batch.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// The target has confirmed it.
+    /// The target has confirmed the message.
     Done,
-    /// It was not sent, for example because an earlier one has failed.
+    /// The message was not sent, for example because an earlier one has failed.
     Untried,
-    /// It was sent without success, or cannot be sent.
+    /// The message was sent without success, or cannot be sent.
     Failed(Arc<Failure>),
 }
 
-/// The cause of a failure, as far as the target's answer tells it. Later ones are graver.
+/// The cause of a failure, as far as the target's answer tells it. The order matters: of several
+/// failures in a batch, operators see the kind that is declared last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
-    /// One of the messages with this failure is at fault, or their size together.
+    /// A batch has failed as a whole, because of one message or its size. It is retried in halves.
     Split,
-    /// The target has failed, or the connection has ended. The message may be the cause.
-    Unclear,
-    /// This message is at fault.
-    Rejected,
-    /// The target has checked this message and refused it, but may refuse all.
-    Refused,
-    /// Either this message or the configuration is at fault.
-    Doubtful,
-    /// The target wants fewer requests, so batches keep their size.
+    /// An error that the message may have caused, such as HTTP 500 or a lost connection. The
+    /// message is retried, and becomes a dead letter after ten failures while the target takes
+    /// others.
+    RetryableError,
+    /// The message is invalid, as with HTTP 400. It becomes a dead letter without a retry.
+    Permanent,
+    /// The target has refused the message, but may refuse all, as with MQTT's "Not authorized". The
+    /// message is retried only until the target takes another one, and then becomes a dead letter.
+    LikelyPermanent,
+    /// Either the message or the configuration is wrong, as with HTTP 403 or 404. It is retried
+    /// like [`Self::RetryableError`], but operators see the integration as blocked.
+    RetryableRefusal,
+    /// The target wants fewer requests, as with HTTP 429. The batch is retried whole, without
+    /// limit.
     Throttled,
-    /// The target has not answered in time, or has no room. A smaller batch may pass.
+    /// The target has not answered in time, or has no room. The message is retried without limit.
     Busy,
-    /// The target is away.
-    Retry,
-    /// Credentials, address, table or topic are wrong.
+    /// The target is down or unreachable. The message is retried without limit.
+    Unavailable,
+    /// Credentials, address, table or topic are wrong. The message is retried without limit.
     Blocked,
     /// The target wants no further messages. The integration pauses.
     Gone,
 }
 
 impl Kind {
-    /// Whether only the results of other messages can tell if this one is at fault.
+    /// Returns true if only the results of other messages can tell whether the message is at fault.
     pub(crate) fn is_ambiguous(self) -> bool {
-        matches!(self, Self::Unclear | Self::Refused | Self::Doubtful)
+        matches!(self, Self::RetryableError | Self::LikelyPermanent | Self::RetryableRefusal)
     }
 
-    /// Whether it holds for all messages.
-    pub(crate) fn is_of_target(self) -> bool {
-        matches!(self, Self::Retry | Self::Blocked | Self::Gone)
+    /// Returns true if any other message would fail in the same way.
+    pub(crate) fn is_target_wide(self) -> bool {
+        matches!(self, Self::Unavailable | Self::Blocked | Self::Gone)
     }
 }
 
@@ -89,12 +96,12 @@ impl Failure {
         self.text.split(": ").next().unwrap_or_default()
     }
 
-    /// The failure of `count` messages that were sent together. Only a single one can be at fault.
+    /// Adapts a failure that `count` messages got together. No single one of several can be blamed.
     pub(crate) fn shared_by(mut self, count: usize) -> Self {
         if count > 1 {
             self.kind = match self.kind {
-                Kind::Rejected | Kind::Refused | Kind::Doubtful | Kind::Unclear => Kind::Split,
-                Kind::Busy => Kind::Retry,
+                Kind::Permanent | Kind::LikelyPermanent | Kind::RetryableRefusal | Kind::RetryableError => Kind::Split,
+                Kind::Busy => Kind::Unavailable,
                 other => other,
             };
         }
@@ -105,7 +112,7 @@ impl Failure {
 impl Outcome {
     /// The outcome of a message that cannot be sent at all.
     pub(crate) fn rejected(reason: impl Display) -> Self {
-        Failure::new(Kind::Rejected, reason).into()
+        Failure::new(Kind::Permanent, reason).into()
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -151,7 +158,7 @@ pub(crate) fn kind_of_connect(error: &(dyn Error + 'static)) -> Kind {
     if causes(error).any(is_tls) {
         Kind::Blocked
     } else {
-        Kind::Retry
+        Kind::Unavailable
     }
 }
 

@@ -65,7 +65,7 @@ impl Health {
         inner.unwell.insert(source, Some(Arc::clone(failure)));
         // Another node would get the same answer.
         match (source, failure.kind) {
-            (_, Kind::Rejected | Kind::Refused) => inner.failing_since = None,
+            (_, Kind::Permanent | Kind::LikelyPermanent) => inner.failing_since = None,
             (Source::Subscriptions, _) => {}
             _ => {
                 inner.failing_since.get_or_insert_with(Instant::now);
@@ -125,7 +125,7 @@ impl Health {
     pub(crate) fn state(&self) -> IntegrationState {
         let state = |failure: &Option<Arc<Failure>>| match failure.as_ref().map(|failure| failure.kind) {
             None => (0, IntegrationState::Starting),
-            Some(Kind::Retry | Kind::Busy | Kind::Throttled | Kind::Unclear | Kind::Split) => {
+            Some(Kind::Unavailable | Kind::Busy | Kind::Throttled | Kind::RetryableError | Kind::Split) => {
                 (1, IntegrationState::Retrying)
             }
             Some(_) => (2, IntegrationState::Blocked),
@@ -150,7 +150,7 @@ impl Health {
 /// The part of a failure that cannot have a payload in it. A target's answer may repeat one.
 fn for_log(source: Source, failure: &Failure) -> &str {
     match (source, failure.kind) {
-        (Source::Lane(_), Kind::Doubtful | Kind::Refused | Kind::Rejected) => "the target refuses a message",
+        (Source::Lane(_), Kind::RetryableRefusal | Kind::LikelyPermanent | Kind::Permanent) => "the target refuses a message",
         (Source::Lane(_), _) => failure.summary(),
         _ => &failure.text,
     }
@@ -176,10 +176,10 @@ mod tests {
     #[test]
     fn a_refused_message_or_filter_is_no_reason_to_change_the_node() {
         for (source, kind, counts) in [
-            (Source::Lane(0), Kind::Rejected, false),
+            (Source::Lane(0), Kind::Permanent, false),
             (Source::Subscriptions, Kind::Blocked, false),
             (Source::Lane(0), Kind::Blocked, true),
-            (Source::Connection, Kind::Retry, true),
+            (Source::Connection, Kind::Unavailable, true),
         ] {
             let health = Health::new("out", Counters::new("out"), 1);
             health.fail(source, &Arc::new(Failure::new(kind, "no")));

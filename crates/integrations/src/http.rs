@@ -232,10 +232,10 @@ impl Http {
             let kind = result.as_ref().err().map(|failure| failure.kind);
             let outcomes = result.unwrap_or_else(|failure| vec![failure.into(); places.len()]);
             results.extend(places.into_iter().zip(outcomes));
-            if kind.is_some_and(|kind| kind.is_of_target() || matches!(kind, Kind::Busy | Kind::Throttled)) {
+            if kind.is_some_and(|kind| kind.is_target_wide() || matches!(kind, Kind::Busy | Kind::Throttled)) {
                 is_failing.store(true, Relaxed);
             }
-            if kind.is_some_and(|kind| kind != Kind::Rejected) || began.elapsed() >= CHAIN_TIME_MAX {
+            if kind.is_some_and(|kind| kind != Kind::Permanent) || began.elapsed() >= CHAIN_TIME_MAX {
                 break;
             }
         }
@@ -258,7 +258,7 @@ impl Http {
             .endpoint
             .request(head, id, body.into(), self.clock.wall_ms() / 1000);
         let mut request =
-            request.map_err(|error| Failure::new(Kind::Rejected, format!("no valid request: {error}")))?;
+            request.map_err(|error| Failure::new(Kind::Permanent, format!("no valid request: {error}")))?;
         if let Some(token) = &token {
             request.headers_mut().insert(AUTHORIZATION, token.clone());
         }
@@ -280,7 +280,7 @@ impl Http {
             .and_then(|value| value.to_str().ok());
         let retry_after = retry_after.and_then(|text| status::retry_after(text, self.clock.wall_ms()));
         // Some services throttle with 403 or 500.
-        let is_throttled = retry_after.is_some() && matches!(kind, Kind::Doubtful | Kind::Unclear);
+        let is_throttled = retry_after.is_some() && matches!(kind, Kind::RetryableRefusal | Kind::RetryableError);
         let kind = if is_throttled { Kind::Throttled } else { kind };
         Err(Failure {
             retry_after,

@@ -60,7 +60,7 @@ impl Target for Kafka {
             }
             // Kafka refuses whole batches, and librdkafka may have added another lane's messages.
             let _alone = self.turns.write().await;
-            self.produce(batch, Kind::Rejected).await
+            self.produce(batch, Kind::Permanent).await
         })
     }
 
@@ -84,8 +84,8 @@ impl Target for Kafka {
             let asking = Arc::clone(&producer);
             let timeout = self.settings.timeout;
             let answer = tokio::task::spawn_blocking(move || asking.look_up(topic.as_deref(), timeout)).await;
-            let answer = answer.map_err(|error| Failure::new(Kind::Retry, error))?;
-            answer.map_err(|error| self.failure_of(&producer, &error, Kind::Retry))
+            let answer = answer.map_err(|error| Failure::new(Kind::Unavailable, error))?;
+            answer.map_err(|error| self.failure_of(&producer, &error, Kind::Unavailable))
         })
     }
 }
@@ -114,7 +114,7 @@ impl Kafka {
         for (place, message) in batch.iter().enumerate() {
             match self.queue(&producer, message) {
                 Ok(report) => reports.push((place, report)),
-                Err(failure) if failure.kind == Kind::Rejected => outcomes[place] = failure.into(),
+                Err(failure) if failure.kind == Kind::Permanent => outcomes[place] = failure.into(),
                 Err(failure) => {
                     outcomes[place] = failure.into();
                     break;
@@ -127,7 +127,7 @@ impl Kafka {
             outcomes[place] = match report {
                 Ok(Ok(_)) => Outcome::Done,
                 Ok(Err((error, _))) => self.failure_of(&producer, &error, of_content).into(),
-                Err(_) => Failure::new(Kind::Retry, "the producer has ended").into(),
+                Err(_) => Failure::new(Kind::Unavailable, "the producer has ended").into(),
             };
         }
         if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done)) {
@@ -138,7 +138,7 @@ impl Kafka {
 
     fn queue(&self, producer: &Producer, message: &Message) -> Result<DeliveryFuture, Failure> {
         let settings = &self.settings;
-        let rejected = |reason| Failure::new(Kind::Rejected, reason);
+        let rejected = |reason| Failure::new(Kind::Permanent, reason);
         let topic = settings.topic.address(message, unescaped).map_err(rejected)?;
         check_topic(&topic).map_err(rejected)?;
         let key = settings
@@ -157,7 +157,7 @@ impl Kafka {
         };
         producer
             .queue(record)
-            .map_err(|error| self.failure_of(producer, &error, Kind::Rejected))
+            .map_err(|error| self.failure_of(producer, &error, Kind::Permanent))
     }
 
     fn failure_of(&self, producer: &Producer, error: &KafkaError, of_content: Kind) -> Failure {
@@ -175,7 +175,7 @@ impl Kafka {
             | Code::InvalidTopic
             | Code::TopicAuthorizationFailed => {
                 if self.settings.topic.has_placeholders() {
-                    Kind::Refused
+                    Kind::LikelyPermanent
                 } else {
                     Kind::Blocked
                 }
@@ -185,13 +185,13 @@ impl Kafka {
             | Code::UnsupportedFeature
             | Code::UnsupportedForMessageFormat
             | Code::InvalidRequiredAcks => Kind::Blocked,
-            _ => Kind::Retry,
+            _ => Kind::Unavailable,
         };
-        if kind == Kind::Refused {
+        if kind == Kind::LikelyPermanent {
             producer.note_unknown_topic();
         }
         // A message only times out. The cause is the last error of a connection.
-        if kind == Kind::Retry
+        if kind == Kind::Unavailable
             && let Some(cause) = producer.last_error()
         {
             return Failure::new(cause.kind, format!("{code}: {}", cause.text));

@@ -1,7 +1,18 @@
-//! Brings the messages of one partition to the target, one batch at a time, with retries beside it.
+//! A lane: the task that delivers one partition of an integration's backlog to the target.
+//!
+//! The partition's leader, which may be another node, *lends* messages to the lane. They stay
+//! stored until the lane *commits* them as finished. The [`BatchScheduler`] decides what is sent
+//! and retried, and the lane does the I/O and the waiting for it.
+//!
+//! For example, the lane borrows offsets 0 to 99, and sends them as one batch. The target rejects 7
+//! for good and takes the rest. The next commit finishes all 100, with 7 as a dead letter. If the
+//! node crashes before that commit, the next lane sends them again.
+//!
+//! Invariants:
+//! - A message is finished only if it is delivered, filtered out, expired or a dead letter.
+//! - The lane asks for no more messages than the scheduler has room for.
 
 use std::future::poll_fn;
-
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,7 +28,7 @@ use crate::health::Source;
 use crate::message::{Message, Origin};
 use crate::pace::UNTRIED_DELAY;
 use crate::run::Run;
-use crate::window::{Failures, Retry, Scheduler};
+use crate::scheduler::{Failures, RetryState, BatchScheduler};
 
 /// Time that a stopping lane gives its last commit.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,7 +38,7 @@ const SKIP_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which finished messages are collected. After a crash they are sent again.
 const COMMIT_DELAY: Duration = Duration::from_millis(100);
 /// Size of uncommitted dead letters from which borrowing waits for their commits.
-const LETTER_BYTES_MAX: usize = 256 << 10;
+const DEAD_LETTER_BYTES_MAX: usize = 256 << 10;
 
 /// Waits for a future, or forever if there is none.
 pub(crate) async fn wait_for<T>(future: Option<impl Future<Output = T>>) -> T {
@@ -39,29 +50,34 @@ pub(crate) async fn wait_for<T>(future: Option<impl Future<Output = T>>) -> T {
 
 struct Lane<'a> {
     run: &'a Run,
+    /// The index of the partition in its stream.
     place: usize,
+    /// The part of each message id that identifies the partition.
     origin: Origin,
     partition: BorrowedPartition,
-    /// The last request, without its offsets and credit.
+    /// The template for requests to borrow: this lane's identity, and the last request's number.
     member: Borrow,
     commit_at: Instant,
-    /// The size of the dead letters since the last time that none waited for a commit.
-    letter_bytes: usize,
-    window: Scheduler,
+    /// The bytes of dead letters made since all of them were last committed.
+    dead_letter_bytes: usize,
+    scheduler: BatchScheduler,
     attempts: FuturesUnordered<BoxFuture<'a, Attempt>>,
-    /// Ends with the offset of the first failing message, if that has left the backlog.
+    /// A check whether an operator has skipped the first failing message. If so, it yields the
+    /// offset.
     skip_check: Option<BoxFuture<'a, Option<u64>>>,
     /// Attempts since the last one that finished a message.
     fruitless_attempts: u32,
+    /// The earliest time for the next `return_parked`, which scans all messages.
     makes_room_at: Instant,
     next_batch_at: Instant,
-    /// The target is not connected. Further messages would only take memory.
+    /// Whether the last attempt tried no message, as when the target is not connected. Borrowing
+    /// more would then only take memory.
     is_stalled: bool,
 }
 
 /// News from the partition.
 enum Event {
-    /// `None`: the request has failed.
+    /// The answer to a request to borrow, or `None` if the request failed.
     Answered(Option<Lent>),
     CommitEnded {
         has_succeeded: bool,
@@ -79,16 +95,17 @@ pub(crate) async fn run(run: &Run, place: usize) {
         origin,
         partition: BorrowedPartition::new(cluster.streams(), &run.stream, place),
         member: Borrow {
-            // Members with one client id exclude each other, so two nodes never have messages.
+            // The partition lends nothing to a client id with two members. All nodes use this id,
+            // so two of them never hold messages at once.
             client: run.stream.name.clone(),
             epoch: cluster.node_id().0,
-            // It differs from that of this node's earlier runs.
+            // The time tells this run from earlier runs on the same node.
             membership: run.context.operator.now_ms(),
             ..Borrow::default()
         },
         commit_at: Instant::now(),
-        letter_bytes: 0,
-        window: Scheduler::new(run.definition.order_by, run.definition.has_one_order, failures),
+        dead_letter_bytes: 0,
+        scheduler: BatchScheduler::new(run.definition.order_by, run.definition.has_one_order, failures),
         attempts: FuturesUnordered::new(),
         skip_check: None,
         fruitless_attempts: 0,
@@ -100,10 +117,10 @@ pub(crate) async fn run(run: &Run, place: usize) {
     run.history
         .failures
         .lock()
-        .insert(place, std::mem::take(&mut lane.window.failures));
+        .insert(place, std::mem::take(&mut lane.scheduler.failures));
     lane.attempts.clear();
     let last = lane.next_request(0);
-    // Otherwise the partition notices the silence.
+    // If leaving fails, the partition ends the loans once it notices the lane's silence.
     let _ = timeout(LEAVE_TIMEOUT, lane.partition.leave(last, usize::MAX)).await;
 }
 
@@ -115,7 +132,7 @@ fn poll_event(partition: &mut BorrowedPartition, cx: &mut Context<'_>) -> Poll<E
 }
 
 impl Lane<'_> {
-    /// Handles one event. False: the run stops.
+    /// Starts the work that is due, and handles one event. Returns false when the lane has to stop.
     async fn step(&mut self) -> bool {
         let is_stopping = self.run.stop.is_cancelled();
         if is_stopping && self.attempts.is_empty() {
@@ -127,7 +144,7 @@ impl Lane<'_> {
         }
         self.return_parked(now);
         if !self.partition.has_dead_letters() {
-            self.letter_bytes = 0;
+            self.dead_letter_bytes = 0;
         }
         let due = self.next_due(now);
         let credit = self.credit();
@@ -140,12 +157,12 @@ impl Lane<'_> {
             () = self.run.stop.cancelled(), if !is_stopping => {}
             () = sleep_until(self.commit_at), if self.partition.may_commit() => self.partition.commit(),
             event = poll_fn(|cx| poll_event(&mut self.partition, cx)) => match event {
-                Event::Answered(Some(lent)) => self.take(lent),
+                Event::Answered(Some(lent)) => self.add_lent(lent),
                 Event::Answered(None) => {}
                 Event::CommitEnded { has_succeeded } => self.schedule_commit(has_succeeded),
             },
             Some(attempt) = self.attempts.next() => self.settle(&attempt),
-            // It comes behind the attempts, which the target may have ended for it.
+            // Attempts are polled first: the target may have just ended them with partial results.
             () = self.run.abandon.cancelled() => return false,
             skipped = wait_for(self.skip_check.as_mut()) => self.end_skip_check(skipped),
             () = wait_for(due.map(sleep_until)) => {}
@@ -153,10 +170,10 @@ impl Lane<'_> {
         true
     }
 
-    /// The time at which it may have something to send without an event.
+    /// The next time at which the lane has to wake up even without an event.
     fn next_due(&self, now: Instant) -> Option<Instant> {
-        let tick = self.window.is_troubled().then_some(now + RETRY_INTERVAL);
-        let ready_at = self.window.ready_at();
+        let tick = self.scheduler.has_recent_failures().then_some(now + RETRY_INTERVAL);
+        let ready_at = self.scheduler.ready_at();
         [tick, ready_at, Some(self.resumes_at())]
             .into_iter()
             .flatten()
@@ -164,8 +181,8 @@ impl Lane<'_> {
             .min()
     }
 
-    /// The time from which it may send. After a pause for all, the lane that has failed most often
-    /// goes first. Otherwise the same lanes would always use up the target's quota.
+    /// The earliest time at which the lane may send. After the target has paused all lanes, the one
+    /// with the most failures goes first. Otherwise the same lanes would always use up the quota.
     fn resumes_at(&self) -> Instant {
         let Some(pause_end) = self.run.history.breaker.lock().resumes_at else {
             return self.next_batch_at;
@@ -174,29 +191,30 @@ impl Lane<'_> {
             .max(pause_end + RETRY_INTERVAL / self.fruitless_attempts.saturating_add(1))
     }
 
-    /// Ends the loans of parked messages whose turn has come. The partition lends them again first.
+    /// Gives *parked* messages back once they can be sent, so that the partition lends them again.
+    /// The scheduler has dropped them from memory while they waited behind a failing message.
     fn return_parked(&mut self, now: Instant) {
-        if !self.window.is_troubled() || now < self.makes_room_at {
+        if !self.scheduler.has_recent_failures() || now < self.makes_room_at {
             return;
         }
         self.makes_room_at = now + RETRY_INTERVAL;
-        let returned = self.window.make_room(now);
+        let returned = self.scheduler.make_room(now);
         if !returned.is_empty() {
             for offset in returned.ranges().flatten() {
                 self.partition.release(offset);
             }
-            // The answer to the open request would have later messages.
+            // The pending request would bring later messages ahead of the returned ones.
             self.partition.cancel_request();
         }
     }
 
     /// The number of messages to ask the partition for.
     fn credit(&self) -> u32 {
-        let is_held_up = self.is_stalled && self.window.ready_at().is_some();
-        if is_held_up || self.letter_bytes >= LETTER_BYTES_MAX {
+        let is_held_up = self.is_stalled && self.scheduler.ready_at().is_some();
+        if is_held_up || self.dead_letter_bytes >= DEAD_LETTER_BYTES_MAX {
             return 0;
         }
-        self.window.room() as u32
+        self.scheduler.room() as u32
     }
 
     fn next_request(&mut self, credit: u32) -> Borrow {
@@ -207,16 +225,17 @@ impl Lane<'_> {
         }
     }
 
-    /// Sets the time of the next commit.
     fn schedule_commit(&mut self, has_succeeded: bool) {
-        let is_urgent = has_succeeded && self.letter_bytes >= LETTER_BYTES_MAX;
+        let is_urgent = has_succeeded && self.dead_letter_bytes >= DEAD_LETTER_BYTES_MAX;
         self.commit_at = Instant::now() + if is_urgent { Duration::ZERO } else { COMMIT_DELAY };
     }
 
-    fn take(&mut self, answer: Lent) {
+    /// Passes borrowed messages to the scheduler, except those that are filtered out or damaged.
+    fn add_lent(&mut self, answer: Lent) {
         let definition = &self.run.definition;
         if answer.is_rewound {
-            self.window = Scheduler::new(definition.order_by, definition.has_one_order, Failures::new());
+            // An operator has moved the stream's position, which voids all earlier loans.
+            self.scheduler = BatchScheduler::new(definition.order_by, definition.has_one_order, Failures::new());
             self.attempts.clear();
             self.skip_check = None;
             self.report_retried();
@@ -229,7 +248,7 @@ impl Lane<'_> {
                 Ok(message) if definition.selects(&message) => {
                     definition.hints.lock().observe(&message, &definition.each, true);
                     let age = Duration::from_millis(now_ms.saturating_sub(message.record.stored_at_ms));
-                    self.window.add(message, now + batch_wait.saturating_sub(age));
+                    self.scheduler.add(message, now + batch_wait.saturating_sub(age));
                 }
                 Ok(message) => {
                     definition.hints.lock().observe(&message, &definition.each, false);
@@ -239,7 +258,7 @@ impl Lane<'_> {
                 Err(record) => self.dead_letter(lent.offset, record, 1, "the stored message is damaged"),
             }
         }
-        if self.window.ready_at().is_none() {
+        if self.scheduler.ready_at().is_none() {
             self.run.context.health.pass(Source::Lane(self.place));
         }
     }
@@ -250,14 +269,14 @@ impl Lane<'_> {
         let count_max = run.batch_max();
         for track in Track::ALL {
             if !self
-                .window
+                .scheduler
                 .may_send(track, count_max, now, &run.history.breaker.lock())
             {
                 continue;
             }
             self.expire();
             let breaker = run.history.breaker.lock();
-            if let Some(batch) = self.window.next_batch(track, count_max, now, &breaker) {
+            if let Some(batch) = self.scheduler.next_batch(track, count_max, now, &breaker) {
                 self.attempts.push(Box::pin(run.attempt(batch)));
             }
         }
@@ -265,13 +284,14 @@ impl Lane<'_> {
 
     fn expire(&mut self) {
         let now_ms = self.run.context.operator.now_ms();
-        for offset in self.window.remove(|message| message.has_expired(now_ms)) {
+        for offset in self.scheduler.remove(|message| message.has_expired(now_ms)) {
             self.partition.expire(offset);
         }
     }
 
+    /// Passes the results of an attempt on to the partition, the metrics and the reported state.
     fn settle(&mut self, attempt: &Attempt) {
-        let settled = self.window.settle(attempt, &mut self.run.history.breaker.lock());
+        let settled = self.scheduler.settle(attempt, &mut self.run.history.breaker.lock());
         let health = &self.run.context.health;
         for offset in &settled.delivered {
             self.partition.finish(*offset);
@@ -300,7 +320,7 @@ impl Lane<'_> {
         let source = Source::Lane(self.place);
         match &settled.failure {
             Some(failure) => health.fail(source, failure),
-            None if has_advanced && self.window.failures.is_empty() => health.pass(source),
+            None if has_advanced && self.scheduler.failures.is_empty() => health.pass(source),
             None => {}
         }
         let kind = settled.failure.map(|failure| failure.kind);
@@ -317,8 +337,8 @@ impl Lane<'_> {
     fn report_retried(&mut self) {
         let run = self.run;
         let place = self.place;
-        let may_be_at_fault = |retry: &&Retry| !retry.failure.kind.is_of_target();
-        let Some(retry) = self.window.failures.values().find(may_be_at_fault) else {
+        let may_be_at_fault = |retry: &&RetryState| !retry.failure.kind.is_target_wide();
+        let Some(retry) = self.scheduler.failures.values().find(may_be_at_fault) else {
             return run.context.health.set_retried(place, None);
         };
         let message = &retry.message;
@@ -346,7 +366,7 @@ impl Lane<'_> {
     fn end_skip_check(&mut self, skipped: Option<u64>) {
         self.skip_check = None;
         // A message that is being sent stays until the next check.
-        for offset in self.window.remove(|message| Some(message.offset) == skipped) {
+        for offset in self.scheduler.remove(|message| Some(message.offset) == skipped) {
             self.partition.release(offset);
         }
         self.report_retried();
@@ -363,7 +383,7 @@ impl Lane<'_> {
             failed_at_ms: self.run.context.operator.now_ms(),
             answer: answer.to_owned(),
         };
-        self.letter_bytes += record.publication.len() + answer.len();
+        self.dead_letter_bytes += record.publication.len() + answer.len();
         self.partition.dead_letter(letter, record);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! An integration is a declared group on the stream `$integration/NAME`. Every node that has it in
 //! its configuration is a candidate (`election`), and one of them runs it (`run`). That node has a
-//! `lane` for each partition, which borrows messages, keeps them in a `window`, and gives batches
-//! to the [`Target`]. A target sends a batch, and classifies the result of each message.
+//! `lane` for each partition, which borrows messages, lets a `scheduler` batch them, and gives the
+//! batches to the [`Target`]. A target sends a batch, and classifies the result of each message.
 
 mod attempt;
 mod bridge;
@@ -22,12 +22,11 @@ mod message;
 mod metrics;
 mod pace;
 mod postgres;
-
 mod run;
+mod scheduler;
 mod secrets;
 mod target;
 mod template;
-mod window;
 
 pub use definition::Definition;
 pub use failure::{Failure, Kind, Outcome};

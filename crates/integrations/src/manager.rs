@@ -155,7 +155,7 @@ impl Integrations {
                 hints = definition.hints.lock().for_message(&message, &definition.each);
                 if !definition.selects(&message) {
                     return Some(Arc::new(Failure::new(
-                        Kind::Rejected,
+                        Kind::Permanent,
                         "the message does not meet `when`, or its list is empty",
                     )));
                 }
@@ -167,7 +167,7 @@ impl Integrations {
             };
             let failure = timeout(TRY_TIMEOUT, sending).await.unwrap_or_else(|_| {
                 let text = format!("no answer within {TRY_TIMEOUT:?}");
-                Some(Arc::new(Failure::new(Kind::Retry, text)))
+                Some(Arc::new(Failure::new(Kind::Unavailable, text)))
             });
             Some(TryResult {
                 id,

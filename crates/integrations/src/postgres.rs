@@ -131,7 +131,7 @@ impl Postgres {
     async fn insert(&self, batch: &[Arc<Message>], outcomes: &mut [Outcome]) -> Result<(), Failure> {
         let settings = &self.settings;
         let mut slot = self.connection.lock().await;
-        let mut kind_of_silence = Kind::Retry;
+        let mut kind_of_silence = Kind::Unavailable;
         let inserting = async {
             let connection = match slot.take().filter(|connection| !connection.client.is_closed()) {
                 Some(connection) => connection,

@@ -24,7 +24,7 @@ use crate::message::Message;
 use crate::metrics::Counters;
 use crate::pace::Pace;
 use crate::target::{Context, Target};
-use crate::window::{Breaker, Failures};
+use crate::scheduler::{Breaker, Failures};
 
 /// Time that a stopping run gives its open batches in any case.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -148,14 +148,14 @@ async fn attempt(
     *is_session_unknown |= is_open;
     let missing = if is_open { "CONNACK from" } else { "connection to" };
     let text = format!("no {missing} {remote} within {:?}", settings.timeout);
-    Err(ConnectError::new(Kind::Retry, text))
+    Err(ConnectError::new(Kind::Unavailable, text))
 }
 
 fn refusal_of(ack: &ConnAck) -> ConnectError {
     use ReasonCode::*;
     let (kind, step) = match ack.reason_code {
-        UnspecifiedError | ServerUnavailable | ServerBusy | ServerShuttingDown => (Kind::Retry, ""),
-        QuotaExceeded | ConnectionRateExceeded | UseAnotherServer => (Kind::Retry, ""),
+        UnspecifiedError | ServerUnavailable | ServerBusy | ServerShuttingDown => (Kind::Unavailable, ""),
+        QuotaExceeded | ConnectionRateExceeded | UseAnotherServer => (Kind::Unavailable, ""),
         UnsupportedProtocolVersion => (Kind::Blocked, "Check `version`"),
         RetainNotSupported => (Kind::Blocked, "Set `retain = false`, or remove `state_topic`"),
         QoSNotSupported => (Kind::Blocked, "Set `qos = 0`, or remove `state_topic`"),

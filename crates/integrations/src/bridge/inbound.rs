@@ -153,7 +153,7 @@ impl<'a> Inbound<'a> {
 
 fn note_refusal(health: &Health, reason: impl Display, topic: &str) {
     health.counters.refused.increment(1);
-    let details = Failure::new(Kind::Rejected, format!("{reason}; its topic is {topic}"));
+    let details = Failure::new(Kind::Permanent, format!("{reason}; its topic is {topic}"));
     health.note("dropped a message of the remote broker", &details.text);
 }
 
@@ -188,7 +188,7 @@ async fn publish(context: &Context, mirror: &Mutex<Mirror>, mut messages: Vec<Ne
         };
         count = 1;
         let failure = Failure::new(
-            Kind::Retry,
+            Kind::Unavailable,
             format!("cannot publish a message of the remote broker yet: {reason}"),
         );
         health.fail(Source::Inbound, &Arc::new(failure));

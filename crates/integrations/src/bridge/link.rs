@@ -120,7 +120,7 @@ impl<'a> Link<'a> {
     ) -> Result<(), Failure> {
         if self.inbound.needs_redelivery() && self.connection.unwritten() == 0 {
             return Err(Failure::new(
-                Kind::Retry,
+                Kind::Unavailable,
                 "reconnecting to get the skipped messages again",
             ));
         }
@@ -150,7 +150,8 @@ impl<'a> Link<'a> {
             Some(packets) = requests.recv() => packets.iter().try_for_each(|packet| self.queue(packet))?,
             Some(submission) = submissions.recv(), if may_send => self.outbound.begin(submission),
             moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read(), cx)) => {
-                let broken = |error| Failure::new(Kind::Unclear, format!("{}: {error}", self.settings.remote));
+                let broken =
+                    |error| Failure::new(Kind::RetryableError, format!("{}: {error}", self.settings.remote));
                 self.note_progress(moved.map_err(broken)?)?;
             }
             () = wait_for(due.map(sleep_until)) => {}
@@ -211,7 +212,7 @@ impl<'a> Link<'a> {
     fn receive_all(&mut self) -> Result<bool, Failure> {
         // A prefix may shorten the topic. The exact limit applies when the message is published.
         let size_max = self.context.operator.packet_size_max() + u32::from(u16::MAX);
-        let broken = |error| Failure::new(Kind::Unclear, error);
+        let broken = |error| Failure::new(Kind::RetryableError, error);
         let mut has_packet = false;
         while let Some(packet) = self.connection.next_packet_or_discard(size_max).map_err(broken)? {
             has_packet = true;
@@ -245,7 +246,7 @@ impl<'a> Link<'a> {
                     "the remote broker sent an unexpected {}",
                     other.packet_type().name()
                 );
-                return Err(Failure::new(Kind::Retry, text));
+                return Err(Failure::new(Kind::Unavailable, text));
             }
         }
         Ok(())
@@ -353,13 +354,13 @@ fn poll_io(
 fn failure_of(disconnect: &Disconnect) -> Failure {
     use ReasonCode::*;
     let (kind, step) = match disconnect.reason_code {
-        SessionTakenOver => (Kind::Retry, "Give each bridge its own `client_id`"),
+        SessionTakenOver => (Kind::Unavailable, "Give each bridge its own `client_id`"),
         MessageRateTooHigh | QuotaExceeded => (Kind::Busy, "Set `messages_per_second_max`"),
         Success | ServerBusy | ServerShuttingDown | KeepAliveTimeout | AdministrativeAction => {
-            (Kind::Retry, "")
+            (Kind::Unavailable, "")
         }
-        UseAnotherServer | ServerMoved | MaximumConnectTime | ConnectionRateExceeded => (Kind::Retry, ""),
-        _ => (Kind::Unclear, ""),
+        UseAnotherServer | ServerMoved | MaximumConnectTime | ConnectionRateExceeded => (Kind::Unavailable, ""),
+        _ => (Kind::RetryableError, ""),
     };
     let reason = describe(disconnect.reason_code, disconnect.reason_string.as_deref(), step);
     Failure::new(kind, format!("the remote broker ended the connection: {reason}"))

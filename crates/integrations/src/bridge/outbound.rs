@@ -159,12 +159,12 @@ impl<'a> Outbound<'a> {
         let kind = match ack.reason_code {
             code if !code.is_error() => None,
             ReasonCode::TopicNameInvalid | ReasonCode::PayloadFormatInvalid | ReasonCode::PacketTooLarge => {
-                Some(Kind::Rejected)
+                Some(Kind::Permanent)
             }
-            ReasonCode::NotAuthorized => Some(Kind::Refused),
+            ReasonCode::NotAuthorized => Some(Kind::LikelyPermanent),
             // A retained message may have exceeded the quota of retained topics instead.
             ReasonCode::QuotaExceeded if !is_retained => Some(Kind::Busy),
-            _ => Some(Kind::Unclear),
+            _ => Some(Kind::RetryableError),
         };
         if kind.is_none()
             && is_retained
@@ -177,7 +177,7 @@ impl<'a> Outbound<'a> {
             Failure::new(kind, format!("the remote broker refused a message: {reason}")).into()
         }));
         batch.in_flight -= 1;
-        batch.is_cut |= matches!(kind, Some(Kind::Busy | Kind::Unclear));
+        batch.is_cut |= matches!(kind, Some(Kind::Busy | Kind::RetryableError));
     }
 
     /// Answers the batch of a connection that has ended.
@@ -185,8 +185,8 @@ impl<'a> Outbound<'a> {
         if let Some(batch) = self.batch.take() {
             let outcome = match failure {
                 // Only a message that was alone on the line can get the blame.
-                Some(failure) if batch.in_flight > 1 && !failure.kind.is_of_target() => {
-                    Failure::new(Kind::Retry, &failure.text).into()
+                Some(failure) if batch.in_flight > 1 && !failure.kind.is_target_wide() => {
+                    Failure::new(Kind::Unavailable, &failure.text).into()
                 }
                 Some(failure) => Outcome::Failed(Arc::clone(failure)),
                 None => Outcome::Untried,

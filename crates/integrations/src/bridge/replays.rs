@@ -89,7 +89,7 @@ async fn retained(context: &Context, topic: &str) -> Option<Publication> {
             }
             Err(error) => {
                 let failure = Failure::new(
-                    Kind::Retry,
+                    Kind::Unavailable,
                     format!("cannot read a retained message yet: {error}"),
                 );
                 context.health.fail(Source::Inbound, &Arc::new(failure));

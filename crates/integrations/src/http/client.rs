@@ -71,7 +71,7 @@ impl HttpClient {
         let response = response.map_err(|error| {
             let cause = std::error::Error::source(&error).unwrap_or(&error);
             let kind = match kind_of_connect(cause) {
-                Kind::Retry if !error.is_connect() => Kind::Unclear,
+                Kind::Unavailable if !error.is_connect() => Kind::RetryableError,
                 kind => kind,
             };
             Failure::new(kind, with_causes(cause))

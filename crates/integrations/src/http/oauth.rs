@@ -212,7 +212,7 @@ fn token_of(response: &Response<Vec<u8>>, asked_at: Instant, login: &Login) -> R
     // Some providers report errors with status 200.
     if !status.is_success() || answer["access_token"].is_null() && answer["error"].is_string() {
         let is_passing = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
-        let kind = if is_passing { Kind::Retry } else { Kind::Blocked };
+        let kind = if is_passing { Kind::Unavailable } else { Kind::Blocked };
         let mut text = format!("{status} {}", answer["error"].as_str().unwrap_or_default());
         if let Some(description) = answer["error_description"].as_str() {
             text += &format!(": {}", login.hide_in(description));
@@ -276,7 +276,7 @@ impl TokenCache {
         let kind = if failure.kind == Kind::Blocked {
             Kind::Blocked
         } else {
-            Kind::Retry
+            Kind::Unavailable
         };
         let reported = Failure::new(kind, format!("no token from `oauth_url`: {}", failure.text));
         renewal.failure = Some((failure, next_at));
@@ -290,7 +290,7 @@ impl TokenCache {
         }
         timeout(EARLY_RENEWAL_TIMEOUT, issuing)
             .await
-            .map_err(|_| Failure::new(Kind::Retry, "no response"))?
+            .map_err(|_| Failure::new(Kind::Unavailable, "no response"))?
     }
 
     fn valid_until(&self, end: fn(&Token) -> Instant) -> Option<HeaderValue> {

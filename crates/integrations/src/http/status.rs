@@ -11,16 +11,16 @@ use crate::failure::Kind;
 pub(super) fn kind_of(status: StatusCode, has_varying_head: bool) -> Option<Kind> {
     Some(match status.as_u16() {
         200..=299 => return None,
-        300..=399 | 402 | 410 if has_varying_head => Kind::Doubtful,
+        300..=399 | 402 | 410 if has_varying_head => Kind::RetryableRefusal,
         410 => Kind::Gone,
         // A firewall may dislike one payload, and the content type may come from the message.
         // A push service answers 401 for single phones.
-        401 | 403 | 404 | 406 | 415 | 451 => Kind::Doubtful,
+        401 | 403 | 404 | 406 | 415 | 451 => Kind::RetryableRefusal,
         300..=399 | 402 | 405 | 407 | 411 | 417 | 421 | 426 | 428 => Kind::Blocked,
         408 | 504 | 522 | 524 => Kind::Busy,
         423..=425 | 429 | 503 | 507 | 509 | 529 => Kind::Throttled,
-        400..=499 => Kind::Rejected,
-        _ => Kind::Unclear,
+        400..=499 => Kind::Permanent,
+        _ => Kind::RetryableError,
     })
 }
 
@@ -55,18 +55,18 @@ mod tests {
         for (statuses, expected) in [
             (&[200, 202, 204][..], None),
             (&[301, 302, 307, 405], Some(Kind::Blocked)),
-            (&[401, 403, 404], Some(Kind::Doubtful)),
+            (&[401, 403, 404], Some(Kind::RetryableRefusal)),
             (&[408, 504], Some(Kind::Busy)),
             (&[429, 503], Some(Kind::Throttled)),
-            (&[500, 502], Some(Kind::Unclear)),
-            (&[400, 409, 413, 422], Some(Kind::Rejected)),
+            (&[500, 502], Some(Kind::RetryableError)),
+            (&[400, 409, 413, 422], Some(Kind::Permanent)),
             (&[410], Some(Kind::Gone)),
         ] {
             statuses
                 .iter()
                 .for_each(|status| assert_eq!(kind(*status), expected, "{status}"));
         }
-        assert_eq!(kind_of(StatusCode::GONE, true), Some(Kind::Doubtful));
+        assert_eq!(kind_of(StatusCode::GONE, true), Some(Kind::RetryableRefusal));
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl ClientContext for Observer {
             // It follows the error that has the cause.
             Some(Code::AllBrokersDown) => return,
             Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL) => Kind::Blocked,
-            _ => Kind::Retry,
+            _ => Kind::Unavailable,
         };
         *self.0.lock() = Some(Arc::new(Failure::new(kind, reason)));
     }
@@ -144,7 +144,7 @@ mod tests {
         for (code, kind) in [
             (Code::Authentication, Kind::Blocked),
             (Code::SSL, Kind::Blocked),
-            (Code::BrokerTransportFailure, Kind::Retry),
+            (Code::BrokerTransportFailure, Kind::Unavailable),
         ] {
             let observer = Observer(LastError::default());
             observer.error(KafkaError::Global(code), "cause");

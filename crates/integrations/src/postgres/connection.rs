@@ -82,14 +82,14 @@ impl PostgresConnection {
             }
             Err(error) => failure_of(&error, table),
         };
-        if rows.len() == 0 || matches!(failure.kind, Kind::Retry | Kind::Busy) {
+        if rows.len() == 0 || matches!(failure.kind, Kind::Unavailable | Kind::Busy) {
             return Err(failure);
         }
         // A changed column may be the cause, so the rows are built again for the current types.
         self.describe(table).await?;
         match self.insert_one_by_one(table, batch, outcomes).await {
             // The server does not run the block, so the lane has to split the batch.
-            Err(second) if second.kind == Kind::Refused => Err(failure),
+            Err(second) if second.kind == Kind::LikelyPermanent => Err(failure),
             result => result,
         }
     }
@@ -117,7 +117,7 @@ impl PostgresConnection {
                 !constraint.is_empty(),
             ) {
                 // The server is there, so it is about the row.
-                Kind::Unclear => Kind::Refused,
+                Kind::RetryableError => Kind::LikelyPermanent,
                 kind => kind,
             };
             if let Some(place) = rows.places.get(number) {

@@ -14,7 +14,7 @@ pub(super) const PASSING_CLASSES: [&str; 7] = ["08", "25", "40", "53", "55", "57
 
 pub(super) fn failure_of_connect(error: &Error) -> Failure {
     let kind = match error.code().map(|code| &code.code()[..2]) {
-        Some("53" | "57") => Kind::Retry,
+        Some("53" | "57") => Kind::Unavailable,
         Some(_) => Kind::Blocked,
         None if is_failed_negotiation(error) => Kind::Blocked,
         None => kind_of_connect(error),
@@ -41,7 +41,7 @@ fn describe(error: &Error) -> String {
 }
 
 pub(super) fn failure_of(error: &Error, table: &Table) -> Failure {
-    let kind = error.as_db_error().map_or(Kind::Retry, |error| {
+    let kind = error.as_db_error().map_or(Kind::Unavailable, |error| {
         let is_filled = error.column().is_none_or(|column| table.fills(column));
         kind_of(error.code().code(), is_filled, error.constraint().is_some())
     });
@@ -53,18 +53,18 @@ pub(super) fn failure_of(error: &Error, table: &Table) -> Failure {
 pub(super) fn kind_of(code: &str, is_filled: bool, has_constraint: bool) -> Kind {
     match (code, code.get(..2).unwrap_or(code)) {
         // These may hold for all rows: a column without a value, no partition, a used-up sequence.
-        ("23502", _) if !is_filled => Kind::Refused,
-        ("23514", _) if !has_constraint => Kind::Refused,
-        ("2200H", _) => Kind::Refused,
-        (_, "22" | "23" | "44") => Kind::Rejected,
+        ("23502", _) if !is_filled => Kind::LikelyPermanent,
+        ("23514", _) if !has_constraint => Kind::LikelyPermanent,
+        ("2200H", _) => Kind::LikelyPermanent,
+        (_, "22" | "23" | "44") => Kind::Permanent,
         // A time limit of the server has ended the statement, or its wait for a lock.
         ("57014" | "55P03", _) => Kind::Busy,
         // A trigger has used a record without a value, for example.
-        ("55000", _) => Kind::Refused,
-        (_, class) if PASSING_CLASSES.contains(&class) => Kind::Retry,
+        ("55000", _) => Kind::LikelyPermanent,
+        (_, class) if PASSING_CLASSES.contains(&class) => Kind::Unavailable,
         // Extensions report a bad value this way, and poolers a lost server.
-        ("XX000", _) => Kind::Unclear,
-        _ => Kind::Refused,
+        ("XX000", _) => Kind::RetryableError,
+        _ => Kind::LikelyPermanent,
     }
 }
 
@@ -75,18 +75,18 @@ mod tests {
     #[test]
     fn only_a_row_s_own_fault_rejects_it() {
         for (codes, kind) in [
-            (&["22P02", "22P05", "23502", "23514"][..], Kind::Rejected),
-            (&["42601", "42501", "54000", "P0001", "U0001"], Kind::Refused),
-            (&["XX000"], Kind::Unclear),
-            (&["42P01", "42703", "2200H", "28P01"], Kind::Refused),
+            (&["22P02", "22P05", "23502", "23514"][..], Kind::Permanent),
+            (&["42601", "42501", "54000", "P0001", "U0001"], Kind::LikelyPermanent),
+            (&["XX000"], Kind::RetryableError),
+            (&["42P01", "42703", "2200H", "28P01"], Kind::LikelyPermanent),
             (&["57014", "55P03"], Kind::Busy),
-            (&["25006", "40P01", "53100", "57P01", "08P01"], Kind::Retry),
+            (&["25006", "40P01", "53100", "57P01", "08P01"], Kind::Unavailable),
         ] {
             codes
                 .iter()
                 .for_each(|code| assert_eq!(kind_of(code, true, true), kind, "{code}"));
         }
-        assert_eq!(kind_of("23502", false, false), Kind::Refused);
-        assert_eq!(kind_of("23514", true, false), Kind::Refused);
+        assert_eq!(kind_of("23502", false, false), Kind::LikelyPermanent);
+        assert_eq!(kind_of("23514", true, false), Kind::LikelyPermanent);
     }
 }

@@ -140,8 +140,8 @@ impl Table {
     fn setup_failure(&self, error: &tokio_postgres::Error) -> Failure {
         let failure = failure_of(error, self);
         let kind = match failure.kind {
-            Kind::Refused => Kind::Blocked,
-            _ => Kind::Retry,
+            Kind::LikelyPermanent => Kind::Blocked,
+            _ => Kind::Unavailable,
         };
         Failure { kind, ..failure }
     }

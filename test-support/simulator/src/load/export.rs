@@ -69,9 +69,9 @@ fn is_poison(topic: &str, number: u64) -> bool {
 
 fn fault_of((topic, number): &(String, u64)) -> Option<Kind> {
     match topic.rsplit('/').next() {
-        Some(REJECTED) => Some(Kind::Rejected),
+        Some(REJECTED) => Some(Kind::Permanent),
         Some(THROTTLED) => Some(Kind::Busy),
-        _ => is_poison(topic, *number).then_some(Kind::Unclear),
+        _ => is_poison(topic, *number).then_some(Kind::RetryableError),
     }
 }
 
@@ -94,10 +94,10 @@ impl Target for Connection {
                 .collect();
             let outcome = match rows.iter().find_map(fault_of) {
                 _ if is_away && self.0.lies => Outcome::Done,
-                _ if is_away => Failure::new(Kind::Retry, "away").into(),
+                _ if is_away => Failure::new(Kind::Unavailable, "away").into(),
                 Some(kind) if batch.len() == 1 => {
                     // The history counts the attempt, since the message can never arrive.
-                    if kind == Kind::Unclear {
+                    if kind == Kind::RetryableError {
                         self.0.rows.lock().extend(rows);
                     }
                     Failure::new(kind, "no").into()

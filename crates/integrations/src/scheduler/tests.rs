@@ -1,4 +1,4 @@
-//! Tests of the window, against targets that answer in different ways.
+//! Tests of the scheduler, against targets that answer in different ways.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_millis(100);
 
 /// A lane with its own clock, and a target that answers as a test says.
 struct Rig {
-    window: Scheduler,
+    scheduler: BatchScheduler,
     breaker: Breaker,
     now: Instant,
     makes_room_at: Instant,
@@ -40,7 +40,7 @@ impl Rig {
     fn new(messages: impl IntoIterator<Item = (&'static str, &'static str)>) -> Self {
         let backlog = Vec::from_iter(messages);
         Self {
-            window: Scheduler::new(OrderBy::Publisher, false, Failures::new()),
+            scheduler: BatchScheduler::new(OrderBy::Publisher, false, Failures::new()),
             breaker: Breaker::default(),
             now: Instant::now(),
             makes_room_at: Instant::now(),
@@ -61,18 +61,18 @@ impl Rig {
     }
 
     fn borrow(&mut self) {
-        if self.window.is_troubled() && self.now >= self.makes_room_at {
+        if self.scheduler.has_recent_failures() && self.now >= self.makes_room_at {
             self.makes_room_at = self.now + TICK;
             self.unlent
-                .extend(self.window.make_room(self.now).ranges().flatten());
+                .extend(self.scheduler.make_room(self.now).ranges().flatten());
         }
-        while self.window.room() > 0
+        while self.scheduler.room() > 0
             && let Some(offset) = self.unlent.pop_first()
         {
             let (client, topic) = self.backlog[offset as usize];
             let mut message = Message::example(offset, client, topic, b"");
             message.publication.retain = true;
-            self.window.add(
+            self.scheduler.add(
                 message,
                 self.now + self.batch_wait.max(self.breaker.batch_wait(self.now)),
             );
@@ -85,17 +85,17 @@ impl Rig {
         while self.now < end {
             self.borrow();
             if self.finished.len() + self.rejected.len() == self.backlog.len()
-                && self.window.entries.is_empty()
+                && self.scheduler.entries.is_empty()
             {
                 self.now = end;
-                return assert_eq!(self.window.bytes, 0);
+                return assert_eq!(self.scheduler.bytes, 0);
             }
             let mut batches = Vec::new();
             for track in Track::ALL {
                 if self.breaker.resumes_at <= Some(self.now)
-                    && self.window.may_send(track, 1000, self.now, &self.breaker)
+                    && self.scheduler.may_send(track, 1000, self.now, &self.breaker)
                 {
-                    batches.extend(self.window.next_batch(track, 1000, self.now, &self.breaker));
+                    batches.extend(self.scheduler.next_batch(track, 1000, self.now, &self.breaker));
                 }
             }
             let is_idle = batches.is_empty();
@@ -128,7 +128,7 @@ impl Rig {
             began,
             ended: self.now,
         };
-        let settled = self.window.settle(&attempt, &mut self.breaker);
+        let settled = self.scheduler.settle(&attempt, &mut self.breaker);
         self.finished.extend(settled.delivered);
         self.rejected
             .extend(settled.dead_letters.iter().map(|letter| letter.message.offset));
@@ -188,7 +188,7 @@ fn one_publisher(count: u64, is_bad: impl Fn(u64) -> bool) -> Rig {
 #[test]
 fn a_failed_batch_is_split_in_order_and_only_the_bad_message_is_rejected() {
     let mut rig = one_publisher(1000, |offset| offset == 613);
-    rig.run(1, whole(Kind::Rejected));
+    rig.run(1, whole(Kind::Permanent));
     assert_eq!(rig.rejected, [613]);
     assert_eq!(
         rig.taken,
@@ -200,14 +200,14 @@ fn a_failed_batch_is_split_in_order_and_only_the_bad_message_is_rejected() {
 #[test]
 fn failures_of_all_messages_reject_none_and_keep_the_order() {
     for kind in [
-        Kind::Retry,
+        Kind::Unavailable,
         Kind::Busy,
         Kind::Throttled,
         Kind::Blocked,
         Kind::Gone,
-        Kind::Refused,
-        Kind::Doubtful,
-        Kind::Unclear,
+        Kind::LikelyPermanent,
+        Kind::RetryableRefusal,
+        Kind::RetryableError,
     ] {
         let mut rig = Rig::new((0..50).map(|index| (["a", "b"][index % 2], "bad")));
         rig.run(600, chain(kind));
@@ -224,16 +224,16 @@ fn failures_of_all_messages_reject_none_and_keep_the_order() {
 
 #[test]
 fn a_failing_message_holds_up_only_its_publisher_and_only_until_its_count_ends() {
-    // The other message lies beyond all that a window holds.
+    // The other message lies beyond all that the scheduler holds.
     let count = 3 * MESSAGES_MAX as u64;
     let mut rig = one_publisher(count, |offset| offset == 0);
     rig.publish("other", "good");
-    rig.run(3, chain(Kind::Unclear));
+    rig.run(3, chain(Kind::RetryableError));
     assert_eq!(rig.taken, [count]);
-    assert_eq!(rig.window.entries.len(), MESSAGES_MAX);
-    rig.run(2, chain(Kind::Unclear));
+    assert_eq!(rig.scheduler.entries.len(), MESSAGES_MAX);
+    rig.run(2, chain(Kind::RetryableError));
     assert!(rig.rejected.is_empty());
-    rig.run(15, chain(Kind::Unclear));
+    rig.run(15, chain(Kind::RetryableError));
     assert_eq!(rig.rejected, [0]);
     assert_eq!(rig.taken[1..], Vec::from_iter(1..count));
 }
@@ -246,7 +246,7 @@ fn a_throttled_message_is_never_rejected_and_can_be_skipped() {
         rig.run(5, chain(Kind::Busy));
     }
     assert_eq!((&rig.rejected[..], &rig.taken), (&[][..], &Vec::from_iter(2..22)));
-    rig.window.remove(|message| message.offset == 0);
+    rig.scheduler.remove(|message| message.offset == 0);
     rig.run(1, chain(Kind::Busy));
     assert_eq!(rig.taken.last(), Some(&1));
 }
@@ -255,7 +255,7 @@ fn a_throttled_message_is_never_rejected_and_can_be_skipped() {
 fn a_lone_publisher_gets_past_single_bad_messages_and_a_run_of_them() {
     let is_bad = |offset| offset % 100 == 7 || (50..80).contains(&offset);
     let mut rig = one_publisher(300, is_bad);
-    rig.run(600, chain(Kind::Unclear));
+    rig.run(600, chain(Kind::RetryableError));
     let (bad, good): (Vec<u64>, Vec<u64>) = (0..300).partition(|offset| is_bad(*offset));
     assert_eq!((rig.rejected, rig.taken), (bad, good));
     assert!(rig.requests < 600, "{}", rig.requests);
@@ -264,12 +264,12 @@ fn a_lone_publisher_gets_past_single_bad_messages_and_a_run_of_them() {
 #[test]
 fn a_target_that_fails_at_random_after_an_outage_gets_all_messages() {
     let mut rig = Rig::new((0..100).map(|index| (["a", "b", "c"][index % 3], "bad")));
-    rig.run(100, chain(Kind::Unclear));
+    rig.run(100, chain(Kind::RetryableError));
     let mut turns = [true, false, false, true, false, false, false]
         .into_iter()
         .cycle();
     rig.run(300, |batch| {
-        let mut outcomes = chain(Kind::Unclear)(batch);
+        let mut outcomes = chain(Kind::RetryableError)(batch);
         if turns.next() == Some(true) {
             outcomes[0] = Outcome::Done;
         }
@@ -281,10 +281,10 @@ fn a_target_that_fails_at_random_after_an_outage_gets_all_messages() {
 #[test]
 fn a_bad_message_does_not_count_against_another_publisher() {
     let mut rig = one_publisher(2, |offset| offset == 0);
-    rig.run(30, chain(Kind::Unclear));
+    rig.run(30, chain(Kind::RetryableError));
     rig.publish("other", "bad");
     rig.publish("other", "good");
-    rig.run(5, chain(Kind::Unclear));
+    rig.run(5, chain(Kind::RetryableError));
     rig.run(10, healthy);
     assert_eq!((rig.rejected, rig.taken), (vec![0], vec![1, 2, 3]));
 }
@@ -306,9 +306,9 @@ fn frequent_reloads_do_not_keep_a_bad_message() {
     let mut rig = one_publisher(2, |offset| offset == 0);
     for _ in 0..4 {
         rig.unlent
-            .extend(rig.window.entries.iter().map(|entry| entry.message.offset));
-        rig.window = Scheduler::new(OrderBy::Publisher, false, rig.window.failures);
-        rig.run(1, chain(Kind::Unclear));
+            .extend(rig.scheduler.entries.iter().map(|entry| entry.message.offset));
+        rig.scheduler = BatchScheduler::new(OrderBy::Publisher, false, rig.scheduler.failures);
+        rig.run(1, chain(Kind::RetryableError));
     }
     assert_eq!((rig.rejected, rig.taken), (vec![0], vec![1]));
 }
@@ -316,14 +316,14 @@ fn frequent_reloads_do_not_keep_a_bad_message() {
 #[test]
 fn many_failing_publishers_hold_up_no_other_and_recover_in_batches() {
     let mut rig = Rig::new((0..200).map(|number| (&*number.to_string().leak(), "bad")));
-    rig.window = Scheduler::new(OrderBy::Publisher, true, Failures::new());
-    rig.run(1, each(Kind::Unclear));
+    rig.scheduler = BatchScheduler::new(OrderBy::Publisher, true, Failures::new());
+    rig.run(1, each(Kind::RetryableError));
     rig.publish("other", "good");
-    rig.run(3, each(Kind::Unclear));
+    rig.run(3, each(Kind::RetryableError));
     assert_eq!(rig.taken, [200]);
 
     let mut rig = Rig::new(rig.backlog[..200].to_vec());
-    rig.run(30, each(Kind::Unclear));
+    rig.run(30, each(Kind::RetryableError));
     rig.run(30, healthy);
     assert!(rig.taken.len() == 200 && rig.requests < 40, "{}", rig.requests);
 }
@@ -331,17 +331,17 @@ fn many_failing_publishers_hold_up_no_other_and_recover_in_batches() {
 #[test]
 fn a_success_just_before_an_outage_rejects_nothing() {
     let mut rig = Rig::new([("a", "bad"), ("b", "good")]);
-    rig.run(1, chain(Kind::Unclear));
+    rig.run(1, chain(Kind::RetryableError));
     rig.publish("b", "bad");
-    rig.run(100, chain(Kind::Unclear));
+    rig.run(100, chain(Kind::RetryableError));
     assert_eq!((rig.rejected, rig.taken), (vec![], vec![1]));
 }
 
 #[test]
 fn a_bridge_keeps_the_order_of_a_retained_topic_across_publishers() {
     let mut rig = Rig::new([("a", "bad"), ("a", "lamp"), ("b", "lamp"), ("c", "door")]);
-    rig.window = Scheduler::new(OrderBy::Publisher, true, Failures::new());
-    rig.run(3, chain(Kind::Unclear));
+    rig.scheduler = BatchScheduler::new(OrderBy::Publisher, true, Failures::new());
+    rig.run(3, chain(Kind::RetryableError));
     rig.run(15, healthy);
     assert_eq!(rig.taken, [3, 0, 1, 2]);
 }
@@ -349,21 +349,21 @@ fn a_bridge_keeps_the_order_of_a_retained_topic_across_publishers() {
 #[test]
 fn a_refusal_is_definite_if_others_of_its_batch_pass() {
     let mut rig = one_publisher(3000, |offset| offset % 100 == 99);
-    rig.run(1, each(Kind::Refused));
+    rig.run(1, each(Kind::LikelyPermanent));
     assert_eq!((rig.rejected.len(), rig.taken.len(), rig.requests), (30, 2970, 3));
 }
 
 #[test]
 fn refusals_stay_definite_through_a_reconnect_until_the_publisher_has_a_success() {
     let mut rig = Rig::new([("a", "bad"), ("b", "good")]);
-    rig.run(1, each(Kind::Refused));
+    rig.run(1, each(Kind::LikelyPermanent));
     rig.publish("a", "bad");
-    rig.run(1, each(Kind::Retry));
-    rig.run(3, each(Kind::Refused));
+    rig.run(1, each(Kind::Unavailable));
+    rig.run(3, each(Kind::LikelyPermanent));
     assert_eq!(rig.rejected, [0, 2]);
     for topic in ["good", "bad"] {
         rig.publish("a", topic);
-        rig.run(3, each(Kind::Refused));
+        rig.run(3, each(Kind::LikelyPermanent));
     }
     assert_eq!(rig.rejected, [0, 2]);
 }
@@ -374,9 +374,9 @@ fn a_probe_that_fails_once_by_chance_is_not_overtaken() {
     let mut resets = true;
     rig.run(5, |batch| {
         if batch[0].offset == 1 && std::mem::take(&mut resets) {
-            return vec![failed(Kind::Unclear); batch.len()];
+            return vec![failed(Kind::RetryableError); batch.len()];
         }
-        chain(Kind::Refused)(batch)
+        chain(Kind::LikelyPermanent)(batch)
     });
     assert_eq!((rig.rejected, rig.taken), (vec![0], vec![1, 2]));
 }
@@ -384,7 +384,7 @@ fn a_probe_that_fails_once_by_chance_is_not_overtaken() {
 #[test]
 fn a_target_that_rejects_everything_makes_dead_letters_of_everything() {
     let mut rig = one_publisher(3000, |_| true);
-    rig.run(1, each(Kind::Rejected));
+    rig.run(1, each(Kind::Permanent));
     assert_eq!(rig.rejected.len(), 3000);
 }
 
@@ -402,7 +402,7 @@ fn a_batch_waits_until_it_is_full_or_its_time_is_over() {
 #[test]
 fn an_order_by_topic_holds_up_only_the_failing_topic() {
     let mut rig = Rig::new([("a", "bad"), ("b", "bad"), ("a", "good")]);
-    rig.window = Scheduler::new(OrderBy::Topic, false, Failures::new());
+    rig.scheduler = BatchScheduler::new(OrderBy::Topic, false, Failures::new());
     rig.run(5, chain(Kind::Throttled));
     rig.run(15, healthy);
     assert_eq!(rig.taken, [2, 0, 1]);
@@ -412,9 +412,9 @@ fn an_order_by_topic_holds_up_only_the_failing_topic() {
 fn one_success_in_an_outage_makes_one_dead_letter_at_most() {
     for publishers in [1, 3] {
         let mut rig = Rig::new((0..90).map(|index| (["a", "b", "c"][index % publishers], "bad")));
-        rig.run(2, chain(Kind::Doubtful));
+        rig.run(2, chain(Kind::RetryableRefusal));
         rig.publish("other", "good");
-        rig.run(100, chain(Kind::Doubtful));
+        rig.run(100, chain(Kind::RetryableRefusal));
         assert_eq!(rig.rejected.len(), 1);
     }
 }
@@ -422,16 +422,16 @@ fn one_success_in_an_outage_makes_one_dead_letter_at_most() {
 #[test]
 fn ten_failing_publishers_get_dead_letters_when_as_many_messages_pass() {
     let mut rig = Rig::new((0..10).map(|number| (&*number.to_string().leak(), "bad")));
-    rig.run(2, each(Kind::Doubtful));
+    rig.run(2, each(Kind::RetryableRefusal));
     (0..10).for_each(|_| rig.publish("other", "good"));
-    rig.run(15, each(Kind::Doubtful));
+    rig.run(15, each(Kind::RetryableRefusal));
     assert_eq!(rig.rejected.len(), 10);
 }
 
 #[test]
 fn a_brief_failure_in_a_pipelined_batch_makes_no_dead_letter() {
     let mut rig = one_publisher(2, |offset| offset == 0);
-    rig.run(1, each(Kind::Unclear));
+    rig.run(1, each(Kind::RetryableError));
     rig.run(2, healthy);
     assert_eq!(rig.finished, [0, 1]);
 }
@@ -450,13 +450,13 @@ fn a_throttled_payload_frees_the_rest_of_its_batch_while_others_pass() {
 #[test]
 fn several_publishers_are_overtaken_late_and_in_turns() {
     let mut rig = Rig::new((0..100).map(|number| (&*(number % 50).to_string().leak(), "bad")));
-    rig.run(1, each(Kind::Unclear));
+    rig.run(1, each(Kind::RetryableError));
     rig.run(18, |batch| {
         assert!(batch.iter().all(|message| message.offset < 50));
-        each(Kind::Unclear)(batch)
+        each(Kind::RetryableError)(batch)
     });
     let mut rig = Rig::new([("a", "bad"), ("a", "bad"), ("b", "bad"), ("b", "good")]);
-    rig.run(90, chain(Kind::Unclear));
+    rig.run(90, chain(Kind::RetryableError));
     assert_eq!(rig.taken, [3]);
 }
 
@@ -465,9 +465,9 @@ fn publishers_that_all_wait_for_a_bad_message_get_on() {
     for (publishers, with_successors) in [(10, 10), (100, 100), (30, 1)] {
         let name = |number: usize| &*number.to_string().leak();
         let mut rig = Rig::new((0..publishers).rev().map(|number| (name(number), "bad")));
-        rig.run(1, each(Kind::Unclear));
+        rig.run(1, each(Kind::RetryableError));
         (0..4 * with_successors).for_each(|number| rig.publish(name(number / 4), "good"));
-        rig.run(80, each(Kind::Unclear));
+        rig.run(80, each(Kind::RetryableError));
         assert_eq!(rig.finished.len(), 4 * with_successors, "{publishers}");
     }
 }
@@ -486,7 +486,7 @@ fn throttling_makes_batches_wait_until_it_has_ended() {
             largest = largest.max(batch.len());
             healthy(batch)
         });
-        assert!(rig.window.failures.values().all(|retry| retry.halvings == 0));
+        assert!(rig.scheduler.failures.values().all(|retry| retry.halvings == 0));
     }
     assert!(rig.breaker.batch_wait(rig.now) > Duration::from_secs(1) && largest > 2);
     rig.run(90, healthy);
@@ -495,7 +495,7 @@ fn throttling_makes_batches_wait_until_it_has_ended() {
 
 #[test]
 fn slow_and_long_runs_of_bad_messages_take_minutes() {
-    for (kind, count, latency) in [(Kind::Unclear, 7, 1000 * LATENCY), (Kind::Refused, 1000, LATENCY)] {
+    for (kind, count, latency) in [(Kind::RetryableError, 7, 1000 * LATENCY), (Kind::LikelyPermanent, 1000, LATENCY)] {
         let mut rig = one_publisher(count + 1, |offset| offset < count);
         rig.latency = latency;
         rig.run(240, chain(kind));
@@ -506,15 +506,15 @@ fn slow_and_long_runs_of_bad_messages_take_minutes() {
 #[test]
 fn further_bad_messages_of_a_lone_publisher_take_about_a_second_each() {
     let mut rig = one_publisher(200, |offset| offset % 10 == 7);
-    rig.run(30, chain(Kind::Unclear));
+    rig.run(30, chain(Kind::RetryableError));
     assert_eq!((rig.rejected.len(), rig.taken.len()), (20, 180));
 }
 
 #[test]
 fn a_bridge_keeps_its_order_after_a_dead_letter() {
     let mut rig = Rig::new([("a", "bad")]);
-    rig.window = Scheduler::new(OrderBy::Publisher, true, Failures::new());
-    rig.run(1, each(Kind::Rejected));
+    rig.scheduler = BatchScheduler::new(OrderBy::Publisher, true, Failures::new());
+    rig.run(1, each(Kind::Permanent));
     rig.publish("b", "lamp");
     rig.publish("a", "door");
     rig.run(1, healthy);
@@ -524,8 +524,8 @@ fn a_bridge_keeps_its_order_after_a_dead_letter() {
 #[test]
 fn counted_failures_do_not_lengthen_the_pause_after_an_outage() {
     let mut rig = Rig::new([("a", "bad"), ("b", "good")]);
-    rig.run(3, chain(Kind::Unclear));
-    rig.run(1, chain(Kind::Retry));
+    rig.run(3, chain(Kind::RetryableError));
+    rig.run(1, chain(Kind::Unavailable));
     rig.run(2, healthy);
     assert_eq!(rig.taken, [1, 0]);
 }
@@ -533,10 +533,10 @@ fn counted_failures_do_not_lengthen_the_pause_after_an_outage() {
 #[test]
 fn no_batch_is_sought_apart_without_a_message_for_it() {
     let mut rig = Rig::new([("a", "bad")]);
-    rig.run(1, each(Kind::Rejected));
+    rig.run(1, each(Kind::Permanent));
     rig.publish("b", "bad");
-    rig.run(1, each(Kind::Unclear));
-    assert!(!rig.window.may_send(Track::Apart, 1, rig.now, &rig.breaker));
+    rig.run(1, each(Kind::RetryableError));
+    assert!(!rig.scheduler.may_send(Track::Quarantine, 1, rig.now, &rig.breaker));
 }
 
 #[test]
@@ -544,14 +544,14 @@ fn an_expired_message_leaves_and_frees_the_next() {
     let mut rig = Rig::new([]);
     let mut expiring = Message::example(0, "device", "bad", b"");
     expiring.record.expires_at_ms = 5;
-    rig.window.add(expiring, rig.now);
-    rig.window
+    rig.scheduler.add(expiring, rig.now);
+    rig.scheduler
         .add(Message::example(1, "device", "good", b""), rig.now);
-    rig.run(1, chain(Kind::Unclear));
-    assert!(rig.window.remove(|message| message.has_expired(4)).is_empty());
-    assert_eq!(rig.window.remove(|message| message.has_expired(5)), [0]);
-    rig.run(1, chain(Kind::Unclear));
-    assert_eq!((rig.finished, rig.window.failures.len()), (vec![1], 0));
+    rig.run(1, chain(Kind::RetryableError));
+    assert!(rig.scheduler.remove(|message| message.has_expired(4)).is_empty());
+    assert_eq!(rig.scheduler.remove(|message| message.has_expired(5)), [0]);
+    rig.run(1, chain(Kind::RetryableError));
+    assert_eq!((rig.finished, rig.scheduler.failures.len()), (vec![1], 0));
 }
 
 fn throttled(batch: &[Arc<Message>], seconds: u64) -> Vec<Outcome> {
@@ -595,7 +595,7 @@ fn simulate(model: Model, publishers: usize, mut seed: u64) -> Rig {
                 Model::Outage(kind) if (start..start + 30).contains(&second) => fail(kind),
                 Model::Throttle if requests > 1 || second % 2 == 0 => throttled(batch, 1),
                 Model::BadPublisher(kind) => whole(kind)(batch),
-                Model::Flaky if random(10) == 0 => fail(Kind::Unclear),
+                Model::Flaky if random(10) == 0 => fail(Kind::RetryableError),
                 _ => healthy(batch),
             }
         });
@@ -606,16 +606,16 @@ fn simulate(model: Model, publishers: usize, mut seed: u64) -> Rig {
 #[test]
 fn modelled_targets_get_each_good_message_once_in_order_with_few_requests() {
     for (model, publishers, requests_max) in [
-        (Model::Outage(Kind::Retry), 8, 90),
+        (Model::Outage(Kind::Unavailable), 8, 90),
         (Model::Outage(Kind::Busy), 8, 90),
         (Model::Outage(Kind::Throttled), 8, 60),
-        (Model::Outage(Kind::Unclear), 8, 90),
-        (Model::Outage(Kind::Unclear), 1, 90),
-        (Model::Outage(Kind::Doubtful), 8, 90),
-        (Model::Outage(Kind::Doubtful), 1, 90),
+        (Model::Outage(Kind::RetryableError), 8, 90),
+        (Model::Outage(Kind::RetryableError), 1, 90),
+        (Model::Outage(Kind::RetryableRefusal), 8, 90),
+        (Model::Outage(Kind::RetryableRefusal), 1, 90),
         (Model::Throttle, 8, 120),
-        (Model::BadPublisher(Kind::Rejected), 8, 260),
-        (Model::BadPublisher(Kind::Doubtful), 8, 2000),
+        (Model::BadPublisher(Kind::Permanent), 8, 260),
+        (Model::BadPublisher(Kind::RetryableRefusal), 8, 2000),
         (Model::Flaky, 8, 120),
         (Model::Flaky, 1, 120),
     ] {
@@ -640,13 +640,15 @@ proptest! {
     fn every_good_message_arrives_and_last_deliveries_are_in_order(
         messages in prop::collection::vec((0..3usize, prop::bool::weighted(0.1)), 1..60),
         outages in prop::collection::vec(prop::option::of((0..6usize, any::<u64>())), 0..12),
-        kind in prop::sample::select(&[Kind::Rejected, Kind::Refused, Kind::Doubtful, Kind::Unclear]),
+        kind in prop::sample::select(&[
+            Kind::Permanent, Kind::LikelyPermanent, Kind::RetryableRefusal, Kind::RetryableError,
+        ]),
         style in 0..3,
         has_one_order: bool,
     ) {
         let topic = |is_bad| if is_bad { "bad" } else { "good" };
         let mut rig = Rig::new(messages.iter().map(|(client, is_bad)| (["a", "b", "c"][*client], topic(*is_bad))));
-        rig.window = Scheduler::new(OrderBy::Publisher, has_one_order, Failures::new());
+        rig.scheduler = BatchScheduler::new(OrderBy::Publisher, has_one_order, Failures::new());
         let may_repeat = style == 0 || outages.iter().any(Option::is_some);
         let mut outages = outages.into_iter();
         let mut target = |batch: &[Arc<Message>]| {
@@ -657,18 +659,18 @@ proptest! {
             };
             if let Some((kind, hits)) = outages.next().flatten() {
                 let hit = outcomes.iter_mut().enumerate().filter(|(index, _)| hits >> (index % 64) & 1 == 1);
-                let kinds = [Kind::Retry, Kind::Busy, Kind::Throttled, Kind::Blocked, Kind::Split];
+                let kinds = [Kind::Unavailable, Kind::Busy, Kind::Throttled, Kind::Blocked, Kind::Split];
                 hit.for_each(|(_, outcome)| *outcome = kinds.get(kind).map_or(Outcome::Untried, |kind| failed(*kind)));
             }
             outcomes
         };
         for _ in 0..100 {
             rig.run(5, &mut target);
-            if !rig.window.entries.is_empty() {
+            if !rig.scheduler.entries.is_empty() {
                 rig.publish("late", "news");
             }
         }
-        prop_assert!(rig.window.entries.is_empty());
+        prop_assert!(rig.scheduler.entries.is_empty());
         let is_bad = |offset: &u64| rig.backlog[*offset as usize].1 == "bad";
         let (bad, good): (Vec<u64>, Vec<u64>) = (0..rig.backlog.len() as u64).partition(is_bad);
         rig.rejected.sort_unstable();

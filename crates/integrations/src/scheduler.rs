@@ -1,7 +1,17 @@
-//! The unfinished messages of one partition, and which of them are sent next.
+//! Holds the unfinished messages of one partition, and chooses the batch that the target gets next.
+//! It does no I/O: the partition's task, the *lane*, sends the batches and reports their outcomes.
 //!
-//! A message waits for the earlier ones with its order key. Each [`Track`] has one open batch at
-//! most, so failing messages are sent beside the others.
+//! Messages with the same *order key* (a hash of the publisher or the topic) must arrive in order.
+//! But one message that keeps failing must not hold up the other keys. So up to three batches are
+//! in flight, one on each [`Track`]: retries, keys with a recent dead letter, and all others.
+//!
+//! For example, of the messages `a1 b1 a2 b2`, the target fails `a1` and takes `b1`. Then `b2` goes
+//! on the main track, while `a1` is repeated on the retry track. `a2` waits until `a1` is delivered
+//! or becomes a dead letter.
+//!
+//! Invariants:
+//! - A batch has a message only together with all earlier unfinished messages of its key.
+//! - A message is in at most one batch in flight.
 
 mod breaker;
 mod overtaking;
@@ -24,60 +34,60 @@ use crate::message::Message;
 pub(crate) use breaker::Breaker;
 use overtaking::Overtaking;
 use parking::Parking;
-pub(crate) use settling::Retry;
+pub(crate) use settling::RetryState;
 use settling::Suspect;
 
-/// Time for which a success speaks for the target, and a failure against an order key.
-const MEMORY: Duration = Duration::from_secs(60);
-/// Most failed messages in a probe.
-const PROBES_MAX: usize = 8;
+/// How long a success shows that the target works, and a failure keeps an order key suspect.
+const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(60);
+/// The most messages in a retry batch while the whole target may be down.
+const PROBE_MESSAGES_MAX: usize = 8;
 
-/// Failed messages by offset. They outlast a reload, which would otherwise restart their counts.
-pub(crate) type Failures = BTreeMap<u64, Retry>;
+/// The messages to retry, by offset. A configuration reload keeps them, with their failure counts.
+pub(crate) type Failures = BTreeMap<u64, RetryState>;
 
 struct Entry {
     message: Arc<Message>,
     key: u32,
-    /// The topic of a bridge's retained message, whose order it keeps too.
-    second_key: Option<u32>,
-    /// The end of its wait for a full batch.
+    /// A second order key: a bridge also keeps the retained messages of a topic in order.
+    retained_topic_key: Option<u32>,
+    /// The time at which the message stops waiting for a full batch.
     ready_at: Instant,
-    /// It is part of an attempt that has not ended.
-    is_open: bool,
+    is_in_flight: bool,
 }
 
 /// The order keys of messages that later ones have to wait for.
 #[derive(Default)]
-struct Held(HashSet<u32>);
+struct HeldKeys(HashSet<u32>);
 
-/// The state of a track.
 #[derive(Default)]
-struct Sender {
-    is_open: bool,
-    /// Most messages in a batch, after a failure that their number may have caused.
+struct TrackState {
+    is_in_flight: bool,
+    /// The reduced batch size after a failure. It grows again with each success.
     limit: Option<usize>,
-    /// The end of its last attempt, if that has failed.
+    /// The end of the track's last attempt, if that attempt failed.
     failed_at: Option<Instant>,
 }
 
-pub(crate) struct Scheduler {
+pub(crate) struct BatchScheduler {
     order_by: OrderBy,
-    /// All messages keep their order through a reconnect.
+    /// Whether the target is an MQTT broker. A reconnect then keeps the order across all keys.
     has_one_order: bool,
-    /// Sorted by offset.
+    /// The messages in memory, sorted by offset. A *place* is an index into this queue.
     entries: VecDeque<Entry>,
     bytes: usize,
     pub(crate) failures: Failures,
+    /// The failures from before a reload. Each moves to `failures` when its message is added again.
     inherited: Failures,
+    /// The order keys that have failed recently.
     suspects: HashMap<u32, Suspect>,
-    /// Some entry may belong to [`Track::Apart`].
-    has_apart: bool,
-    senders: [Sender; Track::ALL.len()],
+    /// Whether any entry may belong to [`Track::Quarantine`]. This saves a search when none does.
+    has_quarantined: bool,
+    tracks: [TrackState; Track::ALL.len()],
     parking: Parking,
     overtaking: Overtaking,
 }
 
-impl Scheduler {
+impl BatchScheduler {
     pub(crate) fn new(order_by: OrderBy, has_one_order: bool, inherited: Failures) -> Self {
         Self {
             order_by,
@@ -87,57 +97,58 @@ impl Scheduler {
             failures: Failures::new(),
             inherited,
             suspects: HashMap::default(),
-            has_apart: false,
-            senders: Default::default(),
+            has_quarantined: false,
+            tracks: Default::default(),
             parking: Parking::default(),
             overtaking: Overtaking::default(),
         }
     }
 
-    /// The time at which the first message stops waiting for a full batch. `None`: there is none.
+    /// The time at which the first message stops waiting for a full batch, if there is a message.
     pub(crate) fn ready_at(&self) -> Option<Instant> {
         self.entries.front().map(|entry| entry.ready_at)
     }
 
+    /// Adds a message, unless it is here already or has to wait outside memory (see `parking`).
     pub(crate) fn add(&mut self, message: Message, ready_at: Instant) {
         let offset = message.offset;
         let follows_topic = self.has_one_order && message.publication.retain;
         let entry = Entry {
             key: order_key(&message, self.order_by),
-            second_key: follows_topic.then_some(message.record.topic_key),
+            retained_topic_key: follows_topic.then_some(message.record.topic_key),
             message: Arc::new(message),
             ready_at,
-            is_open: false,
+            is_in_flight: false,
         };
         if let Err(place) = self
             .entries
             .binary_search_by_key(&offset, |entry| entry.message.offset)
-            && !self.parking.takes(&entry)
+            && !self.parking.park_if_behind(&entry)
         {
             if let Some(mut retry) = self.inherited.remove(&offset) {
-                // The reload may be the repair.
+                // The reload may have removed the cause, so skip the back-off.
                 retry.due = ready_at;
                 self.failures.insert(offset, retry);
             }
-            self.has_apart |= self.is_apart(&entry);
+            self.has_quarantined |= self.is_quarantined(&entry);
             self.bytes += entry.message.size();
             self.entries.insert(place, entry);
         }
     }
 
-    /// Whether a track may have a batch. It takes no pass over the messages.
+    /// Returns true if [`Self::next_batch`] is worth calling. This check does not scan the entries.
     pub(crate) fn may_send(&self, track: Track, count_max: usize, now: Instant, breaker: &Breaker) -> bool {
-        let sender = &self.senders[track as usize];
+        let state = &self.tracks[track as usize];
         let is_ready = self.entries.len() >= count_max || self.room() == 0 || self.ready_at() <= Some(now);
         let has_work = match track {
             Track::Main => is_ready,
-            Track::Apart => is_ready && self.has_apart,
+            Track::Quarantine => is_ready && self.has_quarantined,
             Track::Retry => self.failures.values().any(|retry| retry.due <= now),
         };
-        has_work && !sender.is_open && breaker.admits(sender.failed_at, now)
+        has_work && !state.is_in_flight && breaker.admits(state.failed_at, now)
     }
 
-    /// Opens the next batch of a track that may send.
+    /// Chooses a track's next batch, and marks it as in flight. Call [`Self::may_send`] first.
     pub(crate) fn next_batch(
         &mut self,
         track: Track,
@@ -145,7 +156,7 @@ impl Scheduler {
         now: Instant,
         breaker: &Breaker,
     ) -> Option<Batch> {
-        let count_max = count_max.min(self.senders[track as usize].limit.unwrap_or(count_max));
+        let count_max = count_max.min(self.tracks[track as usize].limit.unwrap_or(count_max));
         let (places, overtakes) = match track {
             Track::Retry => match self.next_overtaking(now, breaker) {
                 Some(places) => (places, true),
@@ -153,10 +164,10 @@ impl Scheduler {
             },
             _ => (self.next_untried(track, count_max, now)?, false),
         };
-        self.senders[track as usize].is_open = true;
+        self.tracks[track as usize].is_in_flight = true;
         let mut messages = Vec::with_capacity(places.len());
         for place in places {
-            self.entries[place].is_open = true;
+            self.entries[place].is_in_flight = true;
             messages.push(Arc::clone(&self.entries[place].message));
         }
         Some(Batch {
@@ -167,22 +178,24 @@ impl Scheduler {
         })
     }
 
+    /// The places of the next messages without a pending retry, once their batch is full or due.
     fn next_untried(&self, track: Track, count_max: usize, now: Instant) -> Option<Vec<usize>> {
-        // The failure may be that of a lost connection, whose messages have to go first.
-        let is_recent = |retry: &Retry| retry.failure.kind == Kind::Unclear && retry.attempts < 3;
+        // A bridge may have lost its connection. The message that failed with it must go first, so
+        // all others wait for its first three attempts.
+        let is_recent = |retry: &RetryState| retry.failure.kind == Kind::RetryableError && retry.attempts < 3;
         if self.has_one_order && self.failures.values().next().is_some_and(is_recent) {
             return None;
         }
         let places = self.select(count_max, |_, entry| {
-            self.is_apart(entry) == (track == Track::Apart) && self.retry_of(entry).is_none()
+            self.is_quarantined(entry) == (track == Track::Quarantine) && self.retry_of(entry).is_none()
         });
         let has_waited = self.entries[*places.first()?].ready_at <= now;
         (has_waited || places.len() == count_max || self.room() == 0).then_some(places)
     }
 
-    /// Place, order key and failures of the failed messages that are due and wait for no other.
-    fn due_retries(&self, now: Instant) -> impl Iterator<Item = (usize, u32, &Retry)> {
-        let mut earlier = Held::default();
+    /// The place, order key and state of each retry that is due and is the first of its key.
+    fn due_retries(&self, now: Instant) -> impl Iterator<Item = (usize, u32, &RetryState)> {
+        let mut earlier = HeldKeys::default();
         self.entries.iter().enumerate().filter_map(move |(place, entry)| {
             let is_head = !earlier.holds(entry);
             earlier.add(entry);
@@ -191,15 +204,17 @@ impl Scheduler {
         })
     }
 
-    /// Begins with the retry that has been due longest, so that the probes take turns.
+    /// The places of the next retries. The most overdue one comes first, so that keys take turns.
     fn next_retries(&self, count_max: usize, now: Instant, breaker: &Breaker) -> Option<Vec<usize>> {
         let (first, key, retry) = self.due_retries(now).min_by_key(|(_, _, retry)| retry.due)?;
         let kind = retry.failure.kind;
         let is_probe = kind != Kind::Throttled && !self.fails_alone(key, kind, breaker.worked_at(now));
-        let count_max = count_max.min(if is_probe { PROBES_MAX } else { usize::MAX });
+        let count_max = count_max.min(if is_probe { PROBE_MESSAGES_MAX } else { usize::MAX });
         let places = self.select(count_max, |place, entry| {
+            // After n halvings, a message shares a batch only with keys that have the same n lowest
+            // bits. This isolates a message that gets its whole batch throttled.
             let common_bits = (entry.key ^ key).trailing_zeros();
-            let joins = |other: &Retry| other.due <= now && common_bits >= retry.halvings.max(other.halvings);
+            let joins = |other: &RetryState| other.due <= now && common_bits >= retry.halvings.max(other.halvings);
             place >= first && self.retry_of(entry).is_some_and(joins)
         });
         Some(places)
@@ -207,9 +222,9 @@ impl Scheduler {
 
     /// The places of the first wanted messages that wait for no message outside the selection.
     fn select(&self, count_max: usize, is_wanted: impl Fn(usize, &Entry) -> bool) -> Vec<usize> {
-        let mut held = Held::default();
+        let mut held = HeldKeys::default();
         let free = self.entries.iter().enumerate().filter(|(place, entry)| {
-            let is_free = !entry.is_open && !held.holds(entry) && is_wanted(*place, entry);
+            let is_free = !entry.is_in_flight && !held.holds(entry) && is_wanted(*place, entry);
             if !is_free {
                 held.add(entry);
             }
@@ -218,7 +233,7 @@ impl Scheduler {
         free.map(|(place, _)| place).take(count_max).collect()
     }
 
-    fn is_apart(&self, entry: &Entry) -> bool {
+    fn is_quarantined(&self, entry: &Entry) -> bool {
         !self.has_one_order
             && self
                 .suspects
@@ -226,18 +241,18 @@ impl Scheduler {
                 .is_some_and(|key| key.has_dead_letter)
     }
 
-    fn retry_of(&self, entry: &Entry) -> Option<&Retry> {
+    fn retry_of(&self, entry: &Entry) -> Option<&RetryState> {
         self.failures.get(&entry.message.offset)
     }
 }
 
-impl Held {
+impl HeldKeys {
     fn add(&mut self, entry: &Entry) {
         self.0.insert(entry.key);
-        self.0.extend(entry.second_key);
+        self.0.extend(entry.retained_topic_key);
     }
 
     fn holds(&self, entry: &Entry) -> bool {
-        self.0.contains(&entry.key) || entry.second_key.is_some_and(|key| self.0.contains(&key))
+        self.0.contains(&entry.key) || entry.retained_topic_key.is_some_and(|key| self.0.contains(&key))
     }
 }

@@ -1,47 +1,63 @@
 //! Decides from the outcomes of an attempt which messages are delivered, retried or dead letters.
+//!
+//! A bad message must become a dead letter, because later messages with its *order key* (publisher
+//! or topic) wait for it. An outage should make no dead letters, yet can give the same errors. So
+//! an ambiguous failure is a *strike* against a message only if its key *fails alone*: the target
+//! has taken another message since the key began to fail, and the circuit breaker is closed.
+//!
+//! For example, `a1` gets HTTP 500, which opens the breaker. Then `b1` is delivered, which closes
+//! it. Each further 500 is now a strike, and the tenth makes `a1` a dead letter. Without other
+//! traffic, `a2` is tried as a probe. If it is delivered, it has *overtaken* `a1`, with the same
+//! result.
+//!
+//! Invariants:
+//! - A message counts as delivered only when all earlier ones of its key are finished.
+//! - Throttling, timeouts and failures of the whole target are never strikes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Breaker, Entry, Held, MEMORY, Overtaking, Scheduler, Sender};
+use super::{Breaker, Entry, HeldKeys, EVIDENCE_AGE_MAX, Overtaking, BatchScheduler, TrackState};
 use crate::attempt::{Attempt, Track};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 use crate::pace::{DELAY_MAX, DELAY_MIN, RETRY_AFTER_MAX};
 
-/// The count at which a message becomes a dead letter.
-const COUNT_MAX: u32 = 10;
-/// Attempts after which a message may be overtaken, and the same if its key has had a dead letter.
+/// The number of strikes at which a message becomes a dead letter.
+const STRIKES_MAX: u32 = 10;
+/// The attempts before a message may be overtaken. Fewer suffice if its key has had a dead letter.
 const OVERTAKEN_AFTER: u32 = 6;
 const OVERTAKEN_AGAIN_AFTER: u32 = 3;
 
-/// The failures of one message.
-pub(crate) struct Retry {
+/// A message that has failed, with its latest failure and the time of its next attempt.
+pub(crate) struct RetryState {
     pub(crate) message: Arc<Message>,
     pub(crate) failure: Arc<Failure>,
     pub(crate) attempts: u32,
+    /// The time of the first failure.
     pub(crate) since: Instant,
     pub(super) due: Instant,
-    /// The number of ambiguous failures while other messages passed.
-    count: u32,
-    /// Times that it alone was throttled. Each halves the order keys of its batch, by their bits.
+    strikes: u32,
+    /// How often the message was throttled while others were delivered. Each time halves the set of
+    /// order keys that may share its batch.
     pub(super) halvings: u32,
     pub(super) may_be_overtaken: bool,
-    /// Probes with its successors that have failed too.
+    /// The number of overtaking probes in which the message has failed.
     pub(super) overtakings: u32,
 }
 
-impl Retry {
-    /// Counts its last failure. False: the target may be at fault.
+impl RetryState {
+    /// Adds the strikes or the halving that the latest failure earns. Returns true if the failure
+    /// is blamed on this message, and false if the target may be at fault.
     fn blame(&mut self, fails_alone: bool, attempt: &Attempt, breaker: &mut Breaker) -> bool {
         match self.failure.kind {
-            Kind::Rejected => self.count = COUNT_MAX,
-            _ if attempt.batch.overtakes && attempt.has_passed() => self.count = COUNT_MAX,
-            Kind::Refused if fails_alone || attempt.has_passed() => self.count = COUNT_MAX,
+            Kind::Permanent => self.strikes = STRIKES_MAX,
+            _ if attempt.batch.overtakes && attempt.has_passed() => self.strikes = STRIKES_MAX,
+            Kind::LikelyPermanent if fails_alone || attempt.has_passed() => self.strikes = STRIKES_MAX,
             _ if !fails_alone => return false,
-            Kind::Doubtful | Kind::Unclear if self.count > 0 || breaker.take_witness() => self.count += 1,
+            Kind::RetryableRefusal | Kind::RetryableError if self.strikes > 0 || breaker.spend_success() => self.strikes += 1,
             Kind::Throttled if breaker.batch_wait(attempt.ended).is_zero() => {
                 self.halvings = u32::BITS.min(self.halvings + 1);
             }
@@ -54,22 +70,23 @@ impl Retry {
 /// An order key with a recent failure.
 #[derive(Default)]
 pub(super) struct Suspect {
-    /// The kind and the start of its failures in a row.
+    /// The kind and the start of the key's current run of failures of one kind.
     pub(super) streak: Option<(Kind, Instant)>,
-    /// The key has had a dead letter, so its next message might spoil a batch.
+    /// Whether the key has had a dead letter. Its next message might then spoil a shared batch.
     pub(super) has_dead_letter: bool,
-    /// Nothing of this key has passed since a definite refusal, so the next one is definite too.
+    /// Whether a `LikelyPermanent` failure made a dead letter, with no delivery of this key since.
+    /// The next such failure then needs no further evidence.
     is_refused: bool,
     pub(super) expires_at: Option<Instant>,
 }
 
 impl Suspect {
-    /// Continues its streak, and sets the next step of the message that has failed.
-    fn schedule(&mut self, retry: &mut Retry, is_blamed: bool, attempt: &Attempt) {
+    /// Records a failure of this key, and sets when the message is retried or may be overtaken.
+    fn schedule(&mut self, retry: &mut RetryState, is_blamed: bool, attempt: &Attempt) {
         let kind = retry.failure.kind;
         let now = attempt.ended;
         self.streak.take_if(|(known, _)| *known != kind);
-        // A success in the same batch counts as a later one.
+        // Backdate the streak, so that a success in the same batch shows that the key fails alone.
         let start = if attempt.has_passed() { attempt.began } else { now };
         let (_, since) = *self.streak.get_or_insert((kind, start));
         let back_off = (now - since.max(retry.since)).clamp(DELAY_MIN, DELAY_MAX);
@@ -80,35 +97,35 @@ impl Suspect {
             _ if kind == Kind::Busy => back_off.max((now - attempt.began) * 4),
             // A key whose messages all fail would never catch up if it paused.
             _ if self.has_dead_letter => Duration::ZERO,
-            _ => DELAY_MIN * retry.count,
+            _ => DELAY_MIN * retry.strikes,
         };
         let attempts_min = match kind {
-            Kind::Refused => 1,
+            Kind::LikelyPermanent => 1,
             _ if self.has_dead_letter => OVERTAKEN_AGAIN_AFTER,
             _ => OVERTAKEN_AFTER,
         };
         retry.may_be_overtaken = !is_blamed && retry.attempts >= attempts_min;
         retry.due = now + pause;
-        self.expires_at = Some(retry.due + MEMORY);
-        self.has_dead_letter |= retry.count >= COUNT_MAX;
-        self.is_refused |= retry.count >= COUNT_MAX && kind == Kind::Refused;
+        self.expires_at = Some(retry.due + EVIDENCE_AGE_MAX);
+        self.has_dead_letter |= retry.strikes >= STRIKES_MAX;
+        self.is_refused |= retry.strikes >= STRIKES_MAX && kind == Kind::LikelyPermanent;
     }
 }
 
-/// The messages that have left the window, and the gravest failure that keeps one in it.
+/// The messages that an attempt has finished, and the gravest failure among those that remain.
 #[derive(Default)]
 pub(crate) struct Settled {
     pub(crate) delivered: Vec<u64>,
-    pub(crate) dead_letters: Vec<Retry>,
+    pub(crate) dead_letters: Vec<RetryState>,
     pub(crate) failure: Option<Arc<Failure>>,
 }
 
-impl Scheduler {
+impl BatchScheduler {
     /// Removes messages that are not being sent, and returns their offsets.
     pub(crate) fn remove(&mut self, is_gone: impl Fn(&Message) -> bool) -> Vec<u64> {
         let mut offsets = Vec::new();
         self.retain(|_, entry| {
-            let stays = entry.is_open || !is_gone(&entry.message);
+            let stays = entry.is_in_flight || !is_gone(&entry.message);
             if !stays {
                 offsets.push(entry.message.offset);
             }
@@ -130,6 +147,7 @@ impl Scheduler {
         self.entries = entries;
     }
 
+    /// Applies an attempt's outcomes to its messages, its track and the breaker.
     pub(crate) fn settle(&mut self, attempt: &Attempt, breaker: &mut Breaker) -> Settled {
         let passed = attempt.outcomes.iter().filter(|it| it.is_done()).count();
         if passed > 0 {
@@ -142,18 +160,18 @@ impl Scheduler {
             breaker.slow_down(attempt.ended);
         }
         let mut settled = Settled::default();
-        let mut held = Held::default();
+        let mut held = HeldKeys::default();
         let mut results = attempt.results().peekable();
-        self.retain(|window, entry| {
+        self.retain(|scheduler, entry| {
             let offset = entry.message.offset;
             let Some((_, outcome)) = results.next_if(|(message, _)| message.offset == offset) else {
                 return true;
             };
-            entry.is_open = false;
+            entry.is_in_flight = false;
             match outcome {
                 // A message behind a failed one is sent again, so that its last copy is in order.
                 Outcome::Done if !held.holds(entry) => {
-                    if let Some(suspect) = window.suspects.get_mut(&entry.key) {
+                    if let Some(suspect) = scheduler.suspects.get_mut(&entry.key) {
                         suspect.streak = None;
                         suspect.is_refused = false;
                     }
@@ -161,30 +179,32 @@ impl Scheduler {
                     return false;
                 }
                 Outcome::Failed(failure) if failure.kind != Kind::Split => {
-                    let retry = window.record_failure(entry, failure, attempt, breaker);
-                    if retry.count >= COUNT_MAX {
-                        window.has_apart |= window.is_apart(entry);
+                    let retry = scheduler.record_failure(entry, failure, attempt, breaker);
+                    if retry.strikes >= STRIKES_MAX {
+                        scheduler.has_quarantined |= scheduler.is_quarantined(entry);
                         settled.dead_letters.push(retry);
                         return false;
                     }
-                    window.keep(retry, !held.holds(entry), &mut settled);
+                    scheduler.keep(retry, !held.holds(entry), &mut settled);
                 }
                 _ => {}
             }
             held.add(entry);
             true
         });
-        self.senders[attempt.batch.track as usize].end(attempt, &settled);
+        self.tracks[attempt.batch.track as usize].end(attempt, &settled);
         settled
     }
 
-    /// Keeps a failed message. A throttled batch is retried whole, otherwise only a key's first one.
-    fn keep(&mut self, retry: Retry, is_first: bool, settled: &mut Settled) {
+    /// Keeps a failed message. Only the first of each key gets a retry, and the others wait behind
+    /// it. A throttled batch is retried whole, because splitting it would make more requests.
+    fn keep(&mut self, retry: RetryState, is_first: bool, settled: &mut Settled) {
         let kind = retry.failure.kind;
         if settled.failure.as_ref().is_none_or(|gravest| kind > gravest.kind) {
             settled.failure = Some(Arc::clone(&retry.failure));
         }
-        let keeps_its_turn = self.has_one_order && kind.is_of_target();
+        // After an outage, a bridge resends in the original order, not on the retry track.
+        let keeps_its_turn = self.has_one_order && kind.is_target_wide();
         if kind == Kind::Throttled || is_first && !keeps_its_turn {
             self.failures.insert(retry.message.offset, retry);
         }
@@ -203,16 +223,16 @@ impl Scheduler {
         failure: &Arc<Failure>,
         attempt: &Attempt,
         breaker: &mut Breaker,
-    ) -> Retry {
+    ) -> RetryState {
         let now = attempt.ended;
         let earlier = self.failures.remove(&entry.message.offset);
-        let mut retry = earlier.unwrap_or_else(|| Retry {
+        let mut retry = earlier.unwrap_or_else(|| RetryState {
             message: Arc::clone(&entry.message),
             failure: Arc::clone(failure),
             attempts: 0,
             since: now,
             due: now,
-            count: 0,
+            strikes: 0,
             halvings: 0,
             overtakings: 0,
             may_be_overtaken: false,
@@ -222,10 +242,10 @@ impl Scheduler {
         retry.overtakings += u32::from(attempt.batch.overtakes);
         let fails_alone = self.fails_alone(entry.key, failure.kind, attempt.batch.worked_at);
         let suspect = self.suspects.entry(entry.key).or_default();
-        let is_refused_again = suspect.is_refused && failure.kind == Kind::Refused;
+        let is_refused_again = suspect.is_refused && failure.kind == Kind::LikelyPermanent;
         let is_blamed = retry.blame(fails_alone || is_refused_again, attempt, breaker);
         suspect.schedule(&mut retry, is_blamed, attempt);
-        if !is_blamed && (!fails_alone || failure.kind.is_of_target()) {
+        if !is_blamed && (!fails_alone || failure.kind.is_target_wide()) {
             breaker.trip(attempt.began, now);
             if failure.retry_after.is_some() {
                 breaker.throttle(entry.key, retry.due - now, now);
@@ -235,17 +255,17 @@ impl Scheduler {
     }
 }
 
-impl Sender {
+impl TrackState {
     /// Sets the size of the next batch: one after a failure of the target, half after a failure
     /// that several messages share, and half as much again after a success.
     fn end(&mut self, attempt: &Attempt, settled: &Settled) {
-        self.is_open = false;
+        self.is_in_flight = false;
         self.failed_at = settled.failure.is_some().then_some(attempt.ended);
         let shared = attempt
             .failures()
             .filter(|failure| failure.kind == Kind::Split)
             .count();
-        if attempt.failures().any(|failure| failure.kind.is_of_target()) {
+        if attempt.failures().any(|failure| failure.kind.is_target_wide()) {
             self.limit = Some(1);
         } else if shared > 0 {
             self.limit = Some((shared / 2).max(1));

@@ -1,0 +1,111 @@
+//! The circuit breaker of an integration's target, which the tasks of all partitions share.
+//!
+//! An error such as HTTP 500 does not tell a bad message from an outage. The breaker holds the
+//! evidence: a failure that may be the target's fault opens it, and any delivery closes it. It also
+//! records the target's requests to slow down.
+//!
+//! For example, a server begins to answer 500 to everything. The breaker opens, and the pauses
+//! between attempts double from 100 ms to 10 s. The first delivery ends the back-off.
+//!
+//! Invariants:
+//! - An open breaker delays attempts, but never stops them.
+//! - While the breaker is open, earlier deliveries are no evidence that a failing message is bad.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::EVIDENCE_AGE_MAX;
+use crate::attempt::Attempt;
+use crate::pace::{DELAY_MAX, DELAY_MIN};
+
+#[derive(Default)]
+pub(crate) struct Breaker {
+    /// The start of the latest attempt that delivered a message.
+    pub(crate) passed_at: Option<Instant>,
+    /// The end of the pause that the target has asked of all messages.
+    pub(crate) resumes_at: Option<Instant>,
+    /// The last order key (publisher or topic) that got `Retry-After`, and the end of its pause.
+    throttled: Option<(u32, Instant)>,
+    /// The time at which the breaker opened, or `None` while it is closed.
+    opened_at: Option<Instant>,
+    /// The end of the latest attempt that delivered a message.
+    closed_at: Option<Instant>,
+    /// The deliveries since the breaker last opened, less those taken by `spend_success`.
+    unspent_successes: usize,
+    /// The last time that the target began to throttle, and the value of `batch_wait` at that time.
+    slowed: Option<(Instant, Duration)>,
+}
+
+impl Breaker {
+    pub(super) fn close(&mut self, attempt: &Attempt, passed: usize) {
+        self.passed_at = self.passed_at.max(Some(attempt.began));
+        self.closed_at = Some(attempt.ended);
+        self.unspent_successes = self.unspent_successes.saturating_add(passed);
+        self.opened_at = None;
+    }
+
+    /// Uses up one delivery as evidence against one failing message, or returns false if none is
+    /// left. So a single success during an outage cannot turn many messages into dead letters.
+    pub(super) fn spend_success(&mut self) -> bool {
+        let has_success = self.unspent_successes > 0;
+        self.unspent_successes -= usize::from(has_success);
+        has_success
+    }
+
+    /// Opens the breaker after a failed attempt, unless a message was delivered since it began.
+    pub(super) fn trip(&mut self, began: Instant, ended: Instant) {
+        if self.closed_at <= Some(began) {
+            self.opened_at.get_or_insert(ended);
+            self.unspent_successes = 0;
+        }
+    }
+
+    /// Returns true if the back-off after a failure at `failed_at` is over. The pause is as long as
+    /// the breaker had been open by then, so the pauses double.
+    pub(super) fn admits(&self, failed_at: Option<Instant>, now: Instant) -> bool {
+        let (Some(opened_at), Some(failed_at)) = (self.opened_at, failed_at) else {
+            return true;
+        };
+        now >= failed_at + failed_at.duration_since(opened_at).clamp(DELAY_MIN, DELAY_MAX)
+    }
+
+    /// The time of the last success, if that still shows that the target works.
+    pub(super) fn worked_at(&self, now: Instant) -> Option<Instant> {
+        self.passed_at
+            .filter(|at| self.opened_at.is_none() && now < *at + EVIDENCE_AGE_MAX)
+    }
+
+    /// Doubles `batch_wait` for a target that throttles, unless the breaker is open already.
+    pub(super) fn slow_down(&mut self, now: Instant) {
+        if self.opened_at.is_none() {
+            self.slowed = Some((now, (self.batch_wait(now) * 2).clamp(DELAY_MIN, DELAY_MAX)));
+        }
+    }
+
+    /// The extra time for which batches wait to fill, so that a throttling target gets fewer
+    /// requests. It decays with a half-life of `DELAY_MAX`.
+    pub(crate) fn batch_wait(&self, now: Instant) -> Duration {
+        let Some((since, wait)) = self.slowed else {
+            return Duration::ZERO;
+        };
+        let left = wait.mul_f64(0.5_f64.powf((now - since).div_duration_f64(DELAY_MAX)));
+        if left < DELAY_MIN / 2 {
+            Duration::ZERO
+        } else {
+            left
+        }
+    }
+
+    /// Records `Retry-After` for one order key. If another key is still paused, all messages pause.
+    pub(super) fn throttle(&mut self, key: u32, pause: Duration, now: Instant) {
+        let earlier = self.throttled.replace((key, now + pause));
+        if earlier.is_some_and(|(other, until)| other != key && now < until) {
+            self.resumes_at = self.resumes_at.max(Some(now + pause));
+        }
+    }
+
+    pub(crate) fn is_throttled(&self, now: Instant) -> bool {
+        self.resumes_at > Some(now) || self.throttled.is_some_and(|(_, until)| now < until)
+    }
+}
