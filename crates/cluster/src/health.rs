@@ -1,9 +1,18 @@
-//! The health of nodes. Each node watches its disk, its replicas and its peers, and reports with
-//! each renewal of its lease. The meta group's leader names the sick nodes in its answers.
+//! Finds *sick* nodes: those that still run, but are so slow or cut off that they hold up others.
 //!
-//! A sick node gives up its leaderships. Unless it is only busy or far away, it also stops serving
-//! and is declared down, so that nobody waits for it. Its replicas go on voting. It returns after a
-//! probation, which it counts itself, so none of this is in the replicated log.
+//! Each node watches its disk, its replicas and its peers. It sends a report with each renewal of
+//! its lease to the leader of the meta group, the Raft group that holds the membership. The leader
+//! answers with a *finding* for each sick node: a symptom and a restriction.
+//!
+//! For example, node 3's disk hangs for the length of a lease, while nodes 1 and 2 are well. Node 3
+//! gives up its leaderships, stops serving and is declared down, so that nobody waits for it. It
+//! returns after a *probation* without symptoms. A node that is only busy or far away keeps
+//! serving.
+//!
+//! Invariants:
+//! - The leader restricts a node only if the others are a healthy majority.
+//! - A sick node's replicas go on voting.
+//! - Findings and probations are not in the replicated log. Each node times its own probation.
 
 mod diagnosis;
 mod lag;
@@ -29,7 +38,7 @@ use crate::meta::MetaGroup;
 use diagnosis::{Observations, finding};
 use probation::Probation;
 use stalls::Stalls;
-use watch::Watch;
+use watch::HealthWatch;
 
 /// This node's health, and what it knows of the others'.
 pub(crate) struct Health {
@@ -46,33 +55,35 @@ pub(crate) struct Health {
 
 #[derive(Default)]
 struct State {
+    /// This node's latest observations, on which its next report is based.
     observed: HealthReport,
     /// The peers that answer promptly and serve clients.
     serving: Vec<NodeId>,
     /// The peers that have not answered for most of a lease.
     silent: Vec<NodeId>,
-    /// This node leads the meta group, but the renewals of a majority do not reach it.
-    is_deaf: bool,
+    /// Whether this node leads the meta group, but gets renewals from too few peers for a majority.
+    misses_renewals: bool,
     stalls: Stalls,
     probation: Probation,
     /// The time of the leader's last answer.
-    heard: Option<Instant>,
+    leader_heard_at: Option<Instant>,
     findings: Vec<Finding>,
-    /// The time at which the leader has last named each of these nodes.
-    named: BTreeMap<NodeId, Instant>,
+    /// The time of the leader's latest finding about each node in `findings`.
+    last_finding_at: BTreeMap<NodeId, Instant>,
     committed_meta: LogIndex,
 }
 
 impl State {
-    /// Replaces the findings. Those about other nodes stay until a new leader has heard all members.
-    /// Otherwise sick nodes would pass their leaderships to each other.
+    /// Replaces the findings. A finding about another node stays for `RENEWAL_GAP`, since a new
+    /// leader needs that long to hear all members. Otherwise sick nodes would pass their
+    /// leaderships to each other.
     fn take_findings(&mut self, latest: &[Finding], own: NodeId, now: Instant) {
-        self.named
+        self.last_finding_at
             .extend(latest.iter().map(|finding| (finding.node_id(), now)));
-        self.named
+        self.last_finding_at
             .retain(|node, at| *at == now || *node != own && now < *at + RENEWAL_GAP);
         let is_kept = |old: &Finding| {
-            self.named.contains_key(&old.node_id()) && latest.iter().all(|new| new.node != old.node)
+            self.last_finding_at.contains_key(&old.node_id()) && latest.iter().all(|new| new.node != old.node)
         };
         self.findings.retain(is_kept);
         self.findings.extend(latest);
@@ -91,19 +102,19 @@ impl Health {
         }
     }
 
-    fn observed(&self, watch: &Watch, is_deaf: bool, lease: Duration) {
+    fn record_observations(&self, watch: &HealthWatch, misses_renewals: bool, lease: Duration) {
         let serving = watch.serving();
         let mut state = self.state.lock();
         let now = Instant::now();
         // A node that has lost its lease while others serve is the sick one.
-        if is_deaf || state.heard.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
+        if misses_renewals || state.leader_heard_at.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
             let cut_off = finding(self.local.id, Symptom::Unreachable, Restriction::Leadership);
             state.probation.note(cut_off, now);
         }
         state.observed = watch.report(lease);
         state.silent = watch.silent(lease);
         state.serving = serving;
-        state.is_deaf = is_deaf;
+        state.misses_renewals = misses_renewals;
     }
 
     /// Records that a member's renewal has reached this node, whatever the answer.
@@ -111,10 +122,11 @@ impl Health {
         *self.renewals.lock().entry(node).or_default() += 1;
     }
 
-    /// The commit index of the meta group in its leader's last answer. `None`: there was none yet.
+    /// The meta group's commit index in its leader's last answer, or `None` before the first
+    /// answer.
     pub(crate) fn committed_meta(&self) -> Option<LogIndex> {
         let state = self.state.lock();
-        state.heard.map(|_| state.committed_meta)
+        state.leader_heard_at.map(|_| state.committed_meta)
     }
 
     /// Whether this node is on its way into service. It is expected to be behind, and nobody waits
@@ -123,7 +135,7 @@ impl Health {
         !self.local.lease.keeps_clients() && !self.local.lease.is_in(Phase::Sick)
     }
 
-    /// The report for a renewal.
+    /// The report that this node sends with its next lease renewal.
     pub(crate) fn report(&self) -> HealthReport {
         let is_catching_up = self.is_catching_up();
         let state = self.state.lock();
@@ -155,13 +167,14 @@ impl Health {
         };
         let before = own(&state.findings);
         let own = own(&lease.findings);
-        state.heard = Some(now);
+        state.leader_heard_at = Some(now);
         state.committed_meta = LogIndex(lease.meta_index);
         state.take_findings(&lease.findings, self.local.id, now);
         let restriction = own.map_or(Restriction::None, |own| own.restriction());
         // A node that has not served yet has harmed nobody. It only waits for the symptom to end.
         let is_on_probation = self.local.lease.keeps_clients() || state.probation.finding(now).is_some();
         match own {
+            // A finding without a restriction means that the cluster cannot do without this node.
             Some(_) if restriction == Restriction::None => state.probation.end(),
             Some(own) if !own.is_recovering && is_on_probation => state.probation.note(own, now),
             _ => {}
@@ -181,7 +194,7 @@ impl Health {
             .find(|finding| finding.node_id() == node);
         // A node that cannot reach the leader still knows its own symptom.
         let symptom = state.observed.symptom();
-        let has_own = node == self.local.id && symptom != Symptom::None && state.heard.is_some();
+        let has_own = node == self.local.id && symptom != Symptom::None && state.leader_heard_at.is_some();
         heard.or_else(|| has_own.then(|| finding(node, symptom, Restriction::None)))
     }
 
@@ -196,7 +209,7 @@ impl Health {
         };
         state.findings.iter().any(restricts)
             || state.observed.late_peers.contains(&node.0)
-            || state.is_deaf && node == self.local.id
+            || state.misses_renewals && node == self.local.id
     }
 
     /// The peers that have not answered for most of a lease.
@@ -204,7 +217,8 @@ impl Health {
         self.state.lock().silent.clone()
     }
 
-    /// Whether the meta group's voters that answer this node are no majority.
+    /// Returns true if too many of the meta group's voters are silent for this node to reach a
+    /// quorum.
     pub(crate) fn is_cut_off(&self) -> bool {
         let silent = self.silent_peers();
         let voters = self.meta.group.members().voters;
@@ -222,8 +236,9 @@ impl Health {
         self.joined.lock().insert(node, Instant::now());
     }
 
-    /// A peer counts as unreachable after about a lease. So a new complaint about one that
-    /// has joined since then is about its restart, and must not take it out of service.
+    /// Drops a report's new claims that a peer is unreachable, if that peer joined within the last
+    /// lease. Such a claim takes about a lease to arise, so it is about the time before the
+    /// restart.
     fn drop_outdated_complaints(&self, report: &mut HealthReport, previous: &HealthReport, lease: Duration) {
         let mut joined = self.joined.lock();
         joined.retain(|_, at| at.elapsed() < lease);

@@ -1,12 +1,23 @@
-//! The meta group leader's diagnosis: from the members' reports to the sick nodes. A node is
-//! restricted only if a majority of the members is healthy without it, so slowness that all nodes
-//! share takes none of them out.
+//! Decides from the members' health reports which nodes are sick. The meta group's leader runs
+//! this.
+//!
+//! A report alone does not show who is at fault: both ends of a broken link accuse each other, and
+//! under overload all nodes are slow. So the reports are compared. Each sick node gets a *finding*:
+//! its symptom, and a restriction. `Leadership` bars it from leading Raft groups. `Service` also
+//! bars it from serving clients, and such a node is *out*.
+//!
+//! For example, one of three nodes reports a stalled disk, and is taken out. If a second node were
+//! late too, the finding would carry no restriction.
+//!
+//! Invariants:
+//! - A node is restricted only if a majority of the members is healthy without it.
+//! - A broken link takes out at most one of its ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_proto::{Finding, HealthReport, NodeId, Restriction, Symptom};
 
-/// Shorter round trips are never slow.
+/// The shortest round trip that can count as slow.
 pub(super) const SLOW_ROUND_TRIP_MS: u32 = 100;
 /// Links are slow if a majority of the members has round trips that are this many times shorter.
 const SLOW_FACTOR: u32 = 4;
@@ -40,7 +51,8 @@ impl Observations<'_> {
         findings
     }
 
-    /// The nodes with a symptom or in probation, with the restrictions that they should get.
+    /// The nodes that have a symptom or are recovering from one, with the restrictions that they
+    /// get if the cluster can do without them.
     fn suspects(&self) -> Vec<Finding> {
         let mut found = BTreeMap::new();
         for (node, report) in self.reports {
@@ -73,9 +85,8 @@ impl Observations<'_> {
         found.into_values().collect()
     }
 
-    /// One end of a broken link between nodes without a finding. It is the end with more late
-    /// links, else one that is restricted already, else a follower, else the one that is not
-    /// reached.
+    /// The node to blame for a broken link whose ends have no finding yet. It prefers, in this
+    /// order: more late links, a node that is restricted already, a follower, and more accusers.
     fn worst_connected(&self, found: &BTreeMap<NodeId, Finding>) -> Option<NodeId> {
         let nodes = || self.reports.iter().filter(|(node, _)| !found.contains_key(node));
         let mut ends = BTreeSet::new();
@@ -108,8 +119,8 @@ impl Observations<'_> {
         report.round_trip_ms >= SLOW_ROUND_TRIP_MS && faster.count() * 2 > self.members
     }
 
-    /// Whether the other nodes are a healthy majority. For a new restriction, none of them may be
-    /// late. One that is in force outlasts their short delays, and a change of the leader.
+    /// Returns true if the other nodes are a healthy majority. For a new restriction, late nodes do
+    /// not count. For one in force they do, so it outlasts short delays and a change of the leader.
     fn can_do_without(&self, finding: &Finding, out: &BTreeSet<NodeId>) -> bool {
         let own = &self.reports[&finding.node_id()];
         let is_in_force = own.is_out

@@ -1,100 +1,108 @@
-//! Measurement of work that falls behind: a disk, a replica, or a peer that does not answer. Time
-//! is counted in observations, so a pause of this process is not blamed on others.
+//! Measures how far one kind of work falls behind: disk writes, a replica, or a peer's answers.
+//!
+//! A brief delay must not make a node count as sick, but a long or recurring one must. So a delay
+//! has three grades, of which the last two depend on a `limit`, the length of the node's lease:
+//! - *late*: some work has waited for `LATE_AFTER`.
+//! - *lasting*: the work is late, and its recent delays add up to about `limit`.
+//! - *stuck*: the delay is lasting, and nothing at all was completed for `limit`.
+//!
+//! For example, with a limit of 3 s, a replica with a long backlog is late after 1 s, and its delay
+//! is lasting after 2.5 s. It is not stuck as long as it keeps applying entries.
+//!
+//! Invariant: each observation counts as one `WATCH_INTERVAL`, and no clock is read. So a pause of
+//! this process is not blamed on its disk or its peers.
 
 use std::time::Duration;
 
 use crate::base::times::{LATE_AFTER, LATE_RECENTLY, WATCH_INTERVAL};
 
-/// Time without lateness cancels this fraction of it. Work that is late again and again, as on a
-/// starved processor, therefore counts as lasting, too.
-const LATENESS_DECAY: u32 = 8;
+/// `accumulated_delay` falls this many times slower than it rises. So work that is late again and
+/// again, as on a starved processor, gets a lasting delay too.
+const DELAY_DECAY: u32 = 8;
 
 /// The delay of one kind of work.
 #[derive(Debug, Default)]
 pub(super) struct Lag {
-    /// The work that was requested when the present wait began.
-    awaited: u64,
-    waited: Duration,
-    /// Recent time during which the work was late.
-    lateness: Duration,
+    /// The count of requested work when the current wait began. Completing that much ends the wait.
+    wait_ends_at_count: u64,
+    current_wait: Duration,
+    /// The time spent late, summed over successive waits. It decays while the work is on time.
+    accumulated_delay: Duration,
     is_lasting: bool,
-    /// The remaining time for which the last delay is recent.
-    recent_for: Duration,
+    /// The time left until `was_recently_late` turns false.
+    recently_late_countdown: Duration,
     completed: u64,
-    /// The part of `waited` since any work was last completed.
-    stood_still: Duration,
+    /// The part of `current_wait` since any work was last completed.
+    time_without_progress: Duration,
 }
 
 impl Lag {
-    /// Takes two growing counts: the requested and the completed work. Work that has been stuck for
-    /// `limit` has a lasting delay.
+    /// Records the running totals of requested and completed work. Call it every `WATCH_INTERVAL`.
     pub(super) fn observe(&mut self, requested: u64, completed: u64, limit: Duration) {
-        if completed >= self.awaited.min(requested) {
-            self.awaited = requested;
-            self.waited = Duration::ZERO;
+        if completed >= self.wait_ends_at_count.min(requested) {
+            self.wait_ends_at_count = requested;
+            self.current_wait = Duration::ZERO;
         } else {
-            self.waited += WATCH_INTERVAL;
+            self.current_wait += WATCH_INTERVAL;
         }
-        self.stood_still = if completed == self.completed {
-            self.waited.min(self.stood_still + WATCH_INTERVAL)
+        self.time_without_progress = if completed == self.completed {
+            self.current_wait.min(self.time_without_progress + WATCH_INTERVAL)
         } else {
             Duration::ZERO
         };
         self.completed = completed;
-        let lateness_max = limit.saturating_sub(LATE_AFTER).max(LATE_AFTER);
+        let lasting_from = limit.saturating_sub(LATE_AFTER).max(LATE_AFTER);
         // The limit falls when the lease is shortened.
-        self.lateness = self.lateness.min(lateness_max);
-        self.lateness = if self.is_late() {
-            (self.lateness + WATCH_INTERVAL).min(lateness_max)
+        self.accumulated_delay = self.accumulated_delay.min(lasting_from);
+        self.accumulated_delay = if self.is_late() {
+            (self.accumulated_delay + WATCH_INTERVAL).min(lasting_from)
         } else {
-            self.lateness.saturating_sub(WATCH_INTERVAL / LATENESS_DECAY)
+            self.accumulated_delay.saturating_sub(WATCH_INTERVAL / DELAY_DECAY)
         };
-        self.is_lasting = self.lateness >= lateness_max;
+        self.is_lasting = self.accumulated_delay >= lasting_from;
         // A long delay counts towards the next one for a while. So it stays recent, too: otherwise
         // the first node to be late again would be blamed for a delay that all have shared.
-        self.recent_for = if !self.is_late() {
-            self.recent_for.saturating_sub(WATCH_INTERVAL)
-        } else if self.lateness > LATE_AFTER {
-            LATE_AFTER * LATENESS_DECAY
+        self.recently_late_countdown = if !self.is_late() {
+            self.recently_late_countdown.saturating_sub(WATCH_INTERVAL)
+        } else if self.accumulated_delay > LATE_AFTER {
+            LATE_AFTER * DELAY_DECAY
         } else {
             LATE_RECENTLY
         };
     }
 
-    /// Like [`Self::observe`], for work that is expected to be late. Its delay does not last.
+    /// Like [`Self::observe`], for work that is expected to be late. Its delay does not accumulate.
     pub(super) fn observe_expected(&mut self, requested: u64, completed: u64, limit: Duration) {
-        let (lateness, was_lasting) = (self.lateness, self.is_lasting);
+        let delay_before = self.accumulated_delay;
+        let was_lasting = self.is_lasting;
         self.observe(requested, completed, limit);
-        self.lateness = self.lateness.min(lateness);
+        self.accumulated_delay = self.accumulated_delay.min(delay_before);
         self.is_lasting &= was_lasting;
     }
 
     /// Records that the work is not stuck, although none of it was completed.
     pub(super) fn note_progress(&mut self) {
-        self.stood_still = Duration::ZERO;
+        self.time_without_progress = Duration::ZERO;
     }
 
     pub(super) fn was_recently_late(&self) -> bool {
-        !self.recent_for.is_zero()
+        !self.recently_late_countdown.is_zero()
     }
 
-    /// The time for which the oldest work has been waiting.
-    pub(super) fn waited(&self) -> Duration {
-        self.waited
+    pub(super) fn current_wait(&self) -> Duration {
+        self.current_wait
     }
 
     pub(super) fn is_late(&self) -> bool {
-        self.waited >= LATE_AFTER
+        self.current_wait >= LATE_AFTER
     }
 
-    /// Whether the work is late, and has been for long.
     pub(super) fn is_lasting(&self) -> bool {
         self.is_lasting
     }
 
-    /// Whether the delay lasts, and nothing at all was completed for `limit`.
     pub(super) fn is_stuck(&self, limit: Duration) -> bool {
-        self.is_lasting && self.stood_still >= limit
+        self.is_lasting && self.time_without_progress >= limit
     }
 }
 

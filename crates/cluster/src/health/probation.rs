@@ -1,5 +1,8 @@
-//! The time for which a node stays restricted after its symptom has ended. It doubles with each
-//! relapse, so that a node with an intermittent fault disturbs the cluster less and less often.
+//! The time for which a sick node stays barred from leading or serving after its symptom has ended.
+//! It doubles with each relapse, so an intermittent fault disturbs the cluster less and less often.
+//!
+//! For example, a node returns 10 s after its disk has recovered. If the disk hangs again within 15
+//! minutes, the next probation takes 20 s.
 
 use std::time::Duration;
 
@@ -8,23 +11,25 @@ use tokio::time::Instant;
 
 use crate::base::times::{PROBATION_FIRST, PROBATION_MAX, PROBATION_RESET_AFTER};
 
-/// This node's last finding, and the time for which it must be healthy.
+/// This node's last finding (its symptom and restriction), and how long it must be free of
+/// symptoms.
 #[derive(Debug, Default)]
 pub(super) struct Probation {
     finding: Option<Finding>,
     last_symptom: Option<Instant>,
-    delay: Duration,
+    length: Duration,
 }
 
 impl Probation {
-    /// Records a symptom that is present now. The stronger restriction stays.
+    /// Starts or restarts the probation for a present symptom. A finding with a weaker restriction
+    /// than the one in force is ignored.
     pub(super) fn note(&mut self, finding: Finding, now: Instant) {
         let Some(known) = self.finding(now) else {
             let is_relapse = self
                 .last_symptom
                 .is_some_and(|last| now < last + PROBATION_RESET_AFTER);
-            self.delay = if is_relapse {
-                (self.delay * 2).min(PROBATION_MAX)
+            self.length = if is_relapse {
+                (self.length * 2).min(PROBATION_MAX)
             } else {
                 PROBATION_FIRST
             };
@@ -45,11 +50,8 @@ impl Probation {
 
     /// The finding that still restricts this node.
     pub(super) fn finding(&self, now: Instant) -> Option<Finding> {
-        let is_on = self.last_symptom.is_some_and(|last| now < last + self.delay);
-        if !is_on {
-            return None;
-        }
-        self.finding
+        let is_on = self.last_symptom.is_some_and(|last| now < last + self.length);
+        if is_on { self.finding } else { None }
     }
 }
 

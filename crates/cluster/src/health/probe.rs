@@ -1,4 +1,11 @@
-//! One health probe of a peer. It tells a full line from a broken one, and from a long one.
+//! One health probe of a peer: measures the round trip, and finds out why an answer is slow.
+//!
+//! A node's *line* is its network capacity, which all its connections share. A broken or distant
+//! link makes a node count as sick, but a line that is merely full of data must not.
+//!
+//! For example, the probe's request queues behind a burst of messages. A `LineProbe`, which does
+//! not share that queue, is answered and says that the peer's line is full. The peer then counts as
+//! reachable. Invariant: a probe succeeds only if the peer has answered one of the two requests.
 
 use std::time::Duration;
 
@@ -9,32 +16,33 @@ use transport::Peers;
 use crate::base::times::{BEAT, PROBE_TIMEOUT, WATCH_INTERVAL};
 use crate::base::{Ask, LineProbe};
 
-/// A node that moves fewer bytes during a round trip has not caused its length.
+/// The least traffic during a round trip that could explain its length by queueing.
 const QUEUE_BYTES_MIN: u64 = 32 << 10;
-/// Time for a probe to leave ahead of the data that was held.
+/// The time that a `LineProbe` gets to leave before this node resumes sending data.
 const HEAD_START: Duration = Duration::from_millis(20);
 
-pub(super) struct Probe {
+pub(super) struct PeerProbe {
     pub(super) peers: Peers,
     pub(super) node: NodeId,
-    /// A round trip of this length would make the link count as slow, so its cause has to be found.
-    pub(super) doubted_from: Duration,
+    /// The round trip from which the probe pauses this node's data, to test for a router's queue.
+    pub(super) queue_test_from: Duration,
 }
 
 /// The result of a probe that was answered.
 #[derive(Clone, Copy)]
-pub(super) struct Probed {
+pub(super) struct ProbeResult {
     pub(super) round_trip: Duration,
-    /// The peer serves clients.
+    /// Whether the peer serves clients.
     pub(super) serves: bool,
-    /// The line of one of the two nodes is full.
+    /// Whether the line of either node is full.
     pub(super) is_line_full: bool,
 }
 
-impl Probe {
-    /// Sends an empty barrier, which every version answers at once. It takes the stream of real
-    /// barriers and proposals, so it also fails if only that is stuck.
-    pub(super) async fn run(self) -> Option<Probed> {
+impl PeerProbe {
+    /// Returns `None` if the peer does not answer. The request is an empty `Barrier`, which every
+    /// version answers at once. It shares a stream with proposals, so it also shows if that is
+    /// stuck.
+    pub(super) async fn run(self) -> Option<ProbeResult> {
         let line = self.peers.line();
         let begun = Instant::now();
         let bytes_before = line.bytes();
@@ -46,10 +54,10 @@ impl Probe {
         let round_trip = begun.elapsed();
         let has_traffic = line.bytes() - bytes_before >= QUEUE_BYTES_MIN;
         let mut is_line_full = self.shows_full_line(answer);
-        if !is_line_full && has_traffic && round_trip >= self.doubted_from {
+        if !is_line_full && has_traffic && round_trip >= self.queue_test_from {
             is_line_full = self.is_caused_by_queue(round_trip).await;
         }
-        Some(Probed {
+        Some(ProbeResult {
             round_trip,
             serves: answer.serves,
             is_line_full,
@@ -60,8 +68,9 @@ impl Probe {
         answer.is_line_full || self.peers.line().is_full()
     }
 
-    /// Resolves when the peer answers a signal, and a full line explains why the barrier is late.
+    /// Resolves when the peer answers a `LineProbe`, and a full line explains the late barrier.
     async fn ask_beside_full_line(&self) -> BarrierAnswer {
+        // Give the barrier time to be answered, unless a line was full a moment ago.
         if !self.peers.is_excused(self.node) {
             sleep(BEAT).await;
         }
@@ -75,8 +84,8 @@ impl Probe {
         }
     }
 
-    /// Whether a long round trip comes from data in a router's queue, which no socket shows. Such a
-    /// queue runs empty during a pause of the same length, while a distance stays.
+    /// Returns true if a long round trip comes from a router's queue, which no socket shows. It
+    /// pauses this node's data and measures again: a queue drains meanwhile, but distance stays.
     async fn is_caused_by_queue(&self, round_trip: Duration) -> bool {
         let pause = round_trip.min(WATCH_INTERVAL);
         self.peers.line().hold(pause + HEAD_START);

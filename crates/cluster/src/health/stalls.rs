@@ -1,5 +1,8 @@
-//! Measurement of the time for which this process stands still, as under a tight CPU limit. Other
-//! nodes may not notice that: each stall can be shorter than their time limits.
+//! Measures how long this process stands still, as under a tight CPU limit, by how late its timers
+//! fire. Other nodes may not notice such stalls: each can be shorter than their time limits.
+//!
+//! For example, with a lease of 3 s, three stalls of 0.9 s in a row are *lasting*, and the node
+//! reports itself as sick. A single stall is never lasting, however long it is.
 
 use std::time::Duration;
 
@@ -9,18 +12,19 @@ use super::Health;
 use crate::base::times::{STALL_MAX, STALL_MIN, WATCH_INTERVAL};
 use crate::time::next_tick;
 
-/// The next timer after a late one. A longer one would sleep through most of a stall.
+/// The timer that follows a late one. A longer timer would sleep through most of the next stall.
 const SHORT_TIMER: Duration = Duration::from_millis(100);
 
 /// Recent stalls of this process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stalls {
+    /// The time lost in recent stalls. Each punctual timer reduces it.
     lost: Duration,
     is_lasting: bool,
 }
 
 impl Stalls {
-    /// Takes the delay of a timer. Stalls are lasting once they add up to about a lease.
+    /// Records how late a timer has fired. Stalls are lasting once they add up to about a lease.
     fn observe(&mut self, delay: Duration, lease: Duration) {
         let limit = lease.saturating_sub(STALL_MIN).max(2 * STALL_MAX);
         self.lost = if delay >= STALL_MIN {

@@ -1,4 +1,14 @@
-//! A node's observations of its own disk and replicas, and its probes of the other members.
+//! Observes this node's disk, replicas and peers twice a second, and builds its health report. The
+//! leader of the meta group (the Raft group that holds the membership) finds sick nodes from these.
+//!
+//! Each observed thing has a [`Lag`]. It is *late* after a second, *lasting* after about `limit`
+//! (the length of a lease), and *stuck* if it also makes no progress. For example, a peer that
+//! stops answering probes is first reported in `late_peers`, and then also in `unreachable_peers`.
+//!
+//! Invariants:
+//! - Each peer has at most one probe in flight.
+//! - A delay with a harmless cause is not held against a node at once. Such causes are catching up
+//!   after a start, and a *full line*: a network link that works, but is saturated.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -14,7 +24,7 @@ use transport::Peers;
 use super::Health;
 use super::diagnosis::{SLOW_ROUND_TRIP_MS, is_slower};
 use super::lag::Lag;
-use super::probe::{Probe, Probed};
+use super::probe::{PeerProbe, ProbeResult};
 use crate::base::fault;
 use crate::base::times::{THIN_LINE_AFTER, WATCH_INTERVAL};
 use crate::meta::MetaGroup;
@@ -22,35 +32,39 @@ use crate::raft::{META_GROUP, Machine};
 use crate::shard::Shards;
 use crate::time::Ticks;
 
-/// The round trip is the shortest of this many probes. Others may have waited for a connection.
+/// A link's round trip is the shortest of this many probes, since some wait for a connection.
 const ROUND_TRIPS: usize = 4;
 
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(SLOW_ROUND_TRIP_MS as u64);
 
-/// The observations so far.
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct HealthWatch {
     is_damaged: bool,
     disk: Lag,
     /// The delay of each group's replica.
     replicas: BTreeMap<u64, Lag>,
-    links: BTreeMap<NodeId, Link>,
-    probes: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Probed>)>>,
+    links: BTreeMap<NodeId, PeerHealth>,
+    probes: FuturesUnordered<BoxFuture<'static, (NodeId, Option<ProbeResult>)>>,
 }
 
+/// The observations of one peer.
 #[derive(Default)]
-struct Link {
+struct PeerHealth {
+    /// The delay of the peer's answers to probes.
     lag: Lag,
-    answered: u64,
-    is_asked: bool,
+    probes_answered: u64,
+    is_probing: bool,
+    /// The latest round trips, newest first.
     round_trips: VecDeque<Duration>,
+    /// Whether the peer has answered the last probe, and said that it serves clients.
     serves: bool,
-    /// The peer's renewals, while this node leads the meta group.
+    /// The delay of the peer's lease renewals, while this node leads the meta group.
     renewals: Lag,
-    renewed: u64,
+    renewal_count: u64,
 }
 
 impl Health {
+    /// Whether the cluster's protocol version lets large bodies travel apart from their calls.
     fn cuts_bodies(&self) -> bool {
         fault!(self.local.config.faults, repeats_bodies => return false);
         self.meta.uses_protocol(protocol::CUT_BODIES)
@@ -58,7 +72,7 @@ impl Health {
 
     /// Keeps this node's report up to date until the node stops.
     pub(crate) async fn run_watch(&self, shards: &Shards) {
-        let mut watch = Watch::default();
+        let mut watch = HealthWatch::default();
         let mut ticks = Ticks::new(WATCH_INTERVAL);
         loop {
             tokio::select! {
@@ -77,16 +91,16 @@ impl Health {
                     }
                     watch.observe_renewals(self, self.meta.group.leads(), limit);
                     let replaced = self.meta.replaced_members().len();
-                    let mut is_deaf = watch.is_deaf(limit, replaced);
-                    fault!(self.local.config.faults, leads_unheard => is_deaf = false);
-                    self.observed(&watch, is_deaf, limit);
+                    let mut misses_renewals = watch.misses_renewals(limit, replaced);
+                    fault!(self.local.config.faults, leads_unheard => misses_renewals = false);
+                    self.record_observations(&watch, misses_renewals, limit);
                 }
             }
         }
     }
 }
 
-impl Watch {
+impl HealthWatch {
     fn observe_disk(&mut self, meta: &MetaGroup, shards: &Shards, limit: Duration) {
         self.is_damaged = shards.log.damage().is_some();
         let (queued, written) = shards.log.operations();
@@ -95,14 +109,15 @@ impl Watch {
     }
 
     fn observe_replicas(&mut self, health: &Health, shards: &Shards, limit: Duration) {
-        // A replica without a vote is being filled or removed. One whose leader does not answer
-        // gets no entries: the link is at fault, and only one of its ends must be taken out.
+        // Skip replicas without a vote, which are being filled or removed. Also skip those whose
+        // leader does not answer: that is the link's fault, and is reported as such.
         let late = self.peers(|link| link.lag.is_late());
         let voters = shards.replicas().filter(|replica| {
             replica.is_voter() && replica.leader().is_none_or(|node| !late.contains(&node))
         });
         let indexes = voters.map(|replica| {
             let applied = replica.machine.applied_index();
+            // The replica has applied all that it has, and a full line delays further entries.
             let waits_for_line = replica
                 .leader()
                 .is_some_and(|leader| health.local.links.is_excused(leader))
@@ -120,7 +135,7 @@ impl Watch {
         let mut before = std::mem::take(&mut self.replicas);
         for (group, committed, applied, waits_for_line) in indexes.chain([meta]) {
             let mut lag = before.remove(&group).unwrap_or_default();
-            if is_catching_up || waits_for_line && lag.waited() < THIN_LINE_AFTER {
+            if is_catching_up || waits_for_line && lag.current_wait() < THIN_LINE_AFTER {
                 lag.observe_expected(committed.0, applied.0, limit);
             } else {
                 lag.observe(committed.0, applied.0, limit);
@@ -130,25 +145,26 @@ impl Watch {
             }
             self.replicas.insert(group, lag);
         }
-        // If the turns are stuck, the replica that has one shows it.
+        // Shards take turns at long work. A replica that waits for its turn is not stuck: if the
+        // work hangs, the replica that has the turn shows it.
         for waiting in shards.replicas().filter(|replica| replica.machine.awaits_turn()) {
             self.replicas.entry(waiting.id).and_modify(Lag::note_progress);
         }
     }
 
-    /// Asks each member that has answered the last probe. Members that are down are asked, too:
-    /// they must not return while their links are broken.
+    /// Probes each member that has no probe in flight. Members that are down are probed, too: they
+    /// must not return while their links are broken.
     fn probe(&mut self, meta: &MetaGroup, peers: &Peers, own: NodeId, limit: Duration) {
         let members: Vec<NodeId> = meta.read(|state| state.members().map(Member::node_id).collect());
         self.links.retain(|node, _| members.contains(node));
         for node in members.into_iter().filter(|node| *node != own) {
             let link = self.links.entry(node).or_default();
-            link.lag.observe(link.answered + 1, link.answered, limit);
-            if !std::mem::replace(&mut link.is_asked, true) {
-                let probe = Probe {
+            link.lag.observe(link.probes_answered + 1, link.probes_answered, limit);
+            if !std::mem::replace(&mut link.is_probing, true) {
+                let probe = PeerProbe {
                     peers: peers.clone(),
                     node,
-                    doubted_from: link.doubted_from(),
+                    queue_test_from: link.queue_test_from(),
                 };
                 self.probes
                     .push(probe.run().map(move |probed| (node, probed)).boxed());
@@ -160,39 +176,39 @@ impl Watch {
         let renewals = std::mem::take(&mut *health.renewals.lock());
         for (node, link) in &mut self.links {
             if leads {
-                link.renewed += renewals.get(node).unwrap_or(&0);
-                link.renewals.observe(link.renewed + 1, link.renewed, limit);
+                link.renewal_count += renewals.get(node).unwrap_or(&0);
+                link.renewals.observe(link.renewal_count + 1, link.renewal_count, limit);
             } else {
                 link.renewals = Lag::default();
-                link.renewed = 0;
+                link.renewal_count = 0;
             }
         }
     }
 
-    /// Whether too many peers answer this leader, but cannot call it, as behind a firewall. It
-    /// would stay the leader while they lose their leases. A peer gets more time while it looks for
-    /// the new leader, or catches up between two renewals.
-    fn is_deaf(&self, limit: Duration, replaced: usize) -> bool {
-        let is_unheard = |link: &Link| {
-            if link.renewed > 0 && link.serves {
+    /// Returns true if too many peers answer this leader but cannot call it, as behind a firewall.
+    /// This node would stay the leader while they lose their leases. A peer gets more time while it
+    /// looks for the new leader, or catches up between two renewals.
+    fn misses_renewals(&self, limit: Duration, replaced: usize) -> bool {
+        let is_unheard = |link: &PeerHealth| {
+            if link.renewal_count > 0 && link.serves {
                 link.renewals.is_late()
             } else {
-                link.renewals.waited() >= limit
+                link.renewals.current_wait() >= limit
             }
         };
         let unheard = self.peers(|link| is_unheard(link) && !link.lag.is_late());
         unheard.len() * 2 > self.links.len().saturating_sub(replaced)
     }
 
-    fn record_probe(&mut self, health: &Health, node: NodeId, probed: Option<Probed>) {
+    fn record_probe(&mut self, health: &Health, node: NodeId, probed: Option<ProbeResult>) {
         let Some(link) = self.links.get_mut(&node) else {
             return;
         };
-        link.is_asked = false;
+        link.is_probing = false;
         link.serves = probed.is_some_and(|probed| probed.serves);
         let Some(mut probed) = probed else { return };
         fault!(health.local.config.faults, blames_full_lines => probed.is_line_full = false);
-        link.answered += 1;
+        link.probes_answered += 1;
         if probed.is_line_full
             && let Some(peers) = &health.local.links.peers
         {
@@ -202,7 +218,8 @@ impl Watch {
             link.round_trips.push_front(probed.round_trip);
             link.round_trips.truncate(ROUND_TRIPS);
         } else if link.slow_probes() == ROUND_TRIPS - 1 {
-            // The last probe has overlooked the full line.
+            // The previous probe was slow too, but overlooked the full line. Discard its round
+            // trip.
             link.round_trips.pop_front();
         }
     }
@@ -212,25 +229,26 @@ impl Watch {
         links.filter_map(|(node, link)| Some((*node, *link.round_trips.iter().min()?)))
     }
 
-    fn peers(&self, is_chosen: impl Fn(&Link) -> bool) -> Vec<NodeId> {
+    fn peers(&self, is_chosen: impl Fn(&PeerHealth) -> bool) -> Vec<NodeId> {
         let links = self.links.iter().filter(|(_, link)| is_chosen(link));
         links.map(|(node, _)| *node).collect()
     }
 
-    /// A link that breaks counts as silent by the time that the lease lapses. The last renewal may
-    /// be an interval older than the break, and the first lost probe an interval newer.
+    /// The peers that have not answered for most of a lease. The margin makes a broken link show by
+    /// the time that the lease lapses: the last renewal may be an interval older than the break,
+    /// and the first lost probe an interval newer.
     pub(super) fn silent(&self, lease: Duration) -> Vec<NodeId> {
-        self.peers(|link| link.lag.is_late() && link.lag.waited() + 2 * WATCH_INTERVAL >= lease)
+        self.peers(|link| link.lag.is_late() && link.lag.current_wait() + 2 * WATCH_INTERVAL >= lease)
     }
 
     pub(super) fn serving(&self) -> Vec<NodeId> {
         self.peers(|link| link.serves && !link.lag.is_late())
     }
 
-    /// The round trip to the nearest half of the peers. `None` while it has just become slow: nodes
-    /// notice that at different times, and the first one must not count as slower than the others.
+    /// The median round trip to the peers, or `None` if it is unknown or has just become slow.
+    /// Nodes notice a shared slowdown at different times, and must not be compared meanwhile.
     fn steady_round_trip(&self) -> Option<Duration> {
-        let nearest_half = |of_link: fn(&Link) -> Option<&Duration>| {
+        let nearest_half = |of_link: fn(&PeerHealth) -> Option<&Duration>| {
             let links = self.links.values().filter(|link| !link.lag.is_late());
             let mut times: Vec<Duration> = links.filter_map(of_link).copied().collect();
             times.sort_unstable();
@@ -241,8 +259,8 @@ impl Watch {
         (!is_slower(latest.as_millis() as u32, shortest.as_millis() as u32)).then_some(shortest)
     }
 
-    /// Whether a replica holds up more than this node's own clients, or serves none of them. Other
-    /// nodes wait for that of the meta group before each SUBACK.
+    /// Returns true if any replica is stuck, or the meta group's replica has a lasting delay. The
+    /// latter is judged more strictly, because other nodes wait for it before each SUBACK.
     fn has_stuck_replica(&self, limit: Duration) -> bool {
         self.replicas.get(&META_GROUP).is_some_and(Lag::is_lasting)
             || self.replicas.values().any(|lag| lag.is_stuck(limit))
@@ -272,7 +290,7 @@ impl Watch {
     }
 }
 
-impl Link {
+impl PeerHealth {
     /// The number of the latest probes that were all slow.
     fn slow_probes(&self) -> usize {
         self.round_trips
@@ -281,9 +299,9 @@ impl Link {
             .count()
     }
 
-    /// The round trip whose cause the next probe has to find. Two probes try that before the link
-    /// counts as slow.
-    fn doubted_from(&self) -> Duration {
+    /// The round trip from which the next probe tests whether queued data is the cause. The test
+    /// pauses traffic, so only the last two probes before the link would count as slow make it.
+    fn queue_test_from(&self) -> Duration {
         if (ROUND_TRIPS - 2..ROUND_TRIPS).contains(&self.slow_probes()) {
             SLOW_ROUND_TRIP
         } else {
