@@ -1,4 +1,5 @@
-//! The limits of admission: as configured, or derived from cores, memory and open files.
+//! Limits on the work for connecting clients: as configured, or derived from cores, memory and open
+//! files.
 
 use config::Config;
 use rustix::process::{Resource, getrlimit};
@@ -15,12 +16,13 @@ const BUDGET_PER_PASSWORD: u64 = 2 << 10;
 const TLS_TURNS_PER_CORE: usize = 4;
 
 pub(crate) struct Capacity {
-    /// Unfinished connections of a listener.
+    /// The maximum number of a listener's connections that are in their handshake.
     pub(crate) handshakes: usize,
-    /// Further ones that have not sent anything yet.
+    /// The maximum number of further connections that have not sent anything yet.
     pub(crate) lobby: usize,
     pub(crate) tls_turns: usize,
     pub(crate) hashing_threads: usize,
+    /// The maximum number of logins that wait for a thread to hash their password.
     pub(crate) hashing_waiting: usize,
     pub(crate) verified_passwords: usize,
 }

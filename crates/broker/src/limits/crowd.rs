@@ -14,18 +14,19 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeMetrics};
 use tokio::time::{Instant, sleep};
 
-/// The runtime is crowded if more tasks wait in its common queue.
+/// The runtime is crowded if more tasks than this wait in its global queue.
 const QUEUED_MAX: usize = 1024;
-/// Tasks that are released together. Only `Urgency::Asked` gets as many while that queue is in use.
+/// The number of tasks that are released together. `Urgency::Asked` may always use all of it. The
+/// other lines share what it and the tasks in the global queue leave over.
 const RELEASED_MAX: usize = 32;
 /// Tasks that each line releases in any case, so that none starves.
 const RELEASED_MIN: usize = 4;
 /// A node whose tasks wait this long for their turn is saturated.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(25);
-/// The longest time for which a saturated node leaves connections in the kernel after a turn.
+/// The longest pause of a saturated node's listener. New connections wait in the kernel meanwhile.
 const GIVE_WAY_MAX: Duration = Duration::from_millis(100);
 
-/// The reason for a task's turn. Each has a line, and the first goes first.
+/// The reason why a task wants to run, from the highest priority to the lowest. Each has a line.
 #[derive(Clone, Copy)]
 pub(crate) enum Urgency {
     /// A connected client has sent something, or its deadline has come.
@@ -55,7 +56,7 @@ struct Line {
     released: u64,
 }
 
-/// A task's numbers in the lines. 0: it is not in that line.
+/// A task's number in each line, or 0 where it does not wait.
 #[derive(Default, PartialEq)]
 pub(crate) struct Tickets([u64; 3]);
 
@@ -67,7 +68,7 @@ impl Line {
         }
     }
 
-    /// Takes a ticket back if its task has been released.
+    /// Clears a ticket and returns true, if its task has been released.
     fn redeem(&self, ticket: &mut u64) -> bool {
         let is_released = (1..=self.released).contains(ticket);
         if is_released {
@@ -122,7 +123,7 @@ impl Crowd {
         Poll::Pending
     }
 
-    /// Runs the start or the end of a connection.
+    /// Wraps the start or the end of a connection, so that each poll waits for its turn.
     pub(crate) fn in_turns<F: Future>(self: &Arc<Self>, work: F) -> impl Future<Output = F::Output> + use<F> {
         let crowd = Arc::clone(self);
         let mut work = Box::pin(work);
@@ -161,7 +162,7 @@ impl Crowd {
         }
     }
 
-    /// Wakes the first tasks of the lines. False: there were none.
+    /// Wakes the first tasks of the lines. Returns false if there were none.
     fn release_some(&self) -> bool {
         let room = RELEASED_MAX.saturating_sub(self.runtime.global_queue_depth());
         let mut released = Vec::new();

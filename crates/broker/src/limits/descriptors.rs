@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use rustix::process::{Resource, getrlimit};
 
-/// Descriptors that are kept free. With a low limit, a quarter of it is.
+/// The number of descriptors that are kept free, but at most a quarter of the limit.
 pub const RESERVED: u64 = 512;
 /// Sockets that are accepted before the limit is read again. It can change while the node runs.
 const SOCKETS_PER_READ: u32 = 16;

@@ -43,8 +43,9 @@ impl Level {
         Self::ALL[number.min(Self::ALL.len() - 1)]
     }
 
-    /// The level for the given memory use. Reserved memory is still free, so it counts only towards
-    /// the first level.
+    /// Returns the level that follows this one at the given memory use. `reserved` is the memory
+    /// that the next checkpoint will need. It is still free, so it can raise the level to `Slow` at
+    /// most.
     pub(crate) fn next_with_reserve(self, in_use: u64, reserved: u64, budget: u64) -> Self {
         let expected = self.next(in_use.saturating_add(reserved), budget);
         self.next(in_use, budget).max(expected.min(Self::Slow))

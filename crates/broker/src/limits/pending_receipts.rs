@@ -1,5 +1,5 @@
-//! The bound on receipts that wait to be published. None may be dropped, so the messages that would
-//! cause more are refused.
+//! The bound on receipts (events that report a delivery or a drop) that wait to be published. No
+//! receipt may be dropped, so the messages that would cause more are refused.
 
 use cluster::Cluster;
 use parking_lot::Mutex;

@@ -2,6 +2,9 @@
 //! of `queues.node_bytes_max`, and less while the node is short of memory. A message counts once,
 //! however many sessions wait for it. Above the limit, `ops::shedding` takes from the largest
 //! holders.
+//!
+//! The last quarter is headroom. For example, one stuck subscriber fills the memory up to the
+//! limit. Until its messages are shed (dropped), the other sessions may still queue theirs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -31,7 +34,7 @@ pub(crate) struct QueueMemory {
     tenants: Mutex<HashMap<Box<str>, Arc<Pool>>>,
 }
 
-/// Memory of one holder, in its tenant's part; released on drop.
+/// The memory that one queue has reserved in its tenant's part. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct HeldMemory {
     memory: Arc<QueueMemory>,
@@ -55,7 +58,6 @@ impl QueueMemory {
         self.account.pool(Use::Deliveries)
     }
 
-    /// Bytes in use.
     pub(crate) fn used(&self) -> u64 {
         self.pool().used()
     }

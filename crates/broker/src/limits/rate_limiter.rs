@@ -1,7 +1,6 @@
 //! Rate limiter using virtual scheduling (GCRA): each unit moves forward the time at which all
 //! usage is paid off. A client has to wait while that time is too far in the future.
 
-/// Rate limiter for one kind of unit.
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
     /// Units per second; 0: no limit.
@@ -56,7 +55,7 @@ impl RateLimiter {
         };
     }
 
-    /// Number of units allowed now. Unless it is 0, the next message may be larger.
+    /// Returns the number of units allowed now. If it is above 0, one message of any size may pass.
     pub(crate) fn room(&self, now_us: u64) -> u64 {
         if self.per_second == 0 {
             return u64::MAX;

@@ -7,7 +7,8 @@ pub(crate) enum Rejected {
     Timeout,
     /// The client closed before its CONNECT was complete.
     Closed,
-    /// Too many handshakes: it was silent while others waited, or would have waited too long.
+    /// Too many handshakes: the client was silent while others waited, or would have waited too
+    /// long.
     Handshakes,
     Tls,
     WebSocket,

@@ -1,5 +1,9 @@
 //! Limits on retained messages. Every replica of a shard holds the shard's retained messages in
 //! memory until they are replaced or removed.
+//!
+//! Far below a limit, every message counts as a new one, which needs no look-up. Near a limit, only
+//! its growth over the message that it replaces counts. So a device can update its state at a full
+//! quota.
 
 use cluster::proto::{Amount, Measure};
 use config::Limits;
@@ -13,9 +17,9 @@ use crate::limits::usage::{FRESH, Quota, StorageQuotas};
 pub(crate) struct Owner {
     /// Name stored with the message.
     pub(crate) name: String,
-    /// 0: no limit.
+    /// The limit on the owner's retained messages, or 0 for none.
     pub(crate) messages_max: u64,
-    /// 0: no limit.
+    /// The limit on the bytes of these messages, or 0 for none.
     pub(crate) bytes_max: u64,
     /// Limit to report when the owner exceeds its share.
     pub(crate) limit: Limited,
@@ -47,8 +51,8 @@ impl Owner {
 }
 
 impl StorageQuotas<'_> {
-    /// The measures that other nodes have to count before this one can decide on retained messages.
-    /// Empty far below the limits, unless `only_replaces`: no message may be added.
+    /// Returns the quantities that other nodes have to count before `admit_retained` can decide.
+    /// Far below the limits there are none, unless `only_replaces` forbids new topics.
     pub(crate) fn uncounted_retained(
         &self,
         publications: &[&Publication],

@@ -88,7 +88,7 @@ impl SessionQuota {
         Ok(pending)
     }
 
-    /// Whether there is room for one session besides the `pending` ones.
+    /// Counts a new session and returns true, if there is room for it besides the `pending` ones.
     fn admits(&self, cluster: &Cluster, quota: &Quota, pending: u64) -> bool {
         let more = sessions(pending + 1);
         if !self.usage.has_spare(cluster, quota, more) {

@@ -1,5 +1,9 @@
 //! Tenants on this node: assigning clients to tenants, translating topics and client ids between a
 //! tenant's view and the cluster's, and the usage that counts for a tenant's quotas.
+//!
+//! The cluster's view adds the tenant as a prefix: the topic `lamp/1` of tenant `acme` is
+//! `acme/lamp/1`. A name "enters" that view on its way from a client, and "leaves" it on its way to
+//! one. Clients of a tenant never see the prefix, or another tenant's topics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -35,7 +39,7 @@ pub(crate) struct Tenant {
     pub(crate) space: TopicSpace,
     /// Quotas of this tenant: its own where it has any, and the common ones otherwise.
     pub(crate) quotas: config::Tenants,
-    /// `None` if publishing is not limited.
+    /// The publish rate limit that the tenant's clients on this node share, if there is one.
     rate: Option<Mutex<Rate>>,
     /// Subscriptions of the tenant's clients that are connected to this node.
     subscriptions: AtomicU64,
@@ -242,11 +246,11 @@ fn too_long(limit: Limit) -> ProtocolError {
 /// The tenants that have clients on this node, or had some recently.
 #[derive(Debug)]
 pub(crate) struct Tenants {
-    /// This node's quotas, and the keys that assign clients as all nodes have agreed on them.
+    /// This node's quotas, and the cluster's agreed settings for assigning clients to tenants.
     config: ArcSwap<config::Tenants>,
     /// This node has access rules. Without them, it admits no client without a tenant.
     has_rules: bool,
-    /// The cluster's access generation at which `config` was last compared with it.
+    /// The version of the cluster's access settings that `config` has last followed.
     generation: Mutex<Option<u64>>,
     known: Mutex<KnownTenants>,
 }
@@ -309,7 +313,7 @@ impl Tenants {
         }
     }
 
-    /// The tenant of an authenticated client. `Ok(None)`: the client has none and needs none.
+    /// Returns the tenant of an authenticated client, or `None` if it has none and needs none.
     pub(crate) fn of(&self, principal: &Principal, now_ms: u64) -> Result<Option<Arc<Tenant>>, Reason> {
         let Some(name) = self.name_of(principal)? else {
             return Ok(None);
@@ -397,8 +401,8 @@ impl Tenants {
         Some(self.named(TopicSpace::containing(topic)?, now_ms))
     }
 
-    /// Tenant name, client id and topic in the view of a client of which only the client id in the
-    /// cluster's view is known.
+    /// Translates a client id and a topic from the cluster's view into the tenant name, client id
+    /// and topic that the client uses. Both stay unchanged unless they belong to the same tenant.
     pub(crate) fn as_written(&self, client: &str, topic: TopicName) -> (Option<String>, String, TopicName) {
         let written = || {
             let (name, client_id) = client.split_once('/')?;
@@ -442,7 +446,7 @@ fn name_by(
     }
 }
 
-/// The configured keys that assign clients to tenants, for the other nodes.
+/// This node's settings for assigning clients to tenants, in the form that other nodes get.
 pub(crate) fn declared(config: &config::Tenants) -> TenantSettings {
     if !config.is_on() {
         return TenantSettings::default();

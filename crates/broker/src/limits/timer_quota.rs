@@ -1,4 +1,8 @@
-//! Limits on timers, for the cluster and for each user or tenant.
+//! Limits on timers (delayed messages), for the cluster and for each user or tenant.
+//!
+//! A timer with a key replaces the one with the same topic and key. That has to work at the limit,
+//! too: a device that keeps postponing its alarm would otherwise set it off. Finding the replaced
+//! timer may take a call to another node, so it is done only near a limit.
 
 use cluster::proto::{Amount, Measure, Timer, measure::Kind};
 use config::Limits;
@@ -8,7 +12,7 @@ use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::{Owner, amount_of};
 use crate::limits::usage::{FRESH, Quota, StorageQuotas};
 
-/// Up to this size, a retaining timer may replace a smaller one although the quota is used up.
+/// Up to this size, the timer of a retained message may replace a smaller one at a full quota.
 const SMALL_BYTES: u64 = 1024;
 
 /// A delayed message.
@@ -19,8 +23,8 @@ pub(crate) struct NewTimer<'a> {
 }
 
 impl StorageQuotas<'_> {
-    /// The measures that other nodes have to count before `admit_timer` can decide.
-    /// `is_tight`: another limit is near, so it matters which timers are replaced.
+    /// Returns the quantities that other nodes have to count before `admit_timer` can decide. The
+    /// caller sets `is_near_limit` if another limit is near, so that replaced timers matter.
     pub(crate) fn uncounted_timers(
         &self,
         messages: &[NewTimer<'_>],
@@ -126,7 +130,8 @@ fn quotas(limits: &Limits, owner: &Owner) -> Vec<Quota> {
     }
 }
 
-/// The measure of the timer with the same key.
+/// Returns the query for the timer with the same topic and key, if the message has a key. With
+/// `Kind::Retained`, it finds only a timer whose message will be retained.
 fn replaced_by(message: NewTimer<'_>, kind: Kind) -> Option<Measure> {
     let timer = message.timer;
     if timer.key.is_empty() {

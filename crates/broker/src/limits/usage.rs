@@ -3,6 +3,9 @@
 //!
 //! A node with all shards counts by itself. Any other has to ask, so it counts again only when it
 //! has used up its small share of the remaining room. Far below a limit, no client waits for that.
+//!
+//! For example, with room for 3,000 more sessions, each of three nodes admits 100 before it counts
+//! again. A `Measure` names what is counted, such as the sessions of one tenant.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// A count of this age is as good as a new one.
 pub(super) const FRESH: Duration = Duration::from_millis(100);
-/// Age up to which a count from other nodes serves far below the limit.
+/// The maximum age of a count from other nodes that is still used far below the limit.
 const AGE_MAX: Duration = Duration::from_secs(10);
 /// Divisor of the remaining room. All nodes together may use that fraction before the next count.
 const ROOM_PARTS: u64 = 10;
@@ -23,12 +26,12 @@ const ROOM_PARTS: u64 = 10;
 const PAUSE: Duration = Duration::from_millis(5);
 /// Time limit for waiting behind other counts. After it, the last count decides.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Approximate size of the measures that one count takes along for other requests.
+/// The approximate limit on the bytes of other requests' measures that join one count.
 const BATCH_BYTES: usize = 128 << 10;
 /// Once this many measures are known, the old ones are removed.
 const SWEEP_FROM: usize = 4096;
 
-/// The limit of a measure. A part that is 0 has no limit.
+/// The limit of a measure. A `count` or `bytes` of 0 means no limit.
 pub(super) struct Quota {
     pub(super) measure: Measure,
     pub(super) max: Amount,
@@ -47,12 +50,12 @@ impl Quota {
 
 #[derive(Clone, Copy, Debug)]
 struct Count {
-    /// The time at which it began.
+    /// The time at which the count began.
     at: Instant,
     amount: Amount,
-    /// Admitted by this node since then.
+    /// The amount that this node has admitted since then.
     added: Amount,
-    /// The nodes that share the room. `None`: this node has all shards, so counting is cheap.
+    /// The number of nodes that share the room, or `None` if this node has counted by itself.
     nodes: Option<u64>,
 }
 
@@ -145,7 +148,8 @@ impl Usage {
         if known.is_some_and(|count| count.has_spare(quota, more)) {
             return true;
         }
-        // The periodic census spares most nodes a count of their own.
+        // The census, a periodic collection of all shards' totals, spares most nodes their own
+        // count.
         let census = cluster.ops().recent_census().filter(|census| {
             quota.measure.is_total()
                 && census.shards.len() == usize::from(cluster.shards().count())
@@ -161,7 +165,8 @@ impl Usage {
         count.has_spare(quota, more)
     }
 
-    /// Whether the last count is at most `age_max` old. Counts again if this node has the shards.
+    /// Counts locally if the last count is older than `age_max`. Returns false if a new count is
+    /// needed, but this node lacks the shards for it.
     pub(super) fn refresh(&self, cluster: &Cluster, measure: &Measure, age_max: Duration) -> bool {
         let now = Instant::now();
         let is_current = |count: &Count| now.duration_since(count.at) < age_max;
@@ -213,8 +218,8 @@ impl Usage {
         count.map(|count| count.amount).unwrap_or_default()
     }
 
-    /// Adds amounts to the usage of their quotas, if all fit. Otherwise returns the position of the
-    /// first that does not. Nothing always fits.
+    /// Adds amounts to the usage of their quotas, if all fit. Otherwise returns the index of the
+    /// first that does not. An amount of zero fits even an exceeded quota.
     pub(super) fn admit(&self, charges: &[(&Quota, Amount)]) -> Result<(), usize> {
         let counts = &mut self.state.lock().counts;
         let exceeds = |(quota, more): &(&Quota, Amount)| {

@@ -1,6 +1,9 @@
 //! Drain of this node: it fails its readiness check, hands its shard leaderships to other nodes,
 //! and disconnects its clients at a bounded rate. It stays a member of the cluster until it is
 //! stopped or returned to service.
+//!
+//! Load balancers first get time to notice, so that clients do not reconnect here. The drain of a
+//! shutdown has a deadline (`Request::until`), and exceeds the rate if that is needed to meet it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +22,13 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Part of `node.stop_timeout` reserved for the steps after the drain, with few sessions.
 const STOP_RESERVE: Duration = Duration::from_secs(10);
-/// Rate for which the default `node.stop_timeout` has time.
+/// The default `node.stop_timeout` grows by a second for this many connections.
 const STOP_CONNECTIONS_PER_SECOND: u64 = 2_500;
-/// Sessions for which the last checkpoint gets another second.
+/// The last checkpoint gets another second for this many sessions.
 const CHECKPOINT_SESSIONS_PER_SECOND: u64 = 25_000;
 /// Upper bound of the default `node.stop_timeout`. The systemd unit waits longer.
 const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(300);
-/// Lowest rate of a stop while no other node serves, so that none has to be spared.
+/// The lowest rate of a shutdown while no other node serves, so that reconnects can overload none.
 const ALONE_CONNECTIONS_PER_SECOND: u32 = 10_000;
 /// The default wait for load balancers: two failed checks at intervals of two seconds, and a margin.
 const BALANCER_WAIT: Duration = Duration::from_secs(5);
@@ -102,6 +105,7 @@ pub(crate) struct Disconnector {
     request: Request,
     /// Clients still to be disconnected, in reverse order.
     pub(crate) waiting: Vec<Arc<Mailbox>>,
+    /// The number of disconnects that are due. A fraction carries over to the next tick.
     allowance: f64,
     last_asked: Instant,
     /// Connections at the last call of `refill`.
@@ -166,7 +170,8 @@ impl Disconnector {
         f64::from(per_second) * since.min(2 * TICK).as_secs_f64()
     }
 
-    /// A late tick gets its whole share. Otherwise a busy node would end with a burst.
+    /// Returns the disconnects that are due to meet the deadline. Unlike in `due_by_rate`, a late
+    /// tick counts in full. Otherwise a busy node would end with a burst.
     fn due_by_deadline(&self, since: Duration, now: Instant) -> f64 {
         let waiting = self.waiting.len() as f64;
         match self.request.until {

@@ -1,6 +1,10 @@
 //! Gives groups with persistent members a backlog, and deletes the backlogs of groups that have
 //! ended. SUBSCRIBE does the same at once. This task covers upgrades, restores and expired
 //! sessions.
+//!
+//! A group is a shared subscription, and its backlog is a replicated stream from which the members
+//! take their messages. One node does this work for the cluster. Backlogs that an operator has
+//! declared are never deleted here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +43,6 @@ pub(crate) fn policy(node: &Node) -> StreamPolicy {
     }
 }
 
-/// Runs until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let rounds = async {
         let mut abandoned = Abandoned::new();
@@ -83,7 +86,7 @@ pub(crate) fn without_backlog(node: &Node) -> Vec<(Arc<str>, Option<GroupLimit>)
         .collect()
 }
 
-/// Logs the first group that a limit keeps from its backlog. False: there is none.
+/// Logs the first group that a limit keeps from its backlog. Returns false if there is none.
 fn warn_of_limits(lacking: &[(Arc<str>, Option<GroupLimit>)]) -> bool {
     let mut limited = lacking
         .iter()

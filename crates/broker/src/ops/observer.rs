@@ -69,7 +69,7 @@ pub(crate) struct NodeObserver {
     pub(crate) expired: ExpiredSessions,
     /// Permit for moving clients to other nodes: one task at a time.
     pub(crate) moves: Arc<Semaphore>,
-    /// Set once the cluster layer has started; no clients are connected before that.
+    /// The node, set once the cluster layer has started. No clients are connected before that.
     pub(crate) node: Arc<OnceLock<Weak<Node>>>,
 }
 
@@ -171,7 +171,7 @@ impl Observer for NodeObserver {
         );
         self.metrics.fences.increment(1);
         self.registry.close_all(Close::Fenced);
-        // While it is down, this node is not told when an operator clears them.
+        // A node that is down would miss an operator's request to clear the cached login answers.
         self.forget_answers();
     }
 

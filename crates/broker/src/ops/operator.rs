@@ -185,7 +185,8 @@ impl Operator {
         self.node.metrics.traffic.export();
     }
 
-    /// Sets the rules of the alarms that this node meets. Other nodes read them with its counters.
+    /// Records the alarm conditions that hold on this node. Other nodes read them with its
+    /// counters.
     pub fn report_conditions(&self, conditions: Vec<AlarmCondition>) {
         *self.node.audit.conditions.lock() = conditions;
     }

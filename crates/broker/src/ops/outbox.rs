@@ -3,6 +3,11 @@
 //! disconnected members of shared subscriptions did not receive. A message is sent to all its
 //! destinations before it is marked as done. After a failure it is sent again, and destinations
 //! that already have it ignore it.
+//!
+//! Each shard has one outbox, a numbered list that its leader sends in batches. For example, the
+//! leader sends a will as number 7, and crashes. The next leader sends 7 again, and subscribers get
+//! it once. A message that needs a lost shard (one without a majority) stays behind, and unrelated
+//! ones overtake it.
 
 mod overtaking;
 mod permission;
@@ -33,7 +38,8 @@ use overtaking::{OrderKeys, Overtaking, lost_shards_change};
 use permission::is_allowed;
 use stages::{Path, Stage, Stages};
 
-/// Batches with more messages take turns, and let other tasks and an overdue renewal go first.
+/// A batch with more messages first yields to other tasks, one shard at a time. Afterwards its
+/// sender waits while the renewal of the node's lease is overdue.
 const LARGE_BATCH: usize = 128;
 /// Delay before a shard is tried again if its messages could not be read or stored.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -93,10 +99,11 @@ struct OutboxSender<'a> {
 /// How the messages of one batch are sent.
 #[derive(Clone, Copy)]
 struct BatchTerms {
+    /// Whether the proposals may wait to be sent together with others.
     role: RoundRole,
     /// Shards take the numbers of the batch in any order.
     is_unordered: bool,
-    /// Set if earlier messages may stay in the outbox.
+    /// The numbers known to have left the outbox. Present only if earlier messages may stay in it.
     gaps: Option<OutboxGaps>,
 }
 
@@ -131,7 +138,7 @@ impl OutboxSender<'_> {
             let Some(terms) = self.terms_for(&messages, !lost.is_empty()) else {
                 return Ok(());
             };
-            // The partitions of these messages are known only when the switch has ended.
+            // While a stream switches to more partitions, a message's partition is not known.
             if !node.cluster.streams().await_switches().await {
                 return Err(ProposeError::Busy);
             }
@@ -151,7 +158,7 @@ impl OutboxSender<'_> {
         }
     }
 
-    /// `None`: there is nothing to send.
+    /// Decides how a batch is sent. Returns `None` if there is nothing to send.
     fn terms_for(&self, messages: &[OutboxMessage], has_lost_shards: bool) -> Option<BatchTerms> {
         let shards = self.node.cluster.shards();
         let gaps = shards.outbox_gaps_below(self.shard, messages.first()?.number)?;
@@ -160,14 +167,14 @@ impl OutboxSender<'_> {
         let is_direct = |message| Path::of(message, shards.count()) == Path::Direct;
         Some(BatchTerms {
             role: shards.outbox_role(self.shard),
-            // Ascending numbers are cheaper for shards to remember, and a single path keeps them
-            // so.
+            // Shards remember ascending numbers more cheaply. Retained messages travel through
+            // other nodes, so they can break that order.
             is_unordered: has_gaps || !messages.iter().all(is_direct),
             gaps: has_gaps.then_some(gaps),
         })
     }
 
-    /// Sends messages stage by stage, and marks them as done.
+    /// Sends messages in stages, each of which can travel at once, and marks them as done.
     async fn send_batch(
         &mut self,
         mut messages: Vec<OutboxMessage>,
@@ -249,7 +256,8 @@ impl OutboxSender<'_> {
         Ok(())
     }
 
-    /// Removes those of the messages up to a number that do not wait for a lost shard.
+    /// Marks the `taken` messages as done by their numbers, except those that wait for a lost
+    /// shard.
     async fn mark_single(&mut self, mut taken: Vec<OrderKeys>, up_to: u64) -> Result<(), ProposeError> {
         taken.retain(|keys| !self.overtaking.must_wait(*keys));
         let done = cluster::command(Command::OutboxDone(OutboxDone {
@@ -288,7 +296,7 @@ fn is_harmless_twice(message: &OutboxMessage) -> bool {
     matches!(message.kind, OutboxKind::Plain) && stored.qos == 2 && !stored.retain
 }
 
-/// Removes sent messages from the outbox. `may_wait`: the shard's next entry can do so.
+/// Removes sent messages from the outbox. With `may_wait`, the shard's next log entry may do so.
 async fn mark_done(node: &Node, shard: ShardId, up_to: u64, may_wait: bool) -> Result<(), ProposeError> {
     let shards = node.cluster.shards();
     let dispatcher = Arc::clone(&node.dispatcher);
@@ -339,8 +347,8 @@ async fn send(
     retained_order::publish(&node.dispatcher, messages).await
 }
 
-/// Keeps the name of the original publisher, which No Local and the hash strategies of shared
-/// subscriptions depend on.
+/// Converts a message for routing. It keeps its original publisher, which No Local and the hash
+/// strategies of shared subscriptions depend on.
 fn published(node: &Node, message: &OutboxMessage) -> Option<PublishedMessage> {
     let position = Position::of(&message.publication);
     Some(PublishedMessage {

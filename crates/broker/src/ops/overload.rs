@@ -1,5 +1,9 @@
 //! Background tasks against overload: one measures the memory in use and sets the overload level,
 //! the other shortens the longest queues of disconnected clients.
+//!
+//! Each check also gives waiting messages and the cache a limit that follows the free memory. For
+//! example, with 50 % of the budget in use, each may grow by a quarter of the 20 % up to
+//! `FILLED_MAX`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +23,11 @@ const SHORTEN_INTERVAL: Duration = Duration::from_secs(1);
 /// Part of the budget, in percent, up to which waiting messages and cached data may fill it. It is
 /// below the end of the first level, so these alone cannot keep the node overloaded.
 const FILLED_MAX: u64 = 70;
-/// Waiting messages may use this part of the budget even above that, up to `WAITING_MAX`.
+/// Waiting messages may use `WAITING_MIN` percent of the budget even above `FILLED_MAX`, as long as
+/// the node's whole use stays below `WAITING_MAX` percent.
 const WAITING_MIN: u64 = 12;
 const WAITING_MAX: u64 = 90;
-/// Parts of the budget that cached data may always use, and at most.
+/// The lowest and the highest limit for cached data, in percent of the budget.
 const CACHED_MIN: u64 = 5;
 const CACHED_MAX: u64 = 25;
 
@@ -64,8 +69,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// The time until the next check. `is_steady`: the known uses have not changed. An idle node with
-/// much room checks with its heartbeats, which saves it many wake-ups.
+/// Returns the time until the next check. A node with steady use and much room checks only with its
+/// heartbeats, which saves it many wake-ups.
 fn check_interval(is_steady: bool, account: Option<Account>) -> Duration {
     if is_steady && account.is_some_and(|account| account.in_use < account.budget / 4) {
         BEAT
@@ -94,9 +99,9 @@ fn enter(node: &Node, account: &Account, reserved: u64) {
     }
 }
 
-/// Limit for a use of `used` bytes, such that the node fills `percent` of its budget. It may grow
-/// by only a quarter of the room until the next check, because not all memory of a message is
-/// counted.
+/// Returns the limit for one consumer that has `used` of the node's `in_use` bytes, such that the
+/// node fills `percent` of its budget. The consumer may grow by only a quarter of the room until
+/// the next check, because not all memory of a message is counted.
 fn limit_within(percent: u64, used: u64, in_use: u64, budget: u64) -> u64 {
     let part = budget / 100 * percent;
     let room = part.saturating_sub(in_use);
@@ -126,7 +131,6 @@ struct KnownUsage {
     all: u64,
 }
 
-/// Measures the known uses of memory.
 fn known_usage(node: &Node) -> KnownUsage {
     let totals = node.cluster.shards().local_totals();
     let cached = node.cluster.shards().cached_bytes();

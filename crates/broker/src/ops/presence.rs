@@ -1,4 +1,5 @@
-//! Presence events as messages, with the topics and fields of EMQX.
+//! Turns presence events (a client has connected or disconnected) into messages, with the topics
+//! and fields of EMQX.
 
 use std::fmt::Write as _;
 

@@ -1,5 +1,6 @@
-//! Receipts as messages: `$SYS/receipts/EVENT/TOPIC`, in the topic space of the receiver. Without a
-//! receiver, the topic decides the space.
+//! Turns a receipt, a shard's record that a message was delivered, was dropped or waits, into JSON
+//! on `$SYS/receipts/EVENT/TOPIC`. It goes to the receiver's tenant, or without a receiver to the
+//! topic's.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +13,7 @@ use crate::node::Node;
 use crate::routing::message::from_stored;
 use crate::routing::receipts::{ID_PROPERTY, TOPIC_PREFIX};
 
-/// The most that push services take.
+/// The most payload bytes that a receipt quotes. Mobile push services take no more.
 const PAYLOAD_BYTES_MAX: usize = 4096;
 /// Larger properties are left out, since every receiver causes another copy.
 const PROPERTIES_BYTES_MAX: usize = 16 << 10;

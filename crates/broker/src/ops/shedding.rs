@@ -1,5 +1,9 @@
 //! Ends a shortage of queue memory at the cost of those who caused it: the largest tenants first,
 //! within a tenant QoS 0 before acknowledged messages, and of each kind the largest holders first.
+//!
+//! A round cuts all holders down to a common level, and asks the connections above it to drop the
+//! rest. For example, to free 6 MB from queues of 10, 6 and 1 MB, the level is 5 MB. The small
+//! queue loses nothing, and no queue is cut below its guaranteed share.
 
 use std::sync::Arc;
 
@@ -8,7 +12,7 @@ use foldhash::HashMap;
 use crate::limits::queue_memory::{QueueMemory, SHARE_BYTES};
 use crate::routing::mailbox::{Mailbox, Waiting};
 
-/// A shortage that lasts this many checks is caused by what sockets hold.
+/// A shortage that lasts this many checks is blamed on data in sockets, which cannot be dropped.
 const CHECKS_MAX: u32 = 16;
 /// Connections that a check visits on average. With more of them, rounds are several checks apart.
 const VISITS_PER_CHECK: usize = 25_000;
@@ -16,10 +20,11 @@ const VISITS_PER_CHECK: usize = 25_000;
 /// The state of a shortage.
 #[derive(Default)]
 pub(super) struct Shedding {
-    /// Checks since its first round. Dropping a shared message frees it only with its last holder, so
-    /// each check doubles the bytes that a round asks for.
+    /// The number of checks since the shortage's first round. A shared message is freed only with
+    /// its last holder, so each check doubles the bytes that a round asks for.
     checks: Option<u32>,
-    /// Visits of the last round that later checks have not made up for.
+    /// The connections that the last round has visited, less `VISITS_PER_CHECK` for each check
+    /// since. The next round waits until this is 0.
     visits: usize,
 }
 

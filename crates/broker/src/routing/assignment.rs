@@ -1,6 +1,13 @@
-//! Assignment of an outbox's QoS 2 messages to members of shared subscriptions, and of its tracked
-//! messages to their only destination. The choice is committed before a message is sent, so that a
-//! repetition on any node goes the same way.
+//! Commits where a message of an outbox goes before it is sent, so that a repetition goes the same
+//! way.
+//!
+//! An outbox is a shard's replicated list of messages to publish. Suppose its leader gives a QoS 2
+//! message to member `a` of a shared subscription, and fails. The next leader sends the message
+//! again, and must not choose `b`. So the shard stores the first choice, and answers later ones
+//! with it.
+//!
+//! A tracked message (one with delivery receipts) likewise keeps the shard that reports whether it
+//! has a receiver. Otherwise it could be reported as both delivered and dropped.
 
 use cluster::proto::{Assignment, Assignments, Tracking, shard_command::Command, shard_response::Response};
 use cluster::{OutboxMessage, ProposeError, ShardId, fault};
@@ -101,8 +108,8 @@ fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> 
     let assign = |route: GroupRoute| {
         let group = route.members;
         if route.backlog.is_some() {
-            // A transfer or an earlier attempt may have chosen a member. That stays, and the answer
-            // names it.
+            // A group with a backlog needs no member, but one may have been chosen earlier. An
+            // assignment without a client makes the shard answer with that choice.
             let may_have_member = outboxed.share().is_some() || !outboxed.is_first_attempt;
             return may_have_member.then(|| Assignment {
                 number: outboxed.number,

@@ -1,4 +1,8 @@
-//! Stores messages in streams, which include the backlogs of groups.
+//! Builds the commands that append messages to streams.
+//!
+//! A stream is a replicated log of messages, divided into partitions that shards store. The backlog
+//! of a group (a shared subscription) is a stream from which its members take their messages. A
+//! stream is "declared" if an operator has created it, rather than a SUBSCRIBE.
 
 use std::sync::Arc;
 
@@ -22,13 +26,13 @@ const SHARED_COMMAND_BYTES: usize = 16 << 10;
 /// A shared subscription as a destination.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupRoute {
-    /// Empty for a declared group that nobody has joined.
+    /// The group's members. A declared group may have none.
     pub(crate) members: Arc<ShareGroup>,
     pub(crate) backlog: Option<Arc<Stream>>,
 }
 
 impl GroupRoute {
-    /// The stream that stores a message of this QoS. `None`: it goes straight to a member.
+    /// Returns the backlog if it stores messages of this QoS. Others go straight to a member.
     pub(crate) fn backlog_for(&self, qos: QoS) -> Option<&Arc<Stream>> {
         self.backlog
             .as_ref()
@@ -36,7 +40,8 @@ impl GroupRoute {
     }
 }
 
-/// The request for a new group's stream.
+/// Builds the request that creates a group's backlog. The new backlog replaces one with
+/// `abandoned_version`, which was seen without members.
 pub(crate) fn opening(dispatcher: &Dispatcher, abandoned_version: u64) -> OpenGroup {
     OpenGroup {
         is_keyed_by_topic: dispatcher.share_policy.strategy == SharedStrategy::HashTopic,
@@ -46,8 +51,8 @@ pub(crate) fn opening(dispatcher: &Dispatcher, abandoned_version: u64) -> OpenGr
     }
 }
 
-/// A block spans at most this part of its stream's `keep_for`, by which its first message outlives
-/// that.
+/// Stored messages expire in blocks. A block spans at most `keep_for` divided by this number, which
+/// bounds how long its first message outlives `keep_for`.
 const KEPT_SPANS: u64 = 12;
 
 /// A message on its way to a stream.
@@ -99,7 +104,7 @@ impl Appending {
         user.clone_into(&mut self.record.user);
     }
 
-    /// Adds the message to an earlier command, if that can take it.
+    /// Tries to add the message to an earlier command. Returns false if it needs its own.
     pub(crate) fn join(&mut self, dispatcher: &Dispatcher, earlier: &mut ShardCommand) -> bool {
         let Some(Command::Partition(earlier)) = &mut earlier.command else {
             return false;
@@ -108,7 +113,7 @@ impl Appending {
             return false;
         };
         let fits = body.payload.len() + self.record.publication.len() <= SHARED_COMMAND_BYTES;
-        // The shard recognizes a repeated message of an outbox by its command.
+        // An outbox may resend a message, and the shard detects that for whole commands only.
         let has_source = append.source_shard.is_some() || self.append.source_shard.is_some();
         if earlier.stream != self.stream || !fits || has_source {
             return false;

@@ -1,10 +1,13 @@
-//! Stores and routes a run of one publisher's messages on its own node, under a claim on their
-//! retained topics.
+//! Stores and routes a run (consecutive messages of one publisher) on the publisher's own node.
 //!
-//! A gateway sends `a/state` (retained), `a/event`, `b/state` (retained), `b/event`. If the leaders
-//! of the two states routed them, each message would have to wait until the one before it has
-//! arrived. Here both states are stored at once, and then all four leave this node in their order.
-//! The next run is stored meanwhile.
+//! Normally the leader of a topic's shard routes its retained messages. Suppose a gateway sends
+//! `a/state` (retained), `a/event`, `b/state` (retained), `b/event`. To stay in order, each message
+//! would have to wait until the one before it has arrived. With a claim, the exclusive right to
+//! store and route these retained topics, this node stores both states at once, and then sends all
+//! four in order. The next run is stored meanwhile.
+//!
+//! A retained message is routed only after it is stored. Runs are routed in order, and a claim is
+//! held until the destinations of its run and of all earlier runs have answered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +24,7 @@ use crate::routing::lookup::look_up;
 use crate::routing::retained_order::{outcome, retain};
 
 pub(crate) struct RunMessage {
-    /// Present if it is retained.
+    /// The message as its shard stores it, if it is retained.
     pub(crate) stored: Option<Publication>,
     pub(crate) published: PublishedMessage,
 }
@@ -31,11 +34,11 @@ pub(crate) struct RunMessage {
 pub(crate) struct EarlierRuns {
     routed: Option<oneshot::Receiver<()>>,
     arrived: Option<oneshot::Receiver<()>>,
-    /// One of them has QoS 0 messages that no higher QoS has waited for.
+    /// Whether the last run ends with QoS 0, which a following higher QoS has to wait for.
     ends_with_qos_0: bool,
 }
 
-/// Messages with their places in the run.
+/// Messages with their indexes in the run.
 type Placed = Vec<(usize, PublishedMessage)>;
 
 struct ClaimedRun {
@@ -43,7 +46,7 @@ struct ClaimedRun {
     role: RoundRole,
     earlier: EarlierRuns,
     results: Vec<RoutingResult>,
-    /// The parts that are on their way, with the places of their messages.
+    /// The parts that await their destinations' answers, with the indexes of their messages.
     under_way: Vec<(Vec<usize>, Distribution)>,
 }
 
@@ -95,7 +98,7 @@ pub(crate) fn publish(
     answered
 }
 
-/// Proposes the retained messages. The future has the shards that have failed, with the reasons.
+/// Proposes the retained messages. The future returns the shards that failed, with the reasons.
 fn store(
     dispatcher: &Dispatcher,
     messages: &mut [RunMessage],
@@ -156,7 +159,7 @@ impl ClaimedRun {
 
     /// Routes messages in parts: QoS 0 takes another path to persistent sessions than a higher QoS.
     async fn route(&mut self, messages: Placed) {
-        // Routes are looked up after the messages are stored: a later subscriber reads them.
+        // The look-up follows the storing, so a subscriber that it misses reads the retained value.
         let topics: Vec<_> = messages
             .iter()
             .map(|(_, one)| one.message.publication.topic().clone())

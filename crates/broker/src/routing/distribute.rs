@@ -1,5 +1,9 @@
 //! Routes batches of messages from any publishers, in order, and collects the answers of their
 //! destinations.
+//!
+//! Some messages come from an outbox: a shard's numbered list of messages to publish, which it
+//! resends after a failure. Destinations skip repetitions by their numbers. A shard that has seen
+//! number 8 normally skips 7, too. So if 7 has no route yet, 8 is held back with it.
 
 use std::sync::Arc;
 
@@ -30,8 +34,8 @@ pub(crate) struct PublishedMessage {
     pub(crate) message: LiveMessage,
     /// Number in an outbox. Destinations use it to ignore repeated messages.
     pub(crate) source: Option<OutboxId>,
-    /// It may reach shards before lower numbers of its outbox. The outbox's leader decides this for
-    /// a whole batch, because the node that routes it may not know of a new protocol yet.
+    /// Whether the message may reach shards before lower numbers of its outbox. The outbox's leader
+    /// decides this for a whole batch, because the routing node may not know of a new protocol yet.
     pub(crate) is_unordered: bool,
     /// Restricts delivery to one member of this shared subscription.
     pub(crate) share: Option<Arc<str>>,
@@ -55,7 +59,8 @@ pub(crate) struct RoutingResult {
 
 /// Reason code of a permanent refusal: sending the message again would not help.
 pub(crate) const REFUSED: ReasonCode = ReasonCode::ImplementationSpecificError;
-/// Reason code for a message with `OutboxId::gaps` that needs a lost shard. No client gets it.
+/// The internal reason code for an outbox's message that needs a lost shard (one without a
+/// majority). It is never sent to a client.
 pub(crate) const SHARD_LOST: ReasonCode = ReasonCode::ServerUnavailable;
 
 impl RoutingResult {
@@ -188,7 +193,7 @@ fn leave_out_lost(
     }
 }
 
-/// Makes shards remember the numbers of these appends one by one.
+/// Makes shards remember each number from `floor` on, instead of only the highest one.
 fn set_floor(outgoing: &mut Outgoing<usize>, floor: u64) {
     for proposal in &mut outgoing.proposals {
         for command in &mut proposal.commands {
@@ -247,7 +252,7 @@ fn route(
             ReasonCode::NoMatchingSubscribers
         },
         destinations: if qos == QoS::AtMostOnce { 0 } else { destinations },
-        // The first destination that has room clears it.
+        // `Distribution::record` clears this as soon as one destination has room.
         without_room: destinations > 0,
     }
 }
@@ -335,7 +340,6 @@ fn send(
     answers
 }
 
-/// The reason code for a shard's answer.
 pub(crate) fn reason_code(settled: Result<ProposalResult, ProposeError>) -> ReasonCode {
     match settled {
         Err(error) => forward::reason_code(&error),

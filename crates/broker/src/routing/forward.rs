@@ -1,5 +1,9 @@
 //! Forwarding to other nodes: messages are collected while a publisher's packets are read, and sent
 //! as one batch. The batch is answered when the node has it, or is down.
+//!
+//! A batch travels on a lane, one of the ordered channels to a node. Consecutive messages that
+//! differ only in their payloads, such as a sensor's readings, form a run and share one
+//! `ForwardMessage`.
 
 use std::sync::Arc;
 
@@ -18,9 +22,9 @@ use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
 use crate::routing::router::Route;
 
-/// Maximum number of messages that are sent as one because only their payloads differ.
+/// The maximum number of messages in a run.
 const RUN_MESSAGES_MAX: usize = 64;
-/// Maximum size of their payloads together.
+/// The maximum size of a run's payloads together.
 const RUN_BYTES_MAX: usize = 32 << 10;
 
 /// Messages of one publisher for one node, in order.
@@ -30,18 +34,18 @@ pub(crate) struct NodeBatch<T> {
     /// The lane to the node is congested: QoS 0 messages are dropped.
     pub(crate) congested: bool,
     pub(crate) messages: Vec<ForwardMessage>,
-    /// Payload bytes of the last message.
+    /// The payload bytes of the last run.
     run_bytes: usize,
     /// Route of the last message. The same route means the same topic.
     route: Option<Arc<Route>>,
-    /// Publishes that wait for the node's answer.
+    /// The caller's identifiers, such as packet ids, of the messages that await the node's answer.
     pub(crate) tickets: SmallVec<[T; 4]>,
     /// Messages of shared subscriptions. If the node dies before it has them, other members get
     /// them.
     pub(crate) kept: Vec<Handover>,
 }
 
-/// Continuation for the answer to a batch. The first answer takes it.
+/// The work that remains when a batch is answered. It runs at most once.
 struct Waiting<T, A> {
     kept: Vec<Handover>,
     tickets: SmallVec<[T; 4]>,
@@ -49,8 +53,8 @@ struct Waiting<T, A> {
 }
 
 impl<T> NodeBatch<T> {
-    /// Marks the messages as following earlier ones of their publisher. A subscription may turn any
-    /// of them into QoS 0.
+    /// Tells the node that these messages must not overtake their publisher's queued ones. Only
+    /// QoS 0 could, but a subscription may downgrade any message to that.
     pub(crate) fn follow(&mut self, follows: Follows) {
         let follows_ms = Some(follows.at.elapsed().as_millis() as u64);
         self.messages

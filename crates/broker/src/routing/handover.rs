@@ -1,5 +1,9 @@
 //! Hand-over: a message of a shared subscription goes to another member, on any node, if the chosen
 //! one did not get it or left without acknowledging it. [MQTT-4.8.2-5]
+//!
+//! For example, a worker disconnects with a QoS 1 message in flight. The message goes to the
+//! group's backlog (its replicated queue) if there is one, and otherwise to another worker. `TRIES`
+//! and `HOPS_MAX` keep a message from circulating.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -25,7 +29,7 @@ use crate::routing::share::{Choice, Chosen, MemberRoute, ShareGroup};
 
 /// Most members that are tried for one message.
 const TRIES: usize = 4;
-/// Messages and bytes that are handed over at the same time.
+/// The limits on the messages and bytes that are handed over concurrently.
 const BATCH_MESSAGES: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
 /// Most nodes that pass a message on, because its member has just left, before it is dropped.
@@ -41,11 +45,12 @@ pub(crate) struct Handover {
     pub(crate) source: Option<OutboxId>,
     /// Members that could not take it.
     pub(crate) except: SmallVec<[ByteString; 1]>,
+    /// The number of times that a hand-over has forwarded the message to another node.
     pub(crate) hops: u32,
 }
 
 impl Handover {
-    /// A delivery that a member has not acknowledged. `None`: it is not of a shared subscription.
+    /// Converts an unacknowledged delivery, if it belongs to a shared subscription.
     pub(crate) fn left_behind(delivery: Delivery) -> Option<Self> {
         Some(Self {
             group: delivery.share?,
@@ -85,8 +90,8 @@ pub(crate) fn choose(
     })
 }
 
-/// Members that the routes show as connected, but that have disconnected as the shard with their
-/// sessions knows. A message that one of them has left should go to another member.
+/// Returns the members that still look connected, although their sessions in `shard` say otherwise.
+/// A message that one of them has left behind should go to another member.
 pub(crate) fn gone(dispatcher: &Dispatcher, group: &ShareGroup, shard: ShardId) -> SmallVec<[ByteString; 1]> {
     let is_connected = |client: &str| {
         let session = dispatcher.cluster.sessions().session_info(client);
@@ -169,7 +174,7 @@ enum HandoverResult {
     Taken,
     /// This member cannot take it; another one may.
     Refused,
-    /// Not known whether the member has it.
+    /// The member may or may not have the message, so no other one is tried.
     Failed(ReasonCode),
 }
 
@@ -189,7 +194,8 @@ async fn hand_to_member(
             HandoverResult::Taken
         }
         MemberRoute::Shard(shard) => {
-            // Sent without its outbox id, which the shard may know from another member.
+            // `source` is left out: the shard may have seen it for another member, and would skip
+            // this.
             let append = proto::Append {
                 publication: Some(to_stored(&handover.message, &handover.publisher)),
                 only_client: chosen.client.to_string(),

@@ -1,5 +1,8 @@
 //! Messages that other nodes forward to connections of this node. The publisher's node has sent
 //! them to shards and further nodes itself.
+//!
+//! Messages arrive in batches on lanes, the ordered channels between two nodes. A message is passed
+//! on only if it names a member of a shared subscription that cannot take it (a hand-over).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +28,11 @@ use crate::routing::position::Position;
 use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
 
-/// Routes that one lane caches.
+/// The maximum number of routes that one `LaneRouter` caches.
 const ROUTES_MAX: u32 = 4096;
-/// Idle lanes whose caches are kept.
+/// The maximum number of idle `LaneRouter`s that are kept for their caches.
 const IDLE_LANES_MAX: usize = 32;
-/// Hand-overs at the same time. Beyond that, messages are dropped.
+/// The maximum number of concurrent hand-overs. Beyond it, messages are dropped.
 const HANDOVERS_MAX: usize = 1024;
 
 /// State that the lanes of all nodes share.
@@ -48,6 +51,7 @@ impl Default for Incoming {
     }
 }
 
+/// Routes one batch at a time. A batch of any lane may reuse it.
 #[derive(Debug)]
 struct LaneRouter {
     routes: RouteCache<1>,
@@ -159,7 +163,7 @@ impl LaneRouter {
                 .try_acquire_owned()
                 .ok()
         };
-        // Once only: the next member may be behind too.
+        // Only the first node may pass over a slow member, since the next one may be slow too.
         let is_behind = here.as_ref().is_some_and(|here| here.mailbox.is_behind()) && handover.hops == 0;
         let has_other = is_behind && group.is_some_and(|group| group.has_room(dispatcher.cluster.node_id()));
         let permit = if has_other { turn() } else { None };

@@ -1,4 +1,8 @@
 //! Puts the messages of one publisher into the mailboxes of this node, in batches.
+//!
+//! A mailbox is a connection's queue in memory. If one read yields 100 messages for the same
+//! subscribers, each mailbox is locked once and its connection is woken once. A batch is sent
+//! before the next one begins, which keeps the order.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -14,7 +18,6 @@ use crate::routing::mailbox::{Arrival, Batch, Follows, LiveMessage};
 use crate::routing::position::{Position, key_of};
 use crate::routing::router::{Route, Subscriber};
 
-/// Maximum number of messages in a batch.
 const BATCH_MAX: usize = 512;
 /// One batch in this many is measured for the latency metric.
 const LATENCY_SAMPLE_BATCHES: u32 = 64;
@@ -37,7 +40,7 @@ impl LocalBatch {
         self.position
     }
 
-    /// Sets the position of the following messages. A batch has only one.
+    /// Sets the place of the following messages among their publisher's. A change ends the batch.
     #[inline]
     pub(crate) fn move_to(&mut self, dispatcher: &Dispatcher, publisher: &str, position: Position) {
         if position != self.position {
@@ -108,7 +111,8 @@ impl LocalBatch {
             if by_shard {
                 continue;
             }
-            // Only a watch has no client id.
+            // A mailbox without a client id belongs to a watch: an operator's live view of
+            // messages.
             if mailbox.client.is_empty() {
                 self.show(dispatcher, publisher, &batch, subscriber);
                 continue;
@@ -128,8 +132,8 @@ impl LocalBatch {
         }
     }
 
-    /// Gives a watch a copy of the batch that names its publisher. A slow watch loses no client's
-    /// messages, so it has another counter.
+    /// Gives a watch a copy of the batch that names its publisher. Drops have their own counter,
+    /// since no client has lost these messages.
     #[cold]
     fn show(&mut self, dispatcher: &Dispatcher, publisher: &str, batch: &Batch, watch: &Subscriber) {
         let mut copy = Batch::new(batch.messages.clone(), None);

@@ -1,4 +1,8 @@
-//! Routes for a batch of messages. Keyed routes may have to be looked up on other nodes.
+//! Finds the complete routes for a batch of messages.
+//!
+//! Not every node knows every route. The routes of many similar filters, such as
+//! `devices/17/command`, are "keyed": a hash assigns each to a few nodes, its holders, which the
+//! others have to ask.
 
 use std::sync::Arc;
 
@@ -8,13 +12,13 @@ use mqtt_topic::TopicName;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::router::Route;
 
-/// The routes of messages that had arrived before they were looked up. They are not valid for later
-/// messages.
+/// The result of one look-up. It is valid only for messages that arrived before the look-up, since
+/// a client may have subscribed after it.
 #[derive(Debug)]
 pub(crate) struct LookedUp(HashMap<TopicName, Arc<Route>>);
 
 impl LookedUp {
-    /// The route of a topic. `None`: no holder of its keyed routes has answered.
+    /// Returns a topic's route, or `None` if no holder has answered or a stream is still switching.
     pub(crate) fn get(&self, topic: &TopicName) -> Option<Arc<Route>> {
         self.0.get(topic).cloned()
     }

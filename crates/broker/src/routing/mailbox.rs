@@ -1,5 +1,10 @@
 //! Mailbox of a connection: other tasks put messages and answers into it. The connection is woken
 //! once for everything that is waiting.
+//!
+//! A slow receiver must neither block publishers nor use up the memory. Messages for a fast
+//! receiver point into their publisher's read buffer. Once a receiver's socket is full, or more
+//! than `PROMPT_BYTES` wait, it gets compact copies, which count towards the node's queue memory.
+//! Messages beyond the bounds are refused. Answers, meaning all other events, are never refused.
 
 mod batch;
 
@@ -38,7 +43,7 @@ pub(crate) struct DeliveryOptions {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Successor {
     pub(crate) address: SocketAddr,
-    /// It has a clean start.
+    /// Whether it has set Clean Start, which discards the session.
     pub(crate) discards: bool,
 }
 
@@ -49,7 +54,6 @@ pub(crate) enum Close {
     TakenOver,
     /// An operator or a limit ended the session.
     Administrative,
-    /// The node stops.
     ShuttingDown,
     /// The client should connect to another node.
     Moving,
@@ -62,7 +66,7 @@ pub(crate) enum Event {
     Deliver {
         batch: Arc<Batch>,
         grant: Arc<DeliveryOptions>,
-        /// The number of its messages that the connection has taken, before its line was full.
+        /// The number of the batch's messages that the connection took before it ran out of room.
         taken: usize,
     },
     /// A message of a shared subscription that chose this client.
@@ -80,7 +84,7 @@ pub(crate) enum Event {
     ReceivedStored(Vec<u64>),
     /// The shard has stored that the client sent this PUBREL.
     Released(PacketId),
-    /// The shard has moved a QoS 2 message to its outbox before the PUBREL.
+    /// The shard has released a QoS 2 message for publishing before its PUBREL.
     ReleasedEarly,
     /// An operator changes a subscription.
     Change(Box<OperatorChange>),
@@ -161,6 +165,7 @@ fn size_of_one(delivery: &Delivery) -> usize {
 /// Signals for the connection, besides its events.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Flags {
+    /// The session's queue in its shard has new messages.
     pub(crate) queue_grew: bool,
     /// Users, rules or limits have changed: the connection has to check itself.
     pub(crate) recheck: bool,
@@ -169,7 +174,7 @@ pub(crate) struct Flags {
     pub(crate) shed_to: Option<Waiting>,
 }
 
-/// Bytes of waiting messages: with QoS 0, and above.
+/// Bytes of waiting messages: index 0 for QoS 0, and index 1 for QoS 1 and 2.
 pub(crate) type Waiting = [u64; 2];
 
 #[derive(Debug)]
@@ -183,7 +188,7 @@ struct MailboxState {
     /// `events` may have an answer. This spares a search among many messages.
     has_answers: bool,
     flags: Flags,
-    /// Address of the connection that has taken over, if known.
+    /// The connection that has taken over, if known.
     taken_by: Option<Box<Successor>>,
     waker: Option<Waker>,
     /// The connection is ending and takes no more messages.
@@ -214,12 +219,12 @@ impl MailboxState {
     }
 }
 
-/// The mailbox of one connection.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     /// Connection id, unique in this process.
     pub(crate) id: u64,
     pub(crate) client: ByteString,
+    /// The bounds on the waiting bytes: this one admits QoS 0, and the next one QoS 1 and 2.
     live_bytes_max: usize,
     queue_bytes_max: usize,
     /// Topics that the client may receive, if its subscriptions are wider than its rules.
@@ -333,7 +338,7 @@ impl Mailbox {
             && (!is_counted || inner.held.has_room(waiting, qos, self.caused_shortage()))
     }
 
-    /// A new holder of memory for the same tenant.
+    /// Returns a new, empty reservation in the queue memory of the client's tenant.
     pub(crate) fn memory(&self) -> HeldMemory {
         self.inner.lock().held.another()
     }
@@ -362,7 +367,6 @@ impl Mailbox {
         })
     }
 
-    /// Number of waiting events.
     pub(crate) fn len(&self) -> usize {
         self.inner.lock().events.len()
     }
@@ -387,7 +391,8 @@ impl Mailbox {
         self.caused_shortage.load(Relaxed)
     }
 
-    /// Records what waits in the connection's session. `is_caught_up`: nothing waits anywhere.
+    /// Records the bytes that wait in the connection's session. A connection that has caught up no
+    /// longer counts as a cause of a memory shortage.
     pub(crate) fn note_session(&self, bytes: usize, is_caught_up: bool) {
         self.session_bytes.store(bytes, Relaxed);
         if is_caught_up && self.caused_shortage() {
@@ -492,10 +497,11 @@ impl Mailbox {
         }
     }
 
-    /// The reason why the connection is awake. `waker` is woken by the next change.
+    /// Returns why the connection was woken, which sets its priority on a busy node. Registers
+    /// `waker` for the next change.
     pub(crate) fn urgency(&self, waker: &Waker) -> Urgency {
         let mut inner = self.inner.lock();
-        // A change has taken the waker.
+        // Each change takes the waker. If it is still here, the socket or a timer woke the task.
         let has_changed = inner.waker.replace(waker.clone()).is_none();
         let has_news = inner.flags.queue_grew || inner.flags.recheck || !inner.events.is_empty();
         if !has_changed {
@@ -567,7 +573,7 @@ impl Mailbox {
         inner.note_stuck();
     }
 
-    /// Removes and returns the answers, which then pass the waiting messages.
+    /// Removes and returns the answers, so that they overtake the waiting messages.
     pub(crate) fn take_answers(&self) -> Vec<Event> {
         let is_answer = |event: &mut Event| !event.is_message();
         let mut inner = self.inner.lock();

@@ -42,13 +42,12 @@ pub(crate) fn to_owned(message: &LiveMessage, publisher: &str, owner: &Owner) ->
     }
 }
 
-/// Converts a message from the replicated state. `None`: its topic is invalid, like that of the
-/// placeholder for a QoS 2 message that was released early.
+/// Converts a message from the replicated state. Returns `None` if its topic is invalid, as in a
+/// placeholder that only keeps a QoS 2 packet id in use.
 pub(crate) fn from_stored(stored: &proto::Publication) -> Option<LiveMessage> {
     let topic = TopicName::parse(ByteString::from(stored.topic.as_str())).ok()?;
     let expires_at = NonZeroU64::new(stored.expires_at_ms);
-    // Marks that there is an interval. The rest of it is computed from `expires_at` for each
-    // receiver.
+    // The 0 only marks that the message expires. Each delivery computes the remaining interval.
     let interval = expires_at.map(|_| 0);
     let publication =
         Publication::with_properties(topic, stored.properties.clone(), interval, stored.payload.clone());

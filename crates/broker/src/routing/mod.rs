@@ -1,4 +1,8 @@
 //! Routing of messages: from a topic to this node's mailboxes, to other nodes and to shards.
+//!
+//! Start with `router`, which finds the destinations of a topic, and `publisher`, which sends to
+//! them. A mailbox is a connection's queue in memory. A shard is a Raft group that stores a part of
+//! the sessions, retained messages and streams.
 
 pub(crate) mod assignment;
 pub(crate) mod backlog;

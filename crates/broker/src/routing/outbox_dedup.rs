@@ -1,5 +1,8 @@
-//! Removes duplicates of messages from outboxes. A shard's leader, or the next one, may send a
-//! batch again.
+//! Keeps this node from delivering a message of an outbox twice.
+//!
+//! An outbox is a shard's replicated, numbered list of messages to publish, such as wills. Suppose
+//! its leader sends numbers 7 to 9, and fails before it marks them as done. The next leader sends
+//! them again, and this node skips the numbers that it has seen. The state is only in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,7 +21,8 @@ pub(crate) const PLACEHOLDER_TOPIC: &str = "#";
 pub(crate) struct OutboxId {
     pub(crate) shard: ShardId,
     pub(crate) number: u64,
-    /// Set if the message may overtake earlier ones by more than a batch.
+    /// The numbers known to have left the outbox. Present only if this message may overtake earlier
+    /// ones by more than a batch.
     pub(crate) gaps: Option<OutboxGaps>,
 }
 
@@ -31,12 +35,11 @@ impl OutboxId {
         }
     }
 
-    /// The `source_floor` of the message's commands.
+    /// Encodes `oldest` for commands, so that a shard can forget the lower numbers.
     pub(crate) fn source_floor(self) -> u64 {
         cluster::source_number(self.oldest())
     }
 
-    /// The `source_gaps` of the message's commands.
     pub(crate) fn source_gaps(self) -> Option<Box<OutboxGaps>> {
         self.gaps.map(Box::new)
     }
@@ -50,11 +53,11 @@ type ShareKey = (ShardId, u64, Arc<str>);
 pub(crate) struct OutboxDedup {
     /// For each shard, the numbers that have arrived here or have left its outbox.
     seen: Vec<Mutex<Offsets>>,
-    /// Messages in progress that a member of a shared subscription has. No shard keeps the session
-    /// of these members.
+    /// The unfinished messages that went straight to the connection of a group's member. No shard
+    /// would detect their repetition.
     shared: Mutex<BTreeSet<ShareKey>>,
-    /// The committed members for messages in progress. An empty group stands for the only
-    /// destination of a tracked message.
+    /// The committed choice of a member for each unfinished message and group. Under the empty
+    /// group name, it is the choice of the shard that reports a message's receipts.
     assigned: Mutex<BTreeMap<ShareKey, Assignment>>,
 }
 
@@ -67,7 +70,7 @@ impl OutboxDedup {
         }
     }
 
-    /// Whether the subscribers of this node have not had the message yet.
+    /// Records a message as seen. Returns true if this node had not seen it before.
     pub(crate) fn is_new(&self, source: OutboxId) -> bool {
         let Some(seen) = self.seen.get(usize::from(source.shard)) else {
             return true;

@@ -1,15 +1,18 @@
 //! The position of a message among those of its client. A persistent session gets QoS 0 from its
 //! mailbox and the rest from its queue, and merges the two by these positions.
+//!
+//! For example, a client publishes A (QoS 1), B (QoS 0) and C (QoS 1). A and B share a position,
+//! and C has the next one. So B belongs after A and before C.
 
 use std::hash::BuildHasher;
 
 use cluster::proto::Publication;
 use foldhash::quality::FixedState;
 
-/// A client's messages have rising positions. The default is an unknown position.
+/// The positions of a client's messages never fall. The default is an unknown position.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Position {
-    /// The epoch of the connection.
+    /// The epoch of the connection, which rises each time that the client connects.
     epoch: u64,
     /// Number of times that the connection has switched from QoS 0 to a higher QoS.
     switches: u32,

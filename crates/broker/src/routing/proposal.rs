@@ -1,5 +1,8 @@
-//! Proposals: commands that store messages in one shard, and the evaluation of its answers for each
-//! message.
+//! Collects the commands that store messages in one shard, and maps its answers back to messages.
+//!
+//! Messages and commands do not pair up. For example, a message for plain subscribers and for a
+//! member of a shared subscription needs two commands, while several messages for a stream share
+//! one. So each message above QoS 0 has a ticket, such as its packet id, and a range of commands.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +16,7 @@ use smallvec::SmallVec;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::handover::{self, Handover};
 
-/// Commands for one shard, in order. `T` identifies a message for the caller, such as by packet id.
+/// Commands for one shard, in order. `T` is the type of the tickets.
 #[derive(Debug)]
 pub(crate) struct Proposal<T> {
     pub(crate) shard: ShardId,
@@ -36,7 +39,6 @@ pub(crate) struct AckTracker<T> {
     for_members: Vec<(usize, Handover)>,
 }
 
-/// Evaluation of a shard's answers.
 #[derive(Debug)]
 struct Verdict {
     /// A command was rejected for another reason than that the member has left.
@@ -68,7 +70,7 @@ impl<T> Proposal<T> {
         }
     }
 
-    /// Starts the next message, which the last command has.
+    /// Registers a new message. The caller has just added its first command.
     pub(crate) fn begin(&mut self, ticket: T) {
         self.acks.tickets.push(ticket);
         self.acks
@@ -76,7 +78,7 @@ impl<T> Proposal<T> {
             .push((self.commands.len() - 1..self.commands.len(), false));
     }
 
-    /// Adds the last command to the last message.
+    /// Records that the last command belongs to the last registered message, too.
     pub(crate) fn extend_last(&mut self) {
         if let Some((commands, _)) = self.acks.parts.last_mut() {
             commands.end = self.commands.len();

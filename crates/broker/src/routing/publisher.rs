@@ -1,5 +1,14 @@
 //! `Publisher` brings messages from one publisher to all destinations: mailboxes of this node,
 //! shards and other nodes. Connections, outboxes and `$SYS` use it.
+//!
+//! For example, a connection calls `publish` for each packet of a read, with its packet id as the
+//! ticket (`T`). Then `flush` returns one proposal for each shard and one batch for each node,
+//! which the connection sends. A message is acknowledged when all its destinations have answered
+//! its ticket.
+//!
+//! A message with a `source` comes from an outbox: a shard's numbered list of messages to publish.
+//! It may be sent again, so destinations skip numbers that they know. A group is a shared
+//! subscription, and its backlog is a stream from which the members take their messages.
 
 use std::sync::Arc;
 
@@ -27,7 +36,7 @@ use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
 use crate::routing::share::{MemberRoute, ShareGroup};
 
-/// Routes that one publisher caches.
+/// The maximum number of routes that one publisher caches.
 const ROUTES_MAX: u32 = 1024;
 
 /// Messages for shards and other nodes that are ready to be sent.
@@ -64,7 +73,6 @@ impl<T> Outgoing<T> {
     }
 }
 
-/// Result of routing a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Routed {
     /// Number of shards and nodes that have to answer before the message is acknowledged.
@@ -101,9 +109,9 @@ impl<T> PendingRoute<T> {
 #[derive(Debug)]
 pub(crate) struct Publisher<T> {
     client: Arc<str>,
-    /// Has to be set before a message goes to an integration.
+    /// The publisher's login. The caller sets it before a message goes to an integration.
     pub(crate) login: Option<Arc<proto::Login>>,
-    /// Chooses the lane to each node. Messages of one lane stay in order.
+    /// The key that selects one of the lanes (ordered channels) to each node.
     lane: Arc<str>,
     routes: RouteCache<2>,
     local: LocalBatch,
@@ -161,7 +169,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         self.local.follows.is_some()
     }
 
-    /// Whether commands wait for `flush`.
+    /// Whether commands for messages above QoS 0 wait for `flush`.
     pub(crate) fn has_proposals(&self) -> bool {
         self.outgoing
             .proposals
@@ -326,8 +334,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
     }
 
-    /// Adds a command of a message, and returns the proposal that has it. `command` gets the last
-    /// one for the shard, and returns `None` if it has added the message to that.
+    /// Adds a message to the proposal for a shard, and returns that proposal. The closure gets the
+    /// proposal's last command. It returns a new command, or `None` if it has extended the last
+    /// one.
     fn propose(
         &mut self,
         pending: &mut PendingRoute<T>,
@@ -395,7 +404,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
     }
 
-    /// The message for another member, in case its destination no longer exists.
+    /// Copies the message for another member, in case the chosen member or backlog no longer
+    /// exists.
     fn handover(
         &self,
         pending: &PendingRoute<T>,
@@ -443,7 +453,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
     }
 
-    /// The batch for a node. `None`: the lane is congested, and the QoS 0 message is dropped.
+    /// Returns the batch for a node, and adds the ticket to it if the node has to answer. Returns
+    /// `None` if the message is dropped: it has QoS 0, and the lane is congested.
     fn batch_for(
         &mut self,
         dispatcher: &Dispatcher,
@@ -525,6 +536,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             return self.store(dispatcher, pending, stream, Some(group));
         }
         let mut except = gone.clone();
+        // Two members are tried. One more pass may be spent on admitting the members in `gone`.
         for _ in 0..2 + usize::from(!gone.is_empty()) {
             let choose = || handover::choose(dispatcher, group, &self.client, &pending.message, &except);
             let Some(chosen) = assigned.take().or_else(choose) else {
@@ -620,8 +632,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     }
 }
 
-/// The only destination of a tracked message. An outbox repeats its first decision, so that a
-/// message cannot be both delivered and dropped.
+/// Returns the only destination of a message with delivery receipts, if that is a shard. An outbox
+/// repeats its first decision, so that a message cannot be both delivered and dropped.
 fn reporting_shard(
     dispatcher: &Dispatcher,
     message: &LiveMessage,

@@ -1,5 +1,8 @@
 //! Selects the messages that have receipts, reads their ids, and finds the shard that reports a
 //! message without a receiver.
+//!
+//! A receipt is an event that tells whether a persistent session has acknowledged a message, or why
+//! the message was dropped. A message that causes receipts is called "tracked".
 
 use cluster::ShardId;
 use cluster::proto::Tracking;
@@ -16,7 +19,7 @@ pub(crate) const ID_PROPERTY: &str = "receipt-id";
 /// The first levels of the topics of receipts, in the view of their subscribers.
 pub(crate) const TOPIC_PREFIX: &str = "$SYS/receipts/";
 
-/// The topics of `mqtt.receipts`, in the cluster's view.
+/// The filters of `mqtt.receipts`, tenant prefixes included.
 pub(crate) struct TrackedTopics {
     filters: Vec<TopicFilter>,
     tracking: Tracking,
@@ -52,8 +55,8 @@ impl TrackedTopics {
             && !topic.is_reserved()
     }
 
-    /// The receipts of a message's deliveries. One from before the setting has no id, and gets
-    /// none.
+    /// Returns which receipts a message causes. A message that was accepted before its topic was
+    /// tracked has no id, and causes none.
     #[inline]
     pub(crate) fn tracking(&self, message: &LiveMessage) -> Tracking {
         if self.covers(message) && id_of(&message.publication).is_some() {
@@ -77,8 +80,9 @@ pub(crate) fn reports_unmatched(message: &LiveMessage) -> bool {
     !message.retain
 }
 
-/// The shard that can tell on its own whether a message above QoS 0 has a receiver. The route cannot,
-/// since it outlives its subscriptions. `None`: the message has further destinations.
+/// Returns the shard that can tell on its own whether a message above QoS 0 has a receiver, or
+/// `None` if there are further destinations. The route cannot tell, since it outlives
+/// subscriptions.
 pub(crate) fn only_destination(
     dispatcher: &Dispatcher,
     message: &LiveMessage,

@@ -1,4 +1,11 @@
 //! The connections of this node by client id.
+//!
+//! A client id has at most one connection. Its shard gives each connection an epoch, and the
+//! highest wins. To "fence" an epoch is to close the client's connection unless that is newer.
+//!
+//! A fence can arrive early: a client gets epoch 5 here, and reconnects elsewhere before this node
+//! has registered it. So a connection holds a `Claim` while it asks the shard. The claim records
+//! the fence, and `enter` then refuses the connection.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -35,7 +42,6 @@ pub(crate) struct Connected {
     pub(crate) address: SocketAddr,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) ended: Ended,
-    /// Details for operators.
     pub(crate) facts: Arc<ConnectionInfo>,
 }
 
@@ -58,7 +64,7 @@ pub(crate) struct DeliveryTotals {
     pub(crate) in_flight: u64,
     /// The number of clients that have stopped acknowledging.
     pub(crate) stalled: u64,
-    /// The lowest of their client ids.
+    /// The first few client ids of the stalled clients, in sort order.
     pub(crate) first_stalled: BTreeSet<ByteString>,
 }
 
@@ -69,12 +75,11 @@ pub(crate) struct ConnectionInfo {
     pub(crate) listener: Arc<str>,
     pub(crate) transport: Protocol,
     pub(crate) version: ProtocolVersion,
-    /// Seconds; 0: none.
+    /// The keep alive in seconds, or 0 if there is none.
     pub(crate) keep_alive: u16,
-    /// Milliseconds since the Unix epoch.
+    /// The time of connecting, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
     pub(crate) certificate_end: CertificateEnd,
-    /// The session is persistent.
     pub(crate) persistent: bool,
     /// The verified identity, if there are access rules, or if it has a certificate, groups or
     /// claims.
@@ -88,10 +93,9 @@ pub(crate) struct ConnectionInfo {
     pub(crate) activity: Activity,
 }
 
-/// Connections of this node by client id.
 #[derive(Default, Debug)]
 pub(crate) struct Registry {
-    /// Divided by a hash, so that no scan and no growth of a table holds up all connections.
+    /// The clients, divided by hash, so that a scan or a growing table blocks only a part of them.
     parts: [Mutex<Clients>; 32],
     hasher: RandomState,
     len: AtomicUsize,
@@ -107,9 +111,9 @@ struct Clients {
 #[derive(Default, Debug)]
 struct Claims {
     count: usize,
-    /// The number of the latest of them.
+    /// The `Claim::number` of the newest claim.
     latest: u64,
-    /// Highest epoch that was fenced since the first of them began.
+    /// The highest epoch that was fenced since the first of these claims began.
     fenced: Option<u64>,
 }
 
@@ -173,8 +177,8 @@ impl Registry {
         }
     }
 
-    /// Registers a connection and closes an older one. False: a newer connection exists, here or on
-    /// another node.
+    /// Registers a connection and closes an older one. Returns false if a newer connection exists,
+    /// here or on another node.
     pub(crate) fn enter(&self, claim: Claim<'_>, connected: Connected) -> bool {
         let mut clients = self.part_of(&claim.client);
         let client = claim.client.clone();

@@ -3,6 +3,10 @@
 //!
 //! The leader of a topic's shard stores and routes. Other nodes forward their retained messages to
 //! it, unless they have claimed the topics: see `claimed_run`.
+//!
+//! For example, two clients publish `on` and `off` to one topic. If the shard stores `off` last,
+//! subscribers must get `off` last. So a batch is routed only when all its shards have answered,
+//! and all earlier batches of these shards are routed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -41,7 +45,7 @@ const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A retained message in both forms: as the shard stores it, and as subscribers get it.
 pub(crate) struct RetainedPublish {
-    /// The publisher gets no acknowledgement.
+    /// Whether the sync to disk may be put off, because the publisher gets no acknowledgement.
     pub(crate) may_sync_later: bool,
     pub(crate) role: RoundRole,
     pub(crate) stored: proto::Publication,
@@ -70,9 +74,9 @@ struct Waiting {
 /// Messages of one publisher, which waits for them before it publishes more.
 struct Batch {
     messages: Vec<PublishedMessage>,
-    /// Another node may have published them.
+    /// Whether the messages were forwarded without an answer, and so may be published already.
     is_repeated: bool,
-    /// The publisher waits for each answer.
+    /// Whether the proposals go out at once, instead of waiting to be sent together with others.
     is_urgent: bool,
     shards: SmallVec<[ShardId; 4]>,
     /// Number of shards that have not answered.
@@ -80,6 +84,7 @@ struct Batch {
     /// Shards that failed to store their part, and why.
     failed: SmallVec<[(ShardId, ReasonCode); 1]>,
     routed: oneshot::Sender<Routed>,
+    /// Keeps other publishers from claiming the topics until the destinations have answered.
     turn: Option<TopicTurn>,
 }
 
@@ -98,7 +103,7 @@ pub(crate) async fn publish(
 ) -> Vec<RoutingResult> {
     let mut results = vec![RoutingResult::failed(ReasonCode::UnspecifiedError); messages.len()];
     let mut by_node: Vec<(Option<NodeId>, Vec<usize>, Vec<RetainedPublish>)> = Vec::new();
-    // One look for each shard, so that a change of its leader cannot split its messages.
+    // Each shard's leader is read once, so that a change of leader cannot split its messages.
     let shards = dispatcher.cluster.shards();
     let mut leaders = HashMap::default();
     for (index, message) in messages.into_iter().enumerate() {
@@ -381,7 +386,8 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, registry: Arc<Registry>, st
         loop {
             dispatcher.retained_order.stored.notified().await;
             let batches = dispatcher.retained_order.take_stored();
-            // Routes are looked up after the messages are stored: a later subscriber reads them.
+            // The look-up follows the storing, so a subscriber that it misses reads the stored
+            // value.
             let topics = batches
                 .iter()
                 .flat_map(|batch| topics_of(&batch.messages))
@@ -404,14 +410,14 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, registry: Arc<Registry>, st
         () = serve => {}
         () = stop => {}
     }
-    // Tells publishers that still wait.
+    // Dropping the batches fails the publishers that still wait.
     dispatcher.retained_order.waiting.lock().batches.clear();
 }
 
 impl Batch {
     /// The reason why a message is not routed.
     fn failure(&self, dispatcher: &Dispatcher, published: &PublishedMessage) -> Option<ReasonCode> {
-        // It is stored, but must not arrive twice. Only a number in an outbox would prevent that.
+        // QoS 0 must not arrive twice, and receivers detect a repetition only by its `source`.
         if self.is_repeated && published.message.qos == QoS::AtMostOnce && published.source.is_none() {
             return Some(ReasonCode::UnspecifiedError);
         }

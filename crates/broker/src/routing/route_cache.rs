@@ -12,7 +12,7 @@ use crate::routing::router::Route;
 /// routes: a publisher with more topics would only replace each before its next use.
 const OVERFLOWS_MAX: u32 = 16;
 
-/// Routes that are made from this many tables.
+/// A cache whose routes depend on `TABLES` routing tables, such as the node's and the cluster's.
 #[derive(Debug)]
 pub(crate) struct RouteCache<const TABLES: usize> {
     /// The route that was added last. Most devices need no other. Topics are copies: one that
@@ -20,18 +20,18 @@ pub(crate) struct RouteCache<const TABLES: usize> {
     last: Option<Box<(TopicName, Cached<TABLES>)>>,
     others: HashMap<TopicName, Cached<TABLES>>,
     routes_max: u32,
-    /// Topics that have found the cache full.
+    /// The number of misses since the cache became full.
     overflows: u32,
 }
 
 #[derive(Debug)]
 struct Cached<const TABLES: usize> {
     route: Arc<Route>,
+    /// The version of each table for which the route is known to be valid.
     stamps: [ChangeStamp; TABLES],
 }
 
 impl<const TABLES: usize> RouteCache<TABLES> {
-    /// A cache that holds at most `routes_max` topics.
     pub(crate) fn new(routes_max: u32) -> Self {
         Self {
             last: None,

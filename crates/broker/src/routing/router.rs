@@ -1,5 +1,10 @@
 //! The router: which connections of this node, other nodes and shards get messages of a topic.
 //! Publishers cache the answers, which are valid until a related filter changes.
+//!
+//! A persistent session gets QoS 0 directly, and higher QoS through its queue in a shard. So a
+//! QoS 1 message to 100,000 persistent devices needs only their shards, not a list of their
+//! connections. A route omits such a "fleet", the many subscribers of one filter, until a QoS 0
+//! message needs it.
 
 mod subscribers;
 #[cfg(test)]
@@ -20,7 +25,7 @@ use crate::routing::mailbox::{DeliveryOptions, Mailbox};
 use crate::routing::share::{ClusterMember, Leaving, LocalMember, ShareGroup};
 use subscribers::Subscribers;
 
-/// Entries that are visited before subscribers can get the lock.
+/// A scan releases the table's lock after this many slots, so that clients can subscribe.
 const PLACES_PER_BATCH: usize = 1_000;
 
 /// A connected client's subscription.
@@ -39,25 +44,25 @@ pub(crate) struct Subscriber {
 #[derive(Default, Debug)]
 pub(crate) struct Route {
     pub(crate) subscribers: Vec<Subscriber>,
-    /// `Some`: `subscribers` omits a fleet whose shards deliver the messages above QoS 0. The first
-    /// QoS 0 message lists all subscribers here.
+    /// The route that includes fleets, present only if `subscribers` omits one. The first QoS 0
+    /// message fills it.
     with_fleets: Option<OnceLock<Arc<Route>>>,
-    /// There is a subscriber without a queue in a shard.
+    /// Whether one of `subscribers` has no persistent session, and so gets every QoS directly.
     pub(crate) is_live: bool,
     pub(crate) groups: Vec<GroupRoute>,
-    /// Declared streams that are no groups.
+    /// The streams that store the topic, other than the backlogs of `groups`.
     pub(crate) streams: Vec<Arc<Stream>>,
     /// Other nodes with connected subscribers.
     pub(crate) nodes: Vec<NodeRoute>,
     pub(crate) shards: Vec<ShardId>,
-    /// `nodes` and `shards` may lack keyed routes, which have to be looked up for each message.
-    /// Or a stream switches to more partitions, which a look-up waits for.
+    /// Whether the route is incomplete, so that each message needs `lookup::look_up`. Either only
+    /// other nodes know some destinations, or a stream is switching to more partitions.
     pub(crate) is_partial: bool,
 }
 
 impl Subscriber {
-    /// Options for messages of this publisher. `None`: they are the client's own, and No Local is
-    /// set. A client id stands for the same client on every connection. [MQTT-3.8.3-3]
+    /// Returns the options for this publisher's messages, or `None` if No Local excludes them. A
+    /// client id stands for the same client on every connection. [MQTT-3.8.3-3]
     pub(crate) fn granted(&self, publisher: &str) -> Option<&Arc<DeliveryOptions>> {
         if self.grant.no_local && *self.mailbox.client == *publisher {
             self.own_grant.as_ref()
@@ -156,7 +161,7 @@ impl Router {
         self.find(topic, false)
     }
 
-    /// The route whose `subscribers` are complete for a message, given the route of its topic.
+    /// Returns a route that lists every local receiver of a message. QoS 0 needs the fleets, too.
     #[inline]
     pub(crate) fn for_message(&self, route: Arc<Route>, topic: &TopicName, qos: QoS) -> Arc<Route> {
         match &route.with_fleets {
@@ -196,12 +201,12 @@ impl Router {
         route
     }
 
-    /// Invalidates all routes, because rules have changed.
+    /// Invalidates all cached routes, because the access rules have changed.
     pub(crate) fn renew_routes(&self) {
         self.changes.note_all();
     }
 
-    /// Adds or replaces a connection's subscription. True: it is new.
+    /// Adds or replaces a connection's subscription. Returns true if it is new.
     pub(crate) fn subscribe(&self, filter: &TopicFilter, subscriber: Subscriber) -> bool {
         let mut table = self.table.write();
         let subscribers = &mut table.get_or_insert_with(filter, Entry::default).subscribers;
@@ -210,7 +215,7 @@ impl Router {
         is_new
     }
 
-    /// Removes a connection's subscription. True: there was one.
+    /// Removes a connection's subscription. Returns true if there was one.
     pub(crate) fn unsubscribe(&self, filter: &TopicFilter, connection: u64) -> bool {
         let mut table = self.table.write();
         let Some(entry) = table.get_mut(filter) else {
@@ -231,7 +236,8 @@ impl Router {
         self.with_group(name, filter, |group| group.join(here));
     }
 
-    /// Removes a connection of this node from a shared subscription. True: it was a member.
+    /// Removes a connection of this node from a shared subscription. Returns true if it was a
+    /// member.
     pub(crate) fn leave(
         &self,
         name: &str,
@@ -301,12 +307,11 @@ impl Router {
         self.changes.note(filter.as_str());
     }
 
-    /// Finds the group of a shared subscription.
     pub(crate) fn group(&self, name: &str) -> Option<Arc<ShareGroup>> {
         self.groups.read().get(name).cloned()
     }
 
-    /// A group as a destination. `None`: it has no members, and is not declared.
+    /// Returns a group as a destination, if it has members or an operator has declared it.
     pub(crate) fn group_route(&self, name: &str, cluster: &Cluster) -> Option<GroupRoute> {
         let backlog = cluster.streams().find(name);
         match self.group(name) {

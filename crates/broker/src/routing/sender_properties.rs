@@ -23,7 +23,7 @@ pub(crate) enum Sender<'a> {
     Via(&'a str),
 }
 
-/// The topics of `mqtt.sender_properties`, in the cluster's view.
+/// Adds the properties on the topics of `mqtt.sender_properties`. Filters include tenant prefixes.
 pub(crate) struct SenderProperties {
     filters: Vec<TopicFilter>,
     clock: Arc<ClusterClock>,
@@ -34,7 +34,7 @@ impl SenderProperties {
         Self { filters, clock }
     }
 
-    /// Replaces whatever the publisher has said about itself.
+    /// Sets the sender properties. Any that the publisher has set are removed, so none is forged.
     #[inline]
     pub(crate) fn stamp(&self, publication: &mut Publication, sender: Sender<'_>) {
         if !self.covers(publication) {

@@ -1,5 +1,11 @@
 //! Shared subscriptions: one member of a group gets each message (MQTT 5.0 section 4.8.2). The
 //! publisher's node chooses among the members of the whole cluster, unless the group has a backlog.
+//!
+//! A backlog is a replicated queue from which the members take their messages instead.
+//!
+//! This node knows a member from its own connections, from the cluster's announcements, or both.
+//! Announcements come late, so the connection wins. For example, a worker that has just moved here
+//! is served here, although the cluster still names its old node.
 
 use std::sync::Arc;
 
@@ -20,7 +26,7 @@ use crate::routing::message::qos_of;
 pub(crate) struct LocalMember {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) grant: Arc<DeliveryOptions>,
-    /// The shard that keeps the member's session; `None`: the session ends with its connection.
+    /// The shard that keeps the member's session, if that is persistent.
     pub(crate) shard: Option<ShardId>,
 }
 
@@ -29,7 +35,7 @@ pub(crate) struct LocalMember {
 pub(crate) struct ClusterMember {
     pub(crate) qos: QoS,
     pub(crate) shard: Option<ShardId>,
-    /// The node it is connected to; 0: none.
+    /// The node that the member is connected to, or 0 if it is disconnected.
     pub(crate) node: NodeId,
 }
 
@@ -43,8 +49,6 @@ impl From<&proto::ShareMember> for ClusterMember {
     }
 }
 
-/// A client in a group. Its connection to this node, if there is one, is more recent than the
-/// cluster's announcement.
 #[derive(Debug)]
 struct Member {
     client: ByteString,
@@ -63,7 +67,7 @@ pub(crate) enum MemberRoute {
     },
     /// Through the queue of its session in this shard.
     Shard(ShardId),
-    /// Through its connection to this node.
+    /// Through the other node that the member is connected to.
     Node(NodeId),
 }
 
@@ -96,8 +100,8 @@ impl Member {
         self.elsewhere(this_node).map(MemberRoute::Node)
     }
 
-    /// The other node it is connected to. Announcements come late: a member without a connection
-    /// here is not connected here.
+    /// Returns the other node that the member is connected to. An announcement that names this node
+    /// is ignored, since `here` is more recent.
     fn elsewhere(&self, this_node: NodeId) -> Option<NodeId> {
         let node = self.known.as_ref()?.node;
         NodeId::known(node.0).filter(|node| *node != this_node)
@@ -183,7 +187,7 @@ pub(crate) struct ShareGroup {
     members: Mutex<Members>,
 }
 
-/// Input of a choice.
+/// The settings and the message for which a member is chosen.
 pub(crate) struct Choice<'a> {
     pub(crate) strategy: SharedStrategy,
     pub(crate) prefer_connected: bool,
@@ -199,11 +203,10 @@ pub(crate) struct Choice<'a> {
 /// Why a member's connection to this node leaves the group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Leaving {
-    /// The client unsubscribed.
     Unsubscribed,
     /// The session ended with its connection.
     Ended,
-    /// The session is persistent.
+    /// The client has disconnected, but its persistent session stays a member.
     Away,
 }
 
@@ -221,7 +224,7 @@ impl ShareGroup {
         self.members.lock().entry(&client).here = Some(here);
     }
 
-    /// Removes a connection of this node. True: it was a member.
+    /// Removes a connection of this node. Returns true if it was a member.
     pub(crate) fn leave(&self, mailbox: &Mailbox, leaving: Leaving, this_node: NodeId) -> bool {
         let mut left = false;
         self.members.lock().change(&mailbox.client, |member| {
@@ -271,8 +274,8 @@ impl ShareGroup {
         here.filter(|here| here.shard.is_none()).for_each(visit);
     }
 
-    /// Members that were announced as connected, but have disconnected as this shard knows, which
-    /// keeps their sessions. Empty if no other member is connected.
+    /// Returns the members that are announced as connected, although their sessions in `shard` say
+    /// otherwise. Returns none if no other member is connected.
     pub(crate) fn gone(
         &self,
         shard: ShardId,
@@ -301,7 +304,7 @@ impl ShareGroup {
     }
 
     /// Whether a disconnected member's session in this shard may have messages that a connected
-    /// member could take. `down`: a node that is dead.
+    /// member could take. Members on the dead node `down` count as disconnected.
     pub(crate) fn is_left_behind(&self, shard: ShardId, down: NodeId, this_node: NodeId) -> bool {
         let members = self.members.lock();
         let mut persistent = false;
@@ -317,7 +320,8 @@ impl ShareGroup {
         persistent && connected
     }
 
-    /// Whether there is another member, or another connected one.
+    /// Whether the group has a member besides `client`. With `connected`, only connected ones
+    /// count.
     pub(crate) fn has_other(&self, client: &str, connected: bool, this_node: NodeId) -> bool {
         let members = self.members.lock();
         let mut others = members.list.iter().filter(|member| *member.client != *client);
@@ -363,9 +367,9 @@ impl ShareGroup {
         self.members.lock().list.is_empty()
     }
 
-    /// The route to an assigned member. A persistent session is tried even if it has left the
-    /// group, since its shard knows whether it has the message. `None`: another member has to be
-    /// chosen.
+    /// Returns the route to a member whose choice was committed earlier, or `None` if another has
+    /// to be chosen. A persistent session is tried even if it has left the group, since its shard
+    /// knows whether it has the message.
     pub(crate) fn assigned(
         &self,
         assignment: proto::Assignment,
@@ -387,7 +391,7 @@ impl ShareGroup {
         Some(Chosen { client, place })
     }
 
-    /// Chooses the member that gets a message. `None`: none can take it.
+    /// Chooses the member that gets a message, if any can take it.
     pub(crate) fn choose(&self, choice: &Choice<'_>) -> Option<Chosen> {
         let mut members = self.members.lock();
         let node = choice.this_node;
@@ -439,7 +443,7 @@ impl ShareGroup {
     }
 }
 
-/// The position of the member for a key. A group's backlog chooses the same one.
+/// Returns the index of the member for `text`, by rendezvous hashing. A backlog chooses the same.
 fn owner(candidates: &[&Member], text: &str) -> usize {
     let key = key_of(text);
     let ranked = (0..candidates.len()).max_by_key(|place| rank(candidates[*place].key, key));

@@ -1,4 +1,7 @@
-//! Reads the terms of a timer from a message to `$delayed/SECONDS/TOPIC`.
+//! Turns a message to `$delayed/SECONDS/TOPIC` into a timer, which publishes it later.
+//!
+//! For example, `$delayed/60/lamp/off` is published to `lamp/off` after a minute. A message with
+//! the user property `timer-key` replaces the timer that has the same topic and key.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
@@ -12,7 +15,7 @@ pub(crate) const PREFIX: &str = "$delayed/";
 const KEY_PROPERTY: &str = "timer-key";
 /// The longest delay, about 497 days. As in EMQX, a higher number is a Unix time.
 const DELAY_S_MAX: u64 = 42_949_669;
-/// The age of the oldest Unix time. An older one is probably meant as a delay.
+/// The furthest that a Unix time may lie in the past. An older one is probably meant as a delay.
 const AGE_S_MAX: u64 = 365 * 24 * 3600;
 const ID_BYTES: usize = 16;
 const OFFSET_STEP_MS: i64 = 100;
@@ -111,7 +114,7 @@ pub(crate) fn unique_id(now_ms: u64, number: u64, node: u64) -> Bytes {
     .into()
 }
 
-/// The id of the timer with this topic, in the cluster's view, and this key.
+/// The id of the timer with this key and this topic, tenant prefix included.
 pub(crate) fn id_of(topic: &str, key: &str) -> Bytes {
     // No topic contains U+0000.
     let hash = digest(&SHA256, [topic, key].join("\0").as_bytes());

@@ -101,8 +101,8 @@ impl Accountant {
     }
 }
 
-/// The lowest budget of all accounts, in bytes. It does not depend on the memory in use. `None`:
-/// the machine's memory is unknown, and nothing else limits it.
+/// The lowest budget of all accounts, in bytes. It does not depend on the memory in use. Returns
+/// `None` if the machine's memory is unknown, and nothing else limits it.
 pub fn lowest_budget(memory_max: u64) -> Option<u64> {
     let machine = machine_bytes();
     let groups = limited_groups(machine.unwrap_or(u64::MAX));

@@ -1,12 +1,15 @@
 //! Calculates which part of the disconnected clients' queue entries has to be dropped while memory
 //! is short.
+//!
+//! Queue entries are also called references, since they point to payloads that are stored apart.
+//! For example, 85 % of the budget is in use, and entries take 40 %. Dropping a quarter of them
+//! leads back to 75 %.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Part of the budget, in percent, that queue entries may always use.
 const REFERENCES_MIN: u64 = 25;
-/// Memory use, in percent of the budget, down to which queues are cut. It is below the start of the
-/// first level.
+/// Memory use, in percent of the budget, down to which queues are cut. Overload begins above it.
 const IN_USE_MAX: u64 = 75;
 
 /// Part of the queue entries that exceeds their share of memory.

@@ -1,6 +1,9 @@
 //! Estimate of the resident memory that is in use. The allocator keeps much of the freed memory and
 //! reuses it before the process grows. A node whose queues were emptied therefore has room,
 //! although its resident memory is unchanged.
+//!
+//! For example, queues shrink from 600 MB to 100 MB while 800 MB stay resident. Then 300 MB count
+//! as in use.
 
 /// Highest values since the start, in bytes.
 #[derive(Default, Debug)]

@@ -19,12 +19,13 @@ impl Operator {
         self.node.authenticator.files(listener)
     }
 
-    /// A client's permissions if the cluster had these rules. `None`: everything is allowed.
+    /// Returns a client's permissions under these stored rules, or `None` if everything is allowed.
     pub fn permissions_with(&self, stored: Option<&Rules>, principal: &Principal) -> Option<Permissions> {
         self.node.authenticator.permissions_with(stored, principal)
     }
 
-    /// The client of a session. Without the `author` from its node, only its names are known.
+    /// Returns the identity of a session's client. `author` has the details of its login, from the
+    /// node that it is connected to. Without that, only the user, tenant and client id are known.
     pub fn principal_of(&self, session: &SessionFacts, author: Option<&Author>) -> Principal {
         let known = author.and_then(author::principal);
         let is_of_a_tenant = self.node.tenants().is_of_a_tenant(&session.client);
@@ -40,7 +41,9 @@ impl Operator {
         }
     }
 
-    /// The filter that access rules are asked about for a subscription in the cluster's view.
+    /// Returns the filter that access rules check for a subscription: without the tenant prefix and
+    /// `$share/name/`. For the reader of a stream, it is the reader's own filter, or else the
+    /// stream's only filter, or else `#`.
     pub fn judged_filter(&self, tenant: Option<&str>, subscription: &str) -> Option<TopicFilter> {
         let space = tenant.map(TopicSpace::new).transpose().ok()?;
         let local = |filter: TopicFilter| match &space {

@@ -52,11 +52,10 @@ pub struct NewMessage {
     pub token_name: Option<String>,
     /// The longest time to wait for its receipts.
     pub wait: Option<Duration>,
-    /// The client id of the only receiver to wait for. `None`: all of them.
+    /// The client id of the only receiver to wait for. Without it, all receivers are awaited.
     pub wait_for: Option<String>,
 }
 
-/// The way in which messages come.
 #[derive(Clone, Copy, PartialEq)]
 enum Source<'a> {
     Api,
@@ -69,7 +68,7 @@ enum Source<'a> {
 /// Result of publishing a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// All destinations have the message. `false`: there was no destination.
+    /// All destinations have the message. The value is true if there was any.
     Done(bool),
     /// The message is invalid, not allowed or beyond a limit, and was not published.
     Refused(String),
@@ -82,7 +81,7 @@ pub enum Outcome {
 pub struct Published {
     /// Whether its destinations have it.
     pub outcome: Outcome,
-    /// The id that its receipts have.
+    /// The id in the message's receipts: the events that report its delivery or drop.
     pub id: Option<String>,
     /// The id of its timer.
     pub timer: Option<Bytes>,
@@ -261,6 +260,8 @@ impl Operator {
         tenant.map_or(Owner::NOBODY, |tenant| tenant.owner())
     }
 
+    /// Checks messages against MQTT and the quotas. Both results have an entry for each message:
+    /// the message if it is admitted, and its outcome so far.
     fn validate<'a>(
         &'a self,
         source: Source<'a>,

@@ -1,5 +1,9 @@
 //! Waits for the receipts of messages from the API. All requests of a node share one subscription
 //! to the receipts, which ends when nobody has waited for a while.
+//!
+//! A receipt is a JSON event that reports a message's delivery or drop for one persistent session.
+//! A request registers a `Waiter` before it publishes, so that no receipt comes too early. If the
+//! shards then name three matching sessions, it waits for three outcomes or its deadline.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +25,7 @@ use crate::routing::lookup::look_up;
 const LINGER: Duration = Duration::from_secs(60);
 /// Size of the receipts that may wait to be counted.
 const BYTES_MAX: usize = 16 << 20;
-/// Receivers that are named for one message.
+/// The maximum number of receivers that are listed by name for one message.
 const LISTED_MAX: usize = 100;
 
 /// The state of a message for one receiver.
@@ -67,7 +71,7 @@ struct TallySender {
 #[derive(Default)]
 pub(super) struct Waiters {
     by_id: Mutex<HashMap<String, TallySender>>,
-    /// The time of the last request. `None`: there is no subscription.
+    /// The time of the last request. It is set exactly while the subscription exists.
     used_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -133,7 +137,7 @@ pub(super) struct Waiter {
     topic: TopicName,
     /// The only receiver that counts.
     receiver: Option<String>,
-    /// Whether the session of `receiver` queues the message. `None`: its shard has not answered.
+    /// Whether the session of `receiver` queues the message, once its shard has answered.
     is_subscribed: Option<bool>,
     tally: watch::Receiver<ReceiptTally>,
 }
@@ -186,7 +190,8 @@ impl Operator {
         waiter.is_subscribed = Some(subscriptions.iter().any(|one| has_receipts(one, &waiter.topic)));
     }
 
-    /// The sessions whose outcomes are awaited, by shard. `None`: a shard does not answer.
+    /// Returns the number and the first client ids of the awaited sessions in each shard, or `None`
+    /// if a shard does not answer.
     async fn awaited_sessions(&self, waiter: &Waiter) -> Option<Vec<Keepers>> {
         if let Some(receiver) = &waiter.receiver {
             if !waiter.is_subscribed? {
@@ -210,7 +215,7 @@ impl Operator {
     }
 
     /// Waits until a published message has an outcome for every receiver, or until the deadline.
-    /// `None`: its receivers are not known, because a shard does not answer.
+    /// Returns `None` if its receivers are not known, because a shard does not answer.
     pub(super) async fn await_receipts(&self, mut waiter: Waiter, deadline: Instant) -> Option<ReceiptTally> {
         let keepers = self.awaited_sessions(&waiter).await?;
         let expected: u64 = keepers.iter().map(|keepers| keepers.count).sum();

@@ -1,5 +1,9 @@
 //! Restores sessions from a backup. Existing newer sessions are kept, and restored subscriptions
 //! are announced to all nodes.
+//!
+//! A backup consists of parts: each is a session or one of its queued messages. The parts of a
+//! shard are committed in order, and repeating one does no harm. A message that many sessions wait
+//! for is named by its digest, so that each shard stores it once.
 
 use bytes::Bytes;
 use cluster::proto::{
@@ -25,7 +29,7 @@ pub(super) const ADDED_BYTES_MAX: u32 = 1024;
 /// Estimated size of a command without its content.
 const COMMAND_BYTES: usize = 256;
 /// Sessions share a restored message only if it expires at the same time for all. So its expiry is
-/// rounded up, by at most this part of its lifetime and this many milliseconds.
+/// rounded up, by at most its lifetime divided by `ROUNDING_PART`, and at most `ROUNDING_MS_MAX`.
 const ROUNDING_PART: u64 = 64;
 const ROUNDING_MS_MAX: u64 = 1 << 19;
 

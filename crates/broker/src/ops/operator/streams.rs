@@ -1,4 +1,7 @@
 //! Restores streams and groups from a backup, and finds the groups that get no backlog.
+//!
+//! A group is a shared subscription, and its backlog is the stream that stores its messages. Unless
+//! an operator has declared the group, the backlog exists only while the group has members.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -21,8 +21,8 @@ pub enum ChangeError {
 const NO_SUBSCRIPTION: ChangeError = ChangeError::NotFound("has no such subscription");
 
 impl Operator {
-    /// Changes a subscription, with names in the cluster's view. Returns when all nodes route by
-    /// it.
+    /// Subscribes if `change.qos` is set, and unsubscribes otherwise. The client id and the filter
+    /// include their tenant prefix. Returns when all nodes route by the change.
     pub async fn change_subscription(&self, change: ChangeSubscription) -> Result<(), ChangeError> {
         let filter = SubscriptionFilter::parse(change.filter.as_str().into())
             .map_err(|error| ChangeError::Refused(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! Cancels timers, and restores them from a backup.
+//! Cancels timers (delayed messages), and restores them from a backup.
 
 use bytes::Bytes;
 use cluster::proto::{CancelTimers, Publication, SetTimer, shard_command::Command, shard_response::Response};

@@ -92,7 +92,7 @@ pub struct Member {
 /// Publisher whose permission is checked.
 #[derive(Clone, Copy, Debug)]
 pub enum PublisherIdentity<'a> {
-    /// A client id in the cluster's view.
+    /// A client id, tenant prefix included.
     Client(&'a str),
     /// A user name, without any client.
     User(&'a str),
@@ -105,8 +105,8 @@ pub struct AccessDecision {
     pub is_allowed: bool,
     /// Line number of the rule that decided; `None` if no rule matched, or there are none.
     pub line: Option<u32>,
-    /// `false` if rules that depend on a certificate, a token or an address were skipped because
-    /// these are not known.
+    /// Whether all rules could be checked. Rules that depend on a certificate, a token or an
+    /// address are skipped if these are not known.
     pub is_exact: bool,
     /// Explanation of the decision.
     pub reason: String,
@@ -155,7 +155,7 @@ impl Operator {
                 reason,
             });
         }
-        // A connected client may have an `acl`.
+        // A connected client may have rules of its own, from the `acl` of its login.
         let is_here = matches!(who, PublisherIdentity::Client(client) if node.registry.get(client).is_some_and(|connected| connected.facts.principal.is_some()));
         if !is_here && !node.authenticator.has_rules() {
             return Ok(without_rules());

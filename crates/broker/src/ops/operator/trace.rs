@@ -1,4 +1,4 @@
-//! Traces started by operators. They cover all nodes.
+//! Traces: an operator's live log of the packets of one client or topic filter, from all nodes.
 
 mod collector;
 
@@ -41,7 +41,7 @@ pub struct Trace {
     tracer: Arc<Tracer>,
     lines: mpsc::Receiver<TracedEvent>,
     is_over: CancellationToken,
-    /// The changes of the traced client's node.
+    /// The lines that tell which node the traced client is connected to.
     moves: BoxStream<'static, TracedEvent>,
 }
 

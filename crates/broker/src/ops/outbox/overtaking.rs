@@ -1,9 +1,10 @@
-//! Lets an outbox go on while some shards are lost.
+//! Lets an outbox, a shard's numbered list of messages to publish, go on while other shards are
+//! lost (have no majority).
 //!
 //! A message that needs a lost shard reaches its other destinations, and stays in the outbox. Later
-//! messages overtake it, unless they have its client, or both are retained or timed on one topic.
-//! For example, the retained will of `a` waits for the shard of `status/a`. The next QoS 2 message
-//! of `a` waits behind it, but the will of `b` is published.
+//! messages overtake it, unless they are from the same client, or both are retained or delayed
+//! messages of one topic. For example, the retained will of `a` waits for the shard of `status/a`.
+//! The next QoS 2 message of `a` waits behind it, but the will of `b` is published.
 //!
 //! Only the leader's memory has the reasons for waiting. A new leader finds them again, because it
 //! begins with the oldest message.
@@ -24,7 +25,7 @@ use crate::routing::outbox_dedup::PLACEHOLDER_TOPIC;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Waiting messages are also tried again after this time, since their routes may have changed.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
-/// Each waiting message adds this, so that the retries take a small part of the time.
+/// Each waiting message adds this to `RETRY_AFTER`, so that retries take a small part of the time.
 const RETRY_AFTER_PER_MESSAGE: Duration = Duration::from_millis(1);
 
 /// Messages with the same key stay in order. A collision of hashes only makes a message wait.
@@ -106,7 +107,8 @@ impl Overtaking {
         self.waiting_since.is_some()
     }
 
-    /// The messages that remain up to this number wait for the next pass.
+    /// The number after which this pass reads on. Messages up to it are done or await the next
+    /// pass.
     pub(super) fn read_to(&self) -> u64 {
         self.read_to
     }
@@ -134,7 +136,7 @@ impl Overtaking {
         }
     }
 
-    /// Whether a message waits, or follows one that does. Then it holds up later ones, too.
+    /// Returns true if a message waits or follows one that does, and then records it as waiting.
     pub(super) fn must_wait(&mut self, message: OrderKeys) -> bool {
         let mut oldest = message
             .keys
@@ -178,7 +180,7 @@ fn routed_topic(message: &OutboxMessage) -> Option<TopicName> {
     topic.filter(|_| message.share().is_none())
 }
 
-/// Returns when other shards than these are lost.
+/// Returns when the set of lost shards differs from `lost`.
 pub(super) async fn lost_shards_change(shards: &Shards, lost: &[ShardId]) {
     loop {
         sleep(CHECK_INTERVAL).await;

@@ -1,4 +1,8 @@
 //! The last check of an outbox's messages against the access rules and the bans.
+//!
+//! An outbox holds messages that a shard publishes later, such as wills. A will's `author` is the
+//! stored identity of its client. An `acl` is a client's own rules, from its token or the login
+//! service.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,6 +1,11 @@
 //! Divides a batch of an outbox into stages. A stage is sent on all its paths at once, when the
 //! previous one has arrived. Each message takes the first stage that keeps the order of its
 //! publisher and of its topic.
+//!
+//! An outbox is a shard's numbered list of messages to publish. Retained messages travel through
+//! the leaders of their topics' shards, so others could overtake them. For example, `a` publishes a
+//! retained message and then a plain one, and `b` a plain one, all on different topics. Only the
+//! second message of `a` waits for a second stage.
 
 use std::collections::BTreeMap;
 
@@ -56,6 +61,8 @@ struct Staged {
 #[derive(Default)]
 pub(super) struct Stages {
     stages: Vec<Stage>,
+    /// Whether shards accept these messages in any order. Otherwise a shard skips a message as a
+    /// repetition once it has seen a higher number.
     is_unordered: bool,
     /// The last message of each publisher and topic, by hash. A collision only adds a stage.
     publishers: HashMap<u64, Staged>,
@@ -63,7 +70,6 @@ pub(super) struct Stages {
 }
 
 impl Stages {
-    /// `is_unordered`: shards take the numbers of these messages in any order.
     pub(super) fn new(is_unordered: bool) -> Self {
         Self {
             is_unordered,
@@ -121,9 +127,9 @@ impl Stages {
         part.messages.push(message);
     }
 
-    /// The first stage in which a message makes no shard take a lower number for a repetition.
+    /// Returns the first stage in which a message cannot make a shard skip a lower number.
     fn first_for_number(&self, path: Path, sets_timer: bool) -> usize {
-        // Lower numbers go first unless the shard keeps a window. It keeps none for `SetTimer`.
+        // For `SetTimer`, a shard always remembers only the highest number.
         if !self.is_unordered || sets_timer {
             let last = self.stages.last();
             let joins_last = last.is_some_and(|last| last.keys().eq([&path]));

@@ -1,4 +1,7 @@
-//! Messages on their way to mailboxes. All receivers share them.
+//! Batches of messages on their way to mailboxes, the in-memory queues of connections.
+//!
+//! All receivers share one batch, which points into the publisher's read buffer. A slow receiver
+//! would keep that whole buffer alive, so it gets a compact copy instead.
 
 use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
@@ -17,9 +20,9 @@ pub(crate) struct LiveMessage {
     pub(crate) publication: Publication,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
-    /// Milliseconds since the Unix epoch.
+    /// The expiry, in milliseconds since the Unix epoch.
     pub(crate) expires_at: Option<NonZeroU64>,
-    /// If set, its only destination is the shard that keeps it until it is due.
+    /// The timer of a delayed message. Such a message goes only to the shard that keeps it.
     pub(crate) timer: Option<Box<cluster::proto::Timer>>,
 }
 
@@ -31,7 +34,7 @@ const _: () = assert!(size_of::<LiveMessage>() <= 128);
 pub(crate) struct Follows {
     /// The node that has proposed them to the subscribers' shards.
     pub(crate) node: cluster::NodeId,
-    /// It had done so at this time.
+    /// A time by which the node had proposed them all.
     pub(crate) at: Instant,
 }
 
@@ -62,15 +65,15 @@ pub(crate) struct Batch {
     /// Time of arrival, if the latency of this batch is measured.
     pub(crate) measured_from: Option<Instant>,
     pub(crate) follows: Option<Follows>,
-    /// The key of the publisher's client id, and the position of all these messages.
+    /// The hash of the publisher's client id.
     pub(crate) publisher: u64,
+    /// The place of these messages among those of their publisher.
     pub(crate) position: Position,
-    /// Only set for the batches of a watch.
+    /// The publisher and the time, set only for an operator's live view of messages.
     pub(crate) arrival: Option<Arc<Arrival>>,
     /// A copy that does not pin the publisher's read buffer, shared by all slow receivers.
     compact: OnceLock<Arc<Batch>>,
-    /// Only set for a compact copy: its memory beyond the messages' buffers, which count
-    /// themselves.
+    /// The reservation for a compact copy's overhead. The messages' buffers have their own.
     counted: Option<Reservation>,
 }
 
@@ -129,7 +132,7 @@ impl Batch {
         self.counted.is_some()
     }
 
-    /// Whether it has a payload that counts even for a fast receiver, whose socket may keep it.
+    /// Whether a payload is so large that its memory is counted even for a fast receiver.
     pub(super) fn has_large(&self) -> bool {
         let is_large = |message: &LiveMessage| message.publication.payload_len() >= LARGE_BYTES;
         self.bytes > LARGE_BYTES && self.messages.iter().any(is_large)

@@ -6,7 +6,7 @@ use mqtt_codec::QoS;
 
 use super::Subscriber;
 
-/// Most subscribers in a vector, where each change moves the later ones.
+/// The maximum length of `Subscribers::Few`, in which each change moves the later entries.
 pub(super) const FEW_MAX: usize = 256;
 
 /// Subscribers by the id of their connection.
@@ -22,10 +22,11 @@ pub(super) enum Subscribers {
 
 const _: () = assert!(size_of::<Subscribers>() == size_of::<Subscriber>());
 
+/// Many subscribers, divided so that routing a message above QoS 0 can skip the queued ones.
 #[derive(Default, Debug)]
 pub(super) struct Fleet {
     direct: ByConnection,
-    /// These get all messages above QoS 0 from their shards.
+    /// The subscribers that get all messages above QoS 0 from their sessions' queues in shards.
     queued: ByConnection,
 }
 
@@ -49,7 +50,7 @@ impl Default for Subscribers {
 }
 
 impl Subscribers {
-    /// Adds or replaces a connection's subscription. True: it is new.
+    /// Adds or replaces a connection's subscription. Returns true if it is new.
     pub(super) fn insert(&mut self, subscriber: Subscriber) -> bool {
         let connection = subscriber.mailbox.id;
         let is_new = !self.remove(connection);
@@ -73,7 +74,7 @@ impl Subscribers {
         is_new
     }
 
-    /// Removes a connection's subscription. True: there was one.
+    /// Removes a connection's subscription. Returns true if there was one.
     pub(super) fn remove(&mut self, connection: u64) -> bool {
         match self {
             Self::One(only) if only.mailbox.id != connection => false,
@@ -101,7 +102,7 @@ impl Subscribers {
         self.listed().next().is_none() && self.queued().is_none()
     }
 
-    /// All subscribers but those of `queued`.
+    /// The subscribers that every route lists: all except `Fleet::queued`.
     pub(super) fn listed(&self) -> impl Iterator<Item = &Subscriber> {
         let (few, many) = match self {
             Self::One(only) => (std::slice::from_ref(only), Default::default()),
@@ -111,7 +112,7 @@ impl Subscribers {
         few.iter().chain(many)
     }
 
-    /// The members of a fleet that need only QoS 0 messages from a publisher, if there are any.
+    /// Returns `Fleet::queued`, unless it is empty or this is no fleet.
     pub(super) fn queued(&self) -> Option<&ByConnection> {
         match self {
             Self::Many(fleet) if !fleet.queued.is_empty() => Some(&fleet.queued),

@@ -19,14 +19,14 @@ pub(super) struct Collector<'a> {
     tracer: &'a Tracer,
     poll: PollTrace,
     sources: BTreeMap<NodeId, Source>,
-    /// The last answer of a node was full.
+    /// Whether a node's last answer was full, so that the next poll follows without a pause.
     has_more: bool,
 }
 
 /// The state of the trace on another node.
 #[derive(Default)]
 struct Source {
-    /// The `total` of its last answer.
+    /// The number of events that the node had traced at its last answer, lost ones included.
     total: u64,
     is_silent: bool,
 }
@@ -101,6 +101,7 @@ impl<'a> Collector<'a> {
     }
 }
 
+/// The event that tells the reader that a node has stopped answering.
 fn gap(node: NodeId, at_ms: u64) -> TracedEvent {
     let reason = "this node's packets may be missing: it does not respond, runs too many traces, or has \
                   an older version";
