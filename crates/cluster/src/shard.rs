@@ -1,4 +1,8 @@
 //! The shards as this node sees them: its replicas, and proposals and reads that reach every shard.
+//!
+//! A shard is a Raft group that stores a part of the sessions, retained messages and streams,
+//! selected by a hash. A node has a `Slot` for every shard, but may have replicas of only some. The
+//! meta group is the Raft group that records the cluster's members and the placement of shards.
 
 mod backlog;
 mod body_cache;
@@ -65,9 +69,9 @@ pub struct Shards {
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
     pub(crate) rounds: Arc<Rounds>,
-    /// One for each shard, by the node whose proposals come first.
+    /// The unsent questions for the ends of session queues, by shard.
     end_questions: Vec<NodeQueues<queue_end::EndQuestion>>,
-    /// One for each shard.
+    /// The tasks that wait until a shard has published a message of its outbox, by shard.
     outbox_waiters: Vec<Arc<outbox_waiters::OutboxWaiters>>,
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
@@ -120,7 +124,7 @@ impl Shards {
         self.stamp_at(record, self.local.clock.dated_now_ms());
     }
 
-    /// Gives a record the time and date of an earlier one.
+    /// Gives a record of a stream this time, and the date that belongs to it.
     pub fn stamp_at(&self, record: &mut StreamRecord, time_ms: u64) {
         record.stamp(time_ms, self.local.clock.date_of(time_ms));
         // Version 0.4.0 would derive another id from the same record.
@@ -148,7 +152,6 @@ impl Shards {
         self.slots.get(usize::from(shard))
     }
 
-    /// The shard that keeps a client's session.
     pub(crate) fn slot_of_client(&self, client: &str) -> Option<&Arc<Slot>> {
         self.slot(self.shard_of_client(client))
     }
@@ -163,7 +166,6 @@ impl Shards {
         self.slots.get(usize::try_from(group.checked_sub(1)?).ok()?)
     }
 
-    /// This node's replicas of shards.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = Arc<RaftGroup<Shard>>> + '_ {
         self.slots.iter().filter_map(|slot| slot.replica())
     }

@@ -1,5 +1,8 @@
 //! Memory used by queued messages of disconnected clients. Message bodies can move to disk, but the
 //! index of the queues cannot, so the longest queues are shortened when memory runs out.
+//!
+//! All queues of a shard are cut to one length. For example, dropping 6 deliveries from queues of
+//! 10, 6 and 2 leaves 5, 5 and 2. A delivery is dropped by acknowledging it in the client's name.
 
 use std::sync::Arc;
 
@@ -33,16 +36,15 @@ impl Shards {
     pub async fn shorten_queues(&self, thousandths: u64, kept_bytes: u64) -> u64 {
         let replicas = self.slots.iter().filter(|slot| slot.replica().is_some()).count();
         let kept_bytes = kept_bytes / replicas.max(1) as u64;
-        let mut gone = 0;
+        let mut dropped = 0;
         for slot in self.slots.iter() {
-            let group = slot.led_here();
-            if let Some(group) =
-                group.filter(|group| group.machine.read(|state| state.index_bytes()) > kept_bytes)
+            if let Some(group) = slot.led_here()
+                && group.machine.read(|state| state.index_bytes()) > kept_bytes
             {
-                gone += shorten(slot, &group, thousandths, &*self.local.observer).await;
+                dropped += shorten(slot, &group, thousandths, &*self.local.observer).await;
             }
         }
-        gone
+        dropped
     }
 }
 
@@ -57,17 +59,17 @@ async fn shorten(slot: &Slot, group: &RaftGroup<Shard>, thousandths: u64, observ
     let waiting: u64 = lengths.iter().sum();
     let length = length_without(lengths, waiting.saturating_mul(thousandths).div_ceil(1000));
     let mut behind = Some(Arc::from(""));
-    let mut gone = 0;
+    let mut dropped = 0;
     while let Some(client) = behind {
         let surplus = group.machine.read(|state| state.surplus(&client, length, SLICE));
         behind = surplus.behind.clone();
-        match give_up(slot, surplus, observer).await {
-            Some(count) => gone += count,
+        match drop_surplus(slot, surplus, observer).await {
+            Some(count) => dropped += count,
             // The shard is busy or has another leader. The next call starts over.
             None => break,
         }
     }
-    gone
+    dropped
 }
 
 /// The queue length to cut to, so that at least `surplus` deliveries go.
@@ -84,7 +86,7 @@ fn length_without(mut lengths: Vec<u64>, surplus: u64) -> u64 {
     0
 }
 
-async fn give_up(slot: &Slot, surplus: Surplus, observer: &dyn Observer) -> Option<u64> {
+async fn drop_surplus(slot: &Slot, surplus: Surplus, observer: &dyn Observer) -> Option<u64> {
     let commands = surplus.commands.iter().map(|command| ShardCommand {
         command: Some(Command::Acknowledge(command.clone())),
     });
@@ -95,15 +97,15 @@ async fn give_up(slot: &Slot, surplus: Surplus, observer: &dyn Observer) -> Opti
     });
     slot.proposer.propose(commands.collect(), done);
     let responses = answered.await.ok()?.ok()?;
-    let mut gone = 0;
+    let mut dropped = 0;
     for ((response, command), count) in responses.iter().zip(&surplus.commands).zip(&surplus.deliveries) {
         if matches!(response.response, Some(Response::Done(_))) {
             let receiver = DropReceiver::Client(command.client.as_str().into());
             observer.dropped(DropReason::QueueFull.as_str(), &receiver, *count);
-            gone += *count;
+            dropped += *count;
         }
     }
-    Some(gone)
+    Some(dropped)
 }
 
 #[cfg(test)]

@@ -15,14 +15,14 @@ use foldhash::HashMap;
 use memory::{Account, COPIED_BYTES_MAX, Pool, Reservation, SESSION_READ_BYTES, Use};
 use parking_lot::Mutex;
 
-/// Bodies on their way to clients may take this part of the node's budget, besides the cache.
+/// Bodies on their way to clients may take 1/`IN_TRANSIT_PART` of the node's budget, beyond the
+/// cache.
 const IN_TRANSIT_PART: u64 = 16;
-/// This part of the cache stays, however many payloads sockets hold.
+/// Eviction stops at 1/`KEPT_PART` of the limit, however many payloads sockets hold.
 const KEPT_PART: u64 = 4;
 
 type Key = (ShardId, MessageId);
 
-/// The bodies in memory.
 pub(crate) struct Bodies {
     bytes_max: u64,
     account: Arc<Account>,
@@ -38,9 +38,9 @@ struct CachedBodies {
     bodies: HashMap<Key, Arc<Publication>>,
     /// Insertion order. It contains released bodies until the next sweep.
     order: VecDeque<Key>,
-    /// Memory that does not count in the account.
+    /// The size of the small payloads and all metadata, which the node's account does not count.
     bytes: u64,
-    /// The payloads that do, once for each shard.
+    /// The size of the large payloads, which the account counts. A shared one is added per shard.
     payload_bytes: u64,
 }
 
@@ -65,7 +65,7 @@ impl Bodies {
         self.kept.lock().bytes + self.pool().used()
     }
 
-    /// Waits for room to read bodies from a disk or another node. A session's share needs none.
+    /// Waits for memory to read bodies from a disk or another node. Small reads reserve nothing.
     pub(crate) async fn reserve(&self, bytes: usize) -> Option<Reservation> {
         if bytes > SESSION_READ_BYTES {
             Some(self.pool().reserve(bytes).await)
@@ -74,7 +74,7 @@ impl Bodies {
         }
     }
 
-    /// Makes a body from a buffer of this size independent of it, and counts its payload.
+    /// Detaches a body from the buffer that it was decoded from, and counts its payload.
     pub(crate) fn adopt(&self, mut body: Publication, buffer_bytes: usize) -> Arc<Publication> {
         compact(&mut body, buffer_bytes);
         body.payload = self.count(body.payload);
@@ -123,7 +123,7 @@ impl Bodies {
     ) {
         let mut kept = self.kept.lock();
         for (id, body) in bodies {
-            kept.bytes += own_bytes(&body);
+            kept.bytes += uncounted_bytes(&body);
             kept.payload_bytes += counted_bytes(&body);
             match kept.bodies.insert((shard, id), body) {
                 Some(before) => kept.subtract(&before),
@@ -188,17 +188,13 @@ impl CachedBodies {
     }
 
     fn subtract(&mut self, body: &Publication) {
-        self.bytes -= own_bytes(body);
+        self.bytes -= uncounted_bytes(body);
         self.payload_bytes -= counted_bytes(body);
     }
 }
 
-fn is_counted(body: &Publication) -> bool {
-    body.payload.len() > COPIED_BYTES_MAX
-}
-
 fn counted_bytes(body: &Publication) -> u64 {
-    if is_counted(body) {
+    if body.payload.len() > COPIED_BYTES_MAX {
         body.payload.len() as u64
     } else {
         0
@@ -206,7 +202,7 @@ fn counted_bytes(body: &Publication) -> u64 {
 }
 
 /// Memory of a body outside the account, including an estimate for the structures around it.
-fn own_bytes(body: &Publication) -> u64 {
+fn uncounted_bytes(body: &Publication) -> u64 {
     let bytes = body.topic.len() + body.properties.len() + body.payload.len() + body.publisher.len() + 200;
     bytes as u64 - counted_bytes(body)
 }

@@ -1,4 +1,7 @@
 //! Counts of sessions and messages in this node's replicas, for quotas and metrics.
+//!
+//! A `Measure` selects what to count: sessions, retained messages or timers (delayed messages). It
+//! may be narrowed to one owner, topic or timer. An empty field means no restriction.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -41,7 +44,7 @@ impl Shards {
         }
     }
 
-    /// The amount in the whole cluster. `None`: this node lacks one of the shards.
+    /// The amount in the whole cluster, or `None` if this node lacks a shard that contributes.
     pub fn amount_here(&self, measure: &Measure) -> Option<Amount> {
         let mut shards = self.shards_of_measure(measure).map(ShardId);
         shards.try_fold(Amount::default(), |sum, shard| {

@@ -1,4 +1,9 @@
 //! A leader's answers to nodes that read the queues of their sessions without a replica.
+//!
+//! One answer serves many sessions, and carries a body that they share only once. A queue is
+//! *deferred* if the answer is full or its bodies are still being loaded from disk. Messages are
+//! *withheld* if they exceed the memory that the caller has reserved. In both cases the caller asks
+//! again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,9 +46,9 @@ impl Shards {
             .and_then(|slot| slot.led_here())
             .ok_or_else(|| not_leader(slot))?;
         let term = group.term();
-        let is_stranger =
+        let is_not_owner =
             |request: &&FetchQueue| !group.machine.is_owner(&request.client, Epoch(request.epoch));
-        if let Some(request) = requests.iter().find(is_stranger) {
+        if let Some(request) = requests.iter().find(is_not_owner) {
             // A new leader may not have applied the owner's CONNECT yet.
             self.readable_leader(request.shard).await?;
         }

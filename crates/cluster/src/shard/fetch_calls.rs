@@ -1,5 +1,9 @@
-//! Calls that read queues from a shard's leader. A fetch is sent at once if a call is free.
-//! Otherwise it shares the next call with the other fetches that have waited.
+//! Calls that read session queues from a shard's leader, on a node without a replica.
+//!
+//! A *fetch* asks for the next messages of one session. After a broadcast, thousands of sessions
+//! fetch at once. So only `CALLS_MAX` calls are open, and the fetches that wait share the next one.
+//! The leader *defers* a fetch if the answer is full or the messages are still on disk. It
+//! *withholds* the messages for which this node has not reserved memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,21 +19,21 @@ use super::slot::Slot;
 use super::{Bodies, Shards};
 use crate::base::{Fetch, Queued};
 
-/// Open calls of one `FetchLine`, and sessions in one call.
+/// Limits on the open calls of one `PendingFetches`, and on the sessions in one call.
 const CALLS_MAX: usize = 4;
 const SESSIONS_MAX: usize = 256;
 
 /// Fetches that wait for a call. A connection has at most one.
 #[derive(Default)]
-pub(super) struct FetchLine {
+pub(super) struct PendingFetches {
     waiting: VecDeque<FetchQueue>,
     senders: usize,
     /// The size of batches is halved this many times.
     halvings: u32,
 }
 
-impl FetchLine {
-    /// Adds a fetch. True: the caller has to send batches until `take` returns none.
+impl PendingFetches {
+    /// Adds a fetch. Returns true if the caller has to send batches until `take` returns `None`.
     pub(super) fn add(&mut self, request: FetchQueue) -> bool {
         self.waiting.push_back(request);
         let is_free = self.senders < CALLS_MAX;
@@ -61,7 +65,7 @@ impl FetchLine {
 
 /// The leader's answer for one session.
 pub(super) struct QueuePart {
-    /// `Loading`: the leader has deferred the fetch.
+    /// The messages, or `Loading` if the leader has deferred the fetch.
     pub(super) fetched: Fetch,
     /// The size of all messages that the leader had, sent or withheld.
     pub(super) available_bytes: usize,
@@ -86,10 +90,10 @@ pub(super) fn is_large(request: &FetchQueue) -> bool {
 }
 
 impl Shards {
-    /// Reads queues with one call. `None`: the leader has not answered.
+    /// Reads queues with one call. Returns `None` without a valid answer from the current leader.
     pub(super) async fn ask_queues(&self, slot: &Slot, requests: &[FetchQueue]) -> Option<Vec<QueuePart>> {
         let bodies = &self.context.bodies;
-        // Held until the bodies count by themselves.
+        // The reservation covers the bodies until `adopt` has charged them to the memory budget.
         let _reserved = bodies.reserve(bytes_to_reserve(requests)).await;
         let fetch = FetchQueues {
             queues: requests.to_vec(),
@@ -121,7 +125,8 @@ fn bytes_to_reserve(requests: &[FetchQueue]) -> usize {
     sizes.sum::<usize>().min(ANSWER_BYTES_FULL + 2 * largest)
 }
 
-/// Decodes one queue of an answer. `earlier` collects the answer's bodies. `None`: one is missing.
+/// Decodes one queue of an answer. An answer carries each body once, and later messages refer to it
+/// by its index in `earlier`. Returns `None` if such a body is missing.
 fn part_of(
     queue: Fetched,
     bodies: &Bodies,

@@ -1,5 +1,9 @@
-//! The entries of all nodes on their way into the log of a shard that this node leads. Entries of
-//! the same round are gathered, so that they share the syncs and the calls to the followers.
+//! The leader's intake: takes the entries of all nodes, stamps them with its time, and appends them
+//! to the shard's log in the order of their arrival.
+//!
+//! Busy nodes propose in *rounds*: at common times of the wall clock. If the entries of three nodes
+//! arrive within a few milliseconds, they are gathered, and share one sync and one call to each
+//! follower. An *urgent* entry is one that may not wait for a round, and it ends the gathering.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +25,7 @@ use crate::raft::{Callback, Payload, ProposedEntry, RaftGroup, Responses, TypeCo
 
 /// Maximum number of entries that wait to be proposed here.
 pub(super) const ARRIVALS_MAX: usize = 256;
-/// A downtime above this length always postpones the expiry of capped sessions.
+/// A longer downtime always postpones the expiry of sessions that have the maximum expiry interval.
 const RESTART_MAX_MS: u64 = 600_000;
 /// Time for this node's own entry to arrive, once it is due.
 const OWN_ENTRY_WAIT: Duration = Duration::from_millis(1);
@@ -89,14 +93,15 @@ impl Shards {
         !self.local.is_alone() && (is_in_round || self.rounds.are_on())
     }
 
-    /// The downtime that a shard's sessions have to get back before it applies anything else.
+    /// The cluster downtime by which the shard still has to postpone the expiry of sessions. Every
+    /// entry carries it until the shard has applied it.
     pub(crate) fn pending_downtime(&self, group: &RaftGroup<Shard>) -> Option<Downtime> {
         fault!(self.local.config.faults, counts_downtime => return None);
         let downtime = self.local.clock.downtime()?;
         let session_expiry_min_s = self.local.config.session_expiry_max_s;
         let from_ms = downtime.from_ms.max(group.machine.downtime_until_ms());
-        // A restart that takes less than a thousandth of the interval is not worth rewriting all
-        // sessions.
+        // Seconds are read as milliseconds on purpose: a restart of less than a thousandth of the
+        // expiry interval is not worth rewriting all sessions.
         let is_long = downtime.until_ms > from_ms + u64::from(session_expiry_min_s).min(RESTART_MAX_MS);
         (is_long && self.uses_protocol(protocol::CALENDAR)).then_some(Downtime {
             session_expiry_min_s,
@@ -187,13 +192,13 @@ pub(crate) async fn propose_here(
     payload: Payload,
     ended: impl FnOnce(Result<Responses, ()>) + Send + 'static,
 ) {
-    let ending = Ending(Some(Box::new(ended)));
+    let guard = OutcomeGuard(Some(Box::new(ended)));
     let notices = payload.delays_notices.then(|| group.notices.clone());
     let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
         if let (Some(notices), Ok(response)) = (notices, &result) {
             notices.send(response.data.index, &response.data.readers);
         }
-        ending.end(result.map(|response| response.data).map_err(drop));
+        guard.end(result.map(|response| response.data).map_err(drop));
     }));
     if let Err(error) = group.raft.client_write_ff(payload, Some(callback)).await {
         // openraft has dropped the callback, which has reported the failure.
@@ -202,11 +207,11 @@ pub(crate) async fn propose_here(
 }
 
 /// Reports the outcome of an entry, even if openraft drops the callback.
-struct Ending(Option<Ended>);
+struct OutcomeGuard(Option<OnOutcome>);
 
-type Ended = Box<dyn FnOnce(Result<Responses, ()>) + Send>;
+type OnOutcome = Box<dyn FnOnce(Result<Responses, ()>) + Send>;
 
-impl Ending {
+impl OutcomeGuard {
     fn end(mut self, result: Result<Responses, ()>) {
         if let Some(ended) = self.0.take() {
             ended(result);
@@ -214,7 +219,7 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
+impl Drop for OutcomeGuard {
     fn drop(&mut self) {
         if let Some(ended) = self.0.take() {
             ended(Err(()));

@@ -1,6 +1,12 @@
-//! The replicated state of one shard on this node. Entries are applied under a lock; their effects
-//! on this node follow after it is released. Checkpoints are in `checkpoint`, and reads of queues
-//! in `fetch`.
+//! One replica of a shard: `ShardState` together with its disk and this node's connections.
+//!
+//! Applying an entry changes the state in the same way on every replica, and yields *effects* for
+//! the node to carry out. For example, an `Append` queues a message for a session. Its effects
+//! cache the message's body and wake the session's connection. Entries are applied under a lock,
+//! and the broker is notified only after its release.
+//!
+//! The *outbox* has the messages, such as wills, that the leader still has to publish. A *tick* is
+//! an entry that handles due deadlines. An *epoch* tells a session's successive connections apart.
 
 mod bodies;
 mod checkpoint;
@@ -92,7 +98,8 @@ pub(crate) struct Shard {
     id: ShardId,
     node: ShardContext,
     memory: Mutex<AppliedState>,
-    /// Copies from `memory`, for leases, health checks and publishers, which must not wait for it.
+    /// This and the next two fields are copies from `memory`, for readers that must not wait for
+    /// it.
     applied_index: AtomicU64,
     downtime_until_ms: AtomicU64,
     sessions: AtomicU64,
@@ -120,15 +127,14 @@ pub(crate) struct Shard {
     unspilled_bytes: AtomicU64,
     /// [`ShardState::pinned_bytes`] as of the last complete checkpoint.
     saved_pinned_bytes: AtomicU64,
-    /// The log has been replayed. Only from then on, the broker is notified of effects.
-    live: AtomicBool,
-    /// This node leads the group.
+    /// Whether the broker is notified of effects. See `enable_effects`.
+    has_effects: AtomicBool,
     leads: AtomicBool,
     /// Time at which the last tick was proposed.
     ticked_ms: AtomicU64,
     outbox_marks: watch::Sender<OutboxMarks>,
-    /// Filters that have lost their last subscription while this node leads. One that was not
-    /// marked as announced yet may have a keyed route, which no comparison would find.
+    /// Filters that have lost their last subscription while this node leads. The state forgets an
+    /// unannounced filter at once, so only this list shows that its route may have to be removed.
     ended_routes: Mutex<Vec<String>>,
 }
 
@@ -144,13 +150,12 @@ pub(crate) trait RemoteOwners: Send + Sync {
 
 /// Number of retained topics checked while the state is locked, which takes half a millisecond.
 const TOPICS_PER_BATCH: usize = 1_000;
-/// A shard of this size makes few deliveries even for a full entry.
+/// Up to this number of sessions, even a full entry makes too few deliveries to count them.
 const FEW_SESSIONS: u64 = 64;
-/// Ended routes that are remembered between two comparisons.
 const ENDED_ROUTES_MAX: usize = 10_000;
 /// A refused tick is proposed again after this time.
 const TICK_RETRY_DELAY_MS: u64 = 1000;
-/// The same while a timer is due, which has to be punctual.
+/// The shorter delay between ticks while a delayed message is due, which has to be punctual.
 const TIMER_TICK_DELAY_MS: u64 = 200;
 
 struct AppliedState {
@@ -198,7 +203,7 @@ impl Shard {
             dead_bytes_max: AtomicU64::new(u64::MAX),
             log_bytes: AtomicU64::new(0),
             body_bytes: AtomicU64::new(0),
-            live: AtomicBool::new(false),
+            has_effects: AtomicBool::new(false),
             leads: AtomicBool::new(false),
             ticked_ms: AtomicU64::new(0),
             outbox_marks,
@@ -232,7 +237,6 @@ impl Shard {
             .send_if_modified(|known| std::mem::replace(known, marks) != marks);
     }
 
-    /// Bytes of entries applied since the last checkpoint.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log_bytes.load(Ordering::Relaxed)
     }
@@ -258,7 +262,7 @@ impl Shard {
     /// Starts to notify the broker of effects. On a node that is alone, the shard also reports the
     /// members of shared subscriptions; otherwise the meta group does.
     pub(crate) fn enable_effects(&self, alone: bool) {
-        self.live.store(true, Ordering::Release);
+        self.has_effects.store(true, Ordering::Release);
         if alone {
             let members: Vec<_> = self.read(|state| {
                 let members = state.shared_members(self.id.0);
@@ -272,7 +276,7 @@ impl Shard {
     }
 
     pub(crate) fn has_effects(&self) -> bool {
-        self.live.load(Ordering::Acquire)
+        self.has_effects.load(Ordering::Acquire)
     }
 
     /// Records whether this node leads the group. The leader delivers the outbox.
@@ -431,7 +435,7 @@ impl Shard {
 
     /// Carries out the effects of an applied entry on this node. The caller must not hold a lock.
     fn deliver(&self, effects: Vec<Effect>) {
-        let live = self.has_effects();
+        let has_effects = self.has_effects();
         let mut released = Vec::new();
         let mut grown = Vec::new();
         let mut notices = Vec::new();
@@ -450,7 +454,7 @@ impl Shard {
         if !released.is_empty() {
             self.node.bodies.release(self.id, released);
         }
-        if !live {
+        if !has_effects {
             return;
         }
         for notice in notices {
@@ -548,7 +552,8 @@ impl Shard {
         }
     }
 
-    /// The most deliveries that commands with these topics make. Empty: too few to count them.
+    /// An upper bound of each command's deliveries. The list is empty if they are too few to
+    /// matter.
     pub(super) fn deliveries<'a>(&self, topics: impl Iterator<Item = Option<&'a str>> + Clone) -> Vec<usize> {
         if self.sessions.load(Ordering::Relaxed) <= FEW_SESSIONS
             || topics.clone().all(|topic| topic.is_none())
@@ -562,7 +567,7 @@ impl Shard {
         })
     }
 
-    /// The end of the last downtime that sessions have got back. It takes no lock.
+    /// The end of the last cluster downtime by which session expiry was postponed. Takes no lock.
     pub(crate) fn downtime_until_ms(&self) -> u64 {
         self.downtime_until_ms.load(Ordering::Relaxed)
     }

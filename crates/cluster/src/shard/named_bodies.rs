@@ -1,5 +1,11 @@
-//! Proposals of commands that name messages by their digests. A message is sent along only if its
-//! shard lacks it, and by one of the sessions that want it at the same time.
+//! Proposals of commands that name a message by its SHA-256 digest instead of carrying it.
+//!
+//! For example, a thousand devices subscribe to a retained firmware image. The image should enter
+//! the log of their shard once, not once for each device. So one session sends it to the leader
+//! while the others wait for a lock, called a *turn*, and all commands carry only the digest.
+//!
+//! A wrong guess about what a shard has is harmless. The shard rejects a command whose message it
+//! lacks, and the command is proposed again together with the message.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -41,11 +47,12 @@ pub struct NamedBody {
 type Sent = (Vec<Bytes>, Instant);
 
 pub(super) struct NamedBodies {
-    /// Hashing a firmware image for each device would take longer than sending it.
+    /// The latest large messages with their digests. Hashing one again takes longer than sending
+    /// it.
     recent: Mutex<VecDeque<NamedBody>>,
-    /// Selected by shard and digest. Each has what was sent last in its turn.
+    /// The locks for sending to a leader, by shard and digest. Each records what was sent last.
     sending: Vec<Turn<Option<Sent>>>,
-    /// Selected by shard, for those that this node leads.
+    /// The locks for storing messages as the leader, by shard.
     keeping: Vec<Turn<()>>,
 }
 
@@ -69,7 +76,6 @@ impl Default for NamedBodies {
 }
 
 impl NamedBodies {
-    /// Lets go of the remembered messages.
     pub(super) fn forget_recent(&self) {
         self.recent.lock().clear();
     }
@@ -132,10 +138,10 @@ impl Shards {
         responses.collect::<Option<_>>().ok_or(ProposeError::NoQuorum)
     }
 
-    /// Lets the shard's leader store the messages. Of the sessions that want them at the same time,
-    /// one sends them. False: the leader has not confirmed it.
+    /// Has the shard's leader store the messages, unless another session has just done so. Returns
+    /// false if the leader has not confirmed it.
     async fn send_to_leader(&self, shard: ShardId, bodies: &[NamedBody]) -> bool {
-        let digest = largest(bodies);
+        let digest = digest_of_largest(bodies);
         let mut last_sent = turn(&self.named_bodies.sending, shard, &digest).lock().await;
         let lacking = self
             .lacking_here(shard, bodies)
@@ -191,7 +197,7 @@ impl Shards {
         call_response::Body::Done(Empty {})
     }
 
-    /// The messages that this node's replica lacks. None: there is no replica here.
+    /// The messages that this node's replica lacks, or `None` if there is no replica here.
     fn lacking_here<'a>(&self, shard: ShardId, bodies: &'a [NamedBody]) -> Option<Vec<&'a NamedBody>> {
         let replica = self.slot(shard)?.replica()?;
         let lacking = replica.machine.read(|state| {
@@ -203,7 +209,7 @@ impl Shards {
         Some(lacking)
     }
 
-    /// Proposes the commands without a response, after these messages.
+    /// Proposes `bodies`, followed by the commands that have no response yet.
     async fn try_request(
         &self,
         shard: ShardId,
@@ -251,7 +257,7 @@ impl Request {
     }
 }
 
-fn largest(bodies: &[NamedBody]) -> Bytes {
+fn digest_of_largest(bodies: &[NamedBody]) -> Bytes {
     let largest = bodies.iter().max_by_key(|body| body.publication.payload.len());
     largest.map(|body| body.digest.clone()).unwrap_or_default()
 }

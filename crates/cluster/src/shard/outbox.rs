@@ -1,4 +1,13 @@
-//! A leader's reads of a shard's outbox, and its record of the messages that it has sent.
+//! A leader's reads of a shard's *outbox*: the numbered messages, such as wills and QoS 2 messages,
+//! that the shard has committed and that still have to be published.
+//!
+//! Sent messages leave the outbox through a *mark*, the command `OutboxDone`. To save a commit, a
+//! mark may wait for the shard's next entry, and is *open* until then. For example, the leader
+//! sends 1 to 3, opens a mark and goes on with 4. If it fails now, its successor repeats 1 to 4.
+//!
+//! Invariants:
+//! - A message is not returned while an earlier one of its publisher has an open mark.
+//! - A message has `is_first_attempt` only if no leader can have read it before.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,12 +24,12 @@ const UNMARKED_MAX: u64 = 32;
 
 /// This node's progress with an outbox, as its leader.
 #[derive(Default)]
-pub(super) struct Sending {
-    /// Messages up to this number are sent, and their mark is proposed. 0: no mark is open.
+pub(super) struct OutboxCursor {
+    /// The last number that the open mark covers, or 0 if no mark is open.
     sent_to: u64,
     /// The term in which this node has last read the outbox as an established leader.
     term: Option<u64>,
-    /// No leader has read the messages from this number on.
+    /// The first number that no leader has read.
     unread_from: u64,
 }
 
@@ -43,7 +52,7 @@ impl Shards {
         shards.filter(|shard| self.is_lost(*shard)).collect()
     }
 
-    /// The numbers below this one that have left an outbox. `None`: this node has no replica.
+    /// The numbers below this one that have left an outbox, or `None` without a replica here.
     pub fn outbox_gaps_below(&self, shard: ShardId, number: u64) -> Option<OutboxGaps> {
         let replica = self.slot(shard)?.replica()?;
         Some(replica.machine.read(|state| state.outbox_gaps_below(number)))
@@ -70,19 +79,20 @@ impl Shards {
         let term = group.term();
         let term = group.is_established_leader().then_some(term);
         let end = group.machine.read(ShardState::outbox_end);
-        let mut sending = slot.outbox.lock();
-        if term.is_none() || term != sending.term {
-            sending.term = term;
-            sending.unread_from = end;
+        let mut cursor = slot.outbox.lock();
+        if term.is_none() || term != cursor.term {
+            cursor.term = term;
+            cursor.unread_from = end;
         }
         for message in &mut messages {
-            message.is_first_attempt = message.number >= sending.unread_from;
-            sending.unread_from = sending.unread_from.max(message.number + 1);
+            message.is_first_attempt = message.number >= cursor.unread_from;
+            cursor.unread_from = cursor.unread_from.max(message.number + 1);
         }
         Ok(messages)
     }
 
-    /// The role of an outbox's messages. They are as urgent as the entry that has brought them.
+    /// Decides whether an outbox's messages may wait for a round (group commit). They may if the
+    /// shard's latest entries have done so.
     pub fn outbox_role(&self, shard: ShardId) -> RoundRole {
         match self.slot(shard) {
             Some(slot) if slot.is_in_round.load(Ordering::Relaxed) => RoundRole::Follows,
@@ -90,8 +100,8 @@ impl Shards {
         }
     }
 
-    /// Marks messages as done with the shard's next entry, and then calls `marked`. The outbox goes
-    /// on behind them meanwhile. False: no mark is open, so the caller has to commit one.
+    /// Opens a mark for the messages up to a number, and calls `marked` once it is committed.
+    /// Returns false if no mark is open, in which case the caller has to commit one.
     pub fn mark_outbox_later(
         &self,
         shard: ShardId,
@@ -156,7 +166,7 @@ async fn read_unsent(
     shard.outbox(after).await
 }
 
-impl Sending {
+impl OutboxCursor {
     /// Whether a mark waits for an entry, or is being committed.
     pub(super) fn has_open_mark(&self) -> bool {
         self.sent_to > 0

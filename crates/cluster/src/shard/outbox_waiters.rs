@@ -1,5 +1,10 @@
-//! The connections and calls that wait for one shard's outbox. One task follows the outbox while any
-//! of them waits, and wakes each only when its number has passed.
+//! Waiting for a shard's *outbox*: the numbered messages, such as wills, that the shard has
+//! committed and its leader still has to publish.
+//!
+//! After a node fails, thousands of reconnecting clients may each wait for their old will. So a
+//! single task follows the outbox for all of them. If they wait for 5, 7 and 900 and the outbox
+//! passes 7, only the first two are woken. The task runs only while there are waiters, and a stall
+//! ends all waits. A *lost* shard is one without a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,14 +13,13 @@ use cluster_state::OUTBOX_BATCH_MAX;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-/// News of an outbox.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum OutboxProgress {
-    /// It advances, and has delivered its messages at least up to this number.
+    /// The outbox has delivered all messages up to this number.
     Passed(u64),
-    /// It has reached this number, but some of the messages up to it wait for a lost shard.
+    /// The outbox has reached this number, but some messages up to it wait for a lost shard.
     Overtaken(u64),
-    /// It has made no progress for too long.
+    /// The outbox has made no progress for too long.
     Stalled,
 }
 
@@ -40,7 +44,7 @@ pub(super) struct OutboxWaiters {
 struct Waiting {
     waiters: BTreeMap<WaiterKey, oneshot::Sender<OutboxProgress>>,
     next_ticket: u64,
-    /// The lowest number that the task waits for. `None`: no task runs.
+    /// The lowest number that the task waits for, or `None` if no task runs.
     lowest: Option<u64>,
     /// The highest number that the task has seen pass.
     passed: u64,
@@ -123,8 +127,8 @@ impl OutboxWaiters {
         }
     }
 
-    /// Wakes the waiters up to a number. Returns the next number to ask for, which serves the waiters
-    /// of a whole batch. `None`: nobody waits, and the task has to end.
+    /// Wakes the waiters up to `passed`. Returns the highest awaited number within the outbox's
+    /// next batch, or `None` if nobody waits and the task has to end.
     fn release(&self, passed: u64) -> Option<u64> {
         let mut state = self.state.lock();
         while let Some(first) = state.waiters.first_entry()

@@ -1,4 +1,8 @@
 //! Proposals of commands to shards, whichever node leads them.
+//!
+//! A busy node commits in *rounds*: commands that can wait are collected and proposed together at
+//! fixed times. A *delivery* is one message added to one session's queue. Deliveries are estimated
+//! in advance, so that no log entry takes long to apply.
 
 use std::time::Duration;
 
@@ -10,7 +14,7 @@ use crate::base::ProposeError;
 use crate::raft::{BatchDone, DELIVERIES_MAX};
 use crate::time::RoundRole;
 
-/// The deliveries of a message, as a node without any replica counts them.
+/// The estimate of a message's deliveries on a node that has no replica to count them in.
 const ASSUMED_DELIVERIES: usize = DELIVERIES_MAX / 32;
 
 /// Called once with the response to a command, after the command is committed and applied.

@@ -1,5 +1,13 @@
-//! Order of published messages: forwards retained messages to the leader of their topic's shard,
-//! and waits until a client's earlier messages, such as its old will, have left the outbox.
+//! Keeps published messages in order across nodes, in two ways:
+//! - Retained messages are forwarded to the leader of their topic's shard, which stores and routes
+//!   them in one order.
+//! - A client can wait for a shard's *outbox*: the numbered messages, such as wills, that the shard
+//!   has committed and its leader still has to publish. For example, the "online" of a client that
+//!   reconnects must follow the will "offline" of its old connection.
+//!
+//! An outbox has *passed* a number if all messages up to it are delivered. It has only *reached*
+//! the number if some of them were *overtaken*, because they wait for a shard that has lost its
+//! quorum.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,9 +55,9 @@ impl ProgressSource for ShardOutbox {
         let begun = Instant::now();
         loop {
             let progress = self.observe_with_retries(passed, wanted).await;
-            let is_excused = begun.elapsed() < FULL_LINE_WAIT_MAX
+            let is_link_saturated = begun.elapsed() < FULL_LINE_WAIT_MAX
                 && self.slot.waits_for_line(self.local.links.peers.as_ref());
-            if !(is_excused && matches!(progress, OutboxProgress::Stalled)) {
+            if !(is_link_saturated && matches!(progress, OutboxProgress::Stalled)) {
                 return progress;
             }
         }
@@ -58,7 +66,8 @@ impl ProgressSource for ShardOutbox {
 
 impl ShardOutbox {
     async fn observe_with_retries(&self, passed: u64, wanted: u64) -> OutboxProgress {
-        // The time for retries begins with the first failure, since the outbox may have advanced until then.
+        // The time limit starts at the first failure, since the outbox may have advanced until
+        // then.
         if let Some(progress) = self.observe(passed, wanted).await {
             return progress;
         }
@@ -66,7 +75,7 @@ impl ShardOutbox {
         progress.await.unwrap_or(OutboxProgress::Stalled)
     }
 
-    /// `None`: the replica is gone, or the other node does not answer.
+    /// Waits for progress. Returns `None` if the replica is gone or the leader does not answer.
     async fn observe(&self, passed: u64, wanted: u64) -> Option<OutboxProgress> {
         let here = self.slot.replica().map(|replica| replica.machine.watch_outbox());
         if let Some(mut outbox) = here {
@@ -89,13 +98,13 @@ impl ShardOutbox {
         let asked = self.ask(wanted, 2 * OUTBOX_TIMEOUT);
         match timeout(OUTBOX_TIMEOUT + ANSWER_TIMEOUT, asked).await {
             Ok(progress) => progress,
-            // The node would have reported a stall by now. So the outbox advances, if the node answers at all.
+            // The leader would have reported a stall by now, so only check that it still answers.
             Err(_) => self.ask(0, ANSWER_TIMEOUT).await,
         }
     }
 
-    /// Makes the leader commit its mark of sent messages now. A follower gets an answer, since its
-    /// replica may learn of the commit only later.
+    /// Makes the leader commit now which messages it has sent. On a follower, returns the leader's
+    /// answer, since the local replica may learn of the commit only later.
     async fn hurry(&self, wanted: u64) -> Option<OutboxProgress> {
         if self.slot.led_here().is_none() {
             return self.ask(wanted, 2 * OUTBOX_TIMEOUT).await;
@@ -150,15 +159,16 @@ fn progress_of(marks: OutboxMarks) -> OutboxProgress {
     }
 }
 
-/// Whether a message has left the outbox. `None`: no replica on this node has reached it.
+/// Whether a message has left the outbox, or `None` if no replica on this node has reached it.
 fn is_delivered_here(slot: &Slot, number: u64) -> Option<bool> {
     slot.replica()?
         .machine
         .read(|state| (state.outbox_marks().reached >= number).then(|| !state.outbox_contains(number)))
 }
 
-/// The `source_shard` under which the messages of a shard's outbox are stored as retained ones. A run
-/// of them is stored before the first is queued. Under one source, that would count as a repetition.
+/// The `source_shard` under which an outbox's messages are stored as retained ones. Shards detect
+/// repetitions by source and number, and several messages are stored before the first is queued. So
+/// storing needs a source of its own, or the queueing would be taken for a repetition.
 pub fn retained_source(outbox: ShardId) -> u32 {
     u32::from(outbox) + (1 << u16::BITS)
 }
@@ -192,8 +202,8 @@ impl Shards {
     }
 
     /// Waits until a shard's outbox has delivered a message, and so all earlier ones of its client.
-    /// False: it has made no progress for ten seconds, or the message has waited that long for a
-    /// lost shard.
+    /// Returns false if the outbox stalls for ten seconds, or the message waits that long for a
+    /// shard without a quorum.
     pub async fn outbox_delivered(&self, shard: ShardId, number: u64) -> bool {
         let Some(slot) = self.slot(shard) else {
             return false;

@@ -1,5 +1,10 @@
-//! The end of a session's queue. A connection sends its queue that far before a message that must
-//! not overtake it. After a broadcast all connections ask, so those of a shard share their calls.
+//! Asks a shard's leader for the sequence number at which a session's queue ends.
+//!
+//! A message that bypasses the queue must not overtake earlier ones. For example, a client on node
+//! A publishes with QoS 1 and then with QoS 0. The subscriber's node has A *flush* its proposals,
+//! that is, wait until they are complete. It then asks for the queue's end, and sends the queue
+//! that far before the QoS 0 message. After a broadcast all connections ask, so those of a shard
+//! share their calls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +28,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Clients in one call, and open calls of a shard.
 const CLIENTS_MAX: usize = 256;
 const CALLS_MAX: usize = 32;
-/// Stands in for the node whose proposals come first, if there is none.
+/// The key of the questions that need no node to flush its proposals.
 const NO_PROPOSER: NodeId = NodeId(0);
 
 /// A client, and the receiver of its queue's end.
@@ -87,7 +92,7 @@ impl Shards {
         Ok(())
     }
 
-    /// Waits for a node's proposals. Those of a node that does not answer were not acknowledged.
+    /// Waits for a node's proposals. A failure is ignored, since open ones were not acknowledged.
     async fn flush_on(&self, node: NodeId, slot: &Slot) {
         let flush = FlushProposals {
             shard: slot.id.into(),
@@ -100,7 +105,7 @@ impl Shards {
         }
     }
 
-    /// Waits for the proposals that all live nodes have made for a shard. False: some may be open.
+    /// Waits for all live nodes' proposals to a shard. Returns false if some may still be open.
     pub(crate) async fn flush_all_nodes(&self, shard: ShardId) -> bool {
         let flush = FlushProposals { shard: shard.into() };
         let others = self

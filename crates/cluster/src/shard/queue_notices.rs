@@ -1,6 +1,9 @@
 //! A leader's notices to nodes without a replica that queues of their sessions have grown. Those
 //! nodes do not poll, so a notice is repeated until it arrives, and a new leader sends one for all
 //! sessions.
+//!
+//! The *owner* of a session is the node to which its client is connected. Notices for one owner and
+//! shard are merged while a call is open. A `QueuesGrew` without clients means all sessions.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +41,7 @@ struct Notice {
 }
 
 impl Notice {
-    /// Adds one session, or all.
+    /// Adds one session, or all sessions if `client` is `None`.
     fn add(&mut self, client: Option<Arc<str>>, term: u64) {
         self.term = self.term.max(term);
         match client {
@@ -135,7 +138,7 @@ impl Shards {
         }
     }
 
-    /// The next notice for a node. `None` removes the entry: nothing is left, or the node is down.
+    /// Takes the next notice for a node. Removes the entry if nothing is left or the node is down.
     fn take_notice(&self, to: (NodeId, ShardId)) -> Option<Notice> {
         let is_wanted = self.meta.is_live(to.0) && !self.local.lifecycle.stop.is_cancelled();
         let mut notices = self.queue_notices.0.lock();

@@ -1,4 +1,6 @@
-//! Reads of the sessions' queues.
+//! A connection's access to its session's queue. The queue is read from this node's replica of the
+//! shard if that knows the connection, and otherwise from the leader. An *epoch* tells the
+//! successive connections of a session apart, so that a replaced connection reads nothing.
 
 use std::sync::Arc;
 

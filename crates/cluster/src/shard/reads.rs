@@ -38,8 +38,8 @@ impl Shards {
         Ok(LogIndex(answer.index))
     }
 
-    /// This node's replica of a shard, once it has applied a read index. `None`: ask the leader. A
-    /// replica that is being filled may take minutes, and one that is being removed gets no entries.
+    /// This node's replica, once it has applied a read index. After `None`, the caller asks the
+    /// leader: a new replica may need minutes, and one that is being removed gets no entries.
     pub(crate) async fn replica_at(&self, slot: &Slot, index: LogIndex) -> Option<Arc<RaftGroup<Shard>>> {
         let replica = slot.replica()?;
         let within = if replica.leads() {
@@ -84,8 +84,7 @@ impl Shards {
         }
     }
 
-    /// The read index and the membership of a shard's group, from a leader with a quorum. None:
-    /// there is no such leader.
+    /// The read index and the membership of a shard, or `None` without a leader that has a quorum.
     pub(crate) async fn ask_membership(&self, slot: &Slot) -> Option<ReadIndexAnswer> {
         if let Some(answer) = self.ask_read_index(slot, true).await {
             return Some(answer);

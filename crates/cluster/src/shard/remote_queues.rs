@@ -1,5 +1,13 @@
 //! Queues of sessions that are connected here while their shard has no replica on this node. They
 //! are read from the shard's leader, which sends a notice when they grow (`queue_notices`).
+//!
+//! For example, a connection fetches from sequence number 5 and gets `Fetch::Loading`. A background
+//! task asks the leader, stores the answer and wakes the connection. Its next fetch from 5 takes
+//! that answer. An *epoch* tells the successive connections of a session apart.
+//!
+//! Invariants:
+//! - A connection has at most one open request.
+//! - A stored "no more messages" counts only if no notice has come since the request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::Shards;
-use super::fetch_calls::{FetchLine, QueuePart, is_large};
+use super::fetch_calls::{PendingFetches, QueuePart, is_large};
 use super::slot::Slot;
 use crate::base::{Fetch, SessionWaker};
 
@@ -31,9 +39,9 @@ pub(crate) struct RemoteQueues(Vec<ShardReaders>);
 #[derive(Default)]
 struct ShardReaders {
     sessions: Mutex<BTreeMap<String, RemoteReader>>,
-    small_fetches: Mutex<FetchLine>,
-    /// These wait for memory, which must not hold up the small ones.
-    large_fetches: Mutex<FetchLine>,
+    small_fetches: Mutex<PendingFetches>,
+    /// The fetches that must reserve memory first. They are apart so that small ones do not wait.
+    large_fetches: Mutex<PendingFetches>,
     new_leader: Notify,
 }
 
@@ -51,9 +59,9 @@ struct RemoteReader {
 enum FetchState {
     Idle,
     Asked,
-    /// Messages from this sequence number on.
+    /// The leader's answer to a fetch from this sequence number.
     Answered(u64, QueuePart),
-    /// The last answer has reached the end of the queue, which spares one request from there.
+    /// The queue ended at this sequence number, so the next fetch from there needs no request.
     ReachedEnd(u64),
 }
 
@@ -116,7 +124,7 @@ impl ShardReaders {
             .map(change)
     }
 
-    fn line(&self, is_large: bool) -> &Mutex<FetchLine> {
+    fn pending(&self, is_large: bool) -> &Mutex<PendingFetches> {
         if is_large {
             &self.large_fetches
         } else {
@@ -147,7 +155,7 @@ impl RemoteReader {
         self.waker.clone()
     }
 
-    /// The known result of a fetch. `None`: the caller has to ask the leader.
+    /// Returns the result of a fetch, or `None` if the caller has to ask the leader.
     fn take_answer(&mut self, from: u64) -> Option<Fetch> {
         match std::mem::replace(&mut self.reading, FetchState::Asked) {
             FetchState::Asked => Some(Fetch::Loading),
@@ -213,7 +221,7 @@ impl Shards {
             });
     }
 
-    /// Frees the bodies that were read in vain, until the node stops.
+    /// Frees message bodies that were loaded but never fetched, until the node stops.
     pub(crate) async fn run_body_cleanup(&self) {
         loop {
             tokio::time::sleep_until(crate::time::next_tick(CLEANUP_INTERVAL)).await;
@@ -235,18 +243,19 @@ impl Shards {
             return fetched;
         }
         let is_large = is_large(&request);
-        if readers.line(is_large).lock().add(request) {
+        if readers.pending(is_large).lock().add(request) {
             self.spawn_until_stop(self.clone().send_fetches(slot.clone(), is_large));
         }
         Fetch::Loading
     }
 
-    /// Sends the fetches of a line until none is left.
+    /// Sends a shard's small or large fetches until none is left.
     async fn send_fetches(self: Arc<Self>, slot: Arc<Slot>, is_large: bool) {
         let readers = self.remote_queues.of_shard(slot.id);
+        let pending = readers.pending(is_large);
         let mut deferred = Vec::new();
         loop {
-            let Some(batch) = readers.line(is_large).lock().take(std::mem::take(&mut deferred)) else {
+            let Some(batch) = pending.lock().take(std::mem::take(&mut deferred)) else {
                 return;
             };
             let asking = async {
@@ -261,7 +270,7 @@ impl Shards {
                 parts = asking => parts,
                 () = readers.new_leader.notified() => None,
             };
-            readers.line(is_large).lock().adapt(parts.is_some());
+            pending.lock().adapt(parts.is_some());
             if let Some(parts) = parts {
                 deferred = self.hand_over(&slot, batch, parts);
                 continue;

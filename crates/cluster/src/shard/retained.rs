@@ -1,4 +1,5 @@
-//! Reads of retained messages by filter.
+//! Reads of retained messages by filter. A topic's hash selects its shard, so a filter with
+//! wildcards reads all shards. A read sees every message that was acknowledged before it began.
 
 use std::ops::Range;
 
@@ -13,8 +14,7 @@ use crate::base::{Call, ProposeError};
 use crate::local::retry;
 use crate::time::Clock;
 
-/// Number of retained messages read before other tasks may run.
-const SLICE: usize = 1000;
+const PAGE_MESSAGES_MAX: usize = 1000;
 /// Bytes of retained messages in one answer.
 const PAGE_BYTES: usize = 2 << 20;
 
@@ -153,7 +153,7 @@ impl Shards {
             Err(refusal) => return refusal,
         };
         let mut page: Vec<Publication> = Vec::new();
-        let limit = SLICE.min(usize::try_from(request.limit).unwrap_or(SLICE));
+        let limit = PAGE_MESSAGES_MAX.min(usize::try_from(request.limit).unwrap_or(PAGE_MESSAGES_MAX));
         let now_ms = self.local.clock.now_ms();
         let mut next = Some(topic_after(&request.after_topic));
         // The caller continues after the last message of a page, so only the last page may be
@@ -190,12 +190,11 @@ pub(super) fn withhold<T>(
         (0, Some(first)) => bytes_max.max(size(first)),
         (reserved, _) => reserved as usize,
     };
-    let fits = |message: &&T| {
-        room.checked_sub(size(message))
-            .inspect(|left| room = *left)
-            .is_some()
-    };
-    let count = messages.iter().take_while(fits).count();
+    let mut count = 0;
+    while count < messages.len() && size(&messages[count]) <= room {
+        room -= size(&messages[count]);
+        count += 1;
+    }
     let withheld = messages.get(count).map_or(0, &size);
     messages.truncate(count);
     withheld as u64

@@ -1,6 +1,12 @@
-//! The barrier in front of a new subscription's retained messages: the read index of each shard,
-//! and whether the shard has any messages for the filter. Each leader is asked once for all its
-//! shards, and most filters of devices match in few shards or none.
+//! Ensures that a new subscription sees every retained message acknowledged before its SUBSCRIBE,
+//! although this node's replicas may lag.
+//!
+//! The node sends each leader one *survey* for all its shards. For each shard, the leader answers
+//! with a Raft read index and with the filters that may match. These answers are the *barrier*. For
+//! example, if `device/7/#` matches only in shard 3, the node waits for that replica alone, and
+//! skips the other shards. Concurrent SUBSCRIBEs share a survey.
+//!
+//! A survey may report a match that does not exist, but it never misses one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -44,7 +50,7 @@ pub struct RetainedBarrier(Option<Arc<Answers>>);
 struct Answers {
     /// The filters that the leaders have searched for.
     filters: Arc<[String]>,
-    /// `None`: the shard has no leader with a quorum.
+    /// The answer for each shard, or `None` if no leader with a quorum has answered.
     shards: Vec<Option<Surveyed>>,
 }
 
@@ -74,8 +80,8 @@ impl RetainedBarrier {
         }
     }
 
-    /// Returns a test for the shards that have no message for a filter. Later ones reach the
-    /// subscriber as live messages.
+    /// Returns a test for the shards that had no message for a filter. A message that is retained
+    /// after the survey reaches the subscriber as a live message.
     pub(super) fn empty_shards(&self, filter: &str) -> impl Fn(u16) -> bool + use<'_> {
         let searched = self.0.as_ref().and_then(|answers| {
             let bit = answers.filters.iter().position(|known| known == filter)?;

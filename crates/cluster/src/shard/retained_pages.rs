@@ -1,5 +1,11 @@
 //! Reads the retained messages of new subscriptions page by page, so that a client's share of
 //! memory does not depend on how many there are.
+//!
+//! For example, a read of `a/#` visits the shards by number, and each shard's topics in sorted
+//! order. The subscription's *barrier* has a read index for each shard, and tells which shards have
+//! no match. A local replica is read only if it has applied that index. Otherwise the leader is
+//! asked. A leader *withholds* a message that exceeds the memory reserved for its answer, and
+//! reports its size, so that this node can reserve enough and ask again.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -32,7 +38,7 @@ pub struct RetainedRead {
     filter: String,
     shard: u16,
     /// The shard after the last one that can have messages for the filter.
-    end: u16,
+    end_shard: u16,
     after_topic: String,
     /// The topic at which the search continues, if it has passed topics that do not match.
     searched_to: Option<String>,
@@ -53,9 +59,9 @@ pub struct RetainedRoom {
 type Page = Vec<(usize, Publication)>;
 
 impl RetainedRead {
-    /// The position of the first unread message. `None`: all were read.
+    /// The position of the first unread message, or `None` if all were read.
     pub fn position(&self) -> Option<RetainedPosition> {
-        (self.shard < self.end).then(|| RetainedPosition {
+        (self.shard < self.end_shard).then(|| RetainedPosition {
             shard: self.shard.into(),
             after_topic: self.after_topic.clone(),
         })
@@ -63,7 +69,7 @@ impl RetainedRead {
 
     /// Whether all messages were read.
     pub fn is_done(&self) -> bool {
-        self.shard >= self.end
+        self.shard >= self.end_shard
     }
 
     pub(super) fn filter(&self) -> &str {
@@ -72,7 +78,7 @@ impl RetainedRead {
 
     /// The shards that are left.
     pub(super) fn shards(&self) -> Range<u16> {
-        self.shard..self.end
+        self.shard..self.end_shard
     }
 
     fn next_shard(&mut self) {
@@ -81,7 +87,7 @@ impl RetainedRead {
         self.searched_to = None;
     }
 
-    /// Adds the first of a shard's next messages that fit to the page. Returns whether all did.
+    /// Moves messages from `found` to the page while it has room. Returns true if all have fit.
     fn take(
         &mut self,
         number: usize,
@@ -117,7 +123,7 @@ impl Shards {
         RetainedRead {
             filter: filter.to_owned(),
             shard: position.shard.clamp(shards.start.into(), shards.end.into()) as u16,
-            end: shards.end,
+            end_shard: shards.end,
             after_topic: position.after_topic,
             searched_to: None,
         }
@@ -209,9 +215,8 @@ impl Shards {
         looks
     }
 
-    /// Asks for the next messages of a read in its shard. Unless it is in the middle of that, also
-    /// asks for what comes next from other nodes. Returns the answers by read and shard, the first
-    /// one last.
+    /// Asks for the next messages of the read `first`. At the start of a shard, it also prefetches
+    /// the following remote shards. Returns the answers by read and shard, reversed for `pop`.
     async fn ask_ahead(
         &self,
         barrier: &RetainedBarrier,
@@ -271,7 +276,7 @@ impl Shards {
         try_join_all(completing).await
     }
 
-    /// Empty: the node has not answered.
+    /// Returns no pages if the node does not answer.
     async fn ask_node_for_pages(&self, node: NodeId, reads: Vec<ReadRetained>) -> Vec<RetainedPage> {
         let Some(peers) = &self.local.links.peers else {
             return Vec::new();
@@ -293,8 +298,8 @@ impl Shards {
         call_response::Body::RetainedPages(RetainedPages { pages })
     }
 
-    /// Asks again with enough memory, if an answer has left out a large message. None: there is no
-    /// memory for it now. The payloads of the result count in the node's account.
+    /// Asks again with enough memory if an answer has only a withheld message. Returns `None` if
+    /// memory is short and `waits` is false. The payloads count towards the node's memory budget.
     async fn with_withheld(
         &self,
         read: &RetainedRead,

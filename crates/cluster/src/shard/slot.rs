@@ -1,4 +1,9 @@
-//! A shard as seen by this node: its proposer, and its replica if it is placed here.
+//! A node's handle on one shard: its proposer, its replica if it has one, and the way to the
+//! leader.
+//!
+//! A node without a replica sees no elections, so it finds the leader by asking. For example, it
+//! sends an entry to replica B, which refuses and names C. C is then the *hint*, and gets the next
+//! attempt. Without a hint, the live replicas are tried in turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -12,7 +17,7 @@ use transport::{PeerError, Peers, Reply};
 
 use super::intake::{ARRIVALS_MAX, Arrival};
 use super::machine::Shard;
-use super::outbox::Sending;
+use super::outbox::OutboxCursor;
 use crate::base::times::AFTER_FULL_LINE;
 use crate::base::{Ask, FaultInjection, fault};
 use crate::local::{KnowsLeader, failed};
@@ -23,34 +28,32 @@ use crate::time::Rounds;
 /// back.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A shard.
 pub(crate) struct Slot {
     pub(crate) id: ShardId,
     pub(crate) proposer: Arc<Proposer>,
-    /// This node's replica, if it has one.
     replica: ArcSwapOption<RaftGroup<Shard>>,
-    /// The leader as another node reported it; 0: unknown.
+    /// The id of the leader as another node has reported it, or 0 if it is unknown.
     hint: AtomicU64,
     /// Other live nodes with a replica. They are asked in turn while the leader is unknown.
     others: Mutex<Vec<NodeId>>,
-    turn: AtomicUsize,
+    candidate_index: AtomicUsize,
+    /// The entries on their way into the log, while this node leads.
     intake: mpsc::Sender<Arrival>,
-    /// Whether an entry with a part of long work is proposed but not applied yet.
-    piece: Arc<AtomicBool>,
-    /// Number of ticks proposed so far for the present backlog of deadlines.
+    is_catch_up_permit_taken: Arc<AtomicBool>,
+    /// Number of ticks proposed for the present backlog of deadlines. Later ticks do more work.
     pub(crate) pieces: AtomicUsize,
     /// The last term in which this node, as the leader, has notified the owners of all sessions.
     pub(crate) notified_term: AtomicU64,
-    /// The highest term in a notice from a leader.
+    /// The highest term in which a leader has notified this node that queues have grown.
     pub(crate) noticed_term: AtomicU64,
-    /// Whether the latest entries that this node has taken as the leader had all waited for a round.
+    /// Whether all entries that this leader has taken lately were part of a round (group commit).
     pub(super) is_in_round: AtomicBool,
-    pub(super) outbox: Mutex<Sending>,
+    pub(super) outbox: Mutex<OutboxCursor>,
     faults: FaultInjection,
 }
 
-/// Permit to propose an entry with a part of long work. The next one is available when this is
-/// dropped, after the entry was applied.
+/// Permit to propose one part of a large job, such as expiring many sessions. A shard has one
+/// permit, which is held until the entry is applied. So clients' entries get in between the parts.
 pub(crate) struct CatchUpPermit(Arc<AtomicBool>);
 
 impl Drop for CatchUpPermit {
@@ -72,9 +75,9 @@ impl Slot {
             replica: ArcSwapOption::empty(),
             hint: AtomicU64::new(0),
             others: Mutex::default(),
-            turn: AtomicUsize::new(0),
+            candidate_index: AtomicUsize::new(0),
             intake,
-            piece: Arc::default(),
+            is_catch_up_permit_taken: Arc::default(),
             pieces: AtomicUsize::new(0),
             notified_term: AtomicU64::new(0),
             noticed_term: AtomicU64::new(0),
@@ -85,10 +88,9 @@ impl Slot {
         (slot, received)
     }
 
-    /// Takes the permit for the next part of long work, unless one is being applied.
     pub(crate) fn try_catch_up_permit(&self) -> Option<CatchUpPermit> {
-        let is_under_way = self.piece.swap(true, Ordering::AcqRel);
-        (!is_under_way).then(|| CatchUpPermit(self.piece.clone()))
+        let is_under_way = self.is_catch_up_permit_taken.swap(true, Ordering::AcqRel);
+        (!is_under_way).then(|| CatchUpPermit(self.is_catch_up_permit_taken.clone()))
     }
 
     pub(crate) fn replica(&self) -> Option<Arc<RaftGroup<Shard>>> {
@@ -137,18 +139,17 @@ impl Slot {
 
     fn next_candidate(&self) -> Option<NodeId> {
         let others = self.others.lock();
-        let turn = self.turn.load(Ordering::Relaxed);
-        others.get(turn.checked_rem(others.len())?).copied()
+        let candidate_index = self.candidate_index.load(Ordering::Relaxed);
+        others.get(candidate_index.checked_rem(others.len())?).copied()
     }
 
-    /// Records what a node answered about the leader. `None`: it neither leads nor knows the
-    /// leader.
+    /// Records the leader that a node has named. With `None`, the next replica is tried.
     pub(crate) fn learn_leader(&self, leader: Option<NodeId>) {
         fault!(self.faults, keeps_stale_hints => if leader.is_none() { return });
         self.hint
             .store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
         if leader.is_none() {
-            self.turn.fetch_add(1, Ordering::Relaxed);
+            self.candidate_index.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -165,12 +166,11 @@ impl Slot {
         }
     }
 
-    /// The other live nodes with a replica.
     pub(crate) fn others(&self) -> Vec<NodeId> {
         self.others.lock().clone()
     }
 
-    /// Whether another replica of the shard answers, while a full line has just delayed its data.
+    /// Returns true if a saturated network link has lately delayed a replica that is still alive.
     pub(crate) fn waits_for_line(&self, peers: Option<&Peers>) -> bool {
         peers.is_some_and(|peers| {
             self.others()

@@ -1,5 +1,9 @@
-//! Claims on retained topics, as a publisher's node makes them. See `topic_turns` for the leader's
-//! side.
+//! Claims on retained topics, as a publisher's node makes them.
+//!
+//! A topic's retained messages must be routed in the order in which they are stored, so normally
+//! the leader of the topic's shard does both. A *claim* lends that right to the publisher's node.
+//! The node asks each leader concerned, and renews the claim until it is dropped. If one leader
+//! refuses, the claim is released at all of them. `topic_turns` is the leader's side.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +27,7 @@ pub struct TopicClaim {
 type Requests = BTreeMap<Option<NodeId>, ClaimTopics>;
 
 impl Shards {
-    /// Takes a place for retained messages that this node stores and routes without a claim.
+    /// Queues retained messages that this node routes as the leader behind the existing claims.
     pub fn topic_turn<'a>(&self, topics: impl Iterator<Item = &'a str>) -> TopicTurn {
         self.topic_turns.enter(topics)
     }
@@ -50,6 +54,7 @@ impl Shards {
         granted
     }
 
+    /// Acquires and renews a claim. At the end, a request without topics releases it.
     async fn keep_claim(self: Arc<Self>, mut requests: Requests, grant: oneshot::Sender<TopicClaim>) {
         if self.send_claims(&requests).await {
             let (held, mut dropped) = oneshot::channel();
@@ -65,7 +70,7 @@ impl Shards {
         self.send_claims(&requests).await;
     }
 
-    /// Returns whether all have agreed. Version 0.4.0 does not know the request, and refuses.
+    /// Returns true if all leaders agree. Version 0.4.0 does not know the request, and refuses.
     async fn send_claims(&self, requests: &Requests) -> bool {
         let mut answers = Vec::new();
         for (leader, request) in requests {

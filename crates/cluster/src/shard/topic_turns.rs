@@ -1,10 +1,14 @@
-//! The turns on retained topics, as the leader of their shards keeps them.
+//! Decides on a shard's leader which node may store and route the retained messages of a topic.
 //!
-//! Subscribers end on the retained value only if a topic's messages are routed in the order in
-//! which they are stored. So one party at a time may do both: this leader, or the node of one
-//! publisher that has claimed the topic. A claim never waits: it is refused if anybody else uses
-//! one of its topics, or waits for it. So claims can neither block each other nor starve the
-//! leader.
+//! A subscriber's last message equals the retained value only if messages are routed in the order
+//! in which they are stored. So one party at a time does both. That is either this leader, with a
+//! *turn*, or a publisher's node, with a *claim* that it renews. For example, if node B has claimed
+//! `a/b`, the leader's own message for `a/b` waits until that claim is released or expires.
+//!
+//! Invariants:
+//! - All claims on a topic have the same owner.
+//! - A claim never waits. It is refused if another owner has claimed one of its topics, or if a
+//!   turn exists for one. So claims can neither block each other nor starve the leader.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -28,17 +32,17 @@ pub(super) struct TopicTurns {
 #[derive(Default)]
 struct State {
     /// The topics in use, by their hashes. Two with the same hash merely share their turns.
-    topics: HashMap<u64, Users>,
-    /// The topics and the end of each claim, by its owner and number.
+    topics: HashMap<u64, TopicUsers>,
+    /// The topic hashes and the expiry time of each claim, by its owner and number.
     claims: BTreeMap<(u64, u64), (Vec<u64>, Instant)>,
-    swept: Option<Instant>,
+    swept_at: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Users {
-    /// Messages that this leader routes, or that wait for their turn.
+struct TopicUsers {
+    /// Number of messages that this leader routes, or that wait for their turn.
     messages: usize,
-    /// Claims on the topic, which all have the same owner.
+    /// Number of claims on the topic, which all belong to `owner`.
     claims: usize,
     owner: u64,
 }
@@ -67,7 +71,7 @@ impl TopicTurns {
         }
     }
 
-    /// Grants, renews or ends a claim. False: it is refused.
+    /// Grants or renews a claim, or ends it if it names no topics. Returns false if it is refused.
     pub(super) fn claim(&self, claim: &ClaimTopics) -> bool {
         let id = (claim.owner, claim.number);
         let end = Instant::now() + CLAIM_TIME;
@@ -78,8 +82,8 @@ impl TopicTurns {
             }
             return true;
         }
-        if let Some((_, known_end)) = state.claims.get_mut(&id) {
-            *known_end = end;
+        if let Some((_, expiry)) = state.claims.get_mut(&id) {
+            *expiry = end;
             return true;
         }
         state.sweep();
@@ -99,7 +103,7 @@ impl TopicTurns {
 }
 
 impl State {
-    /// Returns whether messages have waited for one of its topics.
+    /// Removes a claim. Returns true if a turn waits for one of its topics.
     fn end_claim(&mut self, id: (u64, u64)) -> bool {
         let Some((keys, _)) = self.claims.remove(&id) else {
             return false;
@@ -112,7 +116,7 @@ impl State {
         is_awaited
     }
 
-    fn leave(&mut self, keys: &[u64], mut count_down: impl FnMut(&mut Users)) {
+    fn leave(&mut self, keys: &[u64], mut count_down: impl FnMut(&mut TopicUsers)) {
         for key in keys {
             let Some(users) = self.topics.get_mut(key) else {
                 continue;
@@ -127,10 +131,10 @@ impl State {
     /// Ends the claims of nodes that have fallen silent.
     fn sweep(&mut self) {
         let now = Instant::now();
-        if self.swept.is_some_and(|swept| now < swept + CLAIM_RENEWAL) {
+        if self.swept_at.is_some_and(|swept_at| now < swept_at + CLAIM_RENEWAL) {
             return;
         }
-        self.swept = Some(now);
+        self.swept_at = Some(now);
         let expired = self.claims.iter().filter(|(_, (_, end))| *end <= now);
         let expired: Vec<_> = expired.map(|(id, _)| *id).collect();
         for id in expired {

@@ -1,5 +1,7 @@
-//! Reads of message bodies from disk. They are in the log at first, and in a segment once a
-//! checkpoint has spilled them. Layout 2 spills them to a tree of the state store instead.
+//! Reads of message bodies from disk. A message's id is the log index and the position of the
+//! command that brought it, and at first its body is only in that entry. A checkpoint later
+//! *spills* the body: it copies it to a *segment* file or, in the older disk layout 2, to a *tree*
+//! of the state store. A missing body counts as damage only if the state still refers to it.
 
 use std::sync::Arc;
 
@@ -24,7 +26,7 @@ const READ_BYTES_MIN: usize = 512;
 type ReadRecord = Box<dyn Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError> + Send + Sync>;
 
 impl Shard {
-    /// A body from memory or disk. None: nothing refers to the message any more. Blocks.
+    /// Reads a body from memory or disk. Returns `None` if nothing refers to it any more. Blocks.
     pub(super) fn body(
         &self,
         id: MessageId,
@@ -36,8 +38,7 @@ impl Shard {
         }
     }
 
-    /// Reads a body from disk, and records damage. None: nothing refers to the message any more.
-    /// Blocks.
+    /// Like `body`, but bypasses the cache. Records damage. Blocks.
     pub(super) fn read_body(
         &self,
         id: MessageId,
@@ -97,12 +98,11 @@ impl BodyReader {
         }
     }
 
-    /// Reads from these segments from now on.
     pub(super) fn set_segments(&self, segments: &Segments) {
         self.segments.store(Arc::new(segments.clone()));
     }
 
-    /// Reads a body from wherever it is. None: it is nowhere.
+    /// Looks for a body in the segments, the tree and the log.
     fn read(&self, id: MessageId, entry: &mut DecodedEntry) -> Result<Option<Publication>, StorageError> {
         if let Ok(Some(body)) = self.spilled(id) {
             return Ok(Some(body));
@@ -118,6 +118,7 @@ impl BodyReader {
         self.spilled(id)
     }
 
+    /// Builds the body of a stream's block, which is the concatenation of these messages.
     fn put_together(
         &self,
         parts: &[MessageId],

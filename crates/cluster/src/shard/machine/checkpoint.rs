@@ -4,6 +4,10 @@
 //! Message bodies are only in the log at first. They are spilled one checkpoint later than the
 //! state of their messages: copied out of the log, if they are still needed. By then, most messages
 //! have been acknowledged. Log entries may be purged only after their bodies are spilled.
+//!
+//! For example, with checkpoints at 100 and 200, the second writes the state as of 200 and spills
+//! the bodies up to 100. Bodies go to files called *segments*. The older disk layout 2 kept them in
+//! a *tree* of the state store, from which each checkpoint moves some.
 
 use std::sync::atomic::Ordering;
 
@@ -23,8 +27,8 @@ use crate::raft::take_in_parts;
 const RECORD_BYTES: u64 = 32;
 /// Bytes that one checkpoint moves from the state store to segments.
 const MOVED_BYTES_MAX: usize = 32 << 20;
-/// Data is moved only while this part of the disk is free. The state store gives its space back
-/// much later.
+/// Data is moved only while 1/`FREE_PART_TO_MOVE` of the disk is free, because the state store
+/// gives its space back much later.
 const FREE_PART_TO_MOVE: u64 = 4;
 
 /// The state of a shard and its message bodies on the disk.
@@ -246,13 +250,14 @@ impl Shard {
         needed: &[MessageId],
     ) -> Result<(), StorageError> {
         disk.require_intact()?;
-        // A failed append to segments loses nothing if there are no changes to write.
+        // `failed` is set in advance, so that it stays set after an early return. A failed append
+        // to segments loses nothing if there are no changes to write.
         disk.failed = !changes.is_empty() || !disk.spilled.uses_segments();
         let up_to = self.spill(disk, spill_to, needed)?;
         disk.failed = true;
         if disk.may_move()? {
             match self.move_bodies(&mut disk.spilled, needed) {
-                // The read has reported it, and the bodies stay in the tree.
+                // The read has reported the damage, and the bodies stay in the tree.
                 Err(error) if error.is_damage() => {}
                 moved => moved?,
             }
@@ -284,7 +289,7 @@ impl Shard {
         if ids.is_empty() {
             return Ok(up_to);
         }
-        // The log has to record acknowledgements, and a later checkpoint has to follow them.
+        // Leave room for the acknowledgements and the later checkpoint that will free space.
         let space = self.node.segments.space()?;
         let mut room = space
             .free_bytes

@@ -1,4 +1,5 @@
-//! Copies of sessions for a backup, read from this replica.
+//! Copies of sessions for a backup, read from this replica. A backup is a sequence of *parts*: one
+//! for a session, and then one for each of its queued messages. A `SessionPlace` is the cursor.
 
 use cluster_proto::{RestoreMessage, RestoreSession, SessionCopies, SessionPart, SessionPlace, session_part};
 use cluster_state::{MessageCopy, SessionCopy};
@@ -56,7 +57,7 @@ impl Shard {
                 .into_iter()
                 .filter(|copy| copy.item.sequence < place.end_sequence)
             {
-                // The message has been acknowledged meanwhile.
+                // A message that was acknowledged meanwhile has no body, and is skipped.
                 if let Some(message) = self.message_part(&place.client, copy, &mut entry)? {
                     bytes += message.encoded_len();
                     parts.push(part(session_part::Part::Message(message)));

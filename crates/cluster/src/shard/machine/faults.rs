@@ -1,4 +1,5 @@
-//! Fault injection in a replica: changes entries before they are applied.
+//! Fault injection in a replica: changes entries before they are applied. Each `fault!` runs only
+//! if its switch is on, and disables one safeguard, so that tests can show that they notice.
 
 use cluster_proto::{ShardCommand, ShardEntry, Tracking, shard_command::Command};
 use cluster_state::ShardState;

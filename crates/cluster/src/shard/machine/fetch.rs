@@ -1,4 +1,6 @@
-//! Reads of a session's queue and of the outbox.
+//! Reads of a session's queue, and of the outbox: the messages that the shard still has to publish.
+//! The state mostly holds only message ids, so these reads add the bodies from the cache or the
+//! disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +20,9 @@ const DESCRIBED_BYTES_MAX: usize = 4 << 20;
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
 impl Shard {
-    /// The part of a queue that `Shards::fetch` returns. Bodies in memory are returned at once.
+    /// Reads a queue from the sequence number `from`, as far as its bodies are in memory. Returns
+    /// `Loading` if the first is not, and `Gone` if the connection `epoch` does not own the
+    /// session.
     pub(crate) fn fetch(
         self: &Arc<Self>,
         client: &str,

@@ -1,5 +1,9 @@
-//! Blocks of streams that are not spilled yet. No log entry has the body of a block, so it is put
-//! together from the bodies of its messages. These stay on the disk until the block is spilled.
+//! The blocks of streams that have no body of their own on disk yet.
+//!
+//! A *block* joins several messages of a stream, its *parts*, under a new id. No log entry has the
+//! block's body, so a read concatenates the payloads of the parts. The parts must stay on disk
+//! until a checkpoint has *spilled* the block, that is, written it as one body. An `UnspilledBlock`
+//! record lists the block's id first, and then the ids of its parts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,9 @@
-//! Loads bodies from disk for sessions. The loads of a shard take turns, so that a message for many
-//! sessions is read once. Large loads also wait for memory; small ones do not wait behind them.
+//! Loads the bodies of queued messages from disk when a session's fetch misses the cache. The
+//! session is woken afterwards, and its next fetch takes the result.
+//!
+//! The loads of a shard take turns. If a thousand sessions need the same message, the first load
+//! caches it and the others find it there. Large loads also wait for memory, so small loads have a
+//! lock of their own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,13 +44,16 @@ enum Load {
 }
 
 impl Loads {
-    /// Takes the bodies that were read for a session. None while they are being read.
+    /// Takes the bodies that were read for a session. Returns `None` while they are being read.
     pub(super) fn take(&self, client: &str) -> Option<Loaded> {
         let mut loads = self.by_client.lock();
         match loads.remove_entry(client) {
             None => Some(Loaded::default()),
             Some((_, Load::Done(loaded, _))) => Some(loaded),
-            Some((client, Load::Waiting)) => loads.insert(client, Load::Waiting).and(None),
+            Some((client, Load::Waiting)) => {
+                loads.insert(client, Load::Waiting);
+                None
+            }
         }
     }
 
@@ -103,20 +110,17 @@ impl Shard {
         }
         let cached = self.node.bodies.get(self.id, sizes.iter().map(|(id, _)| *id));
         for ((id, size), body) in sizes.into_iter().zip(cached) {
-            match body {
-                Some(body) => {
-                    loaded.insert(id, Some(body));
-                }
-                None => {
-                    missing.push(id);
-                    bytes += size;
-                }
+            if body.is_some() {
+                loaded.insert(id, body);
+            } else {
+                missing.push(id);
+                bytes += size;
             }
         }
         if missing.is_empty() {
             return Ok(loaded);
         }
-        // Held until the bodies count by themselves.
+        // The reservation covers the bodies until `adopt` has charged them to the memory budget.
         let _reserved = self.node.bodies.reserve(bytes).await;
         let shard = self.clone();
         let read = simulation_env::blocking(move || {
@@ -130,8 +134,8 @@ impl Shard {
         Ok(loaded)
     }
 
-    /// Reads a body and keeps it in memory for other sessions. If it comes from the log, so do the
-    /// other bodies of its entry, which would otherwise be read again for each of them.
+    /// Reads a body and caches it for other sessions. If it comes from the log, the other bodies of
+    /// its entry are cached too, so that the entry is not read again for each of them.
     fn read_and_cache(
         &self,
         id: MessageId,

@@ -1,4 +1,6 @@
-//! Reads of the messages of partitions, and notice of their changes.
+//! Reads the messages of partitions, and signals their changes. A *partition* is the part of a
+//! stream that one shard stores. Consecutive messages are joined into *blocks*, which are stored as
+//! one body. A *lender* is the leader's task that hands a partition's messages to consumers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,12 +1,13 @@
-//! Finds the nodes that wait for an entry in their own replicas. A busy leader tells only these of
-//! the commit at once (`raft::commit_notices`).
+//! Finds an entry's *readers*: the nodes that wait for its effects in their own replicas, such as
+//! the node of a client whose queue grows. A busy leader tells only these of the commit at once.
+//! The other followers learn of it with the next entry, or after a short delay.
 
 use cluster_proto::{NodeId, ShardEntry, Totals, shard_command::Command};
 use cluster_state::Effect;
 
 use crate::raft::{Readers, is_for_leader, is_read_back};
 
-/// Smaller changes of a shard's retained bytes come with nearly every new value.
+/// The unit in which retained bytes are compared. Nearly every new value changes the exact count.
 const RETAINED_BYTES_STEP: u64 = 4096;
 
 /// The readers that follow from an entry's commands. Rare commands are for all nodes.
@@ -41,7 +42,7 @@ pub(super) fn add_owners(readers: &mut Readers, effects: &[Effect]) {
     }
 }
 
-/// The counts from which every node checks its quotas.
+/// The counts that quotas limit. If an entry changes them, all nodes are its readers.
 pub(super) fn quota_counts(totals: &Totals) -> [u64; 4] {
     [
         totals.sessions,

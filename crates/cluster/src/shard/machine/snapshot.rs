@@ -1,5 +1,6 @@
-//! Snapshots of a shard: the records of its last checkpoint, and the bodies that they refer to.
-//! Bodies are sent in chunks, and the receiver writes them to segments.
+//! Snapshots of a shard: the records of its last checkpoint, and the message bodies that they refer
+//! to. Bodies are not part of the state. They are in the log until they are *spilled*, that is,
+//! copied to files called *segments*. The receiver writes them to segments of its own.
 
 use std::sync::atomic::Ordering;
 
@@ -17,7 +18,7 @@ use crate::meta::{index_of, read_records, replace_records};
 use crate::raft::{OwnBodies, SnapshotBodies};
 
 /// Prefix of the state's records of messages. The rest of the key is the message id, as for bodies.
-const MESSAGE: u8 = b'i';
+const MESSAGE_PREFIX: u8 = b'i';
 
 impl Shard {
     /// Reads the records of a snapshot. Its bodies are spilled first: their segments then stay
@@ -157,7 +158,7 @@ fn read_state(disk: &Disk) -> Result<proto::Snapshot, StorageError> {
 /// The messages that a snapshot refers to, in order.
 fn message_ids(snapshot: &proto::Snapshot) -> Vec<MessageId> {
     let keys = snapshot.records.iter();
-    let keys = keys.filter_map(|record| record.key.strip_prefix(&[MESSAGE]));
+    let keys = keys.filter_map(|record| record.key.strip_prefix(&[MESSAGE_PREFIX]));
     let mut ids: Vec<MessageId> = keys.filter_map(message_of).collect();
     ids.sort_unstable();
     ids

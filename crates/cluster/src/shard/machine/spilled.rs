@@ -1,8 +1,13 @@
-//! The spilled message bodies: those that were copied out of the log.
+//! Message bodies that were *spilled*: copied out of the Raft log so that the log can be purged,
+//! for example those queued for an offline client.
 //!
-//! They go to segments once the cluster's protocol allows it. Until then they go to a tree of the
-//! state store, where version 0.1.0 finds them. The tree's bodies then move to segments, the
-//! newest first, so that the keys of the segments never interleave.
+//! Bodies go to *segments*, which are files sorted by message id, once the cluster's protocol
+//! allows it. Until then they go to a *tree* of the key-value store, where version 0.1.0 finds
+//! them. They later move to segments, the newest first, so that the segments' keys never
+//! interleave.
+//!
+//! A checkpoint writes new bodies, calls `retain`, makes `record` durable, and then calls
+//! `release`. So the bodies that are still needed survive a crash at any step.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -24,9 +29,8 @@ const BODIES_PER_BATCH: usize = 256;
 /// Yields encoded bodies in the order of their ids.
 pub(super) type Source<'a> = &'a mut dyn Iterator<Item = Result<(MessageId, Vec<u8>), StorageError>>;
 
-/// The spilled bodies of one shard.
 pub(super) struct Spilled {
-    /// All bodies that the checkpoint refers to are spilled, for messages up to this log index.
+    /// The log index up to which all bodies that the checkpoint refers to are spilled.
     pub(super) up_to: u64,
     pub(super) segments: Segments,
     /// The segments of the last durable checkpoint, until the next one has replaced them.
@@ -38,9 +42,9 @@ pub(super) struct Spilled {
     pub(super) tree: StateStore,
     /// Bodies that are needed, and only in the tree.
     pub(super) in_tree: BTreeSet<MessageId>,
-    /// Other bodies in the tree. They are to be removed.
+    /// Bodies in the tree that no checkpoint needs there. `release` removes them.
     loose: BTreeSet<MessageId>,
-    /// Blocks that the checkpoint refers to, and that follow `up_to`.
+    /// The checkpoint's blocks after `up_to`. A block joins several stream messages, its parts.
     pub(super) blocks: Vec<proto::UnspilledBlock>,
 }
 
@@ -98,7 +102,7 @@ impl Spilled {
         (Self::KEY.to_vec(), Some(self.record()))
     }
 
-    /// The index up to which the log may be purged. It has the parts of unspilled blocks.
+    /// The index up to which the log may be purged. The parts of unspilled blocks must stay in it.
     pub(super) fn purgeable(&self) -> u64 {
         let is_logged = |id: &MessageId| !self.segments.contains(&segment_key(*id));
         let logged = parts_up_to(&self.blocks, self.up_to).filter(is_logged);

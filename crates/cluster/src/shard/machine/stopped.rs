@@ -24,7 +24,7 @@ const BATCH_BYTES: usize = 4 << 20;
 pub(crate) struct StoppedShard {
     pub(crate) state: ShardState,
     bodies: Segments,
-    /// The topics of the timers that are in the log.
+    /// The topics of the timers (delayed messages) whose bodies are in the log.
     logged_topics: BTreeMap<MessageId, String>,
 }
 
@@ -55,15 +55,15 @@ impl StoppedShard {
                 let index = entry.log_id.map_or(next, |id| id.index);
                 next = index + 1;
                 if let Some(Payload::Normal(bytes)) = entry.payload {
-                    shard.take(id, index, bytes, index > checkpoint)?;
+                    shard.replay(id, index, bytes, index > checkpoint)?;
                 }
             }
         }
     }
 
-    fn take(&mut self, id: ShardId, index: u64, entry: Bytes, is_new: bool) -> io::Result<()> {
+    fn replay(&mut self, id: ShardId, index: u64, entry: Bytes, is_after_checkpoint: bool) -> io::Result<()> {
         let entry = ShardEntry::decode(entry)?;
-        let applies = is_new && self.state.begin_entry(entry.origin.as_ref()) != EntryKind::Gap;
+        let applies = is_after_checkpoint && self.state.begin_entry(entry.origin.as_ref()) != EntryKind::Gap;
         let mut context = ApplyContext {
             index,
             command: 0,

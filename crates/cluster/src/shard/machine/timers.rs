@@ -1,4 +1,4 @@
-//! Reads the messages of timers.
+//! Lists and fires timers. A timer is a message that a shard stores in order to publish it later.
 
 use cluster_proto::{ListedTimer, Publication, Timer, TimerPage, TimerQuery};
 use mqtt_topic::{TopicFilter, TopicName};
@@ -42,7 +42,8 @@ impl Shard {
                 return Ok(page);
             }
             let Some(mut publication) = self.body(timer.message, &mut entry)? else {
-                // It has ended, or was replaced by one that a backup must not miss: look again.
+                // The timer has ended or was replaced. A backup must not miss the replacement, so
+                // the next page continues before this timer.
                 page.next.get_or_insert_with(|| query.after.clone());
                 return Ok(page);
             };
