@@ -1,6 +1,9 @@
-//! Requests that only tell a follower the commit index. They would be half of a leader's calls. If
-//! the follower does not wait for the new entries, its notice waits for the next ones, which carry
-//! the index too. It is never needed for safety: a new leader commits what its log has.
+//! Delays *commit notices*: requests without entries, which only tell a follower the commit index.
+//! They would be half of a leader's calls.
+//!
+//! For example, entry 7 queues a message for a client of node B. B gets its notice at once. Node C
+//! learns of the commit with entry 8, or after `NOTICE_DELAY_MAX`. Safety never depends on a
+//! notice, because a new leader commits what its log has.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,13 +52,13 @@ impl Readers {
 /// The commit index that each follower of one group needs without delay.
 #[derive(Default)]
 pub(crate) struct CommitNotices {
-    /// The index of the last entry for all followers.
+    /// The index of the last entry whose commit all followers must learn at once.
     for_all: AtomicU64,
-    followers: Mutex<BTreeMap<NodeId, Arc<Need>>>,
+    followers: Mutex<BTreeMap<NodeId, Arc<NeededCommit>>>,
 }
 
 #[derive(Default)]
-struct Need {
+struct NeededCommit {
     index: AtomicU64,
     raised: Notify,
 }
@@ -101,7 +104,7 @@ impl CommitNotices {
 
 struct Follower {
     notices: Arc<CommitNotices>,
-    need: Arc<Need>,
+    need: Arc<NeededCommit>,
     requests: Fuse<BoxStream<'static, Request>>,
     /// The commit index in the last request.
     told: Option<u64>,

@@ -1,4 +1,4 @@
-//! Takes the changes of a state for its checkpoint, without keeping the state from others.
+//! Takes a state's changes for a checkpoint in parts, so that its lock is held only briefly.
 //!
 //! A task that waits for the state's lock blocks its thread. On a busy node, all threads soon wait
 //! there, with heartbeats and leases behind them.
@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 /// Records in the first part. Encoding them takes about a millisecond.
 const FIRST_RECORDS: usize = 512;
-/// Each part is larger by this fraction, so that the last one is reached under any load.
+/// Each part is larger by 1/`GROWTH`, so that the last one is reached under any load.
 const GROWTH: usize = 32;
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// Joins the parts that `take` returns for a number of records, until one comes with a result.
-/// The state stays unlocked for as long as each part has taken. Blocks.
+/// Calls `take` with a limit on the records until it returns `Some`, and merges the changes. After
+/// each part, sleeps for as long as the part has taken, so that others get the lock.
 pub(crate) fn take_in_parts<T>(mut take: impl FnMut(usize) -> (Changes, Option<T>)) -> (Changes, T) {
     let mut changes = Changes::new();
     let mut records_max = FIRST_RECORDS;

@@ -1,5 +1,12 @@
 //! A replica of one Raft group on this node: start, election, membership changes, checkpoints and
 //! shutdown.
+//!
+//! This wrapper adds three rules to openraft:
+//! - A replica that has lost entries, for example with its disk, is *filling* until it has them
+//!   back. Its vote could elect a leader without them, so `may_vote` restricts it.
+//! - A follower may answer a heartbeat without openraft. It then *promises* to elect no other
+//!   leader for the length of a lease, which keeps the leader's lease reads correct.
+//! - A follower of an idle group *rests*: openraft's timer is off while the same heartbeat repeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -61,13 +68,14 @@ pub(crate) struct RaftGroup<M: Machine> {
     machine_users: watch::Sender<()>,
     vote_pause: Arc<VotePause>,
     heartbeats: Arc<HeartbeatAnswers>,
+    /// The latest term for which this replica has granted a pre-vote to a node with a lower id.
     rival_term: Arc<AtomicU64>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
     pub(crate) notices: Arc<CommitNotices>,
     snapshot: Arc<Receiver>,
     pub(crate) log: GroupLog,
-    /// This replica is being filled until its log has this index. 0: it is complete.
+    /// The log index at which this replica stops filling, or 0 if it is complete.
     refill_index: AtomicU64,
     /// Set when a leader's log contradicts what this replica has applied.
     has_diverged: AtomicBool,
@@ -170,9 +178,10 @@ impl<M: Machine> RaftGroup<M> {
         self.refill_index.load(Ordering::Acquire) != 0 || self.volume.is_older_copy()
     }
 
-    /// Whether this replica may vote for a candidate. Of two voters, the other has every committed
-    /// entry and cannot be elected without this one, so even an older copy votes for it. Without a
-    /// leader, a restarted replica does not know that its membership is committed.
+    /// Whether this replica may vote for a candidate. A filling one may not, except for an older
+    /// copy in a group of two voters: the other has every committed entry, and needs this vote. The
+    /// membership need not be committed, since a restarted replica cannot know that without a
+    /// leader.
     pub(crate) fn may_vote(&self, request: &RequestVote) -> bool {
         if !self.is_filling() {
             return true;
@@ -225,7 +234,7 @@ impl<M: Machine> RaftGroup<M> {
         let is_heartbeat = request.entries.is_empty();
         let heartbeats = &self.heartbeats;
         let end = end_of(&request);
-        // Heartbeats end a pause of the votes, so they must pass here until then.
+        // A repeated heartbeat bypasses this function, so it could not end the vote pause.
         let is_repeatable = is_heartbeat && !self.pauses_votes();
         let mut repeatable = is_repeatable.then(|| request.clone());
         let request = rpc::append(request)?;
@@ -255,7 +264,7 @@ impl<M: Machine> RaftGroup<M> {
         Ok(answer)
     }
 
-    /// Handles a repeated heartbeat without openraft. False: it had no effect.
+    /// Handles a repeated heartbeat without openraft. Returns false if it has to be sent in full.
     pub(crate) fn repeat_heartbeat(&self, heartbeat: &AppendEntries) -> bool {
         self.failure().is_none() && self.heartbeats.repeat(heartbeat, || self.vote())
     }
@@ -321,7 +330,7 @@ impl<M: Machine> RaftGroup<M> {
         }
     }
 
-    /// An error during the installation would end the group, so the snapshot must be checked.
+    /// Installs a snapshot. The caller must have checked it, because an error here ends the group.
     async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, ReplicaError> {
         tracing::debug!(group = self.id, "installing a snapshot");
         let vote = convert::vote(&vote);
@@ -356,7 +365,7 @@ impl<M: Machine> RaftGroup<M> {
         Ok(rpc::voted_to_proto(&answer))
     }
 
-    /// The error that ended the group. `None`: it runs, or was stopped on purpose.
+    /// The error that ended the group, or `None` if it runs or was stopped on purpose.
     pub(crate) fn failure(&self) -> Option<String> {
         if self.has_diverged.load(Ordering::Acquire) {
             return Some(DIVERGED.to_owned());
@@ -596,27 +605,27 @@ impl<M: Machine> RaftGroup<M> {
     pub(crate) async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), ReplicaError> {
         let log = LogStore::new(self.log.clone());
         let synced = log.flushed(|log, flushed| log.end_transient(flushed));
-        finished(synced).await?;
+        in_time(synced).await?;
         let adding = self.raft.add_learner(node, BasicNode::new(address), false);
-        finished(adding).await
+        in_time(adding).await
     }
 
     /// Replaces the voters. They must be voters or learners already; all others leave the group.
     pub(crate) async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), ReplicaError> {
         let change = ChangeMembers::ReplaceAllVoters(voters);
-        finished(self.raft.change_membership(change, false)).await
+        in_time(self.raft.change_membership(change, false)).await
     }
 
     /// Removes replicas without a vote from the group.
     pub(crate) async fn remove_learners(&self, nodes: BTreeSet<NodeId>) -> Result<(), ReplicaError> {
         let change = ChangeMembers::RemoveNodes(nodes);
-        finished(self.raft.change_membership(change, false)).await
+        in_time(self.raft.change_membership(change, false)).await
     }
 
     /// Replaces the voters and keeps the former ones as learners.
     pub(crate) async fn set_voters_retaining(&self, voters: BTreeSet<NodeId>) -> Result<(), ReplicaError> {
         let change = ChangeMembers::ReplaceAllVoters(voters);
-        finished(self.raft.change_membership(change, true)).await
+        in_time(self.raft.change_membership(change, true)).await
     }
 
     /// Completes a change of the voters that an earlier leader has left in its joint configuration.
@@ -667,7 +676,7 @@ impl<M: Machine> RaftGroup<M> {
         Ok(index)
     }
 
-    /// Waits until this replica has applied its log up to an index. False: timed out.
+    /// Waits until this replica has applied its log up to an index. Returns false on a timeout.
     pub(crate) async fn wait_applied(&self, index: LogIndex, within: Duration) -> bool {
         if self.machine.applied_index() >= index {
             return true;
@@ -678,8 +687,7 @@ impl<M: Machine> RaftGroup<M> {
             .is_ok()
     }
 
-    /// Writes a checkpoint, which is durable when this returns. False: nothing has changed since
-    /// the last one.
+    /// Writes a durable checkpoint. Returns false if nothing has changed since the last one.
     pub(crate) async fn checkpoint(&self) -> Result<bool, ReplicaError> {
         let applied = self.machine.applied().log_id;
         let Some(target) = applied.as_ref().map(|id| id.index) else {
@@ -751,7 +759,7 @@ fn membership_index(metrics: &RaftMetrics<TypeConfig>) -> u64 {
     id.as_ref().map_or(0, |id| id.index)
 }
 
-async fn finished<T, E: ToString>(change: impl Future<Output = Result<T, E>>) -> Result<(), ReplicaError> {
+async fn in_time<T, E: ToString>(change: impl Future<Output = Result<T, E>>) -> Result<(), ReplicaError> {
     match timeout(CHANGE_MAX, change).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(ReplicaError::Other(error.to_string())),

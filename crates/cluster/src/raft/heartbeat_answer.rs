@@ -29,7 +29,7 @@ pub(crate) struct RequestEnd {
 /// A replica's acknowledgements and promises to its leader.
 pub(crate) struct HeartbeatAnswers {
     lease: Duration,
-    /// The time after a lease at which a resting replica campaigns.
+    /// The range of the random delay from the end of a lease until a resting replica campaigns.
     election_timeout: Range<Duration>,
     state: Mutex<State>,
 }
@@ -67,8 +67,8 @@ impl HeartbeatAnswers {
         }
     }
 
-    /// Whether a heartbeat that ends at this position may be answered with success now. `own` is
-    /// the replica's vote.
+    /// Promises a lease and returns true if a heartbeat that ends at `end` may be answered without
+    /// openraft. `own` returns the replica's vote.
     pub(crate) fn promise(&self, end: RequestEnd, own: impl FnOnce() -> Option<Vote>) -> bool {
         let mut state = self.state.lock();
         if !state.has_acknowledged(end) || state.ballots > 0 || own() != Some(end.leader) {
@@ -83,8 +83,9 @@ impl HeartbeatAnswers {
         self.state.lock().repeatable = Some((heartbeat, Instant::now()));
     }
 
-    /// Whether a heartbeat is a repetition that may be answered with success now. After a long
-    /// silence it is not: openraft may be campaigning, and has to hear of the leader.
+    /// Extends the promise and the rest, and returns true, if a heartbeat repeats the last one.
+    /// Returns false after a long silence: openraft may be campaigning, and has to hear of the
+    /// leader.
     pub(crate) fn repeat(&self, heartbeat: &AppendEntries, own: impl FnOnce() -> Option<Vote>) -> bool {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -128,8 +129,8 @@ impl HeartbeatAnswers {
         }
     }
 
-    /// Begins to handle a request for this replica's vote. `None`: a promise forbids it. The leader
-    /// releases its followers when it transfers its leadership.
+    /// Begins to handle a request for this replica's vote. Returns `None` if a promise forbids it.
+    /// A promise does not hold against a transfer of the leadership.
     pub(crate) fn ballot(&self, is_transfer: bool) -> Option<Ballot<'_>> {
         let mut state = self.state.lock();
         if !is_transfer && state.is_promised() {

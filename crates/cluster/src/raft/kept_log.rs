@@ -1,6 +1,9 @@
 //! Log entries that followers need after a snapshot. Each checkpoint lets the log be purged up to
 //! the previous one. If sending a snapshot takes longer than two checkpoints, the entries after it
 //! would be purged when it arrives, and the follower would need another snapshot, again and again.
+//!
+//! So the leader keeps the entries after a snapshot until the follower has caught up, has left the
+//! group, or has let the log grow by `KEPT_BYTES_MAX`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,14 +22,13 @@ pub(crate) struct KeptLog {
     group: u64,
     log: GroupLog,
     followers: Mutex<BTreeMap<NodeId, KeptEntries>>,
-    sendings: AtomicU64,
+    next_transfer: AtomicU64,
     bytes_max: u64,
 }
 
 /// Log entries kept for one follower.
 struct KeptEntries {
-    /// Entries after this index are kept.
-    behind: u64,
+    kept_after: u64,
     /// Last entry of the log when the snapshot arrived. The follower has caught up when it has this
     /// entry. `None` while the snapshot is being sent.
     until: Option<u64>,
@@ -50,16 +52,16 @@ impl KeptLog {
             group,
             log,
             followers: Mutex::default(),
-            sendings: AtomicU64::new(0),
+            next_transfer: AtomicU64::new(0),
             bytes_max: KEPT_BYTES_MAX,
         }
     }
 
     /// Records that a snapshot is being sent which contains the log up to `index` or further.
     pub(crate) fn send(self: &Arc<Self>, follower: NodeId, index: u64) -> Sending {
-        let number = self.sendings.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_transfer.fetch_add(1, Ordering::Relaxed);
         let kept = KeptEntries {
-            behind: index,
+            kept_after: index,
             until: None,
             appended_before: self.log.appended_bytes(),
             sending: number,
@@ -81,7 +83,7 @@ impl KeptLog {
             let Some(matched) = matched(*follower) else {
                 return false;
             };
-            kept.behind = kept.behind.max(matched);
+            kept.kept_after = kept.kept_after.max(matched);
             if kept.until.is_some_and(|until| matched >= until) {
                 return false;
             }
@@ -92,8 +94,8 @@ impl KeptLog {
             }
             true
         });
-        let kept = followers.values().map(|kept| kept.behind).min();
-        kept.map_or(index, |behind| behind.min(index))
+        let kept = followers.values().map(|kept| kept.kept_after).min();
+        kept.map_or(index, |kept_after| kept_after.min(index))
     }
 
     fn give_up(&self, follower: NodeId, bytes: u64) {

@@ -153,13 +153,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut highest = SyncTime::Transient;
+        let mut strictest_sync = SyncTime::Transient;
         let convert = |entry: Entry| {
             let (sync_time, delays_notices) = match &entry.payload {
                 EntryPayload::Normal(payload) => (payload.sync_time, payload.delays_notices),
                 _ => (SyncTime::AtOnce, false),
             };
-            highest = highest.max(sync_time);
+            strictest_sync = strictest_sync.max(sync_time);
             if sync_time != SyncTime::WithRound {
                 self.last_outside_round
                     .store(entry.log_id.index, Ordering::Relaxed);
@@ -171,7 +171,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         let entries = entries.into_iter().map(convert).collect();
         let flushed = Box::new(move |result| callback.io_completed(result));
-        self.log.append_as(entries, highest, flushed);
+        self.log.append_as(entries, strictest_sync, flushed);
         Ok(())
     }
 

@@ -1,6 +1,10 @@
 //! Pacing of entries that take long to apply, such as a message for many sessions. Such an entry
 //! arrives in all shards at once, and would occupy every thread of the runtime. Heartbeats, leases,
 //! probes and connected clients need those threads, too.
+//!
+//! So such an entry needs a *turn*. With four threads, two shards apply a broadcast at a time, and
+//! each pauses before it passes its turn on. No turn begins while the renewal of the node's lease,
+//! its permission to serve clients, is overdue. A *delivery* is one message queued for one session.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,13 +20,13 @@ pub const DELIVERIES_MAX: usize = 32 << 10;
 pub(crate) const SHORT_DELIVERIES_MAX: usize = DELIVERIES_MAX / 8;
 /// Shorter work only yields, because a timer would last much longer.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
-/// Enough for heartbeats and their answers. The entries of all other shards may be waiting.
+/// The longest pause after a turn. It suffices for heartbeats, and other shards may be waiting.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// The turns of a node's shards.
 pub(crate) struct LongWork {
     turns: Arc<Semaphore>,
-    /// No turn begins during this time.
+    /// The period in which no turn begins.
     held: watch::Sender<Range<Instant>>,
 }
 
@@ -50,7 +54,8 @@ impl LongWork {
         self.held.send_replace(time);
     }
 
-    /// Waits while a renewal is overdue. Work that comes in floods does so, too.
+    /// Waits while the lease renewal is overdue. Other bulk work, such as a CONNECT storm, waits
+    /// too.
     pub(crate) async fn await_renewal(&self) {
         let mut changes = self.held.subscribe();
         let held = changes.borrow_and_update().clone();

@@ -1,5 +1,8 @@
 //! A group's state machine as openraft's state machine storage. The meaning of entries is up to
 //! each [`Machine`]. openraft's snapshots are checkpoints in the state store.
+//!
+//! A shard's snapshot has two parts: the *records* of its state, and the message *bodies* that they
+//! refer to. Bodies are kept in files called *segments*.
 
 use std::io;
 use std::sync::Arc;
@@ -31,7 +34,7 @@ pub(crate) trait Machine: Send + Sync + 'static {
     /// Applies one entry. Blank entries and memberships have no payload; a membership is in
     /// `entry`.
     fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses>;
-    /// Like `apply`, but long work waits for a turn, which the caller has to end.
+    /// Like `apply`, but an expensive entry first waits for a permit. The caller has to `end` it.
     fn apply_in_turn(
         &self,
         entry: Applied,
@@ -61,12 +64,12 @@ pub(crate) trait Machine: Send + Sync + 'static {
     fn checkpointed(&self) -> Option<proto::Applied>;
     /// All records of the last checkpoint, and the place of the bodies that they refer to. Blocks.
     fn open_chunks(&self) -> Result<(proto::Snapshot, Option<SnapshotBodies>), StorageError>;
-    /// A body of a snapshot that is in none of its segments. None: it was released. Blocks.
+    /// Reads a snapshot's body that is in none of its segments, unless it was deleted. Blocks.
     fn other_body(&self, _: &SegmentKey) -> Result<Option<Bytes>, StorageError> {
         Ok(None)
     }
-    /// The bodies that this replica has for a snapshot at an index. None: the group has no bodies.
-    /// Blocks.
+    /// The bodies that this replica need not be sent for a snapshot at an index. Returns `None` if
+    /// the group stores no messages. Blocks.
     fn own_bodies(&self, _index: u64) -> Result<Option<OwnBodies>, StorageError> {
         Ok(None)
     }
@@ -85,7 +88,7 @@ pub(crate) struct SnapshotBodies {
     pub(crate) keys: Vec<SegmentKey>,
 }
 
-/// The first message bodies of a snapshot that is being received.
+/// The message bodies that the receiver of a snapshot has already.
 pub(crate) struct OwnBodies {
     pub(crate) segments: Segments,
     /// The segments have all bodies up to this key.
@@ -93,7 +96,7 @@ pub(crate) struct OwnBodies {
 }
 
 impl OwnBodies {
-    /// No bodies, for files beside those of `segments`.
+    /// An empty set of bodies, in the same directory as `segments`.
     pub(crate) fn none(segments: &Segments) -> Self {
         Self {
             segments: segments.emptied(),

@@ -1,5 +1,9 @@
 //! Connections to a group's replicas on other nodes, for openraft's requests. A request that cannot
 //! be sent reports that the peer is unreachable, and openraft retries it.
+//!
+//! This is also where a replica is kept from campaigning: its vote requests fail as unreachable.
+//! That happens just after a restart, while it has promised its leader to elect no other, and while
+//! its *volume* (data directory) may have been restored from an older copy.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -40,7 +44,7 @@ type AppendAnswers<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RP
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(super) group: GroupId,
-    /// Absent on a node without peers.
+    /// The connections to other nodes, if a cluster is configured.
     pub(super) peers: Option<Peers>,
     pub(super) vote_pause: Arc<VotePause>,
     pub(super) heartbeats: Arc<HeartbeatAnswers>,
@@ -108,8 +112,8 @@ impl Replica {
         }
     }
 
-    /// A volume that may be an older copy neither campaigns nor replicates. An only voter leads
-    /// without a campaign, so both are checked.
+    /// Fails if the volume may be an older copy. Replication checks this as well as campaigns,
+    /// because a group's only voter leads without asking for votes.
     fn check_volume(&self) -> Result<(), Unreachable<TypeConfig>> {
         if !self.network.volume.may_lead(self.target) {
             return Err(unreachable("this node's volume may be an older copy"));

@@ -2,6 +2,13 @@
 //! earlier entries are written to disk, so the number of entries depends on the speed of the disk
 //! and not on the number of clients. If the outcome of an entry is unknown, it is proposed again
 //! with the same number, and the shard applies it once.
+//!
+//! For example, entries 1 to 3 are in flight and 2 is lost. The shard rejects 3, because it accepts
+//! no gaps, and both are sent again in order. If an entry times out, all pending proposals fail,
+//! and the numbers restart in a new *series*. A proposal that has failed may still have been
+//! applied, but never after an entry of a later series.
+//!
+//! On a busy node, commands may wait for a *round*: a common time at which all nodes propose.
 
 mod batch;
 
@@ -34,7 +41,7 @@ const ENTRY_COPIES: usize = 4;
 /// Proposals are refused while the queue is larger than this multiple of `bytes_max`. Publishers
 /// pause at `bytes_max` already, so the queue grows further only if many large messages arrive at
 /// the same time. Without the margin, commands behind a single large message would be refused.
-const REFUSED_FROM: usize = 16;
+const REFUSAL_FACTOR: usize = 16;
 /// Maximum size of a proposal. An entry must fit into one message to the other replicas, or it
 /// would block its shard.
 const ENTRY_BYTES_MAX: usize = transport::MESSAGE_BYTES_MAX - (4 << 20);
@@ -57,7 +64,7 @@ pub(crate) trait Target: Send + Sync + 'static {
         entry: ProposedEntry,
     ) -> impl Future<Output = ()> + Send;
 
-    /// Whether the shard works, but its entries wait for a full line.
+    /// Returns true if the shard works, but a saturated network link delays its entries.
     fn waits_for_line(&self) -> bool;
 }
 
@@ -66,14 +73,16 @@ pub(crate) trait Target: Send + Sync + 'static {
 pub(crate) struct ProposedEntry {
     pub(crate) number: EntryNumber,
     pub(crate) encoded: Bytes,
-    /// The entry's clients, if it and those in flight before it only begin and end connections that
-    /// ask the shard to keep nothing, or retain messages that are not acknowledged.
+    /// The entry's clients, if the entry may need no sync. That requires it and all entries in
+    /// flight to hold only unacknowledged retained messages, or CONNECTs and DISCONNECTs that store
+    /// nothing.
     pub(crate) clean_clients: Option<Arc<[String]>>,
-    /// All of its commands have waited for a round, so the leader may gather it with others.
+    /// Whether all commands have waited for a round, so the leader may gather the entry with
+    /// others.
     pub(crate) may_wait: bool,
-    /// It counts towards the leader's load.
+    /// Whether the entry counts towards the load at which the leader asks for rounds.
     pub(crate) starts_rounds: bool,
-    /// No follower reads its effects.
+    /// Whether only the leader reads the entry's effects, so followers may learn of it late.
     pub(crate) is_for_leader: bool,
 }
 
@@ -95,8 +104,8 @@ struct InFlightEntry {
     entry: ProposedEntry,
     bytes: usize,
     waiting: Vec<(usize, BatchDone)>,
-    made: Instant,
-    give_up: Instant,
+    made_at: Instant,
+    deadline: Instant,
     _reserved: Option<Reservation>,
 }
 
@@ -109,10 +118,9 @@ struct Queue {
     bytes: usize,
     /// Entries in the order of their numbers.
     flights: VecDeque<InFlightEntry>,
-    /// Number of entries that are sent and not finished.
-    under_way: usize,
-    /// An entry has failed. Once none is under way any more, the remaining ones are sent again one
-    /// by one.
+    /// Number of entries in `flights` that are sent and have no outcome yet.
+    unanswered: usize,
+    /// Whether an entry has failed. Once all are answered, the rest are sent again one by one.
     failed: bool,
     retry_at: Option<Instant>,
     /// Memory for the next entry.
@@ -126,7 +134,7 @@ impl Queue {
     /// Asserts the invariants, which hold whenever the queue is not locked.
     fn assert_valid(&self) {
         let numbers = || self.flights.iter().map(|flight| flight.entry.number);
-        debug_assert!(self.under_way <= self.flights.len() && self.flights.len() <= IN_FLIGHT_MAX);
+        debug_assert!(self.unanswered <= self.flights.len() && self.flights.len() <= IN_FLIGHT_MAX);
         debug_assert!(
             numbers().all(|number| number.series == self.series && number.sequence <= self.sequence)
         );
@@ -143,22 +151,22 @@ impl Queue {
     /// Waits for a change, or until the oldest entry expires.
     fn wait(&self) -> Next {
         let oldest = self.flights.front();
-        oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.give_up))
+        oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.deadline))
     }
 
-    /// Whether the oldest entry's time is over. It gets more while it only waits for a full line.
+    /// Returns true if the oldest entry has timed out. A saturated link extends its deadline.
     fn has_expired(&mut self, target: &impl Target, now: Instant) -> bool {
         let Some(oldest) = self.flights.front_mut() else {
             return false;
         };
-        if oldest.give_up <= now
-            && now < oldest.made + FULL_LINE_WAIT_MAX
+        if oldest.deadline <= now
+            && now < oldest.made_at + FULL_LINE_WAIT_MAX
             && !self.stopping
             && target.waits_for_line()
         {
-            oldest.give_up = now + DISK_CALL;
+            oldest.deadline = now + DISK_CALL;
         }
-        oldest.give_up <= now
+        oldest.deadline <= now
     }
 
     /// Takes the oldest proposals that fit into one entry.
@@ -188,11 +196,11 @@ impl Queue {
         for flight in std::mem::take(&mut self.flights) {
             let entry =
                 ShardEntry::decode(flight.entry.encoded).expect("this proposer has encoded the entry");
-            commands.extend(entry.commands.into_iter().filter(is_end));
+            commands.extend(entry.commands.into_iter().filter(is_disconnect));
             callbacks.extend(flight.waiting.into_iter().map(|(_, done)| done));
         }
         for proposal in std::mem::take(&mut self.waiting) {
-            commands.extend(proposal.commands.into_iter().filter(is_end));
+            commands.extend(proposal.commands.into_iter().filter(is_disconnect));
             callbacks.push(proposal.done);
         }
         fault!(faults, drops_ends => commands.clear());
@@ -267,7 +275,7 @@ impl Proposer {
             drop(queue);
             return done(Err(ProposeError::Stopping));
         }
-        if queue.bytes > REFUSED_FROM * self.bytes_max || bytes > ENTRY_BYTES_MAX {
+        if queue.bytes > REFUSAL_FACTOR * self.bytes_max || bytes > ENTRY_BYTES_MAX {
             drop(queue);
             return done(Err(ProposeError::Busy));
         }
@@ -341,9 +349,9 @@ impl Proposer {
     pub(crate) fn stop(&self) {
         let mut queue = self.queue.lock();
         queue.stopping = true;
-        let give_up = Instant::now() + STOP_TIMEOUT;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for flight in &mut queue.flights {
-            flight.give_up = flight.give_up.min(give_up);
+            flight.deadline = flight.deadline.min(deadline);
         }
         drop(queue);
         self.changed.notify_one();
@@ -394,7 +402,8 @@ impl Proposer {
         }
     }
 
-    /// Before an entry is made, other tasks that are ready may add their commands to it.
+    /// Waits until the queue changes. Then yields, so that other tasks can add to an entry that is
+    /// due.
     async fn wait_for_change(&self) {
         self.changed.notified().await;
         if self.is_due() {
@@ -402,7 +411,7 @@ impl Proposer {
         }
     }
 
-    /// Waits for the next entry's memory. Returns the turn if the queue has to be checked first.
+    /// Waits for the next entry's memory. If interrupted, returns the place in the pool's queue.
     async fn wait_for_memory(&self, mut turn: Turn) -> Option<Turn> {
         tokio::select! {
             biased;
@@ -420,7 +429,7 @@ impl Proposer {
         queue.assert_valid();
         // Give up even without an answer: a leader without a quorum answers neither yes nor no.
         if queue.has_expired(target, now) {
-            fault!(self.faults, waits_for_ever => if queue.under_way > 0 { return Next::Wait });
+            fault!(self.faults, waits_for_ever => if queue.unanswered > 0 { return Next::Wait });
             self.begin_next_series(queue);
             return self.next(target);
         }
@@ -442,7 +451,7 @@ impl Proposer {
             return Next::Reserve(bytes * ENTRY_COPIES);
         }
         let entry = self.make_entry(&mut queue, now);
-        queue.under_way += 1;
+        queue.unanswered += 1;
         Next::Entry(entry)
     }
 
@@ -452,7 +461,7 @@ impl Proposer {
         mut queue: MutexGuard<'_, Queue>,
         now: Instant,
     ) -> Next {
-        if queue.under_way > 0 {
+        if queue.unanswered > 0 {
             return queue.wait();
         }
         if let Some(retry_at) = queue.retry_at.filter(|at| *at > now) {
@@ -465,7 +474,7 @@ impl Proposer {
             return self.next(target);
         };
         let next = Next::Entry(front.entry.clone());
-        queue.under_way += 1;
+        queue.unanswered += 1;
         next
     }
 
@@ -528,8 +537,8 @@ impl Proposer {
             entry: entry.clone(),
             bytes,
             waiting,
-            made: now,
-            give_up: now + give_up_after,
+            made_at: now,
+            deadline: now + give_up_after,
             _reserved: queue.reserved.take(),
         });
         entry
@@ -542,7 +551,7 @@ impl Proposer {
             // The entry was abandoned earlier, and its callers were notified then.
             return;
         }
-        queue.under_way -= 1;
+        queue.unanswered -= 1;
         let position = queue
             .flights
             .iter()
@@ -560,7 +569,7 @@ impl Proposer {
         let has_work = !queue.waiting.is_empty() || queue.failed || queue.stopping;
         drop(queue);
         if let Some(flight) = &flight {
-            self.commits.record(flight.made.elapsed());
+            self.commits.record(flight.made_at.elapsed());
         }
         if has_work {
             self.changed.notify_one();
@@ -581,8 +590,7 @@ impl Proposer {
     }
 }
 
-/// Whether a command ends a connection.
-fn is_end(command: &ShardCommand) -> bool {
+fn is_disconnect(command: &ShardCommand) -> bool {
     matches!(command.command, Some(Command::Disconnect(_)))
 }
 
@@ -611,7 +619,8 @@ pub(crate) fn is_read_back(command: &ShardCommand) -> bool {
     }
 }
 
-/// Whether only the leader reads a command's effect. It alone lends the messages of a partition.
+/// Whether only the leader reads a command's effect: it alone hands a stream's messages to
+/// consumers.
 pub(crate) fn is_for_leader(command: &ShardCommand) -> bool {
     let Some(Command::Partition(partition)) = &command.command else {
         return false;

@@ -15,6 +15,8 @@ use storage::SyncTime;
 use super::convert::{entry, entry_to_proto, log_id, log_id_to_proto, vote, vote_to_proto};
 use super::types::TypeConfig;
 
+/// Encodes a request. `last_outside_round` is the index of the last entry whose sync must not wait.
+/// If all entries are later, the follower may delay their sync for a group commit.
 pub(crate) fn append_to_proto(
     group: u64,
     request: AppendEntriesRequest<TypeConfig>,

@@ -13,7 +13,7 @@ use openraft_rand::rngs::SmallRng;
 use crate::base::simulation_env;
 use crate::base::times::BEAT;
 
-/// Longer than the deadlines of heartbeats and votes on the slowest link.
+/// The shortest timeout of openraft's calls. It exceeds our own deadlines for heartbeats and votes.
 const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// openraft pauses this long between two completed writes of a log.
 const WRITE_PAUSE: Duration = Duration::from_micros(1);

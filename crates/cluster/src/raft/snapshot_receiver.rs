@@ -1,5 +1,9 @@
-//! Receives a snapshot in chunks. Bodies go to segments at once, and records stay in memory, where
-//! the state will be. The replica goes on with its own state until the snapshot is complete.
+//! Receives a snapshot in chunks. Message bodies are written to segment files at once, and the
+//! state's records stay in memory. The replica keeps its own state until the snapshot is complete.
+//!
+//! A chunk is accepted only if it continues at this receiver's progress, which the answers report.
+//! If a new leader continues with a later snapshot, the records start over. The bodies are kept,
+//! since a body never changes.
 
 use std::time::Duration;
 
@@ -37,7 +41,7 @@ struct SnapshotId {
 struct Unfinished {
     source: SnapshotId,
     records: Vec<proto::Record>,
-    /// Absent for the meta group.
+    /// The writer of the message bodies. The meta group, which stores no messages, has none.
     bodies: Option<SegmentWriter>,
     last_body: Option<SegmentKey>,
     last_chunk: Instant,
@@ -60,7 +64,7 @@ impl Receiver {
             index: applied.log_id.map_or(0, |id| id.index),
         };
         let mut slot = self.0.lock();
-        // Bodies for a later snapshot lack those that were released before it.
+        // Start over for an older snapshot: it may need bodies that the later one no longer had.
         let mut unfinished = match slot.take().filter(|known| known.source.index <= source.index) {
             Some(unfinished) => unfinished,
             None => Unfinished::new(source, machine.own_bodies(source.index)?, now),
@@ -115,7 +119,7 @@ impl Unfinished {
         }
     }
 
-    /// A snapshot must not fill the disk, which the node's other shards need.
+    /// Fails if the disk is nearly full, because the node's other shards need the rest.
     fn require_room(&self) -> Result<(), ReplicaError> {
         let Some(bodies) = &self.bodies else {
             return Ok(());

@@ -1,6 +1,9 @@
 //! Sends a snapshot in chunks. The receiver answers each with its progress, and the next one
 //! continues there. So a transfer resumes after a break, also with a later snapshot or another
 //! leader: a message's body never changes.
+//!
+//! The message bodies come first, sorted by key, and then the records of the state. An empty last
+//! chunk makes the receiver install the snapshot. An answer with a vote ends the transfer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +36,7 @@ pub(super) struct Transfer {
     pub(super) stored: StateMachine,
 }
 
-/// An opened snapshot.
-struct Source {
+struct OpenSnapshot {
     records: Vec<proto::Record>,
     bodies: Option<SnapshotBodies>,
 }
@@ -52,7 +54,7 @@ impl Transfer {
         let mut progress = self.send(header(self.stored.machine.checkpointed())).await?;
         let opened = self.stored.blocking(|machine| machine.open_chunks()).await;
         let (proto::Snapshot { applied, records }, bodies) = opened?;
-        let source = Arc::new(Source { records, bodies });
+        let source = Arc::new(OpenSnapshot { records, bodies });
         loop {
             if let Some(vote) = progress.vote {
                 return Ok(vote);
@@ -81,7 +83,7 @@ impl Transfer {
     }
 }
 
-impl Source {
+impl OpenSnapshot {
     /// Fills a chunk with what follows the receiver's progress. Blocks.
     fn fill(
         &self,

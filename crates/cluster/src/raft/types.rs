@@ -52,7 +52,7 @@ pub(crate) struct Payload {
     pub(crate) bytes: Bytes,
     /// The time at which the entry is synced. This is not stored.
     pub(crate) sync_time: SyncTime,
-    /// Only the entry's `Readers` learn of its commit at once. This is not stored either.
+    /// Whether only followers that wait for the entry learn of its commit at once. Not stored.
     pub(crate) delays_notices: bool,
 }
 

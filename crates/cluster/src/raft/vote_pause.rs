@@ -53,10 +53,9 @@ impl VotePause {
         !is_over
     }
 
-    /// Records that the replica has accepted entries. `has_all_committed`: it now has the leader's
-    /// log up to the last committed entry. This is ignored until the leases have expired: before,
-    /// an acknowledgement from before the restart may still be on its way, and let the leader
-    /// commit entries that this replica has lost.
+    /// Records whether the replica now has the leader's log up to the last committed entry. This is
+    /// ignored until the leases have expired. Until then, an acknowledgement from before the
+    /// restart may still arrive, and let the leader commit entries that this replica has lost.
     pub(crate) fn accepted(&self, has_all_committed: bool) {
         if has_all_committed && Instant::now() >= self.leases_over {
             self.is_complete.store(true, Ordering::Release);

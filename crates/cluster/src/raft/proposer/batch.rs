@@ -1,4 +1,6 @@
 //! The bounds of a log entry: proposals are joined up to them, and split if they make too much work.
+//!
+//! Work is measured in *deliveries*: one message added to one session's queue.
 
 use std::sync::Arc;
 
@@ -93,7 +95,7 @@ impl Answers {
     }
 }
 
-/// Whether an entry takes more deliveries. Commands without any always fit.
+/// Whether `more` deliveries fit into an entry that has `deliveries`. The first ones always fit.
 fn fits(deliveries: usize, more: usize) -> bool {
     deliveries == 0 || more == 0 || deliveries + more <= DELIVERIES_MAX
 }
@@ -104,7 +106,9 @@ pub(super) struct Batch {
     pub(super) commands: Vec<ShardCommand>,
     pub(super) bytes: usize,
     deliveries: usize,
+    /// Whether one of the proposals has not waited for a round (group commit).
     pub(super) skips_round: bool,
+    /// Whether one of the proposals counts towards the load at which the leader asks for rounds.
     pub(super) starts_rounds: bool,
     /// Each proposal's number of commands, and its callback.
     pub(super) waiting: Vec<(usize, BatchDone)>,
