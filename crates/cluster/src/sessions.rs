@@ -1,4 +1,5 @@
-//! The owners of sessions: claim, takeover and end.
+//! Decides which connection *owns* a session: a CONNECT claims the session in its shard, a later
+//! one takes it over, and a node's failure ends its connections.
 
 mod admission;
 mod connect;
@@ -25,8 +26,8 @@ pub struct Sessions {
     meta: Arc<MetaGroup>,
     shards: Arc<Shards>,
     membership: Arc<Membership>,
-    /// One for each shard.
-    admissions: Vec<Arc<admission::ConnectQueue>>,
+    /// The CONNECTs that wait to be proposed, by shard.
+    connect_queues: Vec<Arc<admission::ConnectQueue>>,
     takeovers: takeover::Takeovers,
 }
 
@@ -42,7 +43,7 @@ impl Sessions {
             meta: meta.clone(),
             shards: shards.clone(),
             membership: membership.clone(),
-            admissions: admission::ConnectQueue::of_shards(
+            connect_queues: admission::ConnectQueue::of_shards(
                 shards.count(),
                 &shards.context.long_work,
                 local.config.faults,

@@ -1,9 +1,10 @@
-//! Admission of CONNECTs. Each shard has a window of CONNECTs that this node proposes at the same
-//! time, so that a reconnect storm cannot delay the commands of connected clients. The others wait
-//! in an [`admission::Queue`].
+//! Paces CONNECTs, so that a reconnect storm cannot delay the commands of connected clients.
 //!
-//! The SUBSCRIBEs of new connections never wait here, but take room in the window. So a node does
-//! not accept clients faster than it can subscribe them.
+//! Each shard has a `ConnectQueue`. A CONNECT first takes a *ticket*, which bounds the number of
+//! unanswered CONNECTs. It then waits for a *turn* to be proposed. The `ConnectWindow` sets the
+//! number of turns. The SUBSCRIBEs of new connections never wait here, but take room in the window:
+//! with a window of 64 and 20 open SUBSCRIBEs, 44 CONNECTs have a turn. So a node does not accept
+//! clients faster than it can subscribe them.
 
 #[cfg(test)]
 mod tests;
@@ -28,8 +29,8 @@ const TICKETS_MAX: usize = 16_384;
 const SHARD_TICKETS_MIN: usize = 512;
 /// A shard that commits no CONNECT for this long counts as unavailable, not as busy.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// Number of CONNECTs that may be under way although SUBSCRIBEs fill the window. Those may be
-/// waiting for another shard or node.
+/// Number of turns that remain when SUBSCRIBEs fill the window, since they may be waiting for
+/// another shard or node.
 const TURNS_MIN: usize = 2;
 
 /// Why a CONNECT is not proposed.
@@ -53,24 +54,23 @@ pub(super) struct ConnectQueue {
 
 struct State {
     window: ConnectWindow,
-    /// Number of tickets that exist.
     tickets: usize,
     /// Number of SUBSCRIBEs of new connections that are under way.
     subscribes: usize,
-    /// The last commit, or the first ticket after a time without any. `None`: a proposal has failed
-    /// since then.
+    /// The time of the last commit, or of the first ticket after an idle period. A failed proposal
+    /// resets it to `None`.
     progress_at: Option<Instant>,
     faults: FaultInjection,
 }
 
 /// One of a shard's unanswered CONNECTs. Hold it until the client is answered.
 pub struct ConnectTicket {
-    admission: Arc<ConnectQueue>,
+    connects: Arc<ConnectQueue>,
 }
 
 /// Permission to propose a CONNECT. Dropping it passes the turn on.
 pub struct ConnectTurn<'a> {
-    admission: &'a ConnectQueue,
+    connects: &'a ConnectQueue,
     begun: Instant,
     _turn: Turn,
 }
@@ -88,22 +88,22 @@ impl Sessions {
     /// # Errors
     /// Too many CONNECTs wait for the shard.
     pub fn connect_ticket(&self, client: &str) -> Result<ConnectTicket, NotAdmitted> {
-        self.admission_of(client).ticket()
+        self.connect_queue_of(client).ticket()
     }
 
     /// Counts a SUBSCRIBE of a client that has just connected.
     pub fn subscribe_room(&self, client: &str) -> SubscribeRoom {
-        self.admission_of(client).subscribe_room()
+        self.connect_queue_of(client).subscribe_room()
     }
 
-    fn admission_of(&self, client: &str) -> &Arc<ConnectQueue> {
-        fault!(self.local.config.faults, one_connect_queue => return &self.admissions[0]);
-        &self.admissions[usize::from(self.shards.shard_of_client(client))]
+    fn connect_queue_of(&self, client: &str) -> &Arc<ConnectQueue> {
+        fault!(self.local.config.faults, one_connect_queue => return &self.connect_queues[0]);
+        &self.connect_queues[usize::from(self.shards.shard_of_client(client))]
     }
 }
 
 impl ConnectQueue {
-    /// One for each shard.
+    /// Creates one queue for each shard.
     pub(super) fn of_shards(
         shards: u16,
         long_work: &Arc<LongWork>,
@@ -140,7 +140,7 @@ impl ConnectQueue {
         }
         state.tickets += 1;
         Ok(ConnectTicket {
-            admission: Arc::clone(self),
+            connects: Arc::clone(self),
         })
     }
 
@@ -173,17 +173,17 @@ impl ConnectTicket {
     /// # Errors
     /// The wait is, or would be, too long.
     pub async fn turn(&self, priority: Priority) -> Result<ConnectTurn<'_>, NotAdmitted> {
-        let admission = &*self.admission;
-        admission.waiting.increment(1.0);
-        let _counted = CountedWait(&admission.waiting);
-        let turn = admission.queue.turn(priority).await;
-        let turn = turn.map_err(|_| admission.state.lock().refusal())?;
-        let is_storm = admission.queue.waiting() > 0;
+        let connects = &*self.connects;
+        connects.waiting.increment(1.0);
+        let _counted = CountedWait(&connects.waiting);
+        let turn = connects.queue.turn(priority).await;
+        let turn = turn.map_err(|_| connects.state.lock().refusal())?;
+        let is_storm = connects.queue.waiting() > 0;
         if is_storm {
-            admission.long_work.await_renewal().await;
+            connects.long_work.await_renewal().await;
         }
         Ok(ConnectTurn {
-            admission,
+            connects,
             begun: Instant::now(),
             _turn: turn,
         })
@@ -194,8 +194,8 @@ impl ConnectTurn<'_> {
     /// Ends the turn after the shard has answered.
     pub fn committed(self) {
         let now = Instant::now();
-        let queue = &self.admission.queue;
-        let mut state = self.admission.state.lock();
+        let queue = &self.connects.queue;
+        let mut state = self.connects.state.lock();
         state.progress_at = Some(now);
         state.window.record(now - self.begun, queue.waiting() > 0);
         queue.set_slots(state.slots());
@@ -204,14 +204,14 @@ impl ConnectTurn<'_> {
     /// Ends the turn after the proposal has failed. The waiting CONNECTs are refused, too: each
     /// window of them would wait as long again.
     pub fn failed(self) {
-        self.admission.state.lock().progress_at = None;
-        self.admission.queue.turn_all_away();
+        self.connects.state.lock().progress_at = None;
+        self.connects.queue.turn_all_away();
     }
 }
 
 impl Drop for ConnectTicket {
     fn drop(&mut self) {
-        self.admission.state.lock().tickets -= 1;
+        self.connects.state.lock().tickets -= 1;
     }
 }
 
@@ -223,10 +223,10 @@ impl Drop for CountedWait<'_> {
 
 impl Drop for SubscribeRoom {
     fn drop(&mut self) {
-        let (admission, begun) = &*self.0;
-        let mut state = admission.state.lock();
+        let (connects, begun) = &*self.0;
+        let mut state = connects.state.lock();
         state.window.record_subscribe(begun.elapsed());
         state.subscribes -= 1;
-        admission.queue.set_slots(state.slots());
+        connects.queue.set_slots(state.slots());
     }
 }

@@ -1,5 +1,9 @@
 //! Claiming and ending sessions. A large session ends in parts, so that no log entry takes long to
 //! apply.
+//!
+//! For example, a clean start replaces a session with 2,500 queued messages. Each `Connect`
+//! *releases* (frees) up to 1,000 of them. The shard answers `Ending` while some are left, and the
+//! command is then proposed again.
 
 use cluster_proto::{
     Connect, DiscardWill, EndSession, Owner, ShardId, ShardResponse, shard_command::Command,

@@ -3,6 +3,11 @@
 //! The wills of these connections share the outbox with QoS 2 messages of connected clients.
 //! Each entry waits for the wills of the previous one. They are sorted by shard, because before
 //! `OUTBOX_WINDOWS` only consecutive retained wills for one shard share a commit.
+//!
+//! An *incarnation* is one run of a node, and the *outbox* has the messages that a shard still has
+//! to publish. For example, 600 connections of an ended incarnation take two entries of 256
+//! `Disconnect` commands, and one `NodeDown` for the rest. The commands name the shared
+//! subscriptions (*shares*) whose queued messages are handed over to other members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,20 +29,19 @@ pub(crate) const SESSIONS_PER_BATCH: usize = 256;
 const UNSORTED_WILLS_MAX: usize = 8;
 
 impl Sessions {
-    /// Proposes to end connections to nodes that have restarted, failed or left. False: there are
-    /// none.
+    /// Proposes to end the next batch of dead connections. Returns false if there are none.
     pub(crate) fn end_dead_connections(&self, slot: &Slot, group: &RaftGroup<Shard>) -> bool {
         let connected: Vec<(u64, u64)> = group.machine.read(|state| state.connected_nodes().collect());
-        let Some(over) = connected
+        let Some(ended) = connected
             .into_iter()
             .find_map(|(node, incarnation)| self.ended_incarnations(node, incarnation))
         else {
             return false;
         };
-        let Some(piece) = slot.try_catch_up_permit() else {
+        let Some(permit) = slot.try_catch_up_permit() else {
             return true;
         };
-        let commands = self.disconnect_commands(slot, group, over);
+        let commands = self.disconnect_commands(slot, group, ended);
         let is_paced = commands.len() > 1;
         let (done, is_done) = oneshot::channel::<()>();
         slot.proposer.propose(commands, Box::new(move |_| drop(done)));
@@ -49,7 +53,7 @@ impl Sessions {
             if is_paced {
                 await_outbox(&shards, shard).await;
             }
-            drop(piece);
+            drop(permit);
         });
         true
     }
@@ -74,29 +78,29 @@ impl Sessions {
         &self,
         slot: &Slot,
         group: &RaftGroup<Shard>,
-        over: NodeDown,
+        ended: NodeDown,
     ) -> Vec<ShardCommand> {
         let mut connections = group
             .machine
-            .read(|state| state.connections_of(over.node, over.incarnation, SESSIONS_PER_BATCH));
+            .read(|state| state.connections_of(ended.node, ended.incarnation, SESSIONS_PER_BATCH));
         let retained = connections
             .iter()
             .filter(|session| session.retained_will.is_some());
-        let is_rest = connections.len() < SESSIONS_PER_BATCH && retained.count() <= UNSORTED_WILLS_MAX;
+        let is_last_batch = connections.len() < SESSIONS_PER_BATCH && retained.count() <= UNSORTED_WILLS_MAX;
         let shard_of = |topic: &String| self.shards.shard_of_topic(topic).0;
         connections.sort_by_cached_key(|session| session.retained_will.as_ref().map(shard_of));
         // Looking for these shares goes through all filters on this node, so do it only if
         // necessary.
-        let hand_over = if is_rest || connections.iter().any(|session| !session.shares.is_empty()) {
-            self.local.observer.shares_left_behind(slot.id, NodeId(over.node))
+        let hand_over = if is_last_batch || connections.iter().any(|session| !session.shares.is_empty()) {
+            self.local.observer.shares_left_behind(slot.id, NodeId(ended.node))
         } else {
             Vec::new()
         };
-        if is_rest {
+        if is_last_batch {
             let rest = Command::NodeDown(NodeDown {
                 hand_over,
                 is_recorded: true,
-                ..over
+                ..ended
             });
             return vec![command(rest)];
         }

@@ -1,4 +1,8 @@
 //! Takeover of a client id from another node. Two nodes must never serve the same client.
+//!
+//! For example, a client of node A reconnects to node B. B sends A a *kick*, a request to close the
+//! old connection, and repeats it until A answers or is declared down. A node may serve only while
+//! it holds a lease from the cluster, so silence alone does not prove that A has stopped.
 
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ use crate::base::{Ask, InUse, KickedBy, RetryGate, fault};
 /// Pause between two requests to a node that cannot be reached.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The waits that all takeovers from one node share.
+/// The retry pacing for each node, which all takeovers from that node share.
 #[derive(Default)]
 pub(super) struct Takeovers {
     kicks: InUse<NodeId, RetryGate>,
@@ -49,8 +53,8 @@ impl Sessions {
         }
     }
 
-    /// Waits until another node serves none of the connections that it has now. One end of a broken
-    /// link is usually taken out well within the time limit.
+    /// Waits until another node is declared down. Gives up at the time limit, or if this node loses
+    /// its own lease. The cluster usually declares one end of a broken link down well before that.
     async fn await_lease_end(&self, node: NodeId) -> PreviousConnection {
         let begun = Instant::now();
         let limit = takeover_timeout(self.meta.agreed().down_after);

@@ -9,12 +9,12 @@ use super::*;
 /// The first window with 16 shards.
 const WINDOW: usize = 64;
 
-fn admission() -> Arc<ConnectQueue> {
+fn connect_queue() -> Arc<ConnectQueue> {
     ConnectQueue::of_shards(16, &LongWork::new(), FaultInjection::default()).swap_remove(0)
 }
 
-fn tickets(admission: &Arc<ConnectQueue>, count: usize) -> Vec<ConnectTicket> {
-    (0..count).map(|_| admission.ticket().unwrap()).collect()
+fn tickets(connect_queue: &Arc<ConnectQueue>, count: usize) -> Vec<ConnectTicket> {
+    (0..count).map(|_| connect_queue.ticket().unwrap()).collect()
 }
 
 /// The turns that these tickets get without a wait.
@@ -27,9 +27,9 @@ fn free_turns(tickets: &[ConnectTicket]) -> Vec<ConnectTurn<'_>> {
 
 /// Connects all at once. Returns for each when its turn began or it was refused.
 async fn storm(count: usize, commit: impl Fn(usize) -> Duration) -> Vec<Result<Duration, Duration>> {
-    let (admission, begun) = (admission(), Instant::now());
+    let (connect_queue, begun) = (connect_queue(), Instant::now());
     let connect = async |number| {
-        let ticket = admission.ticket().map_err(|_| begun.elapsed())?;
+        let ticket = connect_queue.ticket().map_err(|_| begun.elapsed())?;
         let turn = ticket.turn(Priority::New).await.map_err(|_| begun.elapsed())?;
         let waited = begun.elapsed();
         sleep(commit(number)).await;
@@ -41,7 +41,7 @@ async fn storm(count: usize, commit: impl Fn(usize) -> Duration) -> Vec<Result<D
 
 #[tokio::test(start_paused = true)]
 async fn begun_connect_gets_the_next_turn() {
-    let tickets = tickets(&admission(), WINDOW + 2);
+    let tickets = tickets(&connect_queue(), WINDOW + 2);
     let mut turns = free_turns(&tickets);
     assert_eq!(turns.len(), WINDOW);
     let mut later = Box::pin(tickets[WINDOW + 1].turn(Priority::New));
@@ -56,9 +56,9 @@ async fn begun_connect_gets_the_next_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn subscribes_take_room_but_never_all() {
-    let admission = admission();
-    let tickets = tickets(&admission, WINDOW);
-    let mut rooms: Vec<_> = (0..2 * WINDOW).map(|_| admission.subscribe_room()).collect();
+    let connect_queue = connect_queue();
+    let tickets = tickets(&connect_queue, WINDOW);
+    let mut rooms: Vec<_> = (0..2 * WINDOW).map(|_| connect_queue.subscribe_room()).collect();
     assert_eq!(free_turns(&tickets).len(), TURNS_MIN);
     rooms.truncate(10);
     assert_eq!(free_turns(&tickets).len(), WINDOW - 10);
@@ -83,7 +83,7 @@ async fn an_election_refuses_nobody() {
 
 #[tokio::test(start_paused = true)]
 async fn shard_without_commits_is_unavailable_not_busy() {
-    let tickets = tickets(&admission(), WINDOW + 1);
+    let tickets = tickets(&connect_queue(), WINDOW + 1);
     let mut turns = free_turns(&tickets);
     let last = &tickets[WINDOW];
     assert_eq!(
@@ -99,13 +99,13 @@ async fn shard_without_commits_is_unavailable_not_busy() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_storm_waits_for_an_overdue_renewal() {
-    let admission = admission();
+    let connect_queue = connect_queue();
     let begun = Instant::now();
     let overdue_for = Duration::from_secs(1);
-    admission.long_work.hold_during(begun..begun + overdue_for);
-    let slots = admission.state.lock().slots();
+    connect_queue.long_work.hold_during(begun..begun + overdue_for);
+    let slots = connect_queue.state.lock().slots();
     let connects = (0..3 * slots).map(async |_| {
-        let ticket = admission.ticket().unwrap();
+        let ticket = connect_queue.ticket().unwrap();
         let _turn = ticket.turn(Priority::New).await.unwrap();
         let waited = begun.elapsed();
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -1,6 +1,8 @@
-//! The size of a shard's window of CONNECTs. It grows while commits and first SUBSCRIBEs stay fast,
-//! and shrinks when they become slow. A slow disk alone does not keep it small, since larger
-//! entries cost it no more.
+//! The `ConnectWindow`: the number of CONNECTs that a node may propose to one shard at a time.
+//!
+//! The size is adjusted after each *batch* of as many commits. A window of 64 shrinks to 32 if
+//! commits or first SUBSCRIBEs were slow, and otherwise grows to 96 if CONNECTs are waiting. "Slow"
+//! is relative to a measured baseline, so a slow disk alone does not keep the window small.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,8 +13,8 @@ const NODE_MIN: usize = 256;
 const SHARD_MIN: RangeInclusive<usize> = 4..=64;
 /// The first window, as a multiple of the smallest.
 const START_FACTOR: usize = 4;
-/// The largest window: one of the proposer's four entries. The others stay free for connected
-/// clients.
+/// The largest window. It fills one of the four log entries that a node may have in flight, and
+/// leaves three for connected clients.
 const SIZE_MAX: usize = 256;
 /// Commits are slow if they take this much more than twice the baseline.
 const TOLERANCE: Duration = Duration::from_millis(100);
@@ -61,7 +63,7 @@ impl ConnectWindow {
         self.subscribes_took += took;
     }
 
-    /// Records the duration of a commit. `has_waiters`: CONNECTs are waiting for room.
+    /// Records the duration of a commit, and whether CONNECTs are waiting for room.
     pub(super) fn record(&mut self, took: Duration, has_waiters: bool) {
         self.fastest = self.fastest.min(took);
         self.commits += 1;
