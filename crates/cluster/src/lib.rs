@@ -4,6 +4,10 @@
 //! `cluster-state`, the files are in `storage`, and the connections to other nodes in `transport`.
 //!
 //! The modules are layers. ARCHITECTURE.md has their order.
+//!
+//! Sessions and retained messages are divided into *shards*, each of which is a Raft group. One
+//! more group, the *meta group*, has a replica on every node. It stores the members, the placement
+//! of the shards and the routes, and its leader grants each node the *lease* to serve clients.
 
 mod base;
 mod duties;

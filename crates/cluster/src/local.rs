@@ -56,7 +56,7 @@ impl LocalNode {
         self.lease.is_alone()
     }
 
-    /// The links for a request to a node. `None`: this node answers the request itself.
+    /// The links for a request to a node. Returns `None` if this node answers the request itself.
     pub(crate) fn peers_for(&self, node: NodeId) -> Option<&transport::Peers> {
         if node == self.id {
             return None;

@@ -1,4 +1,9 @@
 //! Membership: forming and joining a cluster, leases, and readiness.
+//!
+//! The meta group is the Raft group that stores the members. A node joins it, gets a *lease* from
+//! its leader, catches up, and then serves clients while it renews the lease. A silent node is
+//! *declared down*, and has to join again as a new *incarnation*. A node that has left for good is
+//! *retired*.
 
 mod actions;
 mod clocks;
@@ -46,7 +51,8 @@ pub(crate) struct Membership {
     routes: Arc<Routes>,
     health: Arc<Health>,
     pub(crate) heartbeats: Heartbeats,
-    /// The members that have not answered a takeover since the last renewal.
+    /// The members that have not answered a takeover since the last renewal. The next renewal names
+    /// them, so that the leader declares them down as soon as their leases are over.
     pub(crate) awaited: Mutex<BTreeSet<NodeId>>,
     /// Notified when this node leads the meta group, but its quorum is too old for a lease.
     pub(crate) missed_grant: Notify,
@@ -57,9 +63,9 @@ pub(crate) struct Membership {
     /// The addresses that the other members had before this start. A node that has any never founds
     /// a cluster.
     pub(crate) recorded_peers: Vec<String>,
-    /// The latest attempt to catch up that the node's life has asked for.
+    /// The latest attempt to catch up that `local::life` has asked for.
     catch_ups: watch::Sender<CatchUp>,
-    /// Nodes that are down, with their incarnations, whose pending calls have been answered.
+    /// Nodes that are down, with their incarnations, whose pending calls have been failed.
     given_up: Mutex<BTreeSet<(NodeId, Incarnation)>>,
     /// Limits the warnings that the cluster rejects this node.
     rejections: Mutex<StatusLog>,
@@ -137,7 +143,7 @@ impl Membership {
         }
     }
 
-    /// Answers the calls that wait for nodes that are declared down, once for each of their
+    /// Fails the calls that wait for nodes that are declared down, once for each of their
     /// incarnations.
     fn fail_calls_to_down_nodes(&self, peers: &Peers) {
         let down: Vec<(NodeId, Incarnation)> = self.meta.read(|state| {

@@ -1,4 +1,6 @@
-//! The meta group: its replica on this node, and the commands and reads that other layers make.
+//! The meta group: the Raft group that stores the members, the placement of shards, routes and
+//! access rules. This module has its replica on this node, and the commands and reads of other
+//! layers.
 
 mod group;
 mod machine;

@@ -1,5 +1,11 @@
-//! Routes: their reads, their changes, and the wait until all nodes use them. Those of filters that
-//! fit a pattern are keyed, and held by the nodes of one shard. The meta group has all others.
+//! Routes tell a publisher's node where a message has to go. A route leads from a topic filter to a
+//! node with connected subscribers, or to a shard with persistent sessions.
+//!
+//! Ordinary routes are in the meta group, the Raft group of which every node has a copy. That would
+//! not scale to a million filters like `devices/17/command`. Filters that share such a form, a
+//! *pattern*, are *keyed*: each hashes to a shard, and only that shard's nodes *hold* its routes.
+//!
+//! A SUBACK is sent only when the route is *announced*: every live node routes by it.
 
 mod announcer;
 mod barrier;
@@ -69,7 +75,8 @@ pub struct Routes {
     shards: Arc<Shards>,
     pub(crate) announcer: Announcer,
     pub(crate) barrier: RouteBarrier,
-    /// One for each shard. Lock it after the meta group's state.
+    /// The keyed routes held here, in one table for each shard. Lock a table after the meta group's
+    /// state.
     tables: Vec<RwLock<Table>>,
     tables_cleared: Notify,
     pushes: Arc<Pushes>,
@@ -126,7 +133,7 @@ impl Routes {
     }
 
     /// Waits for a moment until every live node routes by the filters of a resumed session. Until
-    /// then it misses QoS 0 messages. The others reach it through its shard.
+    /// then it misses QoS 0 messages. Messages with a higher QoS reach it through its shard.
     pub async fn resumed(&self, filters: &[&str]) {
         fault!(self.local.config.faults, resumes_at_once => return);
         // The announcement goes on after the time limit.

@@ -34,11 +34,11 @@ pub struct TicketKeys {
 
 #[derive(Default)]
 struct KeyRing {
-    /// Oldest first.
+    /// The keys, oldest first.
     keys: Vec<Key>,
     /// The number of retired nodes when these keys were created.
     retired_nodes: u64,
-    /// Grows with each added key.
+    /// A counter that grows with each added key.
     version: u64,
 }
 
@@ -54,8 +54,8 @@ impl TicketKeys {
     /// Encrypts a ticket. It can only be opened with the same `context`. `resumed_key` is the id of
     /// the key that opened the session's previous ticket.
     ///
-    /// `None`: the system has no random numbers, or that key was dropped during the handshake. The
-    /// previous ticket may then be forged, and must not live on under a new key.
+    /// Returns `None` if the system has no random numbers, or that key was dropped during the
+    /// handshake. The previous ticket may then be forged, and must not live on under a new key.
     pub fn seal(
         &self,
         context: &[u8],
@@ -78,8 +78,8 @@ impl TicketKeys {
         Some([&key.shared.id.to_be_bytes()[..], nonce.as_ref(), &content].concat())
     }
 
-    /// Decrypts a ticket, and returns the id of its key and its content. `None`: its key is unknown
-    /// or expired, it was changed, or it has another `context`.
+    /// Decrypts a ticket, and returns the id of its key and its content. Returns `None` if its key
+    /// is unknown or expired, it was changed, or it has another `context`.
     pub fn open(&self, context: &[u8], ticket: &[u8], now_ms: u64) -> Option<(u64, Vec<u8>)> {
         let (id, rest) = ticket.split_first_chunk()?;
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
@@ -126,8 +126,8 @@ impl TicketKeys {
         ring.keys.retain(|key| key.age_ms(now_ms) < KEY_LIFETIME_MS);
     }
 
-    /// The message for other nodes, and a number that changes with each new key. `None`: there are
-    /// no keys.
+    /// The message for other nodes, and a number that changes with each new key. Returns `None` if
+    /// there are no keys.
     fn export(&self) -> Option<(u64, ShareTicketKeys)> {
         let ring = self.ring.read();
         let message = ShareTicketKeys {
@@ -137,8 +137,8 @@ impl TicketKeys {
         (!message.keys.is_empty()).then_some((ring.version, message))
     }
 
-    /// Adds the keys of another node. False: one of the two has not learned yet that a node was
-    /// retired.
+    /// Adds the keys of another node. Returns false if one of the two nodes has not learned yet
+    /// that a node was retired.
     fn import(&self, message: ShareTicketKeys, now_ms: u64) -> bool {
         let mut ring = self.ring.write();
         if ring.retired_nodes != message.retired_nodes {
@@ -188,7 +188,8 @@ impl KeyRing {
 }
 
 impl Key {
-    /// Counts in both directions, so that a key also ends if the clock is set back.
+    /// The key's age. It counts in both directions, so that a key also ends if the clock is set
+    /// back.
     fn age_ms(&self, now_ms: u64) -> u64 {
         self.shared.created_ms.abs_diff(now_ms)
     }

@@ -23,7 +23,7 @@ pub(crate) trait Call: Send + 'static {
 
     fn into_body(self) -> Body;
 
-    /// `None`: the body is a refusal, or answers another kind of request.
+    /// Returns `None` if the body is a refusal, or answers another kind of request.
     fn answer_in(body: call_response::Body) -> Option<Self::Answer>;
 }
 
@@ -99,10 +99,11 @@ calls! {
     ReadSessions as Body::ReadSessions => Sessions(SessionCopies), Data, READ_CALL;
 }
 
-/// Entries of a shard's log, which must not delay signals.
+/// Entries of a shard's log. They use a channel of their own, so that they delay no heartbeat or
+/// vote.
 pub(crate) struct ShardEntries(pub(crate) AppendEntries);
 
-/// A health probe that waits behind no data.
+/// A health probe. It uses the channel for signals, where no data can delay it.
 pub(crate) struct LineProbe;
 
 /// Asks whether a replica would grant this vote.
@@ -131,7 +132,7 @@ pub(crate) trait Ask {
         self.ask_within(node, request, C::TIMEOUT)
     }
 
-    /// The same with another time limit.
+    /// Like `ask`, with another time limit.
     fn ask_within<C: Call>(
         &self,
         node: NodeId,
@@ -139,7 +140,8 @@ pub(crate) trait Ask {
         within: Duration,
     ) -> impl Future<Output = CallResult<C>> + Send + use<C, Self>;
 
-    /// Sends a request that every client may cause at once. See [`Peers::call_in_turn`].
+    /// Sends a request of a kind that all clients may cause at the same time. See
+    /// [`Peers::call_in_turn`].
     async fn ask_in_turn<C: Call>(&self, node: NodeId, request: C) -> CallResult<C>;
 
     /// Sends a large request on the connection for bulk data. See [`Peers::call_bulk`].

@@ -34,13 +34,13 @@ pub struct Config {
     pub data_dir_wait: Duration,
     /// Number of shards, fixed when the node founds or joins a cluster.
     pub shards: u16,
-    /// `shards` is only a default: the number in the data directory replaces it, and a node without
-    /// a cluster takes that of its seeds.
+    /// Whether `shards` is only a default. If so, the number in the data directory replaces it, and
+    /// a node without a cluster takes the number of its seeds.
     pub adopts_shards: bool,
     /// Memory for message bodies. Older bodies are read from disk when they are fetched.
     pub queue_memory_bytes: u64,
-    /// The node's account of memory. Its deliveries count against `queue_memory_bytes`, but bodies
-    /// always have a quarter of that.
+    /// The node's memory accounting. Messages that are being delivered count against
+    /// `queue_memory_bytes`, but cached bodies always get at least a quarter of that limit.
     pub memory: Arc<Account>,
     /// Maximum time between two checkpoints of a shard that changes.
     pub checkpoint_interval: Duration,
@@ -57,7 +57,7 @@ pub struct Config {
     pub segment_bytes: u64,
     /// The guarantee that a complete proposal has.
     pub ack: AckLevel,
-    /// Whether proposals may wait for a round.
+    /// Whether a busy node may delay proposals by a few milliseconds, to commit them together.
     pub has_rounds: bool,
     /// Bytes of proposals that may wait in a shard before it is congested. At sixteen times this,
     /// it refuses proposals with `Busy`.
@@ -87,7 +87,7 @@ pub struct Config {
     pub writing: Writing,
     /// Reaction when the log cannot be written any more. By default the process exits.
     pub on_fatal: OnFatal,
-    /// Connections to other nodes. Absent: the node stays alone.
+    /// Connections to other nodes. Without them, the node stays alone.
     pub peers: Option<PeerConfig>,
     /// Latest version of the protocol between nodes that this node claims to know. Only tests
     /// change it.
@@ -107,8 +107,8 @@ pub struct PeerConfig {
     pub listen: String,
     /// Address at which peers reach this node, as `host:port`.
     pub advertise: String,
-    /// Nodes to contact at the first start, as `host:port`. May include this node. Empty: the node
-    /// founds a cluster alone.
+    /// Nodes to contact at the first start, as `host:port`. May include this node. Without seeds,
+    /// the node founds a cluster alone.
     pub seeds: Vec<String>,
     /// Number of nodes that found the cluster together. The nodes wait until so many are there.
     pub expect: usize,

@@ -179,15 +179,15 @@ flags! {
     ignores_timer_keys,
     /// No proposal waits for a round.
     no_rounds,
-    /// Every proposal counts as a report.
+    /// Every proposal may wait for the next round of group commit, even an urgent one.
     all_wait,
-    /// Reports wait for a round however few they are. This must do no harm.
+    /// Group commit is in use however low the load is. This must do no harm.
     eager_rounds,
     /// A busy leader reports a commit late even to the followers that wait for it.
     forgets_readers,
     /// A node that has restarted counts as sick because it did not answer meanwhile.
     blames_restarts,
-    /// Time on a full line counts against calls, proposals and nodes.
+    /// Delays from a saturated network link count against calls, proposals and nodes.
     blames_full_lines,
     /// Each call carries its large bodies itself.
     repeats_bodies,

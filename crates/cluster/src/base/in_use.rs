@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// A value for each of a few keys, such as nodes. A new key removes the unused values.
+/// A value for each of a few keys, such as nodes. Adding a key drops the values that no caller
+/// holds any more, which bounds the map.
 pub(crate) struct InUse<K, V>(Mutex<BTreeMap<K, Arc<V>>>);
 
 impl<K, V> Default for InUse<K, V> {

@@ -1,5 +1,7 @@
-//! Questions that wait for other nodes. One task sends a node's questions, and each request carries
-//! those that have come since the last one.
+//! Batches questions for other nodes, so that each node has at most one request under way.
+//!
+//! For example, 50 connections have a question for node B while a request to B is under way. The
+//! task that sent that request takes all 50 for its next one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +19,8 @@ impl<Q> Default for NodeQueues<Q> {
 }
 
 impl<Q> NodeQueues<Q> {
-    /// Adds a question. True: the caller has to send requests until `take` returns none.
+    /// Adds a question. Returns true if no task sends to this node yet. The caller then has to send
+    /// requests until `take` returns `None`.
     pub(crate) fn add(&self, node: NodeId, question: Q) -> bool {
         let mut queues = self.0.lock();
         let is_idle = !queues.contains_key(&node);
@@ -25,7 +28,8 @@ impl<Q> NodeQueues<Q> {
         is_idle
     }
 
-    /// The oldest questions whose sizes add up to at most `size_max`. No question may be larger.
+    /// The oldest questions whose sizes add up to at most `size_max`. No single question may be
+    /// larger. If the queue is empty, this removes it and returns `None`.
     pub(crate) fn take(&self, node: NodeId, size_max: usize, size_of: fn(&Q) -> usize) -> Option<Vec<Q>> {
         let mut queues = self.0.lock();
         let queue = queues.get_mut(&node)?;

@@ -1,5 +1,8 @@
-//! Events and questions for the broker on this node, from the replicated state and from other
-//! nodes.
+//! The interface through which the cluster calls the broker on this node. It carries events from
+//! the replicated state, and questions from other nodes.
+//!
+//! An *epoch* numbers the connections of a session. A shard's *outbox* has messages that its leader
+//! has to publish, such as wills. A *group* is a shared subscription.
 
 use cluster_proto::{
     Author, ChangeSubscription, ClientSubscription, ClientsAt, ConnectionFacts, Epoch, ForwardMessage,
@@ -59,7 +62,7 @@ pub struct StreamPolicy {
     pub strategy: ShareStrategy,
     /// Disk space for all streams. 0: half of the volume.
     pub bytes_max: u64,
-    /// A full group refuses new messages. Otherwise it drops the oldest.
+    /// Whether a full group refuses new messages, instead of dropping the oldest.
     pub refuses: bool,
 }
 
@@ -121,8 +124,8 @@ pub trait Observer: Send + Sync + 'static {
     fn numbers(&self) -> NodeNumbers {
         NodeNumbers::default()
     }
-    /// Asks `count` clients to reconnect to other nodes, at this rate. False: such a request is
-    /// still in progress.
+    /// Asks `count` clients to reconnect to other nodes, at this rate. Returns false if such a
+    /// request is still in progress.
     fn move_clients(&self, count: u64, per_second: u32) -> bool {
         let _ = (count, per_second);
         false
@@ -142,7 +145,8 @@ pub trait Observer: Send + Sync + 'static {
         let _ = limit;
         Vec::new()
     }
-    /// Summary of a client's connection. `None`: it is not connected to this node.
+    /// Summary of a client's connection. Returns `None` if the client is not connected to this
+    /// node.
     fn summary(&self, client: &str) -> Option<ConnectionSummary> {
         let _ = client;
         None
@@ -152,7 +156,7 @@ pub trait Observer: Send + Sync + 'static {
         let _ = query;
         Vec::new()
     }
-    /// Continues the trace of another node. `None`: too many are running.
+    /// Continues the trace of another node. Returns `None` if too many traces are running.
     fn poll_trace(&self, poll: &PollTrace) -> Option<TracedEvents> {
         let _ = poll;
         None

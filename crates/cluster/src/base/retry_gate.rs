@@ -1,4 +1,7 @@
 //! Retries of many tasks that fail for the same reason, such as a node that is down.
+//!
+//! If 10,000 tasks wait for a dead node, only one of them retries after each pause. The first
+//! success wakes the others. No task retries sooner than one pause after its own failure.
 
 use std::time::Duration;
 

@@ -1,5 +1,9 @@
 //! The times of elections, leases, takeovers, calls and health, and the relations between them. A value
 //! that follows from others is derived here. Every other relation is asserted at compile time.
+//!
+//! A node serves clients only while it holds a *lease* from the leader of the meta group, the Raft
+//! group that stores the members. While the lease has lapsed, connections *pause*. A *barrier*
+//! waits until all nodes have applied a change. A *full line* is a saturated network link.
 
 use std::time::Duration;
 
@@ -41,7 +45,7 @@ const _: () = assert!(is_shorter(ANSWER_GAP, LEADER_LEASE));
 
 // Leases of nodes
 
-/// A leader has a quorum if one has answered it within this time. Only then it grants leases.
+/// A leader has a quorum if one has answered it within this time. Only then does it grant leases.
 pub(crate) const QUORUM_AGE_MAX: Duration = BEAT.saturating_mul(4);
 /// Time for a node to stop serving after the end of its lease.
 const STOP_MARGIN: Duration = ms(200);
@@ -83,7 +87,7 @@ const _: () = assert!(is_shorter(
 /// Time for a client's previous connection to end. Its last messages may wait for a slow disk.
 pub const TAKEOVER_WAIT: Duration = ms(5000);
 
-// They may also wait for an election, even if its first ballot fails.
+// Those messages may also wait for an election, even if its first ballot fails.
 const _: () = assert!(is_shorter(FAILOVER.saturating_mul(2), TAKEOVER_WAIT));
 
 /// Time limit for a takeover from a silent node. A new leader counts its silence anew.

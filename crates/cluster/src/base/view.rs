@@ -1,4 +1,7 @@
 //! Types in which the broker reads the replicated state: queues, sessions and totals.
+//!
+//! A shard's *outbox* is a replicated queue of messages that its leader has to publish, such as
+//! wills.
 
 use std::sync::Arc;
 
@@ -28,11 +31,11 @@ pub struct Queued {
 pub struct OutboxMessage {
     /// Position in the outbox.
     pub number: u64,
-    /// No leader has tried to send it before.
+    /// Whether this is the first time that any leader tries to send the message.
     pub is_first_attempt: bool,
     /// The message.
     pub publication: Publication,
-    /// The reason why it is in the outbox.
+    /// The reason why the message is in the outbox.
     pub kind: OutboxKind,
 }
 
@@ -68,7 +71,7 @@ impl OutboxMessage {
 pub enum Fetch {
     /// The available messages, possibly none.
     Ready {
-        /// Oldest first.
+        /// The messages, oldest first.
         messages: Vec<Queued>,
         /// Sequence number to continue from.
         next_sequence: u64,

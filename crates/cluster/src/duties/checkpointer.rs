@@ -1,4 +1,8 @@
 //! Periodic checkpoints of a node's groups, and the removal of log files that they make obsolete.
+//!
+//! A checkpoint writes the state of a Raft group to disk, so that its log can be purged. All groups
+//! share the log files, so a quiet group can keep an old file in use. Such a group is checkpointed
+//! early, as is a shard whose log has grown a lot. All groups are, when disk space runs short.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +19,8 @@ use crate::raft::{LogStore, RaftGroup};
 use crate::shard::{Shard, Shards};
 use crate::time::Ticks;
 
-/// All groups are checkpointed when the entries that wait for it take this part of the disk. A
-/// checkpoint copies messages out of the log, so it needs as much space again.
+/// All groups are checkpointed when the entries in no checkpoint yet exceed the disk's size divided
+/// by this number. A checkpoint copies messages out of the log, so it needs as much space again.
 const UNWRITTEN_PART_OF_DISK: u64 = 16;
 
 /// A single node syncs the entries that nobody waits for at this interval.
@@ -30,7 +34,6 @@ pub(crate) struct Checkpointer<'a> {
 }
 
 impl Checkpointer<'_> {
-    /// Works until the node stops.
     pub(crate) async fn run(&self) {
         tokio::select! {
             biased;
@@ -53,12 +56,12 @@ impl Checkpointer<'_> {
     /// Checkpoints the groups one after the other, which spreads their writes and syncs.
     async fn run_checkpoints(&self) {
         let config = &self.local.config;
-        let mut taken = Instant::now();
+        let mut last_full_pass = Instant::now();
         let mut wiping = Wiping::new(config.wipe_after.0);
         // Groups that prevent old log files from being removed.
-        let mut in_the_way: Vec<GroupId> = Vec::new();
-        let mut look = Ticks::new(config.checkpoint_interval.min(Duration::from_secs(1)));
-        while look.tick_unless(&self.local.lifecycle.stop).await {
+        let mut pinning_groups: Vec<GroupId> = Vec::new();
+        let mut checks = Ticks::new(config.checkpoint_interval.min(Duration::from_secs(1)));
+        while checks.tick_unless(&self.local.lifecycle.stop).await {
             // A group that has failed would keep serving its last state. Stop the node instead.
             if let Some(reason) = self.shards.failure() {
                 // After damage, the node restarts to repair it.
@@ -69,23 +72,23 @@ impl Checkpointer<'_> {
             }
             self.raise_layout().await;
             self.meta.group.drop_stale_snapshot();
-            let all = taken.elapsed() >= config.checkpoint_interval || self.is_space_due() || wiping.is_due();
+            let are_all_due = last_full_pass.elapsed() >= config.checkpoint_interval || self.is_space_due() || wiping.is_due();
             let progress = self.shards.progress();
             let has_borrowed = self.local.is_alone() && self.local.disk.borrow_reserve().await;
             let mut purged = false;
             for replica in self.shards.replicas() {
                 replica.drop_stale_snapshot();
-                let is_due = all || in_the_way.contains(&replica.id);
+                let is_due = are_all_due || pinning_groups.contains(&replica.id);
                 if is_due || replica.machine.log_bytes() >= config.checkpoint_log_bytes {
                     purged |= self.checkpoint_shard(&replica).await;
                 }
             }
-            if all || in_the_way.contains(&self.meta.group.id) || self.meta.group.machine.has_much_unsaved() {
+            if are_all_due || pinning_groups.contains(&self.meta.group.id) || self.meta.group.machine.has_much_unsaved() {
                 checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
             }
-            if all {
+            if are_all_due {
                 self.wipe(&mut wiping, progress).await;
-                taken = Instant::now();
+                last_full_pass = Instant::now();
             }
             if has_borrowed {
                 self.local.disk.return_reserve().await;
@@ -94,7 +97,7 @@ impl Checkpointer<'_> {
                 self.shrink_state_store().await;
             }
             if purged {
-                in_the_way = collect_garbage(self.shards.log.clone()).await;
+                pinning_groups = collect_garbage(self.shards.log.clone()).await;
             }
         }
     }
@@ -118,7 +121,8 @@ impl Checkpointer<'_> {
         checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
     }
 
-    /// Raises the layout of the data directory, once no member can go back to a version without it.
+    /// Switches the data directory to a newer file format, once no member can be downgraded to a
+    /// version that cannot read it.
     async fn raise_layout(&self) {
         fault!(self.local.config.faults, keeps_layout_2 => return);
         let segments = self.shards.context.segments.clone();
@@ -137,7 +141,8 @@ impl Checkpointer<'_> {
         }
     }
 
-    /// Checkpoints a shard and purges its log. False: the disk has no room, or the replica is gone.
+    /// Checkpoints a shard and purges its log. Returns false if the disk has no room, or the
+    /// replica is gone.
     async fn checkpoint_shard(&self, group: &RaftGroup<Shard>) -> bool {
         let bytes = group.machine.unwritten_state_bytes();
         let Some(_room) = self
@@ -161,6 +166,7 @@ impl Checkpointer<'_> {
         true
     }
 
+    /// Does a checkpoint's work on the message bodies of a shard whose state has not changed.
     async fn settle(&self, group: &RaftGroup<Shard>) {
         let machine = group.machine.clone();
         if let Ok(Err(error)) = simulation_env::blocking(move || machine.settle()).await {
@@ -203,7 +209,7 @@ async fn checkpoint_meta(disk: &Disk, is_alone: bool, meta: &RaftGroup<Meta>) {
 /// Removes obsolete log files. Returns the groups that still need some of the old ones.
 async fn collect_garbage(log: Arc<RaftLog>) -> Vec<GroupId> {
     match simulation_env::blocking(move || log.collect_garbage()).await {
-        Ok(Ok(in_the_way)) => return in_the_way,
+        Ok(Ok(pinning_groups)) => return pinning_groups,
         Ok(Err(error)) => tracing::error!(%error, "removing old files of the Raft log failed"),
         Err(error) => tracing::error!(%error, "removing old files of the Raft log panicked"),
     }

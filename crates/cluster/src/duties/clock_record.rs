@@ -1,4 +1,7 @@
-//! Records the cluster's time in the data directory, and its dates in the meta group.
+//! Saves the cluster's time in the data directory, so that a restart can resume it.
+//!
+//! The cluster's time is monotonic, and dates are derived from it by an offset. When the wall
+//! clocks are set, an *era* with a new offset begins. The meta group's leader commits each new era.
 
 use std::time::Duration;
 
@@ -22,8 +25,8 @@ pub(crate) async fn run(local: &LocalNode, meta: &MetaGroup) {
         "Step by which the dates of new messages have gone back in the last hour, because the clocks were corrected"
     );
     let set_back = gauge!("flotilla_cluster_dates_set_back_seconds");
-    let mut look = Ticks::new(CHECK_INTERVAL);
-    while look.tick_unless(&local.lifecycle.stop).await {
+    let mut checks = Ticks::new(CHECK_INTERVAL);
+    while checks.tick_unless(&local.lifecycle.stop).await {
         meta.share_eras();
         set_back.set((local.clock.recent_reversal_ms() / 1000) as f64);
         if let Some(record) = local.clock.record_due() {
@@ -33,7 +36,7 @@ pub(crate) async fn run(local: &LocalNode, meta: &MetaGroup) {
             && meta.group.leads()
             && meta.uses_protocol(protocol::CALENDAR)
         {
-            // The next pass repeats it.
+            // If the proposal fails, the next pass repeats it.
             let _ = meta.propose(Command::BeginEra(era), CHECK_INTERVAL).await;
         }
     }

@@ -1,9 +1,10 @@
 //! Repair of a damaged log or state store. All groups share both, so the node sets them aside and
 //! joins as a new node, as after the loss of its disk.
 //!
-//! It does so only at a start, and only after a peer has confirmed that every group has a majority
-//! of ready voters without it. So no last copy is given up, and nodes are repaired one at a time. A
-//! running node that finds damage gets the same confirmation first, and then asks to be restarted.
+//! The node does so only at a start, and only after a peer has confirmed that every group has a
+//! majority of ready voters without it. So no last copy is given up, and nodes are repaired one at
+//! a time. A running node that finds damage gets the same confirmation first, and then asks to be
+//! restarted.
 
 mod verify;
 
@@ -34,7 +35,7 @@ const PEERS_FILE: &str = "PEERS";
 /// Time for which a start waits for the confirmation. Then it tries the damaged files again: the
 /// cluster may need their votes.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for one peer's answer. It asks the leaders of all groups.
+/// Time limit for one peer's answer. The peer first asks the leaders of all groups.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_secs(1);
 /// Time in which the node gives up its leaderships, and an earlier repair of another node begins.
@@ -46,7 +47,7 @@ pub(crate) fn recorded_peers(data_dir: &DataDir) -> Result<Vec<String>, StorageE
     Ok(text.lines().map(str::to_owned).collect())
 }
 
-/// The nodes to ask for the confirmation. None for a node without a cluster.
+/// The nodes to ask for the confirmation. The set is empty for a node without a cluster.
 fn addresses(data_dir: &DataDir, config: &Config) -> Result<BTreeSet<String>, StorageError> {
     fault!(config.faults, ignores_damage => return Ok(BTreeSet::new()));
     let Some(peers) = &config.peers else {
@@ -93,7 +94,7 @@ pub(crate) async fn repair_if_requested(
     };
     damage_gauge("found").set(1.0);
     let refusal = refusal_at_start(data_dir, config).await?;
-    // If a crash comes first, the damage is found again.
+    // If the node crashes before it has set the files aside, its next run finds the damage again.
     data_dir.write_text(REPAIR_FILE, "")?;
     if let Some(reason) = refusal {
         warn!(
@@ -184,13 +185,13 @@ impl Repair<'_> {
         let mut recorded = self.membership.recorded_peers.clone();
         // Files are set aside only before the node starts.
         let mut may_have_set_aside = true;
-        let mut looks = Ticks::new(PAUSE);
+        let mut checks = Ticks::new(PAUSE);
         loop {
-            looks.tick().await;
+            checks.tick().await;
             found.set(f64::from(u8::from(self.shards.log.damage().is_some())));
             let peers = self.local.links.addresses();
-            let should_log = self.local.lease.keeps_clients() && peers != recorded;
-            if !should_log && !may_have_set_aside {
+            let should_save_peers = self.local.lease.keeps_clients() && peers != recorded;
+            if !should_save_peers && !may_have_set_aside {
                 continue;
             }
             let data_dir = self.local.identity.data_dir.clone();
@@ -201,7 +202,7 @@ impl Repair<'_> {
                     warn!("the disk is nearly full: removing the damaged files that were set aside");
                     data_dir.remove_set_aside()?;
                 }
-                if should_log {
+                if should_save_peers {
                     data_dir.write_text(PEERS_FILE, &text)?;
                 }
                 Ok::<_, StorageError>(data_dir.has_set_aside())
@@ -209,7 +210,7 @@ impl Repair<'_> {
             // After a failure, the next pass tries again. The disk's own check reports it.
             if let Ok(Ok(has_set_aside)) = kept.await {
                 set_aside.set(f64::from(u8::from(has_set_aside)));
-                recorded = if should_log { peers } else { recorded };
+                recorded = if should_save_peers { peers } else { recorded };
                 may_have_set_aside = has_set_aside;
             }
         }
@@ -224,9 +225,9 @@ impl Repair<'_> {
         };
         error!(damage, "this node's files are damaged");
         sleep(RESTART_DELAY).await;
-        let mut said = StatusLog::default();
+        let mut status_log = StatusLog::default();
         while let Err(reason) = self.may_restart().await {
-            if said.should_log(&reason) {
+            if status_log.should_log(&reason) {
                 warn!(
                     reason,
                     "the damage cannot be repaired yet: this node goes on with the data that it can read"

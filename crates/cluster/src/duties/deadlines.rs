@@ -1,5 +1,10 @@
 //! Deadlines of a shard, such as the expiry of sessions. A million may be due at once, so the work
 //! is split into short log entries.
+//!
+//! A shard's state reads no clock: each entry carries a time, and a *tick* is a command that
+//! handles the deadlines up to that time. If too many are due, the leader stamps the tick with an
+//! earlier time, so that it covers only the oldest ones. Such partial ticks follow until none is
+//! left.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,13 +18,13 @@ use crate::sessions::SESSIONS_PER_BATCH;
 use crate::shard::{Shard, Slot, command, propose_here};
 use crate::time::Clock;
 
-/// Every so many entries, their size grows by `SESSIONS_PER_BATCH`, so that the work ends even if
-/// more is added all the time.
+/// After this many partial ticks in a row, their size grows by `SESSIONS_PER_BATCH`, so that the
+/// work ends even if more is added all the time.
 const TICKS_PER_SIZE_STEP: usize = 20;
 
 impl ShardDuties<'_> {
-    /// Proposes a tick, which advances the shard's time, if a deadline has passed. True: the tick
-    /// covers only a part of the deadlines, and the next one must follow soon.
+    /// Proposes a tick, which advances the shard's time, if a deadline has passed. Returns true if
+    /// the tick covers only a part of the deadlines, and the next one must follow soon.
     pub(super) async fn tick(&self, slot: &Slot, group: &RaftGroup<Shard>) -> bool {
         if !self.local.clock.is_known() {
             return false;
@@ -27,7 +32,8 @@ impl ShardDuties<'_> {
         let now_ms = self.local.clock.now_ms();
         let due = group.machine.read(|state| state.next_deadline_ms());
         if self.shards.pending_downtime(group).is_some() {
-            // Any entry carries it. This one does nothing else, and is repeated if it fails.
+            // The whole cluster was off, and sessions get that time back before any expires. This
+            // empty entry only carries the downtime. If it fails, the next pass repeats it.
             if let Some(permit) = slot.try_catch_up_permit() {
                 let entry = stamped(&Bytes::new(), now_ms, self.shards.pending_downtime(group));
                 propose_here(group, entry.into(), move |_| drop(permit)).await;
@@ -39,14 +45,14 @@ impl ShardDuties<'_> {
         }
         let work_max = SESSIONS_PER_BATCH * (1 + slot.pieces.load(Relaxed) / TICKS_PER_SIZE_STEP);
         let release_max = self.sessions.release_max(0);
-        let (until_ms, is_part) = group.machine.read(|state| {
+        let (until_ms, is_partial) = group.machine.read(|state| {
             let until_ms = state.tick_until(now_ms, work_max);
             // Search for a large session only if few deadlines are left: this looks at all of them.
-            let is_part = until_ms < now_ms || state.is_large_due(now_ms, release_max as usize);
-            (until_ms, is_part)
+            let is_partial = until_ms < now_ms || state.is_large_due(now_ms, release_max as usize);
+            (until_ms, is_partial)
         });
         let tick = command(Command::Tick(Tick { release_max }));
-        if !is_part {
+        if !is_partial {
             slot.pieces.store(0, Relaxed);
             if group.machine.tick_due(now_ms) {
                 // If the tick is refused, the next pass proposes it again.

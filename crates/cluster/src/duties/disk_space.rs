@@ -1,4 +1,7 @@
-//! Watches the free space of the node's disk, and keeps its reserve.
+//! Watches the free space of the node's disk, and reports when the disk is *short*: nearly full.
+//!
+//! A node without peers also keeps a *reserve*: space that it occupies in advance, and releases at
+//! its next start. So it can start and delete data even on a full disk.
 
 use std::time::Duration;
 
@@ -20,11 +23,11 @@ const CHECKS_WITH_PLENTY: u64 = 4;
 /// Space that a start needs before it can remove anything, for the state store's page table and new
 /// log files.
 const RESERVE_BYTES: u64 = 16 << 20;
+/// The reserve also grows by the size of the state store divided by this number.
 const RESERVE_PART_OF_STATE: u64 = 64;
 /// The reserve takes at most 1/`RESERVE_PART_OF_DISK` of the disk.
 const RESERVE_PART_OF_DISK: u64 = 16;
 
-/// The task that watches the disk.
 pub(crate) struct DiskWatch<'a> {
     pub(crate) local: &'a LocalNode,
     pub(crate) shards: &'a Shards,
@@ -35,7 +38,7 @@ impl DiskWatch<'_> {
     pub(crate) async fn run(&self) {
         let gauges = Gauges::new();
         let mut ticks = Ticks::new(CHECK_INTERVAL);
-        for look in 0_u64.. {
+        for pass in 0_u64.. {
             if !ticks.tick_unless(&self.local.lifecycle.stop).await {
                 return;
             }
@@ -43,22 +46,22 @@ impl DiskWatch<'_> {
             self.local.disk.reserve.set_waits(is_alone);
             let space = *self.local.disk.space.lock();
             let has_plenty = space.is_some_and(|space| space.free_bytes > kept_free(space) + PLENTY_BYTES);
-            if has_plenty && look % CHECKS_WITH_PLENTY != 0 {
+            if has_plenty && pass % CHECKS_WITH_PLENTY != 0 {
                 continue;
             }
             // A checkpoint that is being written needs the space itself.
             let room = self.local.disk.try_room();
-            let sees_to_reserve = look % CHECKS_PER_RESERVE == 0 && room.is_some();
+            let is_reserve_due = pass % CHECKS_PER_RESERVE == 0 && room.is_some();
             let (reserve, kv) = (self.local.disk.reserve.clone(), self.shards.context.kv.clone());
-            let looked = simulation_env::blocking(move || {
-                if sees_to_reserve {
+            let measured = simulation_env::blocking(move || {
+                if is_reserve_due {
                     maintain_reserve(&reserve, &kv, is_alone)?;
                 }
                 reserve.space()
             });
-            match looked.await {
+            match measured.await {
                 Ok(Ok(space)) => self.note_space(space, &gauges),
-                Ok(Err(error)) if look % CHECKS_PER_RESERVE == 0 => {
+                Ok(Err(error)) if pass % CHECKS_PER_RESERVE == 0 => {
                     tracing::warn!(%error, "reading the disk's free space failed")
                 }
                 _ => {}

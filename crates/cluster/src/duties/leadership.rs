@@ -1,5 +1,8 @@
 //! Transfers of leaderships: to the preferred replica of a shard, and away from a node that stops,
 //! is out of service, is sick, or is too slow to grant leases.
+//!
+//! For example, a restarted node leads nothing. Once it is ready, the other nodes hand back the
+//! shards whose placement lists it first. A leadership only goes to a voter that has caught up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +79,9 @@ impl Leadership {
             loop {
                 let mut successors = self.successors();
                 if self.is_fit_to_lead(self.local.id) {
-                    // A node without a lease delivers no outboxes, and others may not reach it.
+                    // A fit node gives up its leaderships only while it has no lease, and only to
+                    // peers that serve. Without a lease, it cannot deliver its shards' outgoing
+                    // messages.
                     let serving = self.health.serving_peers();
                     successors.retain(|node| serving.contains(node) && !self.local.lease.is_held());
                 }
@@ -105,7 +110,7 @@ impl Leadership {
         }
     }
 
-    /// Begins to transfer every leadership. False: there is none that a successor can take.
+    /// Begins to transfer every leadership. Returns false if no successor can take any.
     async fn transfer_all(&self, successors: &[NodeId]) -> bool {
         if successors.is_empty() {
             return false;
@@ -168,8 +173,8 @@ impl Leadership {
     }
 }
 
-/// Transfers a group's leadership to one of `successors`. False: none of them is a voter that has
-/// caught up.
+/// Transfers a group's leadership to one of `successors`. Returns false if none of them is a voter
+/// that has caught up.
 async fn transfer_to_successor<M: Machine>(group: &RaftGroup<M>, successors: &[NodeId]) -> bool {
     let members = group.members();
     let successor = successors

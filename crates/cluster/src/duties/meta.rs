@@ -1,5 +1,11 @@
 //! Duties of the meta group's leader: it declares silent nodes down, arranges the group's voters
 //! and places the shards.
+//!
+//! The meta group is the Raft group that stores the members and the *placement*: the nodes on which
+//! each shard's replicas belong. Each pass compares the state with the goal and takes one step, so
+//! the next pass or leader repeats a step that has failed. For example, a dead node is declared
+//! down after `down_after`. After `replace_after` it is *absent*, and its shards move one at a
+//! time.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +35,6 @@ struct PlacementInput {
     factor: usize,
 }
 
-/// The task of the meta group's leader.
 pub(crate) struct MetaDuties<'a> {
     pub(crate) local: &'a LocalNode,
     pub(crate) meta: &'a MetaGroup,
@@ -40,7 +45,7 @@ pub(crate) struct MetaDuties<'a> {
 impl MetaDuties<'_> {
     /// Carries out the duties while this node leads the meta group.
     pub(crate) async fn run(&self) {
-        let mut look = Ticks::new(BEAT);
+        let mut passes = Ticks::new(BEAT);
         let mut waited = 0;
         let mut settled = None;
         loop {
@@ -48,15 +53,15 @@ impl MetaDuties<'_> {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
                 () = self.meta.group.machine.changed.notified() => {}
-                () = look.tick() => {}
+                () = passes.tick() => {}
             }
             self.membership.refresh_members();
             let leads = self.meta.group.leads();
             // A leader that is cut off hears nobody. Its verdicts would be committed when it
             // returns.
-            let mut judges = self.meta.group.has_quorum();
-            fault!(self.local.config.faults, judges_without_quorum => judges = leads);
-            self.membership.heartbeats.leading_at(judges, Instant::now());
+            let mut has_quorum = self.meta.group.has_quorum();
+            fault!(self.local.config.faults, judges_without_quorum => has_quorum = leads);
+            self.membership.heartbeats.leading_at(has_quorum, Instant::now());
             if !leads || self.local.lifecycle.is_stopping() {
                 continue;
             }
@@ -83,12 +88,13 @@ impl MetaDuties<'_> {
             None if is_new => protocol::OLDEST,
             None => return,
         };
-        // The next pass repeats it.
+        // If the proposal fails, the next pass repeats it.
         let _ = self.meta.raise_protocol(version, META_TIMEOUT).await;
     }
 
-    /// Raises the protocol of a new cluster before its shards are placed, so that it serves with all
-    /// features from the start. A silent member has no say. False: try again.
+    /// Raises the protocol of a new cluster before its shards are placed, so that it serves with
+    /// all features from the start. A silent member has no say. Returns false if the caller has to
+    /// try again.
     async fn raise_first_protocol(&self) -> bool {
         if self.meta.has_placed_shards() {
             return true;
@@ -99,15 +105,16 @@ impl MetaDuties<'_> {
             && self.meta.raise_protocol(version, META_TIMEOUT).await.is_ok()
     }
 
-    /// The latest version that all members support. `None`: a member is not running and may return
-    /// as an older version.
+    /// The latest version that all members support. Returns `None` if a member is not running and
+    /// may return as an older version.
     fn common_protocol(&self) -> Option<u32> {
         let mut others = self.other_protocols().into_iter();
         others.try_fold(self.local.config.protocol, |known, other| Some(known.min(other?)))
     }
 
-    /// The latest version of each other member. `None`: it is not running. Members that were replaced
-    /// long ago have no say, because an auto-scaling group never forgets them.
+    /// The latest version of each other member. It is `None` for a member that is not running.
+    /// Members that were replaced long ago have no say, because an auto-scaling group never forgets
+    /// them.
     fn other_protocols(&self) -> Vec<Option<u32>> {
         let voters = self.meta.group.members().voters;
         let all: Vec<NodeId> = self.meta.read(|state| {
@@ -207,14 +214,14 @@ impl MetaDuties<'_> {
             }
             return;
         }
-        let strangers: BTreeSet<NodeId> = raft
+        let former_members: BTreeSet<NodeId> = raft
             .learners
             .iter()
             .filter(|node| members.iter().all(|member| member.node_id() != **node))
             .copied()
             .collect();
-        if !strangers.is_empty()
-            && let Err(error) = self.meta.group.remove_learners(strangers).await
+        if !former_members.is_empty()
+            && let Err(error) = self.meta.group.remove_learners(former_members).await
         {
             warn!(%error, "removing a former member from the meta group failed");
         }
@@ -231,16 +238,16 @@ impl MetaDuties<'_> {
                 .collect();
             (members, placed, state.shards())
         });
-        let first = placed.iter().any(Vec::is_empty);
+        let is_first_placement = placed.iter().any(Vec::is_empty);
         let expected = self.local.peer_config().map_or(1, |config| config.expect.max(1));
         if members.is_empty() || shards == 0 {
             return waited;
         }
         let are_all_heard = || members.len() >= expected && self.common_protocol().is_some();
-        if first && !are_all_heard() && waited < FIRST_PLACEMENT_WAIT {
+        if is_first_placement && !are_all_heard() && waited < FIRST_PLACEMENT_WAIT {
             return waited + 1;
         }
-        if first && !self.raise_first_protocol().await {
+        if is_first_placement && !self.raise_first_protocol().await {
             return waited;
         }
         let agreed = self.meta.agreed();
@@ -270,7 +277,7 @@ impl MetaDuties<'_> {
             let _ = self.meta.propose(Command::Place(place), META_TIMEOUT).await;
             changed += 1;
             // After the first placement, only one shard is moved in a pass.
-            if !first && changed >= 1 {
+            if !is_first_placement {
                 break;
             }
         }

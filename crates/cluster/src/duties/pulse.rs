@@ -1,5 +1,8 @@
-//! One timer for all Raft groups of a node. Leaders send their heartbeats at the same moment, so
-//! that they share calls. A follower's own timer runs only when no heartbeats are repeated to it.
+//! One timer for all Raft groups of a node, instead of one for each group. Leaders send their
+//! heartbeats at the same moment, so that the heartbeats for one peer share a call.
+//!
+//! A follower *rests* while such heartbeats arrive: its openraft timer is stopped. This task wakes
+//! when the first rest ends, and starts that timer again, so that the follower can campaign.
 
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep_until, timeout};

@@ -1,5 +1,10 @@
-//! Return of a node that has completely left: after an orderly stop, it starts as a new node. A
-//! crash does not undo a leave. A forgotten node keeps its data, and stays refused.
+//! Lets a node that has left the cluster join again as a new node, without an operator emptying its
+//! disk. For example, Kubernetes scales from five pods to three and back, and keeps the volumes.
+//!
+//! The id of a node that has left is *retired*, and can never join again. This task *releases* the
+//! data directory, so that the next start takes a new id. It does so only if the disk has no copy
+//! of any shard. A crash releases nothing. A node that an operator has removed with `forget` keeps
+//! its data, and stays refused.
 
 use std::time::Duration;
 
@@ -47,8 +52,8 @@ impl Rejoin<'_> {
         }
     }
 
-    /// Waits until the node has left, and its orchestrator wants it: the chart's hook has said so,
-    /// or the node was started after its leave. Nobody would restart such a pod by hand.
+    /// Waits until the node has left, and its orchestrator wants it: the Helm chart's hook has said
+    /// so, or the node was started after its leave. Nobody would restart such a pod by hand.
     async fn await_recall(&self) {
         let is_orchestrated = self.local.peer_config().is_some_and(PeerConfig::has_dns_seed);
         let mut is_recorded = false;
@@ -70,7 +75,7 @@ impl Rejoin<'_> {
         self.meta.member(self.local.id).is_some_and(|me| me.leaving)
     }
 
-    /// False: the write has failed. The disk's own check reports that.
+    /// Writes `LEAVING_FILE`. Returns false if that fails, which the disk's own check reports.
     async fn record_leave(&self) -> bool {
         let identity = self.local.identity.clone();
         let id = self.local.id.to_string();

@@ -1,5 +1,11 @@
-//! This node's replicas of shards: started where the placement has them, and removed where it no
-//! longer does.
+//! Starts and removes this node's replicas of shards. The *placement* in the meta group names the
+//! nodes on which each shard belongs.
+//!
+//! For example, a shard moves from node A to node D. D starts an empty replica, which the shard's
+//! leader fills and makes a voter. A deletes its copy only after the leader has confirmed that.
+//!
+//! If the shard returns to A later, A has forgotten its log and its vote. It must not initialize
+//! the group again, and must not vote until the leader has *refilled* it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -55,9 +61,10 @@ impl Removals {
 }
 
 impl ShardDuties<'_> {
-    /// Starts, initializes or removes this node's replica of a shard, as the placement says. True:
-    /// a replica remains to be removed. Check again soon: its group does not notify it of the
-    /// removal, and until then connections here are not told of new messages.
+    /// Starts, initializes or removes this node's replica of a shard, as the placement says.
+    /// Returns true if a replica remains to be removed. The caller then checks again soon: the
+    /// group does not tell a replica of its removal, and until then connections here are not told
+    /// of new messages.
     pub(super) async fn host(
         &self,
         slot: &Arc<Slot>,
@@ -73,7 +80,7 @@ impl ShardDuties<'_> {
         let others = others.filter(|node| self.meta.is_live(*node)).collect();
         slot.set_others(others, |node| self.meta.is_live(node));
         match slot.replica() {
-            // It can start again when its old files are gone.
+            // The replica can start again when its old files are gone.
             None if removals.is_running(slot.id) => {}
             // A replica may have been moved away while this node was down. It is started, then
             // removed like any other.
@@ -179,8 +186,9 @@ impl ShardDuties<'_> {
     }
 }
 
-/// Whether a node may delete its copy: a leader that has all of it confirms a committed membership
-/// without the node, in which every placed replica votes. Only complete replicas get a vote.
+/// Whether a node may delete its copy: a leader that has all its entries confirms a committed
+/// membership without the node, in which every placed replica votes. Only complete replicas get a
+/// vote.
 fn is_dispensable(node: NodeId, applied: LogIndex, placed: &[NodeId], leader: &ReadIndexAnswer) -> bool {
     let voters = voters_in(leader);
     !leader.is_changing

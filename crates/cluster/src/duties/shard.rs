@@ -1,6 +1,10 @@
 //! Duties of a node for its shards: it hosts the replicas that are placed here. For the shards that
 //! it leads, it also arranges the group's members, ends the connections of dead nodes, and handles
 //! deadlines such as the expiry of sessions.
+//!
+//! The *placement* in the meta group names the nodes on which a shard belongs. Each pass takes one
+//! step towards it. To move a replica from node A to node D, the leader first adds D as a learner.
+//! A later pass makes D a voter instead of A. A step that fails is repeated by the next pass.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,7 +67,6 @@ fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Opt
     Some(group)
 }
 
-/// The task of a node for its shards.
 pub(crate) struct ShardDuties<'a> {
     pub(crate) local: &'a LocalNode,
     pub(crate) meta: &'a MetaGroup,
@@ -77,50 +80,51 @@ pub(crate) struct ShardDuties<'a> {
 impl ShardDuties<'_> {
     /// Carries out the duties for as long as the node runs.
     pub(crate) async fn run(&self) {
-        let mut look = Ticks::new(BEAT);
-        let mut memory = DutyState::default();
+        let mut passes = Ticks::new(BEAT);
+        let mut duty_state = DutyState::default();
         loop {
             tokio::select! {
                 biased;
-                () = self.local.lifecycle.stop.cancelled() => return memory.removals.finish().await,
+                () = self.local.lifecycle.stop.cancelled() => return duty_state.removals.finish().await,
                 () = self.meta.group.machine.changed.notified() => {}
-                () = look.tick() => {}
+                () = passes.tick() => {}
             }
             if self.local.lifecycle.is_stopping() {
                 continue;
             }
             let mut is_behind = false;
             for slot in self.shards.slots.iter() {
-                let uninitialized = &mut memory.uninitialized;
-                let removals = &mut memory.removals;
+                let uninitialized = &mut duty_state.uninitialized;
+                let removals = &mut duty_state.removals;
                 is_behind |= self.host(slot, uninitialized, removals).await;
             }
             if self.local.lease.keeps_clients() {
-                memory.first_ready.get_or_insert_with(Instant::now);
+                duty_state.first_ready.get_or_insert_with(Instant::now);
             }
-            let is_starting = memory
+            let is_starting = duty_state
                 .first_ready
                 .is_none_or(|ready| ready.elapsed() < START_PERIOD);
             for slot in self.shards.slots.iter() {
-                if let Some(group) = led_group(slot, &mut memory.led, is_starting) {
+                if let Some(group) = led_group(slot, &mut duty_state.led, is_starting) {
                     self.shards.notify_of_lead(slot, &group);
-                    is_behind |= self.lead(slot, &group, &mut memory).await;
+                    is_behind |= self.lead(slot, &group, &mut duty_state).await;
                 }
             }
             if is_behind {
-                look.reset_after(CATCH_UP_INTERVAL);
+                passes.reset_after(CATCH_UP_INTERVAL);
             }
-            if memory.removals.are_complete() && !self.membership.is_retired() {
+            if duty_state.removals.are_complete() && !self.membership.is_retired() {
                 self.retire_when_empty().await;
             }
         }
     }
 
-    /// Carries out the duties of a shard's leader once. True: some work is unfinished, and the next
-    /// pass should follow soon.
-    async fn lead(&self, slot: &Slot, group: &RaftGroup<Shard>, memory: &mut DutyState) -> bool {
+    /// Carries out the duties of a shard's leader once. Returns true if some work is unfinished,
+    /// and the next pass should follow soon.
+    async fn lead(&self, slot: &Slot, group: &RaftGroup<Shard>, duty_state: &mut DutyState) -> bool {
         if !self.meta.uses_protocol(protocol::OLDEST) {
-            // The shard's data stays as it is. A member can be forgotten only with settled voters.
+            // The cluster waits for an upgrade, so the shard's data must not change. A change of
+            // voters is still finished: otherwise an operator could not remove a dead member.
             group.finish_abandoned_change().await;
             return false;
         }
@@ -130,7 +134,7 @@ impl ShardDuties<'_> {
         self.reconcile_replicas(slot, group).await;
         self.record_voters(slot.id, group).await;
         self.leadership
-            .transfer_to_preferred(slot, group, &mut memory.transfers)
+            .transfer_to_preferred(slot, group, &mut duty_state.transfers)
             .await;
         is_behind
     }
@@ -139,14 +143,15 @@ impl ShardDuties<'_> {
     /// replicas, and no vote in the meta group.
     async fn retire_when_empty(&self) {
         let is_leaving = self.meta.member(self.local.id).is_some_and(|me| me.leaving);
-        // A drain would keep an outdated protocol from being raised, and no replica can move before.
+        // The leave waits for a pending upgrade. No replica can move before the protocol is raised,
+        // and a node that sends its clients away would prevent that.
         if !is_leaving || !self.meta.uses_protocol(protocol::OLDEST) {
             return;
         }
-        let has_some = |slot: &Arc<Slot>| slot.replica().is_some() || self.meta.is_placed_here(slot.id);
+        let is_hosted = |slot: &Arc<Slot>| slot.replica().is_some() || self.meta.is_placed_here(slot.id);
         let has_clients = !self.local.observer.leaving();
         if has_clients
-            || self.shards.slots.iter().any(has_some)
+            || self.shards.slots.iter().any(is_hosted)
             || self.meta.group.members().voters.contains(&self.local.id)
         {
             return;
@@ -213,13 +218,13 @@ impl ShardDuties<'_> {
     /// Records the shard's committed voters in the meta group, for nodes without a replica.
     async fn record_voters(&self, shard: ShardId, group: &RaftGroup<Shard>) {
         let members = group.members();
-        let should_log = self.meta.read(|state| {
+        let is_record_outdated = self.meta.read(|state| {
             let is_older = |known: &ShardVoters| {
                 known.index < members.index && NodeId::encode_all(&members.voters) != known.nodes
             };
             state.voters(shard.0).is_none_or(is_older)
         });
-        if !should_log || members.is_joint || !self.local.lease.is_held() {
+        if !is_record_outdated || members.is_joint || !self.local.lease.is_held() {
             return;
         }
         let record = RecordVoters {

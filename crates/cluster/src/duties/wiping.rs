@@ -2,6 +2,9 @@
 //!
 //! Checkpoints and the log give space back only when much of it is dead. On a quiet node, a cleared
 //! message would stay readable for years.
+//!
+//! A regular wipe takes three rounds of checkpoints: the shards' files are rewritten after the
+//! first, and the log after the third. A wipe for lack of space rewrites only the shards' records.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +23,9 @@ const PAUSE_FACTOR: u32 = 5;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Wiping {
+    /// The time at which the next regular wipe begins.
     due: Instant,
-    rounds: u8,
+    rounds_done: u8,
     /// The earliest time of the next pass for lack of space, and the shards' progress at the last
     /// one.
     for_space: (Instant, u64),
@@ -32,7 +36,7 @@ impl Wiping {
         let now = Instant::now();
         Self {
             due: now + first_after,
-            rounds: 0,
+            rounds_done: 0,
             for_space: (now, 0),
         }
     }
@@ -44,16 +48,16 @@ impl Wiping {
 }
 
 impl Checkpointer<'_> {
-    /// Takes the next step after a round of checkpoints, which began at this progress of the
-    /// shards.
+    /// Takes the next step after a round of checkpoints, which began at `progress`: a number that
+    /// changes whenever a replica applies an entry.
     pub(super) async fn wipe(&self, wiping: &mut Wiping, progress: u64) {
         let began = Instant::now();
         let (not_before, last_progress) = wiping.for_space;
         if wiping.is_due() {
-            wiping.rounds += 1;
-            if wiping.rounds == 1 {
+            wiping.rounds_done += 1;
+            if wiping.rounds_done == 1 {
                 self.wipe_shards(true).await;
-            } else if wiping.rounds == ROUNDS {
+            } else if wiping.rounds_done == ROUNDS {
                 let log = Arc::clone(&self.shards.log);
                 self.run_wipe(move || log.wipe()).await;
                 *wiping = Wiping::new(self.local.config.wipe_after.1);
@@ -78,7 +82,7 @@ impl Checkpointer<'_> {
     }
 
     async fn run_wipe(&self, work: impl FnOnce() -> Result<(), StorageError> + Send + 'static) {
-        // No node takes the risk of running out of space for this.
+        // Passing `true` demands free space even in a cluster: a wipe is not worth a full disk.
         let Some(_room) = self.local.disk.room_for_checkpoint(true, 0).await else {
             return;
         };

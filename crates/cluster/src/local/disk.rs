@@ -1,6 +1,9 @@
 //! Behaviour while the disk is nearly full. A node that is alone refuses new data and goes on with
 //! everything else until there is room. In a cluster, a node stops when its disk is full, and the
 //! other replicas take over.
+//!
+//! The *reserve* is space that a single node occupies in advance, so that it can still start and
+//! write checkpoints when the disk is full.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,7 +23,6 @@ pub(crate) fn kept_free(space: DiskSpace) -> u64 {
     (space.total_bytes / 20).min(256 << 20)
 }
 
-/// State of the node's disk.
 pub(crate) struct Disk {
     pub(crate) reserve: DiskReserve,
     is_short: AtomicBool,
@@ -49,14 +51,14 @@ impl Disk {
         self.is_short.store(is_short, Ordering::Relaxed);
     }
 
-    /// Permission to extend the reserve. None: a checkpoint is being written.
+    /// Permission to extend the reserve. Returns `None` while a checkpoint is being written.
     pub(crate) fn try_room(&self) -> Option<MutexGuard<'_, ()>> {
         self.room.try_lock().ok()
     }
 
     /// Borrows from the reserve if checkpoints lack room, since only they can free the space of
     /// deleted data. A disk without any free space is being filled by another program, which would
-    /// take the loan. False: nothing was borrowed.
+    /// take the loan. Returns false if nothing was borrowed.
     pub(crate) async fn borrow_reserve(&self) -> bool {
         let lacks_room =
             |space: DiskSpace| (64 << 10..checkpoint_margin(space) * 3 / 2).contains(&space.free_bytes);
@@ -73,9 +75,9 @@ impl Disk {
         let _ = simulation_env::blocking(move || reserve.take_back()).await;
     }
 
-    /// Permission to write a checkpoint of this size. None: the disk has no room for it. Running
-    /// out of space would make the state store fail. A node that is not alone may take that risk,
-    /// since others have its data.
+    /// Permission to write a checkpoint of this size. Returns `None` if the disk has no room for
+    /// it. Running out of space would make the state store fail. A node that is not alone may take
+    /// that risk, since others have its data.
     pub(crate) async fn room_for_checkpoint(&self, is_alone: bool, bytes: u64) -> Option<MutexGuard<'_, ()>> {
         let room = self.room.lock().await;
         if !is_alone {

@@ -69,8 +69,8 @@ impl NodeIdentity {
     }
 }
 
-/// The first proposer series of an incarnation. Entries are numbered within a series; an
-/// incarnation has room for 2^20 series.
+/// The first series of an incarnation. A node numbers its proposals within a *series*, so that
+/// shards recognize repetitions. Each incarnation has room for 2^20 series.
 pub(crate) fn first_series(incarnation: Incarnation) -> u64 {
     incarnation.0 << 20
 }

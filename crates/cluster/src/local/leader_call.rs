@@ -1,5 +1,8 @@
 //! Requests to the leader of a group on another node. All callers follow a change of leader in the
 //! same way.
+//!
+//! For example, node B refuses a request and names C as the leader, so the next attempt goes to C.
+//! If B does not answer, it is no longer presumed to lead.
 
 use std::time::Duration;
 
@@ -14,8 +17,8 @@ use crate::base::{Ask, Call, ProposeError};
 pub(crate) trait KnowsLeader {
     /// The presumed leader, or another node that may know it.
     fn leader(&self) -> Option<NodeId>;
-    /// Records what an answer says about the leader. `None`: the node that was asked neither leads
-    /// nor knows the leader.
+    /// Records what an answer says about the leader. `leader` is `None` if the node that was asked
+    /// neither leads nor knows the leader.
     fn learn_leader(&self, leader: Option<NodeId>);
 }
 
@@ -33,7 +36,7 @@ impl Links {
         self.ask_leader_within(group, request, C::TIMEOUT).await
     }
 
-    /// The same with another time limit.
+    /// Like `ask_leader`, with another time limit.
     pub(crate) async fn ask_leader_within<C: Call>(
         &self,
         group: &impl KnowsLeader,

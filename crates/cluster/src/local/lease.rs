@@ -1,7 +1,9 @@
 //! The node's lease, which permits it to serve clients. Cut off from the cluster, a node could not
 //! keep its acknowledgements, and its routes would become outdated.
 //!
-//! [`Life`] decides. This module copies its state into atomics, so that readers take no lock.
+//! The leader of the meta group grants the lease for a few seconds at a time. The state machine
+//! [`Life`] decides what follows from each answer. This module copies its state into atomics, so
+//! that readers take no lock.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,7 +17,6 @@ use crate::base::times::RENEW_RETRY_DELAY;
 /// The end of the lease of a node that needs none.
 const NEVER: u64 = u64::MAX;
 
-/// This node's own lease.
 pub(crate) struct Lease {
     life: Mutex<Life>,
     started: Instant,
@@ -40,8 +41,9 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// Passes an event to the state machine. Both functions run under its lock, so observations and
-    /// actions of different tasks keep their order. Neither may cause another event.
+    /// Passes an event to the state machine. `observe` and `perform` run under its lock, so
+    /// observations and actions of different tasks keep their order. Neither may cause another
+    /// event.
     pub(crate) fn handle(&self, observe: impl FnOnce() -> LifeEvent, perform: impl FnMut(LifeAction)) {
         let mut life = self.life.lock();
         let mut actions = life.handle(observe(), Instant::now());
@@ -49,7 +51,8 @@ impl Lease {
         self.phase.store(life.phase as u8, Ordering::Release);
         let end_ns = life.lease_end().map_or(NEVER, |end| self.elapsed_ns(end));
         let previous_end_ns = self.end_ns.swap(end_ns, Ordering::AcqRel);
-        // Connections read the clock themselves. They may have paused during this call.
+        // Connections read the clock themselves. If the old lease ran out during this call, they
+        // have paused without `Life` noticing, and `Serve` has to wake them.
         let has_lapsed = previous_end_ns <= self.elapsed_ns(Instant::now());
         if has_lapsed && self.serves() && !actions.contains(&LifeAction::Serve) {
             actions.push(LifeAction::Serve);
@@ -78,7 +81,7 @@ impl Lease {
         self.phase.load(Ordering::Acquire) == phase as u8
     }
 
-    /// Whether the node serves its clients, or pauses them.
+    /// [`Phase::has_clients`] for the present phase, without taking the lock.
     pub(crate) fn keeps_clients(&self) -> bool {
         let phase = self.phase.load(Ordering::Acquire);
         phase == Phase::Serving as u8 || phase == Phase::Paused as u8

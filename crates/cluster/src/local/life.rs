@@ -16,7 +16,7 @@ pub(crate) enum Phase {
     Joining,
     /// The node is a member, and waits for a lease.
     Waiting,
-    /// It holds a lease, but may lack routes and data.
+    /// The node holds a lease, but may lack routes and data.
     CatchingUp,
     Serving,
     /// The lease has lapsed, so nothing is read from clients or written to them. They stay
@@ -48,7 +48,7 @@ pub(crate) enum ClusterSize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DataState {
     Current,
-    /// It was restored from an older copy. A catch-up makes it current.
+    /// The directory was restored from an older copy. A catch-up makes it current.
     OlderCopy,
     /// Another node contradicts it. This node must not serve, whatever its cluster grants.
     Contradicted,
@@ -167,7 +167,7 @@ impl Life {
         }
     }
 
-    /// The time from which the node may acknowledge nothing. `None`: it needs no lease.
+    /// The time from which the node may acknowledge nothing. Returns `None` if it needs no lease.
     pub(super) fn lease_end(&self) -> Option<Instant> {
         match (self.data, self.size) {
             (DataState::Contradicted, _) => Some(self.granted_until.min(self.now)),
@@ -205,7 +205,7 @@ impl Life {
                 self.was_admitted = true;
                 self.enter(Phase::Waiting, "the cluster has admitted this node");
             }
-            LifeEvent::Answered(renewal) => self.on_answer(renewal),
+            LifeEvent::Answered(answer) => self.on_answer(answer),
             LifeEvent::CaughtUp(attempt, applied) if attempt.breaks == self.breaks => {
                 self.actions.push(LifeAction::TrustData);
                 if self.phase == Phase::CatchingUp && applied >= self.promised {
@@ -244,8 +244,8 @@ impl Life {
         }
     }
 
-    fn on_answer(&mut self, renewal: LeaseAnswer) {
-        match (self.phase, renewal) {
+    fn on_answer(&mut self, answer: LeaseAnswer) {
+        match (self.phase, answer) {
             (Phase::Sick, LeaseAnswer::Sick) => {}
             (Phase::Sick, _) => self.end_incarnation("this node has recovered"),
             (_, LeaseAnswer::Sick) => {

@@ -17,7 +17,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Running tasks, and the signals that end them.
 #[derive(Default)]
 pub(crate) struct Lifecycle {
-    /// The node shuts down: it takes no new work, and finishes what it has.
+    /// Whether the node is shutting down. It then takes no new work, and finishes what it has.
     stopping: AtomicBool,
     /// Ends the background tasks, after the last proposal.
     pub(crate) stop: CancellationToken,
@@ -49,7 +49,7 @@ impl Lifecycle {
         self.tasks.lock().proposers.push(tokio::spawn(task.boxed()));
     }
 
-    /// Begins the shutdown. False: it has begun before.
+    /// Begins the shutdown. Returns false if it has begun before.
     pub(crate) fn begin_shutdown(&self) -> bool {
         !self.stopping.swap(true, Ordering::AcqRel)
     }

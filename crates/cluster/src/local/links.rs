@@ -12,7 +12,7 @@ use crate::base::StatusLog;
 /// Everything that this node sends to its peers or receives from them.
 pub(crate) struct Links {
     pub(crate) node_id: NodeId,
-    /// Absent on a node without a cluster configuration.
+    /// The connections to the peers. A node without a cluster configuration has none.
     pub(crate) peers: Option<Peers>,
     /// Progress of the streams on which peers forward published messages.
     pub(crate) received: Arc<Received>,
@@ -72,12 +72,12 @@ impl Links {
         }
     }
 
-    /// Whether this node's data waits for its line, and moves.
+    /// Whether this node's network link is saturated: data queues up, but still moves.
     pub(crate) fn is_line_full(&self) -> bool {
         self.peers.as_ref().is_some_and(|peers| peers.line().is_full())
     }
 
-    /// Whether a node answers, while a full line delays its data.
+    /// Whether a node's delays are excused, because it answers and only a saturated link slows it.
     pub(crate) fn is_excused(&self, node: NodeId) -> bool {
         self.peers.as_ref().is_some_and(|peers| peers.is_excused(node))
     }

@@ -3,14 +3,16 @@
 //!
 //! Each node keeps a counter, its mark, which grows while its log does. The marks travel with the
 //! leases, and each node stores those of all others. A node whose own mark is lower than another
-//! node remembers runs on an older copy. It neither votes nor campaigns until it has caught up.
+//! node remembers runs on an older copy. For example, B starts with mark 70, but A remembers 95 for
+//! it. B then neither votes nor campaigns until it has caught up.
 //!
 //! One such node catches up from the others. If all volumes are restored from snapshots of
 //! different moments, only the newest may vote, and no group gets a leader. Otherwise the groups
 //! would continue from different moments, and lose later messages between them.
 //!
-//! The marks cost a busy node no sync. Its own follows the number of the log's last write. Those of
-//! the others share a write with entries, and get one of their own only if none comes in time.
+//! The marks cost a busy node no sync. Its own mark is the number of the log's last write plus a
+//! stored offset. The marks of other nodes are saved with the next log entries, and get a write of
+//! their own only if no entry comes in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,19 +29,19 @@ use crate::base::times::RENEW_INTERVAL;
 pub(crate) const OLDER_COPY: &str = "the data directory is an older copy, so this node does not vote until \
     it has caught up from a majority of other nodes. If all volumes were restored from snapshots, there is \
     none: stop all nodes, and run `flotilla recover` on the one that does not report this";
-/// The same for a copy on which the node is the meta group's only voter.
+/// The reason for an older copy on which the node is the meta group's only voter.
 pub(crate) const CANNOT_CATCH_UP: &str = "the data directory is an older copy from a time with one or two \
     nodes, and cannot catch up: start this node with an empty data directory. If there are still only two \
     nodes, run `flotilla recover` on the other one first";
 
 /// Other nodes' marks are saved at every second renewal of the lease.
 const SAVE_INTERVAL: Duration = RENEW_INTERVAL.saturating_add(SHARING_TIMEOUT);
-/// They wait for another write until the next renewal, which may come a little early.
+/// Time for which those marks wait to share a write with log entries. It is over by the next
+/// renewal, which may come a little early.
 const SHARING_TIMEOUT: Duration = RENEW_INTERVAL.saturating_sub(Duration::from_millis(100));
 
 /// The marks of all volumes, as this node knows them.
 pub(crate) struct Volume {
-    /// This node's id.
     pub(crate) node: NodeId,
     /// The meta group's log, which keeps the record.
     log: GroupLog,
@@ -51,8 +53,9 @@ struct State {
     marks: BTreeMap<NodeId, u64>,
     is_older_copy: bool,
     /// This node's mark on its disk. Only this one is told to others.
-    durable: u64,
-    /// This node's mark is the number of the log's last write plus this. `None`: it does not grow.
+    durable_mark: u64,
+    /// This node's mark minus the number of the log's last write. While the offset is `None`,
+    /// writes do not raise the mark.
     offset: Option<i64>,
     /// The offset on the disk.
     durable_offset: Option<i64>,
@@ -60,14 +63,14 @@ struct State {
     progress: Option<u64>,
     is_dirty: bool,
     is_saving: bool,
-    /// A save has found another one under way.
-    is_postponed: bool,
-    /// The record waits for another write of the log.
+    /// Whether a save has to be repeated, because another one was under way.
+    is_save_postponed: bool,
+    /// Whether the record waits to be saved with the log's next write.
     is_waiting: bool,
-    /// The last time at which it began to wait.
-    offered_at: Option<Instant>,
-    /// The nodes whose marks were compared with this volume since the start. `None`: no comparison
-    /// is needed any more.
+    /// The last time at which the record began to wait.
+    waiting_since: Option<Instant>,
+    /// The nodes whose marks were compared with this volume since the start. The value is `None` if
+    /// no comparison is needed any more.
     compared: Option<BTreeSet<NodeId>>,
 }
 
@@ -81,15 +84,15 @@ impl Volume {
             .iter()
             .map(|mark| (mark.node_id(), mark.count))
             .collect();
-        let durable = marks.get(&node).copied().unwrap_or(0);
+        let durable_mark = marks.get(&node).copied().unwrap_or(0);
         if let Some(offset) = record.own_offset {
             marks.insert(
                 node,
-                durable.max(log.opened_at_write().saturating_add_signed(offset)),
+                durable_mark.max(log.opened_at_write().saturating_add_signed(offset)),
             );
         }
         let state = State {
-            durable,
+            durable_mark,
             marks,
             is_older_copy: record.is_older_copy,
             is_dirty: record.own_offset.is_some(),
@@ -119,7 +122,7 @@ impl Volume {
 
     /// This volume's mark.
     pub(crate) fn count(&self) -> u64 {
-        self.state.lock().durable
+        self.state.lock().durable_mark
     }
 
     /// All marks, for other nodes.
@@ -127,7 +130,7 @@ impl Volume {
         let state = self.state.lock();
         let mut marks = encode(&state.marks);
         let own = marks.iter_mut().filter(|mark| mark.node_id() == self.node);
-        own.for_each(|mark| mark.count = state.durable);
+        own.for_each(|mark| mark.count = state.durable_mark);
         marks
     }
 
@@ -152,11 +155,11 @@ impl Volume {
             drop(state);
             return self.save();
         }
-        let is_due = state.offered_at.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL);
+        let is_due = state.waiting_since.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL);
         if state.is_dirty && is_due && !state.is_waiting && !state.is_saving {
             state.is_dirty = false;
             state.is_waiting = true;
-            state.offered_at = Some(Instant::now());
+            state.waiting_since = Some(Instant::now());
             let volume = Arc::downgrade(self);
             let saved = move |_| {
                 volume
@@ -191,15 +194,15 @@ impl Volume {
         let retired: Vec<NodeId> = nodes.into_iter().filter(|node| is_retired(*node)).collect();
         let mut state = self.state.lock();
         state.marks.retain(|node, _| !retired.contains(node));
-        let mut must_save = state.is_postponed
-            || state.is_waiting && state.offered_at.is_some_and(|at| at.elapsed() >= SHARING_TIMEOUT);
+        let mut must_save = state.is_save_postponed
+            || state.is_waiting && state.waiting_since.is_some_and(|at| at.elapsed() >= SHARING_TIMEOUT);
         if state.compared.is_none() && state.progress.replace(progress) != Some(progress) {
             let own = state.marks.get(&self.node).copied().unwrap_or(0);
             let write = self.log.synced_write();
             let raised = match state.durable_offset {
                 Some(offset) => {
-                    state.durable = own.max(write.saturating_add_signed(offset));
-                    state.durable
+                    state.durable_mark = own.max(write.saturating_add_signed(offset));
+                    state.durable_mark
                 }
                 None => {
                     // Entries that are not synced do not count as writes. Then each mark is saved.
@@ -220,7 +223,7 @@ impl Volume {
     /// Writes the record, unless it is unchanged or being written.
     fn save(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        state.is_postponed = state.is_dirty && state.is_saving;
+        state.is_save_postponed = state.is_dirty && state.is_saving;
         if !state.is_dirty || state.is_saving {
             return;
         }
@@ -235,7 +238,7 @@ impl Volume {
             // A failed write ends the log, and the node with it.
             if let (Ok(()), Some(volume)) = (result, volume.upgrade()) {
                 let mut state = volume.state.lock();
-                state.durable = state.durable.max(count);
+                state.durable_mark = state.durable_mark.max(count);
                 state.is_saving = false;
                 state.durable_offset = offset.filter(|_| offset == state.offset);
             }

@@ -1,4 +1,9 @@
-//! Passes events to the state machine of the node's life, and carries out its actions.
+//! Passes events to the state machine in `local::life`, which decides whether this node serves
+//! clients, and carries out its actions.
+//!
+//! For example, a node that is cut off loses its lease. The machine answers with `Fence`, and this
+//! module abandons the pending proposals and closes all connections. Actions run under the
+//! machine's lock, so none may cause another event.
 
 use cluster_proto::LogIndex;
 use tracing::{debug, info, warn};
@@ -12,7 +17,8 @@ impl Membership {
         self.handle_observed(|| event)
     }
 
-    /// Like `handle`, for a state that several tasks observe. The latest observation counts.
+    /// Like `handle`, for a state that several tasks observe. `observe` runs under the lock, so an
+    /// old observation cannot overwrite a newer one.
     pub(super) fn handle_observed(&self, observe: impl FnOnce() -> LifeEvent) -> Option<RenewalStep> {
         let mut next = None;
         self.local.lease.handle(observe, |action| match action {
@@ -21,7 +27,8 @@ impl Membership {
             LifeAction::TrustData => self.local.volume.caught_up(),
             LifeAction::Serve => {
                 self.update_log_sync();
-                // This wakes their outboxes, which deliver nothing without a lease.
+                // This wakes the outboxes of the shards led here, which deliver nothing without a
+                // lease.
                 for group in self.shards.led_here() {
                     group.machine.set_leads(true);
                 }
@@ -44,8 +51,8 @@ impl Membership {
         next
     }
 
-    /// Promises to apply the meta group's log up to `index` before this node serves clients. False:
-    /// it has clients already, so the caller has to wait until the log is applied.
+    /// Promises to apply the meta group's log up to `index` before this node serves clients.
+    /// Returns false if it has clients already, so the caller has to wait until the log is applied.
     pub(crate) fn promise(&self, index: LogIndex) -> bool {
         if self.local.lease.keeps_clients() {
             return false;

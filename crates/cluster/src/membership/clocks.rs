@@ -1,4 +1,5 @@
-//! Comparison of the nodes' clocks, which travel with the leases.
+//! Takes the cluster's time from the answer to a lease renewal. The answer also says how far each
+//! node's wall clock is off, and wrong clocks are logged.
 
 use cluster_proto::Lease as Granted;
 use tokio::time::Instant;

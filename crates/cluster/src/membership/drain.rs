@@ -10,30 +10,28 @@ use parking_lot::Mutex;
 
 use super::Membership;
 
-/// The nodes that are out of service.
 #[derive(Default)]
 pub(crate) struct Draining {
-    /// This node is out of service.
-    on: AtomicBool,
+    is_this_node_draining: AtomicBool,
     /// All nodes that are out of service, as last reported by the leader of the meta group.
-    heard: Mutex<BTreeSet<NodeId>>,
-    /// The nodes that are not ready, from the same report. They would not deliver the outboxes of
-    /// shards that they lead.
+    draining_nodes: Mutex<BTreeSet<NodeId>>,
+    /// The nodes that are not ready, from the same report. They are poor leaders, because they
+    /// would not deliver a shard's outgoing messages.
     unready: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Draining {
     /// Whether this node is out of service.
     pub(crate) fn is_on(&self) -> bool {
-        self.on.load(Ordering::Acquire)
+        self.is_this_node_draining.load(Ordering::Acquire)
     }
 
     pub(crate) fn set(&self, is_on: bool) {
-        self.on.store(is_on, Ordering::Release);
+        self.is_this_node_draining.store(is_on, Ordering::Release);
     }
 
     pub(crate) fn apply_lease(&self, lease: &Lease) {
-        *self.heard.lock() = NodeId::decode_all(&lease.draining);
+        *self.draining_nodes.lock() = NodeId::decode_all(&lease.draining);
         *self.unready.lock() = NodeId::decode_all(&lease.unready);
     }
 
@@ -49,7 +47,7 @@ impl Membership {
         if node == self.local.id {
             self.draining.is_on()
         } else {
-            self.draining.heard.lock().contains(&node)
+            self.draining.draining_nodes.lock().contains(&node)
         }
     }
 }

@@ -4,8 +4,8 @@
 //! The node with the smallest address founds the cluster. It does so only if every seed has
 //! answered, none has a log, and each has recorded that it belongs to the new cluster. A founder
 //! that loses its disk afterwards finds nodes with a log and joins them, or finds that the cluster
-//! was never founded. Before a founding, the seeds wait for calls from a cluster that misses them
-//! (`other_cluster`).
+//! was never founded. Before a founding, the seeds wait for calls from an existing cluster that
+//! still lists them as members (`other_cluster`).
 //!
 //! A node without a configured number of shards takes that of its seeds. All its parts are built
 //! for one number, so it records the new one and restarts.
@@ -34,7 +34,7 @@ pub(super) const DNS_DELAY: Duration = Duration::from_secs(3);
 enum SeedAnswers {
     /// The answer of a node that belongs to a cluster.
     Join(Box<HelloResponse>),
-    /// All seeds including this node, none of which has a cluster.
+    /// A cluster can be founded by these nodes: all seeds and this node. None has a cluster.
     Found(BTreeMap<NodeId, Introduction>),
     /// A seed has this other number of shards, which this node takes over.
     Shards(u16),
@@ -103,7 +103,7 @@ impl Membership {
             let stop = &self.local.lifecycle.stop;
             stop.run_until_cancelled(sleep(DNS_DELAY)).await;
         }
-        let mut said = StatusLog::default();
+        let mut status_log = StatusLog::default();
         while !self.meta.is_founded() && !self.local.lifecycle.is_stopping() {
             let formed = match self.ask_seeds().await {
                 SeedAnswers::Join(answer) => self.join_cluster_of(&answer),
@@ -115,7 +115,7 @@ impl Membership {
                 SeedAnswers::Wait(reason) => Err(reason),
             };
             let Err(reason) = formed else { return };
-            if said.should_log(&reason) {
+            if status_log.should_log(&reason) {
                 info!(reason, "waiting to join or found a cluster");
             }
             sleep(PAUSE).await;

@@ -1,4 +1,11 @@
-//! Leases and admissions, as the meta group's leader grants them.
+//! Leases and admissions, as the meta group's leader grants them. A lease permits a node to serve
+//! clients for a few seconds. An *incarnation* of a node lasts until it restarts or is declared
+//! down.
+//!
+//! Only a leader with a recent quorum grants leases, and never to an incarnation that is to be
+//! declared down. For example, a client moves from silent node B to node A, and A's next renewal
+//! names B as *awaited*. Once B's lease is over, B is declared down early, and the takeover goes
+//! on.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +19,8 @@ use super::Membership;
 use crate::base::fault;
 use crate::meta::META_TIMEOUT;
 
-/// A node accepts 1,024 connections from its peers, and each of them opens up to eight.
+/// The most members of a cluster. A node accepts 1,024 connections from its peers, and each of them
+/// opens up to eight.
 const MEMBERS_MAX: usize = 128;
 
 /// Whether a node may join. One that returns, also with an empty disk, needs no room.
@@ -23,10 +31,10 @@ fn has_room_for(node: &Member, members: &[Member]) -> bool {
 }
 
 impl Membership {
-    /// Grants or refuses a member's lease, as the leader of the meta group. None: this node does
-    /// not lead with a quorum.
+    /// Grants or refuses a member's lease, as the leader of the meta group. Returns `None` if this
+    /// node does not lead with a quorum.
     pub(crate) fn decide_lease(&self, request: &RenewLease) -> Option<Granted> {
-        // A new leader may not have applied the last verdicts of the old one yet.
+        // A new leader may not have applied yet that the old one has declared a node down.
         if !self.meta.group.is_established_leader() {
             return None;
         }
@@ -74,9 +82,12 @@ impl Membership {
 
     /// Marks a member to be declared down if its lease is over and a takeover waits for it.
     fn end_expired_leases(&self, awaited: &[u64]) {
-        let length = self.meta.agreed().lease;
+        if awaited.is_empty() {
+            return;
+        }
+        let lease = self.meta.agreed().lease;
         let mut expired = self.meta.live_members();
-        expired.retain(|node| awaited.contains(&node.0) && self.heartbeats.has_expired(*node, length));
+        expired.retain(|node| awaited.contains(&node.0) && self.heartbeats.has_expired(*node, lease));
         for member in expired.into_iter().filter_map(|node| self.meta.member(node)) {
             self.heartbeats
                 .note_out(member.node_id(), Incarnation(member.incarnation));
@@ -101,7 +112,8 @@ impl Membership {
         })
     }
 
-    /// Admits a node, as the leader of the meta group. None: the command was not committed.
+    /// Admits a node, as the leader of the meta group. Returns `None` if the command was not
+    /// committed.
     pub(crate) async fn admit_member(&self, member: Member) -> Option<JoinAnswer> {
         let members = self.meta.members();
         let mut refusal = self.planned_size.refusal(&member.name, &members);

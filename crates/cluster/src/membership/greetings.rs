@@ -1,5 +1,8 @@
 //! Greetings between the nodes of a cluster. A node without a lease greets its seeds and the
 //! members, so that the nodes find each other even if all have new addresses.
+//!
+//! A greeting is a `Hello` request to an address. Its answer names the node there, and the members
+//! that it knows. Addresses are taken only from answers of this node's own cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,12 +27,12 @@ const GREETINGS_MAX: usize = 16;
 impl Membership {
     /// Greets the other nodes while this node has no lease, and watches for other clusters.
     pub(crate) async fn run_greetings(&self) {
-        let mut said = StatusLog::default();
+        let mut status_log = StatusLog::default();
         loop {
             if self.meta.is_founded() && !self.is_retired() {
                 self.check_other_cluster().await;
                 self.check_data();
-                self.log_hold(&mut said);
+                self.log_hold(&mut status_log);
             }
             // A joining node has no log yet. Its seed may have named the leader, but not its address.
             let knows_cluster = self.meta.is_founded() || self.meta.leader().is_some();
@@ -57,7 +60,7 @@ impl Membership {
     }
 
     async fn invite(&self, seed: &str) {
-        let mut said = StatusLog::default();
+        let mut status_log = StatusLog::default();
         loop {
             let is_only_member = self
                 .meta
@@ -73,7 +76,7 @@ impl Membership {
                 if other.cluster_id == self.local.identity.cluster_id() {
                     return;
                 }
-                if said.should_log(&other.cluster_id) {
+                if status_log.should_log(&other.cluster_id) {
                     warn!(
                         seed,
                         "a seed belongs to another cluster: correct cluster.seeds, or stop all nodes of the \
@@ -86,8 +89,8 @@ impl Membership {
     }
 
     /// Logs why this node is kept from serving.
-    fn log_hold(&self, said: &mut StatusLog) {
-        if let Some(hold) = self.hold().filter(|hold| said.should_log(hold.reason())) {
+    fn log_hold(&self, status_log: &mut StatusLog) {
+        if let Some(hold) = self.hold().filter(|hold| status_log.should_log(hold.reason())) {
             warn!(reason = hold.reason(), "this node serves no clients");
         }
     }

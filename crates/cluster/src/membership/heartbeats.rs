@@ -1,4 +1,9 @@
-//! The leases of the other members, as the meta group's leader knows them.
+//! The meta group leader's record of when each member last renewed its lease. A *heartbeat* here is
+//! such a renewal, not a Raft heartbeat. A member that is silent for `down_after` is declared down.
+//!
+//! The record is in memory only, so a new leader counts silence from the start of its leadership.
+//! The old leader may have granted leases a little longer, which `OVERLAP` allows for. Silence
+//! never gets a node declared down while it may still hold a lease.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +16,6 @@ use tokio::time::Instant;
 use crate::base::times::{OVERLAP, RENEWAL_GAP};
 use crate::meta::Agreed;
 
-/// The other members' heartbeats, as heard by the leader of the meta group.
 #[derive(Default)]
 pub(crate) struct Heartbeats {
     reports: Mutex<MemberReports>,
@@ -26,7 +30,7 @@ struct MemberReports {
     draining: BTreeSet<NodeId>,
     unready: BTreeSet<NodeId>,
     /// The incarnations that have stopped serving, and get no further lease.
-    out: HashMap<NodeId, Incarnation>,
+    ended_incarnations: HashMap<NodeId, Incarnation>,
     /// The latest version of the cluster protocol that each node supports.
     protocols: HashMap<NodeId, u32>,
 }
@@ -45,7 +49,7 @@ impl Heartbeats {
 
     /// Records that a member has stopped serving for the rest of an incarnation.
     pub(crate) fn note_out(&self, node: NodeId, incarnation: Incarnation) {
-        self.reports.lock().out.insert(node, incarnation);
+        self.reports.lock().ended_incarnations.insert(node, incarnation);
     }
 
     /// Records a call from the meta group's leader.
@@ -55,7 +59,7 @@ impl Heartbeats {
 
     /// Whether a member is to be declared down. It gets no further lease in this incarnation.
     pub(crate) fn is_overdue(&self, node: NodeId, incarnation: Incarnation, agreed: &Agreed) -> bool {
-        let is_out = self.reports.lock().out.get(&node) == Some(&incarnation);
+        let is_out = self.reports.lock().ended_incarnations.get(&node) == Some(&incarnation);
         is_out || self.is_silent_at(node, agreed.lease, agreed.down_after, Instant::now())
     }
 
@@ -64,13 +68,13 @@ impl Heartbeats {
         self.silent_for(node) >= lease + OVERLAP
     }
 
-    /// The silence of the former leader began with its last call, before the election. That counts
-    /// as soon as every lease that it has granted itself is over.
+    /// Whether a member has been silent for `down_after`. The former leader's silence counts from
+    /// its last call, before the election, once every lease that it has granted itself is over.
     fn is_silent_at(&self, node: NodeId, lease: Duration, down_after: Duration, now: Instant) -> bool {
         let silence = self.silent_at(node, now);
         let former = self.former_leader.lock().filter(|(leader, _)| *leader == node);
-        let is_new = !self.reports.lock().heard.contains_key(&node);
-        let is_gone = former.is_some_and(|(_, called)| is_new && now >= called + down_after);
+        let has_not_renewed = !self.reports.lock().heard.contains_key(&node);
+        let is_gone = former.is_some_and(|(_, called)| has_not_renewed && now >= called + down_after);
         silence >= down_after || is_gone && silence >= lease + OVERLAP
     }
 
@@ -94,8 +98,8 @@ impl Heartbeats {
         self.reports.lock().protocols.insert(node, latest);
     }
 
-    /// The latest version of the cluster protocol that a member supports. `None`: it is silent or
-    /// stopping, and may return as another version.
+    /// The latest version of the cluster protocol that a member supports. Returns `None` if it is
+    /// silent or stopping, and may return as another version.
     pub(crate) fn protocol_at(&self, node: NodeId, now: Instant) -> Option<u32> {
         let reports = self.reports.lock();
         let silent_for = now.saturating_duration_since(*reports.heard.get(&node)?);

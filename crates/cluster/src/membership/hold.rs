@@ -41,7 +41,8 @@ impl Membership {
         }
     }
 
-    /// Reports the state of the data directory to the node's life.
+    /// Reports the state of the data directory to the state machine that decides whether this node
+    /// serves.
     pub(crate) fn check_data(&self) {
         self.handle_observed(|| LifeEvent::DataChecked(self.data_state()));
     }
@@ -57,7 +58,8 @@ impl Membership {
         }
     }
 
-    /// Takes in the marks of the volumes that another node knows.
+    /// Takes in the volumes' marks (write counters) that another node knows. If it knows a higher
+    /// mark for this node than this node does, the data directory is an older copy.
     pub(crate) fn compare_volumes(&self, from: NodeId, mut marks: &[VolumeMark]) {
         fault!(self.local.config.faults, trusts_older_volumes => marks = &[]);
         self.local.volume.compare(from, marks);

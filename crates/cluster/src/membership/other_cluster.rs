@@ -1,9 +1,12 @@
-//! Meetings with a cluster that has a member at this node's address or name. Usually this node was
-//! that member, and has lost its disk. If it has no cluster yet, it joins that one instead of
-//! founding a second. If it has, it serves no clients: a load balancer would mix both clusters.
+//! Prevents two clusters behind one address. For example, node A loses its disk and restarts empty.
+//! It could found a new cluster, while its old cluster *misses* it: that one still has a member at
+//! A's address or name, and keeps calling it.
+//!
+//! A node that has no cluster yet joins the caller's. A node that has one is in *conflict*, and
+//! serves no clients: a load balancer would mix both clusters.
 //!
 //! Seeds that are all empty also join a caller that has them as seeds, such as a recovered node.
-//! While one is silent they wait, since it may belong to another cluster than the caller.
+//! While one seed is silent they wait, since it may belong to another cluster than the caller.
 
 use std::time::Duration;
 
@@ -19,7 +22,8 @@ use crate::base::times::CALLER_WAIT;
 use crate::local::retry;
 
 const PAUSE: Duration = Duration::from_millis(50);
-/// Time for which a silent caller is greeted. Its name takes ten seconds if two name servers are down.
+/// Time for which a silent caller is greeted. Resolving its name takes ten seconds if two name
+/// servers are down.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(12);
 /// The file with the other cluster's address during a conflict. A restarted node asks there before
 /// it serves.

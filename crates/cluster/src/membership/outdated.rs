@@ -1,4 +1,5 @@
-//! Members that keep a cluster on a protocol with which this program serves no clients.
+//! Explains to operators why an upgraded node does not serve yet: a peer runs too old a version, or
+//! a member is down and keeps the cluster from raising its protocol.
 //!
 //! Nodes before version 0.4.0 and those of this version refuse each other's calls, but answer
 //! greetings.

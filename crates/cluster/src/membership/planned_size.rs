@@ -1,5 +1,8 @@
 //! The size that this node's StatefulSet is about to get. A pod that restarts between its leave and
 //! its removal must not join again: it would take replicas with it.
+//!
+//! For example, a Helm upgrade goes from five pods to three, and the chart's hook announces that to
+//! the nodes. For five minutes, the pods with ordinals 3 and 4 cannot join as new members.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,5 +1,8 @@
 //! Readiness: the conditions under which a node with a lease begins to serve clients. A ready node
 //! has all data that is placed on it, and votes for it, so the next node can be stopped.
+//!
+//! In a rolling restart, for example, Kubernetes stops node B as soon as node A is ready. If A did
+//! not vote yet, their common shards would lose their majority.
 
 use std::time::Duration;
 
@@ -15,7 +18,8 @@ use crate::shard::Slot;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Membership {
-    /// Catches up when `local::life` asks for it. Starts again if the lease was broken meanwhile.
+    /// Catches up when `local::life` asks for it. A lapse of the lease voids the attempt, because
+    /// other nodes may have stopped waiting for this one.
     pub(super) async fn run_catch_up(&self, mut attempts: watch::Receiver<CatchUp>) {
         while attempts.changed().await.is_ok() {
             let attempt = *attempts.borrow_and_update();
@@ -44,7 +48,8 @@ impl Membership {
             && self.votes_everywhere()
     }
 
-    /// Waits until each live member has applied what this node has, and this node their routes.
+    /// Waits until each live member has applied the meta group's log as far as this node, and this
+    /// node has applied the routes that they have announced. Returns false after a timeout.
     async fn exchange_routes(&self) -> bool {
         let Some(peers) = &self.local.links.peers else {
             return true;

@@ -1,5 +1,12 @@
 //! Renewal of this node's lease, and its requests to join. The answers are events for
 //! `local::life`, which decides what follows.
+//!
+//! The lease permits the node to serve clients, and comes from the meta group's leader. For
+//! example, a node was cut off and declared down. Its next renewal is refused, so it begins a new
+//! *incarnation*, as after a restart, and joins again.
+//!
+//! A lease counts from the moment of the request, so it ends here before the leader takes it for
+//! over.
 
 use std::io;
 use std::time::Duration;
@@ -94,11 +101,11 @@ impl Membership {
         self.draining.apply_lease(lease);
         self.compare_volumes(self.local.id, &lease.marks);
         self.check_data();
-        // A node that has started alone serves without a catch-up, which would end the comparison.
+        // A node that has started alone serves without a catch-up, which would end the check
+        // whether its volume is an older copy.
         if self.local.lease.keeps_clients() && !self.local.is_alone() && !self.local.volume.is_older_copy() {
             self.local.volume.end_comparison();
         }
-        // The leader counts from a later moment, so the lease ends here first.
         let until = asked
             + self
                 .local
@@ -147,10 +154,10 @@ impl Membership {
     /// Joins the cluster, or rejoins it after this node was declared down.
     async fn join(&self) {
         let known = self.meta.member(self.local.id);
-        let over = known
+        let is_incarnation_over = known
             .as_ref()
             .is_some_and(|member| member.down || member.incarnation > self.local.identity.incarnation().0);
-        if over {
+        if is_incarnation_over {
             self.return_after_down().await;
         }
         match self.ask_join(self.own_member()).await {

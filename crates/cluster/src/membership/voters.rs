@@ -1,4 +1,8 @@
 //! The choice of the meta group's voters, from the members' zones, machines and liveness.
+//!
+//! Every member has the group's log, but only a few vote. More voters are not always safer: of five
+//! nodes in zones A, A, A, B and C, five voters lose their majority with zone A. Three voters, one
+//! in each zone, survive any zone. So `choose` builds several sets, and takes the safest.
 
 #[cfg(test)]
 mod tests;
@@ -86,7 +90,8 @@ fn ids(members: &[&Member]) -> BTreeSet<NodeId> {
     members.iter().map(|member| member.node_id()).collect()
 }
 
-/// The first `count` candidates, with at most `limit` in a domain. `None`: there are too few.
+/// The first `count` candidates, with at most `limit` in a domain. Returns `None` if there are too
+/// few.
 fn first_of<'a>(
     candidates: &[&'a Member],
     count: usize,
@@ -95,7 +100,7 @@ fn first_of<'a>(
 ) -> Option<Vec<&'a Member>> {
     let mut chosen = Vec::new();
     for candidate in candidates {
-        if chosen.len() < count && count_beside(&chosen, candidate, domain) < limit {
+        if chosen.len() < count && count_in_domain(&chosen, candidate, domain) < limit {
             chosen.push(*candidate);
         }
     }
@@ -103,7 +108,7 @@ fn first_of<'a>(
 }
 
 /// The number of members in the domain of `one`.
-fn count_beside(members: &[&Member], one: &Member, domain: DomainOf) -> usize {
+fn count_in_domain(members: &[&Member], one: &Member, domain: DomainOf) -> usize {
     members
         .iter()
         .filter(|other| domain(other) == domain(one))
@@ -116,7 +121,7 @@ fn safety(voters: &[&Member], goal: Goal) -> (usize, usize, usize) {
     let fatal_failures = live.len().saturating_sub(voters.len() / 2);
     let survives = |domain: DomainOf| {
         live.iter()
-            .all(|voter| count_beside(&live, voter, domain) < fatal_failures)
+            .all(|voter| count_in_domain(&live, voter, domain) < fatal_failures)
     };
     let zones = usize::from(survives(Member::zone_domain));
     let machines = usize::from(survives(Member::machine_domain));

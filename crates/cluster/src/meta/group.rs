@@ -1,4 +1,8 @@
 //! This node's access to the meta group: reads of its own copy, and commands through the leader.
+//!
+//! The meta group is the Raft group that stores the members, the placement of shards and the
+//! routes. A read may lag behind the leader. To see its own command, a caller passes the index from
+//! `propose` to `wait_applied`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,21 +34,21 @@ pub(crate) const META_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two attempts to commit a command of the meta group.
 const META_PAUSE: Duration = Duration::from_millis(50);
 
-/// The meta group, as this node sees it.
 pub(crate) struct MetaGroup {
     pub(super) local: Arc<LocalNode>,
     /// This node's replica. Every member has one.
     pub(crate) group: Arc<RaftGroup<Meta>>,
     /// The configured values of the settings that must agree between nodes.
     pub(crate) settings: NodeSettings,
-    /// The node had a log of the meta group when it started. openraft's metrics may be late to say
-    /// so.
+    /// Whether the node had a log of the meta group when it started. openraft's metrics may be late
+    /// to say so.
     was_founded: bool,
-    /// This node was the meta group's only voter when it started.
+    /// Whether this node was the meta group's only voter when it started.
     pub(crate) started_as_only_voter: bool,
     /// The leader as another node reported it; 0: unknown.
     leader_hint: AtomicU64,
-    /// The log's writes are late. The replicas may wait for them, and miss an election meanwhile.
+    /// Whether writes to this node's log are late. The replica may then miss an election, so
+    /// `leader` goes by the hint.
     pub(crate) is_stalled: AtomicBool,
 }
 
@@ -66,7 +70,7 @@ impl MetaGroup {
         self.read(MetaState::protocol)
     }
 
-    /// Gives the node's clock the recorded eras.
+    /// Gives the node's clock the recorded eras: the offsets between the cluster's time and dates.
     pub(crate) fn share_eras(&self) {
         let is_alone = self.local.is_alone();
         self.read(|state| self.local.clock.learn_eras(state.eras(), is_alone));
@@ -115,7 +119,6 @@ impl MetaGroup {
         self.read(|state| !state.replicas(0).is_empty())
     }
 
-    /// A member of the cluster.
     pub(crate) fn member(&self, node: NodeId) -> Option<Member> {
         self.read(|state| state.member(node.0).cloned())
     }
@@ -175,7 +178,8 @@ impl MetaGroup {
         self.group.machine.applied_index()
     }
 
-    /// Waits until this node has applied the meta group's log up to an index. False: timed out.
+    /// Waits until this node has applied the meta group's log up to an index. Returns false after a
+    /// timeout.
     pub(crate) async fn wait_applied(&self, index: LogIndex, within: Duration) -> bool {
         let mut applied = self.group.machine.watch_applied();
         let reached = applied.wait_for(|applied| *applied >= index.0);
@@ -290,7 +294,6 @@ impl MetaGroup {
     }
 }
 
-/// The meta group, for `Links::ask_leader`.
 impl KnowsLeader for MetaGroup {
     fn leader(&self) -> Option<NodeId> {
         self.leader()

@@ -1,5 +1,11 @@
 //! The meta group's state on this node: members, placement of shards, and the routing table. Every
 //! node has a copy and routes by it.
+//!
+//! This is the group's Raft state machine. It applies an entry, tells the broker (the *observer*)
+//! of the effects, and only then publishes the entry's index.
+//!
+//! *Keyed* routes are not in this table: they are divided among the nodes by shard. The machine
+//! only tracks since when this node is a holder of each shard's keyed routes.
 
 #[cfg(test)]
 mod tests;
@@ -53,11 +59,11 @@ pub(crate) struct Meta {
     pub(crate) streams_generation: AtomicU64,
     /// Wakes all its waiters after `streams_generation` has changed.
     pub(crate) streams_changed: Notify,
-    /// Notified when a dead node has routes to remove.
+    /// Notified when routes of a dead node wait for their removal.
     has_gone: Notify,
     /// Held from a change of the state until the observer has been told, so that it hears of
     /// changes in order.
-    telling: Mutex<()>,
+    observer_order: Mutex<()>,
 }
 
 struct AppliedState {
@@ -69,7 +75,7 @@ struct AppliedState {
 }
 
 impl AppliedState {
-    /// A state whose history is not known.
+    /// Wraps a state from a checkpoint or snapshot. All tenures count from its last entry.
     fn new(state: MetaState, applied: proto::Applied, node: NodeId) -> Self {
         let mut memory = Self {
             state,
@@ -129,7 +135,7 @@ impl Meta {
             streams_generation: AtomicU64::new(0),
             streams_changed: Notify::new(),
             has_gone: Notify::new(),
-            telling: Mutex::default(),
+            observer_order: Mutex::default(),
         })
     }
 
@@ -150,7 +156,7 @@ impl Meta {
     }
 
     fn remove_gone(&self) -> bool {
-        let _in_order = self.telling.lock();
+        let _in_order = self.observer_order.lock();
         let mut effects = Vec::new();
         let any_left = self
             .memory
@@ -302,7 +308,7 @@ impl Machine for Meta {
     fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses> {
         let index = entry.log_id.index;
         let mut effects = Vec::new();
-        let in_order = self.telling.lock();
+        let in_order = self.observer_order.lock();
         let mut memory = self.memory.write();
         let mut may_move_holders = false;
         let meta = match payload {
@@ -378,7 +384,7 @@ impl Machine for Meta {
         self.kv.checkpoint()?;
         // Finish pending removals first: the observer has not been told of them yet.
         while self.remove_gone() {}
-        let in_order = self.telling.lock();
+        let in_order = self.observer_order.lock();
         let before = self.read(members_of_shares);
         let memory = AppliedState::new(restore(&store)?, applied.clone(), self.node);
         // The old state may be large: it is freed at the end, without the lock.

@@ -1,5 +1,7 @@
 //! Settings that must agree between nodes. A node declares its values in the meta group before it
 //! serves clients, and uses the safe combination of all members' values.
+//!
+//! For example, while a rolling restart raises the replication factor from 3 to 5, all nodes use 5.
 
 use std::time::Duration;
 
@@ -60,7 +62,8 @@ impl MetaGroup {
         })
     }
 
-    /// Declares this node's settings, unless the meta group has them. False: that has failed.
+    /// Declares this node's settings, unless the meta group has them. Returns false if that has
+    /// failed.
     pub(crate) async fn declare_settings(&self) -> bool {
         fault!(self.local.config.faults, own_settings => return true);
         let mut settings = self.settings.clone();

@@ -137,8 +137,8 @@ impl Cluster {
         Some((space.free_bytes, space.total_bytes))
     }
 
-    /// The tenant settings that all nodes use. `None`: the configured ones apply. A change
-    /// increases [`Cluster::access_generation`].
+    /// The tenant settings that all nodes use. Returns `None` if the configured ones apply. A
+    /// change increases [`Cluster::access_generation`].
     pub fn tenants(&self) -> Option<TenantSettings> {
         self.0.meta.read(|state| state.tenants().cloned())
     }
@@ -148,12 +148,13 @@ impl Cluster {
         self.0.meta.read(cluster_state::MetaState::setting_differences)
     }
 
-    /// Reads this node's copy. Keep it short: the meta group cannot apply entries meanwhile.
+    /// Reads this node's copy of the users, rules and bans. Keep it short: the meta group cannot
+    /// apply entries meanwhile.
     pub fn read_access<T>(&self, look: impl FnOnce(&AccessState) -> T) -> T {
         self.0.meta.read(|state| look(state.access()))
     }
 
-    /// A number that grows after each change of this node's copy.
+    /// A number that grows after each change of the users, rules and bans on this node.
     pub fn access_generation(&self) -> u64 {
         self.0
             .meta

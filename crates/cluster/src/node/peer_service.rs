@@ -1,4 +1,8 @@
-//! Answers to requests from other nodes.
+//! Answers requests from other nodes.
+//!
+//! `hello` and `adopt` serve nodes that look for a cluster or found one. All other requests arrive
+//! on a stream, which `admit` accepts only from a node of this cluster with a matching protocol and
+//! certificate. `Node::answer` then passes each request to the layer that handles it.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -438,6 +442,9 @@ impl Node {
         }
     }
 
+    /// Answers once this node has applied the meta group's log up to the caller's index. A node
+    /// without clients only promises to do so before it serves. With `announced`, the caller is
+    /// catching up: the answer then also waits until this node's routes are committed.
     async fn answer_barrier(&self, barrier: Barrier) -> call_response::Body {
         let serves = self.local.is_ready();
         let is_line_full = self.local.links.is_line_full();
@@ -476,7 +483,7 @@ impl Node {
     }
 
     fn raft_call(self: Arc<Self>, group: u64, call: RaftCall, reply: Reply) {
-        if group == 0 {
+        if group == META_GROUP {
             return self.raft_call_of(self.meta.group.clone(), call, reply);
         }
         match self.shards.slot_of_group(group).and_then(|slot| slot.replica()) {

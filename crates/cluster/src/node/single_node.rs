@@ -1,4 +1,8 @@
 //! Start of a cluster's only member. It is ready without waiting for other nodes.
+//!
+//! The disk may come from `flotilla recover`, with Raft groups that stopped at different moments.
+//! For example, one shard has received message 90 from another, which only remembers sending 80.
+//! The start corrects such differences before the node serves. On an ordinary disk it finds none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -241,7 +245,7 @@ impl Node {
         while is_connected() {
             let commands = self.sessions.disconnect_commands(slot, &group, earlier.clone());
             if self.shards.request_batch(slot.id, commands).await.is_err() {
-                // The duties for shards repeat it.
+                // The background task for shards ends the remaining connections later.
                 return;
             }
         }

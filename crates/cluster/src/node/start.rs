@@ -39,7 +39,7 @@ struct Files {
     other_cluster: Option<String>,
 }
 
-/// The entries that arrive for the shards led here.
+/// For each shard, the queue of proposed entries that this node takes in as its leader.
 type Intakes = Vec<(Arc<Slot>, mpsc::Receiver<Arrival>)>;
 
 impl Cluster {
@@ -306,7 +306,7 @@ impl Node {
         });
     }
 
-    /// Starts the replicas that are placed here, one for each thread at a time.
+    /// Starts the replicas that are placed here, as many at a time as there are worker threads.
     async fn open_replicas(&self) -> Result<(), StartError> {
         let mut opening = Vec::new();
         for slot in &self.shards.slots {
@@ -351,7 +351,7 @@ impl Node {
     }
 }
 
-/// The node, for parts that are made before it.
+/// A reference to the node that is set later, for parts that are built before the node exists.
 #[derive(Default)]
 struct LateNode(OnceLock<Weak<Node>>);
 

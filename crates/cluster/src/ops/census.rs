@@ -25,14 +25,15 @@ const COLLECTORS: usize = 2;
 pub struct Census {
     /// The time at which the collection began.
     pub at: Instant,
-    /// The counters of every member. `None`: it did not answer within a second.
+    /// The counters of every member. They are `None` for a member that did not answer within a
+    /// second.
     pub members: Vec<(NodeId, Option<NodeNumbers>)>,
     /// The shards that answered.
     pub shards: Vec<ShardCounts>,
 }
 
 impl Census {
-    /// Time between two periodic ones.
+    /// Time between two periodic censuses.
     pub const INTERVAL: Duration = Duration::from_secs(5);
 
     /// Totals of the shards that answered.
@@ -40,7 +41,8 @@ impl Census {
         sum(self.shards.iter().filter_map(|shard| shard.totals))
     }
 
-    /// Unfinished messages of a group. `None`: the shard of a partition did not answer.
+    /// Unfinished messages of a shared subscription. Returns `None` if the shard of a partition did
+    /// not answer.
     pub fn backlog(&self, group: &Stream) -> Option<u64> {
         let backlogs = group.shards.iter().map(|shard| {
             let mut backlogs = self.shard(*shard)?.backlogs.iter();
@@ -76,12 +78,11 @@ impl Census {
     }
 }
 
-/// The censuses that this node keeps.
 #[derive(Default)]
 pub(super) struct Censuses {
-    /// The newest one that this node has collected or received.
+    /// The newest census that this node has collected or received.
     newest: Mutex<Option<Arc<Census>>>,
-    /// The periodic one that this node has collected. Locked during the next collection.
+    /// The periodic census that this node has collected. Locked during the next collection.
     periodic: tokio::sync::Mutex<Option<Arc<Census>>>,
 }
 
@@ -126,7 +127,7 @@ impl Ops {
         census
     }
 
-    /// `None`: this node has to collect.
+    /// Asks the collector for the census. Returns `None` if this node has to collect it.
     async fn ask_collector(&self, request: AskCensus) -> Option<Census> {
         let peers = self.local.links.peers.as_ref()?;
         let mut collectors = self.meta.live_members();

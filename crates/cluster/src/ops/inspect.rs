@@ -72,7 +72,8 @@ pub struct ShardUnavailable(
 );
 
 impl Ops {
-    /// A session with its subscriptions and the start of its queue. None: there is no such session.
+    /// A session with its subscriptions and the start of its queue. Returns `None` if there is no
+    /// such session.
     ///
     /// # Errors
     /// No replica of its shard answered.
@@ -162,7 +163,7 @@ impl Ops {
     }
 
     /// The sessions in a shard that would keep a message of this topic: their number, and the first
-    /// of them. None: no replica answered.
+    /// of them. Returns `None` if no replica answered.
     pub async fn keepers(&self, shard: ShardId, topic: &str, max: usize) -> Option<Keepers> {
         let question = Question::Keepers(KeepersOf {
             topic: topic.to_owned(),
@@ -186,8 +187,8 @@ impl Ops {
         join_all(members.into_iter().map(ask)).await
     }
 
-    /// Makes a member ask some of its clients to reconnect to other nodes. False: such a request is
-    /// in progress, or the member did not answer.
+    /// Makes a member ask some of its clients to reconnect to other nodes. Returns false if such a
+    /// request is in progress, or the member did not answer.
     pub async fn ask_to_move(&self, node: NodeId, count: u64, per_second: u32) -> bool {
         if node == self.local.id {
             return self.local.observer.move_clients(count, per_second);

@@ -1,5 +1,9 @@
 //! Whether the groups keep their majorities without a node. The answer comes from the voters that
 //! each leader names now, not from the placement, which is only the goal.
+//!
+//! For example, a shard has the voters A, B and C, and B is not ready after a restart. A must not
+//! stop now. The same check guards a *refill*, in which a damaged node gives up its files and
+//! copies the data from others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +28,7 @@ struct Quorum {
     /// The group's name in messages.
     group: String,
     voters: Vec<NodeId>,
-    /// A leader with a majority has confirmed that the voters are committed.
+    /// Whether a leader with a majority has confirmed that the voters are committed.
     is_confirmed: bool,
 }
 

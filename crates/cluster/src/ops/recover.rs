@@ -119,7 +119,8 @@ pub struct SurvivingDisk {
     last_ids: BTreeMap<GroupId, LogId>,
     /// The shards of which the disk has no complete copy.
     missing: Vec<u16>,
-    /// The last index of each shard's copy, unless that is empty or being refilled.
+    /// For each shard, the last log index of its copy, or `None` if that is empty or being
+    /// refilled.
     filled: Vec<Option<u64>>,
 }
 
@@ -252,7 +253,8 @@ impl SurvivingDisk {
             .encode_to_vec()
         };
         self.append(META_GROUP, 0, commands.into_iter().map(encode).collect())?;
-        // The marks of the old cluster's volumes no longer count.
+        // Clear the write counters by which the old cluster recognized volumes that are older
+        // copies.
         written(|flushed| meta.save_note(Note::VolumeMarks, &VolumeRecord::default(), flushed))?;
         // Write this last. Until then the node belongs to the old cluster and does not start a
         // second one.
@@ -370,9 +372,9 @@ fn last_known_index(state: &MetaState, shard: u16) -> u64 {
         .unwrap_or(0)
 }
 
-/// Creates and deletes a group. `Recover` skips the ids of lost streams only once an id was used,
-/// but the shards may have partitions of the very first streams. Version 0.3.0 may replay this log,
-/// so `Recover` itself has to keep its effect.
+/// Creates and deletes a shared subscription, to use up one stream id. `Recover` skips the ids of
+/// lost streams only once an id was used, but the shards may have partitions of the very first
+/// streams. Version 0.3.0 may replay this log, so `Recover` itself has to keep its effect.
 fn use_first_stream_id() -> [Command; 2] {
     let changes = [
         Change::Open(OpenGroup::default()),

@@ -139,7 +139,8 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, MemberRefu
     })
 }
 
-/// Says so if the cluster survives the loss of any zone or machine now, but not without these members.
+/// Returns a warning if the cluster survives the loss of any zone or machine now, but not without
+/// these members.
 fn lost_protection(status: &Status, going: &[MemberStatus], factor: usize) -> Option<String> {
     let mut staying = status.members.clone();
     staying.retain(|member| going.iter().all(|gone| gone.node != member.node));
@@ -176,16 +177,12 @@ fn survives_each(sizes: &BTreeMap<&str, usize>, factor: usize) -> bool {
     sizes.values().map(|size| minority.min(*size)).sum::<usize>() >= copies
 }
 
-fn zone_size(members: &[MemberStatus], zone: &str) -> usize {
-    members.iter().filter(|member| member.zone == zone).count()
-}
-
-/// Nodes that are already leaving come first. If all names have ordinals, the highest follow,
-/// because a StatefulSet removes no other pods. Otherwise the largest zone gives up its last name in
-/// natural order. The node that is asked comes last, because it learns nothing about the cluster
-/// after it has left.
+/// The members that leave, in order. Nodes that are already leaving come first. If all names have
+/// ordinals, the highest follow, because a StatefulSet removes no other pods. Otherwise the largest
+/// zone gives up its last name in natural order. The node that is asked comes last, because it
+/// learns nothing about the cluster after it has left.
 fn leave_order(status: &Status, to: usize) -> Vec<MemberStatus> {
-    let ordinals = status
+    let all_have_ordinals = status
         .members
         .iter()
         .all(|member| ordinal(&member.name).is_some());
@@ -193,10 +190,11 @@ fn leave_order(status: &Status, to: usize) -> Vec<MemberStatus> {
     let mut going = Vec::new();
     while staying.len() > to {
         let present = staying.clone();
+        let zone_sizes = domain_sizes(&present, |member| member.zone.as_str());
         staying.sort_by_cached_key(|member| {
             let rank = match ordinal(&member.name) {
-                Some(ordinal) if ordinals => ordinal as usize,
-                _ => zone_size(&present, &member.zone),
+                Some(ordinal) if all_have_ordinals => ordinal as usize,
+                _ => zone_sizes[member.zone.as_str()],
             };
             (member.leaving, rank, natural_order(&member.name), member.node)
         });

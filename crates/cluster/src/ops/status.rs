@@ -34,8 +34,8 @@ pub struct Status {
     pub meta_applied: LogIndex,
     /// All members.
     pub members: Vec<MemberStatus>,
-    /// The members that do not answer this node while it reaches no majority, which alone could
-    /// declare them down.
+    /// The members that do not answer, while this node reaches no majority. Without a majority,
+    /// nobody can declare them down. Otherwise the list is empty.
     pub silent: Vec<NodeId>,
     /// All shards.
     pub shards: Vec<ShardStatus>,

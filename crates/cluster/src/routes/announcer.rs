@@ -2,6 +2,14 @@
 //! node has a route for each filter that its connected clients subscribe to, so routes change only
 //! with the first and the last subscriber. Subscribing clients wait for a new route; removals are
 //! delayed and batched.
+//!
+//! Most routes go into the *table* of the meta group, which every node has. A filter that fits a
+//! common *pattern*, such as `devices/17/command`, is *keyed*: its route goes to a few *holder*
+//! nodes.
+//!
+//! This module does no I/O. For a SUBSCRIBE, `want` marks the filter as changed. A task takes a
+//! batch with `next`, sends it, and reports `committed` or `failed`. The SUBACK waits in
+//! `announced`.
 
 #[cfg(test)]
 mod tests;
@@ -65,23 +73,23 @@ struct State {
     members: BTreeMap<(String, String), ShareMember>,
     /// This node's routes in the meta group's table, as far as known.
     announced: BTreeMap<String, Route>,
-    /// This node's keyed routes. They are here before they are sent, so a new holder reads or gets
-    /// each of them.
+    /// This node's keyed routes. Each is recorded before it is sent, so a new holder either reads
+    /// it from here or is sent it.
     keyed: BTreeMap<String, Route>,
     /// The version of the latest changes of keyed routes.
     version: u64,
     /// Digest of the patterns when the search in `announced` for keyed filters last began.
     patterns: u64,
-    /// Progress of that search. `None`: it is over.
-    search_behind: Option<String>,
+    /// The filter after which that search continues, or `None` if it is over.
+    search_after: Option<String>,
     /// Number of calls of `announce_all`. The table may have lost the routes of a batch that was
     /// taken before the latest call.
     generation: u64,
     /// Filters whose route in the table may be out of date.
     changed: BTreeSet<String>,
     /// Progress of `announce_all`: the filters in `wanted` from here on are still to be checked.
-    /// `None`: all are checked.
-    all_from: Option<Bound<String>>,
+    /// The value is `None` if all are checked.
+    recheck_from: Option<Bound<String>>,
     /// Filters without subscribers, with the time at which their route is to be removed.
     lingering: BTreeSet<(Instant, String)>,
     /// Changes of shared subscriptions' members that are not sent yet, in order.
@@ -106,12 +114,12 @@ impl State {
     /// first, since clients wait for them.
     fn mark_keyed(&mut self, patterns: &Patterns) {
         if std::mem::replace(&mut self.patterns, patterns.digest()) != self.patterns {
-            self.search_behind = Some(String::new());
+            self.search_after = Some(String::new());
         }
         if !self.changed.is_empty() {
             return;
         }
-        let Some(behind) = self.search_behind.as_deref() else {
+        let Some(behind) = self.search_after.as_deref() else {
             return;
         };
         let rest = self
@@ -120,7 +128,7 @@ impl State {
         let keyed = |filter: &str| (!patterns.is_in_meta(filter)).then(|| filter.to_owned());
         let (keyed, next) = page_of(rest.map(|(filter, _)| filter.as_str()), CHANGES_MAX / 2, keyed);
         self.changed.extend(keyed);
-        self.search_behind = next;
+        self.search_after = next;
     }
 
     /// Adds the changes of a filter's route to a batch.
@@ -158,10 +166,10 @@ impl State {
         if let Some(filter) = self.changed.pop_first() {
             return Some(filter);
         }
-        let from = self.all_from.take()?;
+        let from = self.recheck_from.take()?;
         let mut rest = self.wanted.range((from, Bound::Unbounded));
         let filter = rest.next()?.0.clone();
-        self.all_from = Some(Bound::Excluded(filter.clone()));
+        self.recheck_from = Some(Bound::Excluded(filter.clone()));
         Some(filter)
     }
 }
@@ -209,7 +217,7 @@ pub(crate) struct Batch {
     pub(crate) moved: Vec<String>,
     /// `State::requested` when the batch was taken.
     requested: u64,
-    /// The new routes of the filters in `changes`; `None`: removed.
+    /// The new routes of the filters in `changes`, with `None` for a removal.
     routes: Vec<(String, Option<Route>)>,
     /// Whether no further changes were waiting, so that all requested ones are committed with this
     /// batch.
@@ -227,7 +235,7 @@ impl Announcer {
         }
     }
 
-    /// Adds a connected subscriber of a filter. `durable`: its session is persistent.
+    /// Adds a connected subscriber of a filter. `durable` says that its session is persistent.
     pub(crate) fn want(&self, filter: &str, durable: bool) {
         self.count(filter, |wanted| {
             if durable {
@@ -329,8 +337,8 @@ impl Announcer {
         });
     }
 
-    /// Removes a member of a shared subscription. `stays`: its session is persistent, so it remains
-    /// a member that is not connected to any node.
+    /// Removes a member of a shared subscription. With `stays`, its session is persistent, so it
+    /// remains a member that is not connected to any node.
     pub(crate) fn leave_share(&self, filter: &str, client: &str, stays: bool, version: LogIndex) {
         let key = (filter.to_owned(), client.to_owned());
         let Some(mut member) = self.state.lock().members.remove(&key) else {
@@ -391,8 +399,8 @@ impl Announcer {
             .saturating_sub(batch.changes.len())
             .min(state.shares.len());
         batch.changes.extend(state.shares.drain(..room));
-        batch.complete = state.changed.is_empty() && state.all_from.is_none() && state.shares.is_empty();
-        let is_empty = batch.changes.is_empty() && batch.keyed.is_empty() && state.search_behind.is_none();
+        batch.complete = state.changed.is_empty() && state.recheck_from.is_none() && state.shares.is_empty();
+        let is_empty = batch.changes.is_empty() && batch.keyed.is_empty() && state.search_after.is_none();
         let is_done = batch.complete && is_empty && *self.done.borrow() >= (state.requested, LogIndex(0));
         (!is_done).then_some(batch)
     }
@@ -465,7 +473,7 @@ impl Announcer {
             std::mem::take(&mut state.announced),
             std::mem::take(&mut state.keyed),
         );
-        state.all_from = Some(Bound::Unbounded);
+        state.recheck_from = Some(Bound::Unbounded);
         let all = state.members.iter().map(|((filter, _), member)| RouteChange {
             filter: filter.clone(),
             destination: Some(Destination::Member(member.clone())),
@@ -499,7 +507,7 @@ impl Announcer {
         let mut state = self.state.lock();
         state.is_active = false;
         state.changed.clear();
-        state.all_from = None;
+        state.recheck_from = None;
         state.lingering.clear();
         state.shares.clear();
     }

@@ -1,6 +1,9 @@
 //! Route barrier: waits until every live node has applied a change of the routes. A SUBACK is sent
 //! only then, so that the client receives every message published after it. Changes of users, rules
 //! and bans are confirmed in the same way.
+//!
+//! For example, a route is committed at index 500 of the meta group's log, which every node
+//! replicates. The barrier asks each member to confirm 500, until it does or is declared down.
 
 use std::sync::Arc;
 use std::time::Duration;

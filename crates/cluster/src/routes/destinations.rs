@@ -1,4 +1,6 @@
-//! The destinations of a topic: from the meta group, and from the holders of keyed routes.
+//! Finds the nodes and shards that need a topic's messages. Every node has the routes in the meta
+//! group. Filters of a common form, such as `devices/17/command`, are *keyed*: only a few *holder*
+//! nodes have their routes, and may have to be asked.
 //!
 //! Answers of other nodes are not cached. Each is asked for after its message has arrived, so it
 //! has every route whose SUBACK came before.
@@ -24,7 +26,7 @@ pub struct Destinations {
 }
 
 impl Destinations {
-    /// Whether none can be missing. Otherwise [`Routes::look_up`] has to ask other nodes.
+    /// Whether no destination can be missing. Otherwise [`Routes::look_up`] has to ask other nodes.
     pub fn is_complete(&self) -> bool {
         self.unknown.is_empty()
     }
@@ -70,8 +72,9 @@ impl Routes {
     /// The destinations of a topic, as far as this node knows them.
     pub fn destinations(&self, topic: &str) -> Destinations {
         let mut found = Destinations::default();
-        // Check the lease before the table: once `is_growing` is false, the table contains all
-        // routes. Until then no other node has clients.
+        // A node that is alone, or was until recently (`is_growing`), reads routes from its
+        // replicas: no other node has clients yet. Check this before reading the meta group's
+        // table, which has all routes once `is_growing` is false.
         let alone = self.local.is_alone();
         let from_replicas = alone || self.local.lease.is_growing();
         if !alone {

@@ -1,4 +1,8 @@
 //! The meta group's leader looks for route patterns in its table, one sample at a time.
+//!
+//! Every node has a copy of that routing table, so it has to stay small. Many filters like
+//! `devices/17/command` and `devices/18/command` make a *pattern*. Once the pattern is committed,
+//! its filters are *keyed*: their routes leave the table, and are divided among the shards' nodes.
 
 use std::time::Duration;
 
@@ -23,8 +27,8 @@ pub(super) struct Discovery {
 }
 
 impl Routes {
-    /// Adds the patterns of the next sample. With one replica there are none: the loss of a node
-    /// would take the routes of other nodes' clients with it.
+    /// Adds the patterns of the next sample. With a replication factor of 1, no pattern is added:
+    /// the loss of a node would take the routes of other nodes' clients with it.
     pub(super) async fn discover(&self, pass: &mut Discovery) {
         let generation = self.meta.read(MetaState::routes_generation);
         let is_due = self.meta.group.leads()

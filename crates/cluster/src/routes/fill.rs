@@ -1,9 +1,14 @@
-//! Fills the tables of a new holder of keyed routes, from the nodes and shards that they lead to.
+//! Fills the tables of a new holder of keyed routes.
 //!
-//! The nodes come first. Each applies the meta group's log up to the holder's tenure before it
-//! answers, so its later changes reach the holder. An earlier change of a route to the node is in
-//! its answer. An earlier change of a route to a shard was committed there, and the shards are read
-//! afterwards.
+//! Filters of a common form, such as `devices/17/command`, are *keyed*: each hashes to a shard,
+//! whose nodes *hold* its routes in memory. When a node restarts or gets a shard, a *tenure* as
+//! holder begins with an empty table. The node then reads the *sources*: all nodes and shards that
+//! routes lead to.
+//!
+//! No route may be missed meanwhile, so the nodes are read first. Each applies the meta group's log
+//! up to the tenure before it answers, and from then on sends its changes to the new holder. An
+//! earlier route to the node is in its answer. An earlier route to a shard was committed in that
+//! shard, and the shards are read afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +34,6 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
 /// Sources that are read at the same time.
 const READS_MAX: usize = 16;
-/// Pause after a pass.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Filters that are checked for ended incarnations while a table is locked.
 const SWEPT_PER_BATCH: usize = 1_000;
@@ -126,7 +130,8 @@ impl Routes {
             .for_each(|table| table.write().repeat_removals());
     }
 
-    /// Adds all routes to a node or shard to some tables. `None`: it has not answered.
+    /// Adds all routes to a node or shard to some tables. Returns `None` if the source has not
+    /// answered.
     async fn read_source(&self, source: RouteTarget, held_by: &[u32]) -> Option<()> {
         let mut read = ReadOwnRoutes {
             held_by: held_by.to_vec(),
@@ -232,7 +237,7 @@ impl Routes {
 }
 
 /// The nodes and shards that a new holder reads. There are none before the first pattern: a node
-/// that has applied that also knows the holder.
+/// that applies a later pattern also knows the holder, and sends it all its keyed routes.
 pub(super) fn sources(state: &MetaState) -> BTreeSet<RouteTarget> {
     if state.patterns().all().is_empty() {
         return BTreeSet::new();

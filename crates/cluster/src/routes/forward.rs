@@ -1,4 +1,6 @@
 //! Forwarding of published messages to other nodes.
+//!
+//! The link to a node has several *lanes*, each of which keeps its messages in order.
 
 use cluster_proto::{ForwardMessage, NodeId};
 use tokio::sync::oneshot;
@@ -58,7 +60,7 @@ impl Routes {
     }
 }
 
-/// The stream for a publisher's messages. A publisher always uses the same one, which keeps its
+/// The lane for a publisher's messages. A publisher always uses the same one, which keeps its
 /// messages in order.
 fn lane_of(publisher: &str) -> u32 {
     u32::from(cluster_state::placement::slot_of(publisher)) % transport::LANES

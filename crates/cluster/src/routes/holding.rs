@@ -1,4 +1,9 @@
-//! This node as a holder of keyed routes: its answers from its tables.
+//! Answers requests for the keyed routes that this node holds.
+//!
+//! Filters of a common form (a *pattern*), such as `devices/17/command`, are *keyed*: each hashes
+//! to a shard, and only that shard's nodes hold its routes. A table is valid for one *tenure*: an
+//! unbroken period as holder. If a table may have missed changes, the answer is "unknown", never
+//! "no routes".
 
 use std::sync::Arc;
 
@@ -44,7 +49,8 @@ impl Routes {
         self.shards.shard_of_topic(filter)
     }
 
-    /// Applies changes to the tables that this node holds. A later fill finds the others.
+    /// Applies changes to the tables that this node holds. Other changes are ignored: if this node
+    /// becomes their holder, it reads all routes anew.
     pub(super) fn change_tables(&self, batch: &ChangeRoutes) {
         for change in &batch.changes {
             let table = &self.tables[usize::from(self.shard_of_filter(&change.filter))];
@@ -72,7 +78,7 @@ impl Routes {
         found.unwrap_or_default()
     }
 
-    /// A page of a table. `None`: this node does not hold all of it.
+    /// A page of a table. Returns `None` if this node does not hold all of it.
     pub(super) fn list_here(&self, list: &ListRoutes) -> Option<FoundRoutes> {
         let patterns = self.patterns();
         let table = self.tables.get(list.shard as usize)?.read();

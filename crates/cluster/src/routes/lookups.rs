@@ -1,5 +1,9 @@
 //! Asks the holders of keyed routes for the routes of filters. Any holder can answer, so a shard
 //! without a leader does not matter.
+//!
+//! Filters of a common form, such as `devices/17/command`, are *keyed*: each hashes to a shard, and
+//! only that shard's nodes *hold* its routes. A publisher's node asks them in turn until one has an
+//! exact answer. A holder that still fills its table may name too many shards, but never too few.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

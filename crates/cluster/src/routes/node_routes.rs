@@ -1,4 +1,8 @@
 //! Routes to this node: it announces the filters of its connected clients.
+//!
+//! The `Announcer` tracks which routes have to change, and the task here sends its batches.
+//! Ordinary routes are committed in the meta group, which every node replicates. *Keyed* routes, of
+//! filters with a common form such as `devices/17/command`, go to the few nodes that *hold* them.
 
 use std::time::Duration;
 
@@ -19,8 +23,8 @@ const ANNOUNCER_PAUSE: Duration = Duration::from_millis(50);
 const ANNOUNCER_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Routes {
-    /// Counts another connected subscriber of a filter on this node. `durable`: a shard keeps its
-    /// session.
+    /// Counts another connected subscriber of a filter on this node. `durable` says that a shard
+    /// keeps its session.
     pub fn want(&self, filter: &str, durable: bool) {
         self.announcer.want(filter, durable);
     }
@@ -55,7 +59,8 @@ impl Routes {
     }
 
     /// Keeps the table up to date with what this node's clients subscribe to. Does nothing while
-    /// the node is alone. Calls `has_grown` when the routes from that time are announced.
+    /// the node is alone. When it gets peers, this announces the routes to its shards, and then
+    /// calls `has_grown`.
     pub(crate) async fn run_announcer(&self, has_grown: impl Fn()) {
         let lease = &self.local.lease;
         loop {
@@ -91,7 +96,7 @@ impl Routes {
         due.map_or(latest, |due| due.clamp(soon, latest))
     }
 
-    /// Commits changes of this node's routes. False: they failed and are announced again.
+    /// Commits changes of this node's routes. Returns false if they failed and are announced again.
     async fn announce(&self, batch: Batch) -> bool {
         // A route that has become keyed leaves the meta group only when its holders have it.
         let is_moved = async |filters: &[String]| {

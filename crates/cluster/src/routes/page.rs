@@ -2,11 +2,11 @@
 
 /// Filters that are looked at for one page, which takes well under a millisecond.
 const SEEN_MAX: usize = 4096;
-/// Size of these filters.
+/// The most bytes of filters that are looked at for one page.
 const BYTES_MAX: usize = 1 << 20;
 
 /// The results of `wanted` for the next filters, at most `limit`, and the filter after which the
-/// next page starts. Without that, this page is the last.
+/// next page starts. That filter is `None` on the last page.
 pub(super) fn page_of<'a, T>(
     filters: impl Iterator<Item = &'a str>,
     limit: usize,

@@ -1,5 +1,9 @@
 //! Sends changes of keyed routes to their holders. Each holder has a queue of its own, so a silent
 //! one delays only its own filters. A change is repeated until the holder has it, or is down.
+//!
+//! Filters of a common form, such as `devices/17/command`, are *keyed*: each hashes to a shard, and
+//! only that shard's nodes *hold* its routes. For a SUBSCRIBE, `push` queues the route for each
+//! holder, and the SUBACK waits in `pushed`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +27,7 @@ const QUEUE_MAX: usize = 1 << 20;
 /// The changes that one holder has not confirmed.
 #[derive(Default)]
 struct Queue {
-    /// Each with this node's incarnation at the time.
+    /// The changes, oldest first, each with the incarnation of this node that made it.
     changes: VecDeque<(u64, RouteChange)>,
     /// Number of changes that have left the queue.
     confirmed: watch::Sender<u64>,
@@ -34,8 +38,9 @@ struct Queue {
 pub(super) struct Pushes(Mutex<BTreeMap<NodeId, Queue>>);
 
 impl Routes {
-    /// Sends changes to the holders of their filters. False: nothing is sent, because this node is
-    /// not a live member with a lease. New holders may have left it out, and it may not know them.
+    /// Sends changes to the holders of their filters. Returns false if nothing is sent, because
+    /// this node is not a live member with a lease. Such a node may not know the present holders,
+    /// and they may not have read its routes.
     pub(super) fn push(&self, changes: &[RouteChange]) -> bool {
         if changes.is_empty() {
             return true;
@@ -130,8 +135,8 @@ impl Routes {
 }
 
 impl Pushes {
-    /// Takes confirmed changes from a queue, and returns the next ones. `None`: the queue has
-    /// ended.
+    /// Takes confirmed changes from a queue, and returns the next ones. Returns `None` if the queue
+    /// has ended.
     fn advance(&self, node: NodeId, holder: NodeId, confirmed: usize, is_live: bool) -> Option<ChangeRoutes> {
         let mut queues = self.0.lock();
         let queue = queues.get_mut(&holder)?;
@@ -152,7 +157,7 @@ impl Pushes {
 
 /// Sends a queue from this node to a holder, until it is empty.
 async fn send(pushes: Arc<Pushes>, meta: Arc<MetaGroup>, peers: Peers, node: NodeId, holder: NodeId) {
-    // The routes of one SUBSCRIBE to its node and to its shard come from different tasks.
+    // Yield, so that one call carries both routes of a SUBSCRIBE: to its node and to its shard.
     tokio::task::yield_now().await;
     let mut confirmed = 0;
     while let Some(batch) = meta.read(|state| {

@@ -1,8 +1,11 @@
-//! The meta group's leader removes patterns that few filters fit, because each costs look-ups.
+//! The meta group's leader removes patterns that few filters fit, because each costs look-ups. A
+//! *pattern* is a common form of filters, such as that of `devices/17/command`. Their routes are
+//! *keyed*: they are on a few *holder* nodes, instead of in the meta group on every node.
 //!
 //! A pattern first retires: new routes of its filters go to the holders and to the meta group. The
-//! leader then has the existing ones copied there, from the nodes first and the shards afterwards,
-//! for the same reason as in `fill`. It removes the pattern when all nodes have these routes.
+//! leader then has the existing ones copied there, from the nodes first and the shards afterwards.
+//! A node that has answered knows of the retirement, and its earlier routes to shards are committed
+//! in those shards. The leader removes the pattern when all nodes have these routes.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,9 +23,9 @@ use crate::base::protocol;
 use crate::meta::META_TIMEOUT;
 use crate::time::next_tick;
 
-/// A pattern with fewer filters is unused. Far below the number that makes one, so that a small
-/// fleet's pattern does not come and go.
-const USED_FROM: usize = FILTERS_MIN / 4;
+/// A pattern with fewer filters is unused. This is far below the number that creates a pattern, so
+/// that a small fleet's pattern does not come and go.
+const USED_FILTERS_MIN: usize = FILTERS_MIN / 4;
 /// Time for which a pattern has to be unused. A fleet with clean sessions may be reconnecting.
 const UNUSED_FOR: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
@@ -62,7 +65,8 @@ impl Routes {
         unused_since
     }
 
-    /// Whether enough filters have no closer pattern, or the holders of a shard do not answer.
+    /// Returns true if this is the closest pattern of at least `USED_FILTERS_MIN` filters, or if the
+    /// holders of a shard do not answer.
     async fn may_be_used(&self, pattern: &Pattern) -> bool {
         let prefix = pattern.prefix();
         let mut count = 0;
@@ -72,7 +76,7 @@ impl Routes {
                 let list = ListRoutes {
                     shard,
                     behind,
-                    limit: USED_FROM as u32,
+                    limit: USED_FILTERS_MIN as u32,
                     pattern: Some(pattern.encode()),
                     ..ListRoutes::default()
                 };
@@ -80,7 +84,7 @@ impl Routes {
                     return true;
                 };
                 count += page.routes.len();
-                if count >= USED_FROM {
+                if count >= USED_FILTERS_MIN {
                     return true;
                 }
                 next = page.next;
@@ -90,7 +94,7 @@ impl Routes {
         false
     }
 
-    /// Removes the retiring patterns. `None`: a node or shard has not answered.
+    /// Removes the retiring patterns. Returns `None` if a node or shard has not answered.
     async fn remove_retiring(&self) -> Option<()> {
         let mut retiring = self.patterns().all().to_vec();
         retiring.retain(Pattern::is_retiring);

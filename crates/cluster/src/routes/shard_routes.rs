@@ -1,4 +1,13 @@
-//! Routes to shards: the leader of a shard announces the filters of the sessions that it keeps.
+//! Routes to shards, by which messages reach persistent sessions.
+//!
+//! Usually the subscriber's node *announces* such a route: it adds the route, waits until all nodes
+//! use it, and notes that in the shard. That node may die halfway, and sessions expire. So the
+//! shard's leader regularly compares routes and subscriptions, and corrects what differs in two
+//! passes in a row.
+//!
+//! Ordinary routes are in the meta group, on every node. *Keyed* routes, of filters that fit a
+//! common *pattern*, are on a few *holder* nodes. A change has the shard's log index as its
+//! *version*, so that a late removal cannot undo a newer subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -147,14 +156,14 @@ impl Routes {
     }
 
     /// Announces all routes to this node's shards. While the node was alone, nobody needed them.
-    /// False: some are missing.
+    /// Returns false if some are missing.
     pub(super) async fn announce_shards(&self) -> bool {
         for slot in self.shards.slots.iter() {
             let Some(group) = slot.replica() else { continue };
-            let (version, wanting) = group
+            let (version, unannounced) = group
                 .machine
                 .read_applied(|state, index| (index, state.unannounced_routes(usize::MAX)));
-            for filters in wanting.chunks(CHANGES_MAX) {
+            for filters in unannounced.chunks(CHANGES_MAX) {
                 let shard = slot.id;
                 let filters = filters.to_vec();
                 if self
@@ -330,7 +339,8 @@ impl Routes {
         }
         changes.truncate(CHANGES_MAX);
         if !changes.is_empty() {
-            // A member's node takes its next version from its own replica.
+            // Tell all followers of the commit: a member's node takes the version of its next
+            // change from its own replica.
             group.notices.send(version.0, &Readers::All);
         }
         let _ = self.change_routes(changes).await;

@@ -1,5 +1,10 @@
 //! The keyed routes that this node holds, in memory only. They are copies: the originals are in the
 //! nodes and shards that the routes lead to.
+//!
+//! Filters of a common form, such as `devices/17/command`, are *keyed*: each hashes to a shard,
+//! whose nodes hold its routes. A new table is *filled* by reading all nodes and shards in pages,
+//! while changes arrive too. An old page could bring back a removed route, so removals are repeated
+//! afterwards. A useless route only costs messages, but a missing one loses them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,7 +19,6 @@ use crate::meta::Tenure;
 /// Removals that are remembered during a pass of a fill. A further one may leave a useless route.
 const REMOVALS_MAX: usize = 100_000;
 
-/// A route of a filter.
 #[derive(Clone, Copy, Debug)]
 struct Route {
     target: RouteTarget,
@@ -37,7 +41,8 @@ impl Route {
         })
     }
 
-    /// Whether it leads to an incarnation that is over. This node may not know of a new one yet.
+    /// Whether the route leads to a node that has since restarted, left or been declared down. An
+    /// incarnation that this node does not know yet is not over.
     fn is_over(&self, meta: &MetaState) -> bool {
         let RouteTarget::Node(node) = self.target else {
             return false;
@@ -52,7 +57,8 @@ impl Route {
 /// The keyed routes of the filters that hash to one shard.
 #[derive(Default, Debug)]
 pub(super) struct Table {
-    /// The tenure that the routes belong to. `None`: this node does not hold them.
+    /// The unbroken period as holder that the routes belong to, or `None` if this node is no
+    /// holder.
     pub(super) tenure: Option<Tenure>,
     /// The nodes and shards whose routes are still to be read.
     pub(super) unread: BTreeSet<RouteTarget>,
@@ -70,7 +76,6 @@ impl Table {
         }
     }
 
-    /// Number of filters.
     pub(super) fn len(&self) -> usize {
         self.routes.len()
     }
@@ -80,7 +85,8 @@ impl Table {
         matches!(self.unread.first(), Some(RouteTarget::Node(_)))
     }
 
-    /// Applies a change of `batch`, by the rules for versions in `RouteChange`.
+    /// Applies a change of `batch`. An addition replaces a route of the same or an older version. A
+    /// removal only affects an older version.
     pub(super) fn change(&mut self, change: &RouteChange, batch: &ChangeRoutes) {
         if self.tenure.is_none() {
             return;

@@ -1,4 +1,5 @@
-//! Sends the ticket keys to each member that lacks some: after a new key, and after its restart.
+//! Sends the keys for TLS session tickets to each member that lacks some: after a new key, and
+//! after its restart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +27,6 @@ pub(crate) struct KeySharing<'a> {
 }
 
 impl KeySharing<'_> {
-    /// Runs until the node stops.
     pub(crate) async fn run(&self) {
         let mut confirmed = Confirmed::new();
         loop {

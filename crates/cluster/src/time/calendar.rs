@@ -3,6 +3,9 @@
 //! The cluster's time stands still while a virtual machine is paused, and the wall clock does not.
 //! After a pause of an hour, a new era begins whose dates are an hour ahead of the time. Earlier
 //! eras stay, so an old time keeps its date. Before the first era, dates equal times.
+//!
+//! An era's dates are the time plus `offset_ms`. If the wall clock is set back a little, dates do
+//! not go back: they begin `excess_ms` ahead, and run at half speed until that is used up.
 
 use cluster_proto::{Date, Era};
 
@@ -28,7 +31,8 @@ fn date_in(era: &Era, time_ms: u64) -> u64 {
         .saturating_add(excess_ms)
 }
 
-/// The time of a date in an era that never ends. An earlier date belongs to its beginning.
+/// The time of a date in an era, as if the era never ended. A date before the era maps to its
+/// beginning.
 fn time_in(era: &Era, date: Date) -> u64 {
     let passed_ms = date.unix_ms().saturating_sub(date_in(era, era.from_ms));
     let slowed_ms = passed_ms.min(era.excess_ms);

@@ -23,7 +23,7 @@ pub trait Clock: Send + Sync {
         None
     }
 
-    /// This clock, if it already follows the other nodes' clocks.
+    /// Returns this clock as a `ClusterClock`, if it is one.
     #[doc(hidden)]
     fn of_cluster(self: Arc<Self>) -> Option<Arc<ClusterClock>> {
         None

@@ -6,6 +6,12 @@
 //! answer the cluster's time. A leader without a known time adopts the time of most nodes. If no
 //! majority agrees, it takes the earliest, since expiring late loses nothing. The time never goes
 //! back.
+//!
+//! For example, a node whose wall clock is set a day ahead expires no session early. It only logs a
+//! warning.
+//!
+//! Clocks are stored and compared as *bases*: a reading minus this node's monotonic time
+//! (`steady_ms`). A base stays constant while its clock runs normally.
 
 mod dates;
 
@@ -45,15 +51,15 @@ const RECORD_MOVED_MS: i64 = 1_000;
 pub struct ClusterClock {
     own: Arc<dyn Clock>,
     started: Instant,
-    course: ArcSwap<TimeBase>,
+    time_base: ArcSwap<TimeBase>,
     /// The time resumed after a restart, as a base; see [`TimeBase`].
     resumed_ms: Mutex<Option<i64>>,
-    /// The time may be used to stamp entries.
+    /// Whether the time may be used to stamp entries.
     is_known: AtomicBool,
-    /// The time was agreed with the cluster. Otherwise it is this node's own estimate.
+    /// Whether the time was agreed with the cluster. Otherwise it is this node's own estimate.
     is_agreed: AtomicBool,
     /// When the time was first needed while it was unknown.
-    needed: Mutex<Option<Instant>>,
+    needed_since: Mutex<Option<Instant>>,
     /// The latest time that `now_ms` has returned.
     latest_ms: AtomicU64,
     /// The last record written for the next start.
@@ -62,7 +68,8 @@ pub struct ClusterClock {
     heard: Mutex<Reports>,
     /// Each node's deviation from most other clocks, as reported by the leader.
     ahead: Mutex<BTreeMap<NodeId, Deviation>>,
-    /// The last time in which all nodes were off. Until the time is agreed, it is this node's own.
+    /// The last period in which all nodes were off. Until the time is agreed, this is the period in
+    /// which this node was off.
     downtime: Mutex<Option<Downtime>>,
     dates: dates::Dates,
 }
@@ -92,8 +99,8 @@ struct Reports {
     nodes: BTreeMap<NodeId, ReportedClocks>,
 }
 
-/// A node's clocks as it reported them, as bases; see [`TimeBase`]. `None`: the node runs an older
-/// version that does not report them.
+/// A node's clocks as it reported them, as bases; see [`TimeBase`]. A clock that the node has not
+/// reported is `None`.
 #[derive(Clone, Copy)]
 struct ReportedClocks {
     wall_ms: Option<i64>,
@@ -103,12 +110,11 @@ struct ReportedClocks {
     at: Instant,
 }
 
-/// Deviation of a node's clock.
 #[derive(Default)]
 struct Deviation {
     ahead_ms: i64,
     since: Option<Instant>,
-    said: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 /// A change that is worth logging about a node's clock.
@@ -124,11 +130,11 @@ impl ClusterClock {
         Self {
             own,
             started: Instant::now(),
-            course: ArcSwap::default(),
+            time_base: ArcSwap::default(),
             resumed_ms: Mutex::default(),
             is_known: AtomicBool::new(false),
             is_agreed: AtomicBool::new(false),
-            needed: Mutex::default(),
+            needed_since: Mutex::default(),
             latest_ms: AtomicU64::new(0),
             recorded: Mutex::default(),
             heard: Mutex::default(),
@@ -150,7 +156,8 @@ impl ClusterClock {
         self.latest_ms.fetch_max(record.time_ms, Ordering::Relaxed);
     }
 
-    /// The last time in which all nodes were off. `None`: there was none, or it is not known yet.
+    /// The last period in which all nodes were off. Returns `None` if there was none, or it is not
+    /// known yet.
     pub(crate) fn downtime(&self) -> Option<Downtime> {
         if !self.is_known.load(Ordering::Acquire) {
             return None;
@@ -167,8 +174,8 @@ impl ClusterClock {
         }
         // Do not wait for ever: a node without a connection to the meta group's leader may still
         // lead a shard with a quorum.
-        let needed = *self.needed.lock().get_or_insert_with(Instant::now);
-        let gives_up = needed.elapsed() >= LEADER_TIME_TIMEOUT;
+        let needed_since = *self.needed_since.lock().get_or_insert_with(Instant::now);
+        let gives_up = needed_since.elapsed() >= LEADER_TIME_TIMEOUT;
         if gives_up {
             self.use_own_clock();
         }
@@ -210,7 +217,7 @@ impl ClusterClock {
         }
     }
 
-    /// The clocks as they are now. `None`: the time is not known.
+    /// The clocks as they are now. Returns `None` if the time is not known.
     pub(crate) fn record(&self) -> Option<ClockRecord> {
         self.is_known.load(Ordering::Acquire).then(|| ClockRecord {
             time_ms: self.now_ms(),
@@ -257,13 +264,13 @@ impl ClusterClock {
     /// The present time, as a base.
     fn base_ms(&self) -> i64 {
         let steady_ms = self.steady_ms();
-        self.course.load().at(steady_ms) - steady_ms
+        self.time_base.load().at(steady_ms) - steady_ms
     }
 
     fn set_base(&self, base_ms: i64) {
         let since_ms = self.steady_ms();
         let latest_ms = self.latest_ms.load(Ordering::Relaxed) as i64;
-        self.course.store(Arc::new(TimeBase {
+        self.time_base.store(Arc::new(TimeBase {
             base_ms,
             excess_ms: (latest_ms - base_ms - since_ms).max(0),
             since_ms,
@@ -420,7 +427,7 @@ impl Clock for ClusterClock {
         if !self.is_known.load(Ordering::Acquire) {
             return (self.own_base_ms() + self.steady_ms()).max(0) as u64;
         }
-        let now_ms = self.course.load().at(self.steady_ms()).max(0) as u64;
+        let now_ms = self.time_base.load().at(self.steady_ms()).max(0) as u64;
         // Another thread may have returned a later time meanwhile.
         match self.latest_ms.load(Ordering::Relaxed) {
             // Most calls write nothing, so the cores keep their copies.
@@ -446,21 +453,21 @@ impl Deviation {
     fn change_to_log(&mut self) -> Option<ClockChange> {
         if self.ahead_ms.abs() <= TOLERANCE_MS {
             self.since = None;
-            return self.said.take().map(|_| ClockChange::IsRight);
+            return self.logged_at.take().map(|_| ClockChange::IsRight);
         }
         let since = *self.since.get_or_insert_with(Instant::now);
-        let is_new = self.said.is_none_or(|said| said.elapsed() >= LOG_REPEAT_INTERVAL);
+        let is_new = self.logged_at.is_none_or(|at| at.elapsed() >= LOG_REPEAT_INTERVAL);
         if since.elapsed() < SKEW_LOG_DELAY || !is_new {
             return None;
         }
-        self.said = Some(Instant::now());
+        self.logged_at = Some(Instant::now());
         Some(ClockChange::IsOff {
             ahead_ms: self.ahead_ms,
         })
     }
 }
 
-/// The time in which all these nodes were off. One with a new disk has no say.
+/// The period in which all these nodes were off. A node with a new disk is left out.
 fn common_downtime<'a>(told: impl Iterator<Item = &'a ReportedClocks>) -> Option<Downtime> {
     let known = told.filter(|told| told.time_ms.is_some());
     known

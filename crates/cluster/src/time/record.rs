@@ -27,7 +27,8 @@ pub(crate) struct ClockRecord {
     pub(crate) wall_ms: u64,
     /// The machine's uptime.
     pub(crate) since_boot: Option<SinceBoot>,
-    /// The node has stopped right after it.
+    /// Whether the record was written at shutdown. Otherwise the node may have run for up to
+    /// `RECORD_INTERVAL` after it.
     pub(crate) is_last: bool,
     /// The cluster's last downtime.
     pub(crate) downtime: Option<Downtime>,
@@ -51,7 +52,7 @@ impl ClockRecord {
         text
     }
 
-    /// `None`: the record is damaged.
+    /// Returns `None` if the record is damaged.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let field = |name: &str| {
             let fields = text.lines().filter_map(|line| line.split_once('='));
@@ -87,7 +88,8 @@ impl ClockRecord {
     /// The span in which the node was certainly off, if it resumes at this time.
     pub(crate) fn downtime_until(&self, until_ms: u64) -> Downtime {
         let from_ms = match self.downtime {
-            // After so short a run, some shards may not have allowed for that downtime yet.
+            // After so short a run, some shards may not have extended their sessions by the earlier
+            // downtime yet, so both count as one.
             Some(earlier) if self.time_ms < earlier.until_ms + SHORT_RUN_MS => earlier.from_ms,
             _ if self.is_last => self.time_ms,
             _ => self.time_ms + RECORD_INTERVAL.as_millis() as u64,

@@ -1,5 +1,7 @@
-//! Rounds: group commit while many clients can wait. Replication costs nearly the same for one
-//! command as for a hundred, so their commands wait for the next round.
+//! Rounds: group commit on a busy node. Replication costs nearly the same for one command as for a
+//! hundred, so commands that are not urgent wait for the next round. For example, 10,000 sensors
+//! that each publish once a second share about 60 entries a second in each shard. A node with
+//! little load proposes at once.
 //!
 //! Rounds begin at multiples of `ROUND` on the wall clock. Nodes whose clocks agree thus send their
 //! entries at the same moment, and a leader replicates them together. If the clocks differ, the
@@ -23,26 +25,27 @@ pub const LONG_ROUND: Duration = ROUND.saturating_mul(12);
 const GATHER: Duration = Duration::from_millis(3);
 /// The time in a round by which its entries are usually committed. Second steps are proposed then.
 const SECOND_STEP: Duration = Duration::from_millis(6);
-/// The time for which a leader gathers those. It is shorter, since their clients have waited already.
+/// The time for which a leader gathers second steps. It is shorter, since their clients have waited
+/// already.
 const SECOND_GATHER: Duration = Duration::from_millis(2);
 /// The period in which the load is counted, and after which the wall clock is read again.
 const PERIOD: Duration = Duration::from_millis(250);
 /// A node is busy if this many of a period's 16 rounds would have had work. Fewer would share little.
 const USED_ROUNDS_MIN: u32 = 12;
-/// The time for which a node then keeps to rounds.
+/// The time for which a node uses rounds after it was found busy.
 const BUSY_FOR: Duration = Duration::from_secs(1);
 
 /// Whether a proposal may wait for the next round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoundRole {
-    /// Further work waits for it.
+    /// The proposal is sent at once, because further work waits for it.
     Skips,
-    /// The client can wait. A steady flow of these starts rounds.
+    /// The proposal can wait. A steady flow of such proposals makes the node use rounds.
     Starts,
-    /// It waits for a round only while others do.
+    /// The proposal waits if rounds are in use, but does not count towards the load.
     Joins,
-    /// It is the second step of a command that could wait, and must not take another round. It
-    /// counts towards the load.
+    /// The proposal is the second step of an exchange whose first step could wait. It waits at most
+    /// until `SECOND_STEP` of this round, and counts towards the load.
     Follows,
 }
 
@@ -50,9 +53,9 @@ pub enum RoundRole {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     pub(crate) due: Instant,
-    /// Other proposals are due at the same time, so the leader may gather them.
+    /// Whether other proposals are due at the same time, so the leader may gather them.
     pub(crate) is_in_round: bool,
-    /// It counts towards the leader's load.
+    /// Whether the proposal counts towards the leader's load.
     pub(crate) starts_rounds: bool,
 }
 
@@ -71,24 +74,23 @@ impl Timing {
     }
 }
 
-/// The rounds of one node.
 pub(crate) struct Rounds {
     clock: Arc<dyn Clock>,
     load: Mutex<Load>,
-    /// False: nothing that a client waits for is delayed on this node.
+    /// Whether this node may delay proposals that a client waits for.
     are_allowed: bool,
     faults: FaultInjection,
 }
 
 struct Load {
     period_began: Instant,
-    /// The wall clock at that time.
+    /// The wall clock at `period_began`.
     wall: Duration,
     used_rounds: u32,
     /// The beginning of the last counted round, which may lie ahead.
     counted_round: Instant,
     busy_until: Instant,
-    /// A busy leader on another node wants rounds until then.
+    /// The time until which a busy leader on another node has asked for rounds.
     asked_until: Instant,
 }
 
@@ -211,7 +213,8 @@ impl Rounds {
         self.are_allowed && load.has_rounds(now)
     }
 
-    /// The time until which a leader waits for more entries. `None`: none are due about now.
+    /// The time until which a leader waits for more entries. Returns `None` if none are due about
+    /// now.
     pub(crate) fn gathers_until(&self) -> Option<Instant> {
         let (load, now) = self.load();
         let left_of =

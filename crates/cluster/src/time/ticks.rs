@@ -35,7 +35,7 @@ impl Ticks {
         self.due = next_tick(self.period);
     }
 
-    /// Waits for the next tick. False: `stop` is cancelled.
+    /// Waits for the next tick. Returns false if `stop` is cancelled.
     pub(crate) async fn tick_unless(&mut self, stop: &CancellationToken) -> bool {
         stop.run_until_cancelled(self.tick()).await;
         !stop.is_cancelled()

@@ -1,5 +1,5 @@
-//! Slow verification of all stored data, which finds damage before a second copy goes bad. It reads
-//! past the caches. Every read checks a checksum.
+//! Slow verification of all stored data, which finds damage before a second copy goes bad. It
+//! bypasses the caches. Every read checks a checksum.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -45,7 +45,8 @@ impl Ops {
         (clients.into_iter().take(limit).collect(), silent)
     }
 
-    /// Continues a trace on all other live members. `None`: the node did not take part.
+    /// Continues a trace on all other live members. The events are `None` for a node that did not
+    /// take part.
     pub async fn poll_trace(&self, poll: &PollTrace) -> Vec<(NodeId, Option<TracedEvents>)> {
         let question = Question::Trace(poll.clone());
         let asked = self.meta.live_members().into_iter().map(async |node| {
@@ -75,8 +76,8 @@ impl Ops {
         silent
     }
 
-    /// Details of a client's connection. None: the node did not answer, or the client is not
-    /// connected there.
+    /// Details of a client's connection. Returns `None` if the node did not answer, or the client
+    /// is not connected there.
     pub async fn connection(&self, node: NodeId, client: &str) -> Option<ConnectionFacts> {
         let mut facts = if node == self.local.id {
             self.observed_connection(client.to_owned()).await

@@ -15,13 +15,14 @@ use crate::base::sum;
 pub(in crate::ops) struct Counted {
     /// The shards that answered.
     pub(in crate::ops) shards: Vec<ShardCounts>,
-    /// One for each measure.
+    /// The sum over those shards for each measure, in the order of the question.
     amounts: Vec<Amount>,
 }
 
 impl Ops {
-    /// The amounts of these measures in the whole cluster. The shards that answer stand in for
-    /// those that do not. `None`: none of the measure's shards has answered.
+    /// The amounts of these measures in the whole cluster. A measure says what to count. If some
+    /// shards do not answer, its amount is extrapolated from the others. An amount is `None` if
+    /// none of the measure's shards has answered.
     pub fn amounts<'a>(&'a self, measures: &'a [Measure]) -> BoxFuture<'a, Vec<Option<Amount>>> {
         Box::pin(async move {
             let shards = measures

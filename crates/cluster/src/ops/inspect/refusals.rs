@@ -1,4 +1,4 @@
-//! Recent refusals of all nodes.
+//! Collects from all nodes the clients and messages that they have recently refused or dropped.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,8 @@ pub struct ClusterRefusals {
 }
 
 impl Ops {
-    /// Searches the recent refusals of all nodes. Those of one client include the drops of its groups.
+    /// Searches the recent refusals of all nodes. A search for one client includes the messages
+    /// that its shared subscriptions (groups) have dropped.
     pub async fn refusals(&self, query: &RefusalQuery) -> ClusterRefusals {
         let mut questions = vec![Question::Refusals(query.clone())];
         if let Some(client) = &query.client {

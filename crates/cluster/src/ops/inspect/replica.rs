@@ -69,7 +69,8 @@ impl Ops {
         }
     }
 
-    /// Answers a question to this node as a whole. None: the question is about one shard.
+    /// Answers a question to this node as a whole. Returns `None` if the question is about one
+    /// shard.
     pub(super) fn inspect_node<'a>(&'a self, question: &'a Question) -> BoxFuture<'a, Option<Inspected>> {
         Box::pin(async move {
             let known = Inspected {
@@ -165,7 +166,8 @@ impl Ops {
         looked.unwrap_or_default()
     }
 
-    /// Answers from this node's replica of a shard. None: there is no complete replica here.
+    /// Answers from this node's replica of a shard. Returns `None` if there is no complete replica
+    /// here.
     pub(super) fn inspect<'a>(
         &'a self,
         shard: ShardId,
@@ -198,8 +200,8 @@ impl Ops {
     }
 }
 
-/// Visits the sessions after a client id until `visit` breaks, a slice at a time. None: there is no
-/// replica here.
+/// Visits the sessions after a client id until `visit` breaks, a slice at a time. Returns `None` if
+/// there is no replica here.
 async fn visit_sessions(
     slot: &Slot,
     behind: &str,
@@ -347,7 +349,7 @@ fn add_subscriptions(
 }
 
 /// The next sessions with subscriptions, at most `SLICE`, and in any case the last one that was
-/// looked at. None: there is no replica here.
+/// looked at. Returns `None` if there is no replica here.
 fn clients_with_subscriptions(slot: &Slot, behind: &str) -> Option<Vec<String>> {
     let replica = slot.replica()?;
     let mut clients = Vec::new();

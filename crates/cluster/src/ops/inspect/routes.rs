@@ -1,6 +1,10 @@
 //! Pages of the routing table, for operators. All sources are sorted, so a page reads each of them
 //! only until it is full. A search for a part of a filter may read all routes. Long reads are done
 //! in pieces, so that other tasks can run.
+//!
+//! A route leads from a filter to a node or shard with subscribers. Most routes are in the meta
+//! group. *Keyed* routes are divided among the shards' nodes, their *holders*, which have to be
+//! asked. A node that is alone announces no routes, so its replicas are read instead.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +93,7 @@ impl Ops {
         let page = Page { behind, limit, part };
         let alone = self.local.is_alone();
         let mut found = if alone {
-            self.kept_routes(&page).await
+            self.routes_in_replicas(&page).await
         } else {
             self.announced_routes(&page).await
         };
@@ -168,7 +172,7 @@ impl Ops {
         }
     }
 
-    async fn kept_routes(&self, page: &Page<'_>) -> BTreeMap<String, RouteView> {
+    async fn routes_in_replicas(&self, page: &Page<'_>) -> BTreeMap<String, RouteView> {
         let mut found: BTreeMap<String, RouteView> = BTreeMap::new();
         for slot in self.shards.slots.iter() {
             let Some(replica) = slot.replica() else { continue };

@@ -1,4 +1,5 @@
-//! Lists of timers. They have every pending timer that was acknowledged before the request.
+//! Lists timers: messages that a shard holds for publication at a later time. A list has every
+//! pending timer that was acknowledged before the request.
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{Inspected, ShardId, TimerPage, TimerQuery};
@@ -23,7 +24,8 @@ impl Ops {
             .iter()
             .map(|slot| self.timers_in(slot.id, query));
         let pages = try_join_all(pages).await?;
-        // The order is known as far as every shard has got.
+        // The page ends where the first unfinished shard has stopped: beyond that, timers may be
+        // missing.
         let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
         let mut timers: Vec<_> = pages.into_iter().flat_map(|page| page.timers).collect();
         timers.retain(|timer| next.as_ref().is_none_or(|next| timer.place <= *next));
@@ -55,7 +57,8 @@ impl Ops {
         let page = simulation_env::blocking(move || machine.timer_page(&query))
             .await
             .ok()?;
-        // A backup goes on to the queues, which must have the timers that have fired meanwhile.
+        // A backup lists by id, and reads the queues next. So its last page waits until the timers
+        // that have fired meanwhile are in the queues. Otherwise it would miss their messages.
         if by_id
             && page.as_ref().is_ok_and(|page| page.next.is_none())
             && let Some(fired) = replica.machine.read(ShardState::last_fired_timer)

@@ -1,4 +1,7 @@
 //! The age of a surviving disk: when it was last written, and whether its node ran on afterwards.
+//!
+//! Each node has a *mark*: a counter that grows with its log, and that the other nodes store too.
+//! If B's disk has mark 70 and A's disk remembers 95 for B, then B's disk is an older copy.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +13,8 @@ use storage::Note;
 use super::{RecoverError, SurvivingDisk};
 use crate::raft::{META_GROUP, group_of};
 
-/// The entries at the end of a log that are searched for a time. Those of elections have none.
+/// The entries at the end of a log that are searched for a time. Entries from elections have no
+/// time.
 const LAST_ENTRIES: u64 = 16;
 
 /// The origin and age of a disk.

@@ -1,5 +1,8 @@
 //! Recovery from several disks: the best copy of each group goes into an empty data directory,
 //! which is then recovered like a single disk.
+//!
+//! The best copy is the one that would win a Raft election. So shard 0 may come from node A's disk,
+//! and shard 1 from node B's. The work is done on copies, and the original disks stay unchanged.
 
 use std::io::BufRead;
 use std::path::Path;
@@ -19,7 +22,8 @@ const SKIPPED_INCARNATIONS: u64 = 1 << 20;
 
 /// Copies of the surviving disks of one cluster.
 pub struct Recovery {
-    /// Declared first, so that they are closed before `target` removes their files.
+    /// The copied disks. They are declared first, so that they are closed before `target` removes
+    /// their files.
     disks: Vec<SurvivingDisk>,
     /// The age of each of `disks`.
     ages: Vec<DiskAge>,

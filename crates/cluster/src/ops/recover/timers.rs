@@ -1,4 +1,5 @@
-//! The timers on a surviving disk. The lost nodes may have fired or cancelled any of them since.
+//! The timers (delayed messages) on a disk from which a cluster is recovered. The lost nodes may
+//! have fired or cancelled any of them since, so the operator can list them and have them dropped.
 
 use bytes::Bytes;
 use cluster_proto::shard_command::Command;

@@ -112,7 +112,7 @@ fn announcing_everything_checks_filters_in_batches() {
     assert_eq!(table.0.len(), 2 * CHECKED_MAX);
 
     // Everything is in the table already. Finding that out takes several batches.
-    announcer.state.lock().all_from = Some(Bound::Unbounded);
+    announcer.state.lock().recheck_from = Some(Bound::Unbounded);
     let batch = announcer.next(&Patterns::default()).unwrap();
     assert!(batch.changes.is_empty() && !batch.complete);
 }

@@ -1,5 +1,9 @@
 //! The dates of a cluster. They follow the wall clock of most nodes, which each lease reports. A
 //! node that is alone follows its own.
+//!
+//! The cluster's *time* is monotonic, and a *date* is that time plus an offset. If the wall clocks
+//! are set an hour ahead, an *era* with a new offset begins. Earlier times keep their dates,
+//! because the meta group stores the eras.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -20,7 +24,8 @@ const REVERSAL_REPORTED_MS: u64 = 3_600_000;
 #[derive(Default)]
 pub(super) struct Dates {
     calendar: ArcSwap<Calendar>,
-    /// Held while the calendar is changed. It has the time and size of the last large step back.
+    /// The time and size of the last large step back of the dates, in milliseconds. The lock also
+    /// serializes changes of `calendar`.
     reversal: Mutex<Option<(u64, u64)>>,
     pub(super) is_alone: AtomicBool,
     /// The time up to which the node's last run has given out dates.
@@ -35,7 +40,7 @@ impl Dates {
 }
 
 impl ClusterClock {
-    /// The present time, in an era that has the latest change of the wall clock.
+    /// The present time. A node that is alone first begins a new era if its wall clock was set.
     pub(crate) fn dated_now_ms(&self) -> u64 {
         self.follow_own_wall();
         self.now_ms()
