@@ -28,7 +28,7 @@ pub(crate) struct ConnectionSlots {
 /// A connection slot; released on drop.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
-    places: Arc<ConnectionSlots>,
+    slots: Arc<ConnectionSlots>,
     of: QuotaScope,
 }
 
@@ -50,7 +50,7 @@ impl ConnectionSlots {
         }
         taken.insert(of.clone(), count + 1);
         Some(ConnectionSlot {
-            places: Arc::clone(self),
+            slots: Arc::clone(self),
             of,
         })
     }
@@ -58,7 +58,7 @@ impl ConnectionSlots {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut taken = self.places.taken.lock();
+        let mut taken = self.slots.taken.lock();
         if let Some(count) = taken.get_mut(&self.of) {
             *count -= 1;
             if *count == 0 {
@@ -74,18 +74,18 @@ mod tests {
 
     #[test]
     fn slots_are_counted_by_scope_and_released_on_drop() {
-        let places = Arc::new(ConnectionSlots::default());
+        let slots = Arc::new(ConnectionSlots::default());
         let user = || QuotaScope::User(None, "anna".into());
         let address = QuotaScope::address(IpAddr::from([10, 0, 0, 1]));
-        let first = places.take(user(), 2);
-        let second = places.take(user(), 2);
+        let first = slots.take(user(), 2);
+        let second = slots.take(user(), 2);
         assert!(first.is_some() && second.is_some());
-        assert!(places.take(user(), 2).is_none());
-        assert!(places.take(address, 2).is_some());
+        assert!(slots.take(user(), 2).is_none());
+        assert!(slots.take(address, 2).is_some());
         drop(second);
-        assert!(places.take(user(), 2).is_some());
+        assert!(slots.take(user(), 2).is_some());
         drop(first);
-        assert!(places.taken.lock().is_empty());
+        assert!(slots.taken.lock().is_empty());
     }
 
     #[test]

@@ -29,7 +29,7 @@ impl StorageQuotas<'_> {
         &self,
         messages: &[NewTimer<'_>],
         owner: &Owner,
-        mut is_tight: bool,
+        mut is_near_limit: bool,
     ) -> Vec<Measure> {
         let more = messages
             .iter()
@@ -43,12 +43,12 @@ impl StorageQuotas<'_> {
             if self.usage.has_spare(self.cluster, &quota, more) {
                 continue;
             }
-            is_tight = true;
+            is_near_limit = true;
             if !self.usage.refresh(self.cluster, &quota.measure, FRESH) {
                 unknown.push(quota.measure);
             }
         }
-        if is_tight {
+        if is_near_limit {
             let replaced = messages
                 .iter()
                 .flat_map(|&one| [Kind::Timers, Kind::Retained].map(|kind| replaced_by(one, kind)))
@@ -63,15 +63,15 @@ impl StorageQuotas<'_> {
     pub(crate) fn admit_timer(&self, message: NewTimer<'_>, owner: &Owner) -> Result<(), Limited> {
         let mut growth = amount_of(message.publication);
         let mut quotas = quotas(self.limits, owner);
-        let mut is_tight = false;
+        let mut is_near_limit = false;
         for quota in quotas
             .iter()
             .filter(|quota| !self.usage.has_spare(self.cluster, quota, growth))
         {
             self.usage.refresh(self.cluster, &quota.measure, FRESH);
-            is_tight = true;
+            is_near_limit = true;
         }
-        if is_tight && let Some(replaced) = self.replaced_timer(message) {
+        if is_near_limit && let Some(replaced) = self.replaced_timer(message) {
             growth = Amount {
                 count: 0,
                 bytes: growth.bytes.saturating_sub(replaced.bytes),

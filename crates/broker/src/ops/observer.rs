@@ -148,13 +148,11 @@ impl Observer for NodeObserver {
     }
 
     fn shares_left_behind(&self, shard: ShardId, down: NodeId) -> Vec<String> {
-        let node = self.node.get().and_then(Weak::upgrade);
-        let prefers_connected = |node: &Arc<Node>| node.config.mqtt.shared_prefer_connected;
-        match node.filter(prefers_connected) {
-            Some(node) => self
+        match self.node.get().and_then(Weak::upgrade) {
+            Some(node) if node.config.mqtt.shared_prefer_connected => self
                 .router
                 .shares_left_behind(shard, down, node.cluster.node_id()),
-            None => Vec::new(),
+            _ => Vec::new(),
         }
     }
 

@@ -205,7 +205,7 @@ impl OutboxSender<'_> {
             }
             let up_to = messages.peek().map_or(last, |next| next.number - 1);
             match terms.gaps {
-                Some(_) => self.mark_single(taken, up_to).await?,
+                Some(_) => self.mark_done_singly(taken, up_to).await?,
                 None => mark_done(node, self.shard, up_to, may_mark_later && up_to == last).await?,
             }
             if up_to == last {
@@ -258,7 +258,7 @@ impl OutboxSender<'_> {
 
     /// Marks the `taken` messages as done by their numbers, except those that wait for a lost
     /// shard.
-    async fn mark_single(&mut self, mut taken: Vec<OrderKeys>, up_to: u64) -> Result<(), ProposeError> {
+    async fn mark_done_singly(&mut self, mut taken: Vec<OrderKeys>, up_to: u64) -> Result<(), ProposeError> {
         taken.retain(|keys| !self.overtaking.must_wait(*keys));
         let done = cluster::command(Command::OutboxDone(OutboxDone {
             up_to: 0,

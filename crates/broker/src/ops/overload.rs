@@ -65,7 +65,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         node.overload
             .surplus
             .update(account.in_use, held.references, account.budget);
-        enter(&node, &account, reserved);
+        update_level(&node, &account, reserved);
     }
 }
 
@@ -80,7 +80,7 @@ fn check_interval(is_steady: bool, account: Option<Account>) -> Duration {
 }
 
 /// Changes the level according to the memory in use, and logs the change.
-fn enter(node: &Node, account: &Account, reserved: u64) {
+fn update_level(node: &Node, account: &Account, reserved: u64) {
     let Account { kind, in_use, budget } = *account;
     let previous = node.overload.level();
     let level = previous.next_with_reserve(in_use, reserved, budget);

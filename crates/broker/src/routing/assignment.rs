@@ -126,7 +126,7 @@ fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> 
             number: outboxed.number,
             share_filter: group.name.to_string(),
             client: chosen.client.to_string(),
-            shard: match chosen.place {
+            shard: match chosen.route {
                 MemberRoute::Shard(shard) => Some(shard.into()),
                 _ => None,
             },

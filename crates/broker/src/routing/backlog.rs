@@ -53,7 +53,7 @@ pub(crate) fn opening(dispatcher: &Dispatcher, abandoned_version: u64) -> OpenGr
 
 /// Stored messages expire in blocks. A block spans at most `keep_for` divided by this number, which
 /// bounds how long its first message outlives `keep_for`.
-const KEPT_SPANS: u64 = 12;
+const BLOCKS_PER_KEEP_FOR: u64 = 12;
 
 /// A message on its way to a stream.
 pub(crate) struct Appending {
@@ -80,7 +80,7 @@ impl Appending {
             .uses_protocol(cluster::protocol::CALENDAR);
         let append = AppendRecord {
             block_span_max_ms: if limits_span {
-                stream.keep_for_ms / KEPT_SPANS
+                stream.keep_for_ms / BLOCKS_PER_KEEP_FOR
             } else {
                 0
             },

@@ -166,7 +166,7 @@ impl ClaimedRun {
             .collect();
         OptionFuture::from(self.earlier.routed.take()).await;
         let mut generation = self.dispatcher.cluster.streams().generation();
-        let mut routes = look_up(&self.dispatcher, topics.clone()).await;
+        let mut routes = look_up(&self.dispatcher, &topics).await;
         let mut follows_qos_0 = self.earlier.ends_with_qos_0;
         let mut messages = messages.into_iter().peekable();
         while let Some((_, first)) = messages.peek() {
@@ -178,7 +178,7 @@ impl ClaimedRun {
                 // A stream may have got more partitions meanwhile.
                 let current = self.dispatcher.cluster.streams().generation();
                 if std::mem::replace(&mut generation, current) != current {
-                    routes = Box::pin(look_up(&self.dispatcher, topics.clone())).await;
+                    routes = Box::pin(look_up(&self.dispatcher, &topics)).await;
                 }
             }
             follows_qos_0 = is_qos_0;

@@ -262,7 +262,7 @@ impl Distribution {
     pub(crate) async fn results(mut self) -> Vec<RoutingResult> {
         for answer in std::mem::take(&mut self.answers) {
             match answer.await {
-                Ok(answer) => self.take(&answer),
+                Ok(answer) => self.record(&answer),
                 // The node is stopping.
                 Err(_) => self.fail_all(),
             }
@@ -270,7 +270,7 @@ impl Distribution {
         self.results
     }
 
-    fn take(&mut self, answer: &DestinationAnswer) {
+    fn record(&mut self, answer: &DestinationAnswer) {
         for index in &answer.messages {
             let result = &mut self.results[*index];
             // One destination's refusal must not hide that another one needs a repetition.

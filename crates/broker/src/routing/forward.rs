@@ -42,12 +42,12 @@ pub(crate) struct NodeBatch<T> {
     pub(crate) tickets: SmallVec<[T; 4]>,
     /// Messages of shared subscriptions. If the node dies before it has them, other members get
     /// them.
-    pub(crate) kept: Vec<Handover>,
+    pub(crate) handovers: Vec<Handover>,
 }
 
 /// The work that remains when a batch is answered. It runs at most once.
-struct Waiting<T, A> {
-    kept: Vec<Handover>,
+struct PendingAnswer<T, A> {
+    handovers: Vec<Handover>,
     tickets: SmallVec<[T; 4]>,
     answer: A,
 }
@@ -57,9 +57,9 @@ impl<T> NodeBatch<T> {
     /// QoS 0 could, but a subscription may downgrade any message to that.
     pub(crate) fn follow(&mut self, follows: Follows) {
         let follows_ms = Some(follows.at.elapsed().as_millis() as u64);
-        self.messages
-            .iter_mut()
-            .for_each(|message| message.follows_ms = follows_ms);
+        for message in &mut self.messages {
+            message.follows_ms = follows_ms;
+        }
     }
 
     /// Adds a later batch for the same node.
@@ -68,7 +68,7 @@ impl<T> NodeBatch<T> {
         self.messages.extend(later.messages);
         (self.run_bytes, self.route) = (later.run_bytes, later.route);
         self.tickets.extend(later.tickets);
-        self.kept.extend(later.kept);
+        self.handovers.extend(later.handovers);
     }
 }
 
@@ -81,7 +81,7 @@ impl<T: Send + 'static> NodeBatch<T> {
             run_bytes: 0,
             route: None,
             tickets: SmallVec::new(),
-            kept: Vec::new(),
+            handovers: Vec::new(),
         }
     }
 
@@ -121,7 +121,7 @@ impl<T: Send + 'static> NodeBatch<T> {
             node,
             messages,
             tickets,
-            kept,
+            handovers,
             ..
         } = self;
         if messages.is_empty() {
@@ -140,8 +140,8 @@ impl<T: Send + 'static> NodeBatch<T> {
                 .forwarded(count, sent.is_err().then_some(qos_0));
             return;
         }
-        let waiting = Waiting {
-            kept,
+        let waiting = PendingAnswer {
+            handovers,
             tickets,
             answer,
         };
@@ -166,20 +166,20 @@ impl<T: Send + 'static> NodeBatch<T> {
         } else {
             None
         };
-        if let Some(Waiting { tickets, answer, .. }) = refused {
+        if let Some(PendingAnswer { tickets, answer, .. }) = refused {
             answer(tickets, ReasonCode::QuotaExceeded);
         }
     }
 }
 
-impl<T, A> Waiting<T, A>
+impl<T, A> PendingAnswer<T, A>
 where
     T: Send + 'static,
     A: FnOnce(SmallVec<[T; 4]>, ReasonCode) + Send + 'static,
 {
     fn settle(self, dispatcher: Arc<Dispatcher>, result: Result<(), ProposeError>) {
         let Self {
-            kept,
+            handovers,
             tickets,
             answer,
         } = self;
@@ -187,19 +187,19 @@ where
             dispatcher.metrics.not_forwarded(error);
         }
         match result {
-            Err(ProposeError::Gone) if !kept.is_empty() => {
+            Err(ProposeError::Gone) if !handovers.is_empty() => {
                 // Bounded by the number of messages that a lane holds.
                 tokio::spawn(async move {
-                    let reason_code = handover::all(&dispatcher, kept).await;
+                    let reason_code = handover::all(&dispatcher, handovers).await;
                     answer(tickets, reason_code);
                 });
             }
             // Clients of a dead node are disconnected, so nobody is left to receive it.
             Ok(()) | Err(ProposeError::Gone) => {
-                for Handover { source, group, .. } in &kept {
-                    source
-                        .iter()
-                        .for_each(|source| dispatcher.outbox_dedup.share_taken(*source, group));
+                for Handover { source, group, .. } in &handovers {
+                    if let Some(source) = source {
+                        dispatcher.outbox_dedup.share_taken(*source, group);
+                    }
                 }
                 answer(tickets, ReasonCode::Success);
             }
@@ -282,8 +282,8 @@ mod tests {
             .unwrap()
             .learn("a", dead);
         let (sender, answer) = oneshot::channel();
-        let waiting = Waiting {
-            kept: vec![kept("a", "1"), kept("a", "2")],
+        let waiting = PendingAnswer {
+            handovers: vec![kept("a", "1"), kept("a", "2")],
             tickets: SmallVec::from_iter([7]),
             answer: move |tickets: SmallVec<[i32; 4]>, reason_code| {
                 sender.send((tickets.to_vec(), reason_code)).unwrap();
@@ -299,8 +299,8 @@ mod tests {
     async fn a_node_that_died_is_not_waited_for() {
         let (_files, node) = node().await;
         let (sender, answer) = oneshot::channel();
-        let waiting = Waiting {
-            kept: Vec::new(),
+        let waiting = PendingAnswer {
+            handovers: Vec::new(),
             tickets: SmallVec::from_iter([7]),
             answer: move |_: SmallVec<[i32; 4]>, reason_code| sender.send(reason_code).unwrap(),
         };

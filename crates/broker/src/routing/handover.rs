@@ -183,7 +183,7 @@ async fn hand_to_member(
     handover: &Handover,
     chosen: &Chosen,
 ) -> HandoverResult {
-    match &chosen.place {
+    match &chosen.route {
         MemberRoute::Local { mailbox, grant } => {
             let mut wakers = Vec::new();
             let delivery = Box::new(delivery_for(&handover.message, grant, &handover.group));

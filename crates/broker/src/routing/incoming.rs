@@ -38,14 +38,14 @@ const HANDOVERS_MAX: usize = 1024;
 /// State that the lanes of all nodes share.
 #[derive(Debug)]
 pub(crate) struct Incoming {
-    resting: Mutex<Vec<LaneRouter>>,
+    idle: Mutex<Vec<LaneRouter>>,
     handovers: Arc<Semaphore>,
 }
 
 impl Default for Incoming {
     fn default() -> Self {
         Self {
-            resting: Mutex::default(),
+            idle: Mutex::default(),
             handovers: Arc::new(Semaphore::new(HANDOVERS_MAX)),
         }
     }
@@ -71,7 +71,7 @@ impl Default for LaneRouter {
 pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, node: NodeId, messages: Vec<ForwardMessage>) {
     let count = messages.iter().map(count_of).sum();
     dispatcher.metrics.forwarded_in.increment(count);
-    let mut lane = dispatcher.incoming.resting.lock().pop().unwrap_or_default();
+    let mut lane = dispatcher.incoming.idle.lock().pop().unwrap_or_default();
     let mut publisher = String::new();
     for message in messages {
         let source = source_of(&message);
@@ -93,7 +93,7 @@ pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, node: NodeId, messages: Vec<
             Follows { node, at }
         });
         if message.only_client.is_empty() {
-            lane.plain(dispatcher, &publisher, live, source, message.more_payloads);
+            lane.deliver_to_all(dispatcher, &publisher, live, source, message.more_payloads);
         } else {
             let handover = Handover {
                 group: message.share_filter.into(),
@@ -103,19 +103,19 @@ pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, node: NodeId, messages: Vec<
                 except: SmallVec::from_iter([message.only_client.into()]),
                 hops: message.hops,
             };
-            lane.shared(dispatcher, handover);
+            lane.deliver_to_member(dispatcher, handover);
         }
     }
     lane.local.flush(dispatcher, &publisher);
-    let mut resting = dispatcher.incoming.resting.lock();
-    if resting.len() < IDLE_LANES_MAX {
-        resting.push(lane);
+    let mut idle = dispatcher.incoming.idle.lock();
+    if idle.len() < IDLE_LANES_MAX {
+        idle.push(lane);
     }
 }
 
 impl LaneRouter {
     /// Delivers a message to all its subscribers, then the same message with each further payload.
-    fn plain(
+    fn deliver_to_all(
         &mut self,
         dispatcher: &Arc<Dispatcher>,
         publisher: &str,
@@ -153,12 +153,12 @@ impl LaneRouter {
 
     /// Delivers a message of a shared subscription to the member that the publisher's node has
     /// chosen. If that member has left, may not read the topic or is behind, another one gets it.
-    fn shared(&mut self, dispatcher: &Arc<Dispatcher>, mut handover: Handover) {
+    fn deliver_to_member(&mut self, dispatcher: &Arc<Dispatcher>, mut handover: Handover) {
         let group = dispatcher.router.group(&handover.group);
         let topic = handover.message.publication.topic();
         let here = group.as_ref().and_then(|group| group.here(&handover.except[0]));
         let here = here.filter(|here| here.mailbox.receive_filter.admits(topic));
-        let turn = || {
+        let try_permit = || {
             Arc::clone(&dispatcher.incoming.handovers)
                 .try_acquire_owned()
                 .ok()
@@ -166,7 +166,7 @@ impl LaneRouter {
         // Only the first node may pass over a slow member, since the next one may be slow too.
         let is_behind = here.as_ref().is_some_and(|here| here.mailbox.is_behind()) && handover.hops == 0;
         let has_other = is_behind && group.is_some_and(|group| group.has_room(dispatcher.cluster.node_id()));
-        let permit = if has_other { turn() } else { None };
+        let permit = if has_other { try_permit() } else { None };
         if permit.is_some() {
             handover.except.clear();
         } else if let Some(here) = here {
@@ -179,7 +179,7 @@ impl LaneRouter {
         if handover.hops > HOPS_MAX {
             return dispatcher.metrics.lost(loss, &handover.group, 1);
         }
-        let Some(permit) = permit.or_else(turn) else {
+        let Some(permit) = permit.or_else(try_permit) else {
             return dispatcher.metrics.lost(loss, &handover.group, 1);
         };
         let dispatcher = Arc::clone(dispatcher);

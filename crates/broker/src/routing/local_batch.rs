@@ -114,7 +114,7 @@ impl LocalBatch {
             // A mailbox without a client id belongs to a watch: an operator's live view of
             // messages.
             if mailbox.client.is_empty() {
-                self.show(dispatcher, publisher, &batch, subscriber);
+                self.copy_to_watch(dispatcher, publisher, &batch, subscriber);
                 continue;
             }
             if sheds && batch.qos.min(grant.qos) == QoS::AtMostOnce {
@@ -135,7 +135,7 @@ impl LocalBatch {
     /// Gives a watch a copy of the batch that names its publisher. Drops have their own counter,
     /// since no client has lost these messages.
     #[cold]
-    fn show(&mut self, dispatcher: &Dispatcher, publisher: &str, batch: &Batch, watch: &Subscriber) {
+    fn copy_to_watch(&mut self, dispatcher: &Dispatcher, publisher: &str, batch: &Batch, watch: &Subscriber) {
         let mut copy = Batch::new(batch.messages.clone(), None);
         copy.arrival = Some(Arc::new(Arrival {
             client: publisher.to_owned(),

@@ -26,9 +26,9 @@ impl LookedUp {
 
 /// Finds the routes of topics. It waits only if other nodes have to be asked, or while a stream
 /// switches to more partitions.
-pub(crate) async fn look_up(dispatcher: &Dispatcher, topics: Vec<TopicName>) -> LookedUp {
+pub(crate) async fn look_up(dispatcher: &Dispatcher, topics: impl AsRef<[TopicName]>) -> LookedUp {
     loop {
-        let mut routes = look_up_once(dispatcher, &topics).await;
+        let mut routes = look_up_once(dispatcher, topics.as_ref()).await;
         let count = routes.0.len();
         routes.0.retain(|_, route| !route.has_switching_stream());
         if routes.0.len() == count || !dispatcher.cluster.streams().await_switches().await {

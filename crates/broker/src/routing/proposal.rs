@@ -92,7 +92,7 @@ impl<T> Proposal<T> {
 
     /// Marks the last command as one for a member of a shared subscription. `handover` is used if
     /// that member has left.
-    pub(crate) fn keep(&mut self, handover: Handover) {
+    pub(crate) fn add_handover(&mut self, handover: Handover) {
         self.acks.for_members.push((self.commands.len() - 1, handover));
     }
 
@@ -119,7 +119,7 @@ impl<T> Proposal<T> {
     }
 
     /// Marks the last message as one that also goes directly to connections.
-    pub(crate) fn taken_elsewhere(&mut self) {
+    pub(crate) fn mark_last_as_direct(&mut self) {
         if let Some((_, is_direct)) = self.acks.parts.last_mut() {
             *is_direct = true;
         }
@@ -232,7 +232,7 @@ mod tests {
             proposal.commands.push(ShardCommand::default());
             proposal.begin(ticket);
             match ticket {
-                1 => proposal.taken_elsewhere(),
+                1 => proposal.mark_last_as_direct(),
                 3 => {
                     proposal.commands.push(ShardCommand::default());
                     proposal.extend_last();

@@ -252,7 +252,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         if route.is_live || !pending.nodes.is_empty() || pending.is_taken {
             for proposal in &mut self.outgoing.proposals {
                 if pending.shards.contains(&proposal.shard) {
-                    proposal.taken_elsewhere();
+                    proposal.mark_last_as_direct();
                 }
             }
         }
@@ -400,7 +400,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             (!is_joined).then(|| appending.command(dispatcher))
         });
         if let Some(handover) = handover {
-            proposal.keep(handover);
+            proposal.add_handover(handover);
         }
     }
 
@@ -502,7 +502,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         self.propose(pending, shard, |_| {
             Some(cluster::command(Command::Append(append)))
         })
-        .keep(handover);
+        .add_handover(handover);
     }
 
     /// Gives a message to the backlog or to one member of a shared subscription. Members in `gone`
@@ -547,7 +547,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 gone.clear();
                 continue;
             };
-            match chosen.place {
+            match chosen.route {
                 MemberRoute::Shard(shard) => {
                     return self.queue_for(pending, shard, chosen.client, route);
                 }
@@ -607,7 +607,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             ..outgoing(to_stored(&pending.message, &publisher), pending.source)
         });
         if pending.message.qos > QoS::AtMostOnce {
-            batch.kept.push(Handover {
+            batch.handovers.push(Handover {
                 group: Arc::clone(&group.name),
                 message: pending.message.clone(),
                 publisher,
@@ -623,10 +623,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     pub(crate) fn flush(&mut self, dispatcher: &Dispatcher) -> Outgoing<T> {
         self.local.flush(dispatcher, &self.client);
         if let Some(follows) = self.local.follows {
-            self.outgoing
-                .forwards
-                .iter_mut()
-                .for_each(|batch| batch.follow(follows));
+            for batch in &mut self.outgoing.forwards {
+                batch.follow(follows);
+            }
         }
         std::mem::replace(&mut self.outgoing, Outgoing::new())
     }

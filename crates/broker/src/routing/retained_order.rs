@@ -388,7 +388,7 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, registry: Arc<Registry>, st
             let batches = dispatcher.retained_order.take_stored();
             // The look-up follows the storing, so a subscriber that it misses reads the stored
             // value.
-            let topics = batches
+            let topics: Vec<_> = batches
                 .iter()
                 .flat_map(|batch| topics_of(&batch.messages))
                 .collect();

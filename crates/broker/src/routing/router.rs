@@ -26,7 +26,7 @@ use crate::routing::share::{ClusterMember, Leaving, LocalMember, ShareGroup};
 use subscribers::Subscribers;
 
 /// A scan releases the table's lock after this many slots, so that clients can subscribe.
-const PLACES_PER_BATCH: usize = 1_000;
+const SLOTS_PER_LOCK: usize = 1_000;
 
 /// A connected client's subscription.
 #[derive(Clone, Debug)]
@@ -356,10 +356,10 @@ impl Router {
         let mut from = 0;
         loop {
             let table = self.table.read();
-            for (filter, entry) in table.iter_slots(from..from + PLACES_PER_BATCH) {
+            for (filter, entry) in table.iter_slots(from..from + SLOTS_PER_LOCK) {
                 visit(&filter, entry);
             }
-            from += PLACES_PER_BATCH;
+            from += SLOTS_PER_LOCK;
             if from >= table.slot_count() {
                 return;
             }

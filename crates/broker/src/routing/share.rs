@@ -75,12 +75,12 @@ pub(crate) enum MemberRoute {
 #[derive(Clone, Debug)]
 pub(crate) struct Chosen {
     pub(crate) client: ByteString,
-    pub(crate) place: MemberRoute,
+    pub(crate) route: MemberRoute,
 }
 
 impl Member {
     /// How a message of this QoS can reach the member.
-    fn place(&self, qos: QoS, this_node: NodeId) -> Option<MemberRoute> {
+    fn route(&self, qos: QoS, this_node: NodeId) -> Option<MemberRoute> {
         let (granted, shard) = match (&self.here, &self.known) {
             (Some(here), _) => (here.grant.qos, here.shard),
             (None, Some(known)) => (known.qos, known.shard),
@@ -107,10 +107,9 @@ impl Member {
         NodeId::known(node.0).filter(|node| *node != this_node)
     }
 
-    fn takes(&self, qos: QoS, this_node: NodeId) -> bool {
+    fn can_take(&self, qos: QoS, this_node: NodeId) -> bool {
         let above_0 = |granted: QoS| qos.min(granted) > QoS::AtMostOnce;
-        self.here.is_some()
-            || self.elsewhere(this_node).is_some()
+        self.is_connected(this_node)
             || self
                 .known
                 .as_ref()
@@ -376,7 +375,7 @@ impl ShareGroup {
         qos: QoS,
         this_node: NodeId,
     ) -> Option<Chosen> {
-        let place = match assignment.shard {
+        let route = match assignment.shard {
             Some(shard) => MemberRoute::Shard(ShardId::decode(shard)?),
             None => {
                 let members = self.members.lock();
@@ -384,11 +383,11 @@ impl ShareGroup {
                     .list
                     .iter()
                     .find(|member| member.client == assignment.client)?;
-                member.place(qos, this_node)?
+                member.route(qos, this_node)?
             }
         };
         let client = assignment.client.into();
-        Some(Chosen { client, place })
+        Some(Chosen { client, route })
     }
 
     /// Chooses the member that gets a message, if any can take it.
@@ -396,7 +395,7 @@ impl ShareGroup {
         let mut members = self.members.lock();
         let node = choice.this_node;
         let able = |member: &&Member| {
-            member.takes(choice.qos, node)
+            member.can_take(choice.qos, node)
                 && !choice.except.contains(&member.client)
                 && member.may_receive(choice.topic)
         };
@@ -432,7 +431,7 @@ impl ShareGroup {
         let member = candidates[index];
         let chosen = Chosen {
             client: member.client.clone(),
-            place: member.place(choice.qos, node)?,
+            route: member.route(choice.qos, node)?,
         };
         drop(candidates);
         members.next = members.next.wrapping_add(1);
@@ -642,7 +641,7 @@ mod tests {
         let group = group(&["a"]);
         group.learn("a", known(NodeId(OTHER), None));
         let chosen = group.choose(&choice(SharedStrategy::RoundRobin, "p")).unwrap();
-        assert!(matches!(chosen.place, MemberRoute::Local { .. }));
+        assert!(matches!(chosen.route, MemberRoute::Local { .. }));
     }
 
     #[test]
@@ -651,7 +650,7 @@ mod tests {
         group.learn("a", known(NodeId(OTHER), Some(ShardId(3))));
         let above_0 = choice(SharedStrategy::RoundRobin, "p");
         assert!(matches!(
-            group.choose(&above_0).unwrap().place,
+            group.choose(&above_0).unwrap().route,
             MemberRoute::Shard(ShardId(3))
         ));
         let qos_0 = Choice {
@@ -659,7 +658,7 @@ mod tests {
             ..choice(SharedStrategy::RoundRobin, "p")
         };
         assert!(matches!(
-            group.choose(&qos_0).unwrap().place,
+            group.choose(&qos_0).unwrap().route,
             MemberRoute::Node(NodeId(OTHER))
         ));
     }
@@ -689,7 +688,7 @@ mod tests {
             ..choice(SharedStrategy::RoundRobin, "p")
         };
         assert!(matches!(
-            group.choose(&qos_0).unwrap().place,
+            group.choose(&qos_0).unwrap().route,
             MemberRoute::Node(NodeId(OTHER))
         ));
     }

@@ -61,7 +61,7 @@ struct Resident {
 #[derive(Default, Debug)]
 pub(crate) struct Accountant {
     usage: Usage,
-    looks: u64,
+    checks: u64,
     /// Memory of the machine, if it is known.
     machine: Option<u64>,
     groups: Vec<ControlGroup>,
@@ -77,11 +77,11 @@ impl Accountant {
         let resident = resident_bytes()?;
         let in_use = self.usage.in_use(resident, held);
         let free = resident - in_use;
-        if self.looks.is_multiple_of(CHECKS_PER_LIMITS) {
+        if self.checks.is_multiple_of(CHECKS_PER_LIMITS) {
             self.machine = machine_bytes();
             self.groups = limited_groups(self.machine.unwrap_or(u64::MAX));
         }
-        self.looks += 1;
+        self.checks += 1;
         let charges: Vec<Charge> = self.groups.iter().map(ControlGroup::charge).collect();
         let unreadable = charges.iter().any(|charge| charge.charged.is_none());
         if unreadable && !std::mem::replace(&mut self.warned_of_unknown_usage, true) {

@@ -271,7 +271,7 @@ impl Operator {
             let node = &self.node;
             let messages: Vec<_> = messages
                 .into_iter()
-                .map(|message| self.live(source, message))
+                .map(|message| self.live_message(source, message))
                 .collect();
             // A backup comes back whole, also if a quota is lower by now.
             let owner_of = |message: &LiveMessage| {
@@ -313,7 +313,7 @@ impl Operator {
         })
     }
 
-    fn live(&self, source: Source<'_>, message: NewMessage) -> Result<LiveMessage, String> {
+    fn live_message(&self, source: Source<'_>, message: NewMessage) -> Result<LiveMessage, String> {
         let live = self.node.live();
         let topic = TopicName::parse(message.topic.as_str().into()).map_err(|error| error.to_string())?;
         if topic.is_reserved() {

@@ -79,7 +79,7 @@ impl Operator {
                     } else {
                         None
                     };
-                    enter(&mut entries, shard, index, command, bytes)
+                    add_to_entry(&mut entries, shard, index, command, bytes)
                         .bodies
                         .extend(body);
                 }
@@ -305,7 +305,7 @@ fn shared_messages(parts: &[SessionPart]) -> Vec<bool> {
 }
 
 /// Adds a command to the last entry of its shard, or starts a new entry.
-fn enter(
+fn add_to_entry(
     entries: &mut Vec<Entry>,
     shard: ShardId,
     index: usize,

@@ -160,7 +160,8 @@ impl Overtaking {
         if !self.has_lost_shards() {
             return;
         }
-        let routes = look_up(dispatcher, messages.iter().filter_map(routed_topic).collect()).await;
+        let topics: Vec<_> = messages.iter().filter_map(routed_topic).collect();
+        let routes = look_up(dispatcher, topics).await;
         messages.retain(|message| {
             let keys = OrderKeys::of(message);
             let path = Path::of(message, dispatcher.cluster.shards().count());
