@@ -6,7 +6,8 @@ use rustix::process::{Resource, getrlimit};
 
 use super::overload::account::lowest_budget;
 
-/// Memory budget for each unfinished connection. One with the largest CONNECT takes a quarter of it.
+/// Memory budget for each unfinished connection. One with the largest CONNECT takes a quarter of
+/// it.
 const BUDGET_PER_HANDSHAKE: u64 = 512 << 10;
 /// Memory budget for each hashing thread. A default hash takes 19 MiB.
 const BUDGET_PER_THREAD: u64 = 256 << 20;

@@ -30,7 +30,8 @@ const CHECKPOINT_SESSIONS_PER_SECOND: u64 = 25_000;
 const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 /// The lowest rate of a shutdown while no other node serves, so that reconnects can overload none.
 const ALONE_CONNECTIONS_PER_SECOND: u32 = 10_000;
-/// The default wait for load balancers: two failed checks at intervals of two seconds, and a margin.
+/// The default wait for load balancers: two failed checks at intervals of two seconds, and a
+/// margin.
 const BALANCER_WAIT: Duration = Duration::from_secs(5);
 
 /// Carries out drain requests until the node stops.
@@ -139,7 +140,8 @@ impl Disconnector {
         }
     }
 
-    /// Lists the clients again once all known ones were asked, and their number has stopped falling.
+    /// Lists the clients again once all known ones were asked, and their number has stopped
+    /// falling.
     fn refill(&mut self, connected: usize, list: impl FnOnce() -> Vec<Arc<Mailbox>>) {
         if self.waiting.is_empty() && connected >= self.connected {
             self.waiting = list();

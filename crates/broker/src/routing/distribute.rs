@@ -289,8 +289,8 @@ impl Distribution {
     }
 }
 
-/// Sends one batch to each destination, which leaves no gap in what it takes. A destination that took
-/// only a later message of an outbox would ignore the earlier one as a repetition.
+/// Sends one batch to each destination, which leaves no gap in what it takes. A destination that
+/// took only a later message of an outbox would ignore the earlier one as a repetition.
 fn send(
     dispatcher: &Arc<Dispatcher>,
     lane: &Arc<str>,

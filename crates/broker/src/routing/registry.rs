@@ -46,8 +46,8 @@ pub(crate) struct Connected {
 }
 
 impl Connected {
-    /// Whether a client that has acknowledged nothing since `progress_s` hangs. A silent one with few
-    /// messages may be a suspended app, and is left to its keep alive.
+    /// Whether a client that has acknowledged nothing since `progress_s` hangs. A silent one with
+    /// few messages may be a suspended app, and is left to its keep alive.
     fn is_stalled(&self, progress_s: u32, stored_bytes: impl Fn(&str) -> u64) -> bool {
         let is_awake = self.facts.activity.last_packet_s() > progress_s + STALLED_S / 2;
         is_awake

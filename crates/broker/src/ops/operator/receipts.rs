@@ -179,8 +179,8 @@ impl Operator {
         }
     }
 
-    /// Finds out whether a named receiver subscribes. This precedes the publish, since a session may
-    /// end right after its acknowledgement.
+    /// Finds out whether a named receiver subscribes. This precedes the publish, since a session
+    /// may end right after its acknowledgement.
     pub(super) async fn look_up_receiver(&self, waiter: &mut Waiter) {
         let Some(receiver) = &waiter.receiver else { return };
         let Ok(session) = self.node.cluster.ops().session(receiver, 0).await else {

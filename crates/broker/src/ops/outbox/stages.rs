@@ -77,7 +77,8 @@ impl Stages {
         }
     }
 
-    /// Whether the next message may join. Otherwise the earlier ones have to be marked as done first.
+    /// Whether the next message may join. Otherwise the earlier ones have to be marked as done
+    /// first.
     pub(super) fn admits(&self, path: Path, message: &OutboxMessage) -> bool {
         let stage = self.stage_for(path, message);
         // A client that subscribes between two stages would get the older message of a topic last,
