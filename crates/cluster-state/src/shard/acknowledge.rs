@@ -1,4 +1,8 @@
-//! Acknowledgements of a client: completed deliveries, and PUBRECs.
+//! Applies a subscriber's acknowledgements to its session's queue. `Acknowledge` removes deliveries
+//! after a PUBACK, a PUBCOMP or a drop, and `Receive` records PUBRECs.
+//!
+//! A *tracked* delivery causes one receipt, an event that reports its outcome. At QoS 2 the PUBREC
+//! causes the receipt and ends the tracking, so that the PUBCOMP causes no second one.
 
 use cluster_proto::{Acknowledge, ReceiptKind, Receive, ShardResponse, Tracking};
 
@@ -53,7 +57,7 @@ impl ShardState {
             {
                 session.queue.set_tracking(sequence, Tracking::None);
                 self.report(context, id, delivery.message(), ReceiptKind::Delivered, effects);
-                self.settle_waiting(id);
+                self.stop_waiting_if_done(id);
             }
         }
         self.sessions.queue_changed(id);

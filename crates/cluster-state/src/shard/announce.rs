@@ -1,8 +1,21 @@
-//! Announced filters: those with a route to this shard, keyed or in the meta group. A filter is
-//! announced before its subscription is acknowledged, and withdrawn when no subscription is left.
+//! Tracks which topic filters have a route to this shard.
 //!
-//! Versions protect against late messages. A route is added with the index of the entry that
-//! subscribed, and removed with the index of the entry that withdrew the filter.
+//! A publisher's node sends a message here only if it knows a *route*: a record that this shard
+//! wants a filter. Every plain subscription above QoS 0 needs one before its SUBACK. Routes are
+//! stored outside the shard, so one log entry cannot change both. The shard therefore records which
+//! filters are *announced*, meaning that all nodes use their route.
+//!
+//! Example: entry 10 subscribes to `a/#`, which is now `missing`. The caller adds the route with
+//! version 10, and commits `Announce`. Further subscribers of `a/#` need not wait. When the last
+//! one leaves, the filter is `unused`. `Unannounce` withdraws it in entry 20, and the caller then
+//! removes the route with version 20.
+//!
+//! Invariants:
+//!
+//! - An announced filter has a route: it is announced after the route is added, and withdrawn
+//!   before the route is removed.
+//! - A filter that a subscription needs is never withdrawn.
+//! - Versions are log indexes of this shard, so a late command cannot undo a newer one.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -21,12 +34,13 @@ use crate::encoding::{Changes, named};
 #[derive(Default, Debug)]
 pub(crate) struct Announcements {
     announced: BTreeSet<Arc<str>>,
-    /// Announced filters without a subscription above QoS 0.
+    /// The filters that are announced, but no longer need a route.
     unused: BTreeSet<Arc<str>>,
-    /// Filters that have such a subscription but are not announced.
+    /// The filters that need a route, but are not announced yet.
     missing: BTreeSet<Arc<str>>,
     /// The index of the last entry that withdrew a filter.
     withdrawn_at: u64,
+    /// The filters that were announced or withdrawn since the last checkpoint.
     changed: BTreeSet<Arc<str>>,
 }
 
@@ -46,23 +60,22 @@ impl Announcements {
         self.missing.contains(filter)
     }
 
-    /// The text of a filter. All subscriptions of a filter with a route share one copy.
+    /// Returns the shared copy of a filter's text, or a new copy if the filter is unknown.
     pub(super) fn intern(&self, filter: &str) -> Arc<str> {
         let known = self.missing.get(filter).or_else(|| self.announced.get(filter));
         known.map_or_else(|| filter.into(), Arc::clone)
     }
 
-    /// Records whether a filter has subscriptions above QoS 0.
-    pub(super) fn route_changed(&mut self, filter: &Arc<str>, is_route: bool) {
+    /// Updates `unused` and `missing` for one filter.
+    pub(super) fn route_changed(&mut self, filter: &Arc<str>, needs_route: bool) {
         let announced = self.announced.contains(filter);
-        set_member(&mut self.unused, filter, announced && !is_route);
-        set_member(&mut self.missing, filter, !announced && is_route);
+        set_member(&mut self.unused, filter, announced && !needs_route);
+        set_member(&mut self.missing, filter, !announced && needs_route);
     }
 
-    /// Adds an announced filter.
-    pub(super) fn insert(&mut self, filter: Arc<str>, is_route: bool) {
+    pub(super) fn insert(&mut self, filter: Arc<str>, needs_route: bool) {
         self.announced.insert(Arc::clone(&filter));
-        self.route_changed(&filter, is_route);
+        self.route_changed(&filter, needs_route);
     }
 
     /// Withdraws a filter, unless a subscription needs it.
@@ -73,11 +86,11 @@ impl Announcements {
         }
     }
 
-    /// Filters after `behind` that are announced or have a subscription above QoS 0, in order.
-    fn claimed_after(&self, behind: &str) -> impl Iterator<Item = &Arc<str>> {
-        let behind = (Bound::Excluded(behind), Bound::Unbounded);
-        let mut announced = self.announced.range::<str, _>(behind).peekable();
-        let mut missing = self.missing.range::<str, _>(behind).peekable();
+    /// Filters after `after` that are announced or have a subscription above QoS 0, in order.
+    fn claimed_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
+        let after = (Bound::Excluded(after), Bound::Unbounded);
+        let mut announced = self.announced.range::<str, _>(after).peekable();
+        let mut missing = self.missing.range::<str, _>(after).peekable();
         std::iter::from_fn(move || {
             let is_announced = match (announced.peek(), missing.peek()) {
                 (Some(one), Some(other)) => one < other,
@@ -91,7 +104,7 @@ impl Announcements {
         })
     }
 
-    /// Adds records up to `max` in total. Returns whether all changes were added.
+    /// Adds changed checkpoint records until `changes` has `max`. Returns true if none is left.
     pub(super) fn take_dirty(&mut self, max: usize, changes: &mut Changes) -> bool {
         while changes.len() < max
             && let Some(filter) = self.changed.pop_first()
@@ -133,8 +146,8 @@ fn encode() -> Vec<u8> {
 }
 
 impl ShardState {
-    /// Marks filters as announced. A late command is ignored, because the filters may have been
-    /// withdrawn since. They then stay unannounced.
+    /// Marks filters as announced. The command is ignored if any filter was withdrawn at or after
+    /// its version, because its routes may be gone. The shard's leader then announces them again.
     pub(super) fn announce(&mut self, command: &Announce) -> ShardResponse {
         let filters = &command.filters;
         if !filters.iter().all(|filter| is_plain(filter)) {
@@ -146,8 +159,8 @@ impl ShardState {
         for filter in filters {
             if !self.announcements.announced.contains(filter.as_str()) {
                 let filter = self.announcements.intern(filter);
-                let is_route = self.is_route(&filter);
-                self.announcements.insert(Arc::clone(&filter), is_route);
+                let needs_route = self.needs_route(&filter);
+                self.announcements.insert(Arc::clone(&filter), needs_route);
                 self.announcements.changed.insert(filter);
             }
         }
@@ -158,7 +171,7 @@ impl ShardState {
     /// and its announcement may be on the way.
     pub(super) fn unannounce(&mut self, context: &ApplyContext, command: Unannounce) -> ShardResponse {
         let mut filters = command.filters;
-        filters.retain(|filter| is_plain(filter) && !self.is_route(filter));
+        filters.retain(|filter| is_plain(filter) && !self.needs_route(filter));
         for filter in &filters {
             self.announcements.remove(filter);
         }
@@ -171,16 +184,16 @@ impl ShardState {
         }))
     }
 
-    /// Filters after `behind` that need a route to this shard, in order.
-    pub fn routes_after(&self, behind: &str) -> impl Iterator<Item = &Arc<str>> {
-        let claimed = self.claimed_after(behind);
+    /// Filters after `after` that need a route to this shard, in order.
+    pub fn routes_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
+        let claimed = self.claimed_after(after);
         claimed.filter(|filter| !self.announcements.unused.contains(*filter))
     }
 
     /// Like `routes_after`, with the announced filters that no subscription needs. These must keep
     /// their routes, because a new subscription would not announce them again.
-    pub fn claimed_after(&self, behind: &str) -> impl Iterator<Item = &Arc<str>> {
-        self.announcements.claimed_after(behind)
+    pub fn claimed_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
+        self.announcements.claimed_after(after)
     }
 
     /// The filters whose routes count as known to all nodes.
@@ -188,10 +201,10 @@ impl ShardState {
         self.announcements.announced.iter()
     }
 
-    pub(super) fn is_route(&self, filter: &str) -> bool {
+    pub(super) fn needs_route(&self, filter: &str) -> bool {
         subscribe::parse_plain(filter)
             .and_then(|filter| self.filters.get(&filter))
-            .is_some_and(Subscribers::is_route)
+            .is_some_and(Subscribers::needs_route)
     }
 
     /// Announced filters that no subscription needs. The caller withdraws them with `Unannounce`,
@@ -211,6 +224,6 @@ impl ShardState {
     /// Whether the filter is not announced and has no subscription above QoS 0. A route that the
     /// meta group still has for it must also be withdrawn with `Unannounce` before it is removed.
     pub fn has_no_use_for(&self, filter: &str) -> bool {
-        !self.announcements.announced.contains(filter) && !self.is_route(filter)
+        !self.announcements.announced.contains(filter) && !self.needs_route(filter)
     }
 }

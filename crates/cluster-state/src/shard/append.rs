@@ -1,12 +1,16 @@
 //! Appends a published message to the queues of matching sessions. The message is stored once, and
 //! each queue holds a reference.
+//!
+//! A message goes to all plain subscribers, or to the one session in `only_client`, such as the
+//! selected member of a shared subscription. A session with several matching subscriptions gets
+//! their highest QoS, limited by the message's. QoS 0 is never queued.
+//!
+//! Another shard (the *source*) may send a message twice, and `sources` filters out the repetition.
+//! A *tracked* message causes receipts: events that report the outcome of each delivery.
 
 use std::sync::Arc;
 
-use cluster_proto::{
-    Append, Appended, Publication, ReceiptKind, ShardResponse, Tracking, rejected::Reason,
-    shard_response::Response,
-};
+use cluster_proto::{Append, Publication, ReceiptKind, ShardResponse, Tracking, rejected::Reason};
 
 use super::deadlines::Due;
 use super::messages::{is_past, size_of};
@@ -23,7 +27,6 @@ pub(crate) struct Match {
     options: Options,
 }
 
-/// Result of appending a message.
 #[derive(Clone, Copy, Default)]
 struct AppendCounts {
     /// Queued deliveries. A session counts once for each of its copies.
@@ -55,7 +58,7 @@ impl ShardState {
             .sources
             .has(command.source_shard, command.source_number, source_command)
         {
-            return appended(AppendCounts::default());
+            return answer::appended(0, 0);
         }
         let mut matches = std::mem::take(&mut self.matches);
         matches.clear();
@@ -73,7 +76,7 @@ impl ShardState {
             command.source_gaps.as_deref(),
             source_command,
         );
-        let selection = Selection {
+        let options = AppendOptions {
             share: (!all && !command.retained).then_some(command.share_filter.as_str()),
             retained: command.retained,
             is_borrowed: command.is_borrowed,
@@ -88,14 +91,16 @@ impl ShardState {
             self.add_receipt(context, Arc::default(), id, ReceiptKind::NoSubscribers, effects);
             AppendCounts::default()
         } else {
-            // The flag marks protocol 6. An untracked message has receipts too, for those it displaces.
+            // Sessions match in a different order on each replica, so receipts are collected and
+            // sorted. That began with protocol 6, which `allows_window` implies. Even an untracked
+            // message can cause receipts, by displacing tracked ones.
             self.held_receipts = command.allows_window.then(Vec::new);
-            let counts = self.deliver(context, publication, &matches, selection, effects);
+            let counts = self.deliver(context, publication, &matches, options, effects);
             self.release_receipts(effects);
             counts
         };
         self.matches = matches;
-        appended(counts)
+        answer::appended(counts.sessions, counts.dropped)
     }
 
     /// Finds the plain subscriptions that match a message, grouped by session. The order of the
@@ -132,7 +137,7 @@ impl ShardState {
         context: &ApplyContext,
         publication: Publication,
         matches: &[Match],
-        selection: Selection<'_>,
+        options: AppendOptions<'_>,
         effects: &mut Vec<Effect>,
     ) -> AppendCounts {
         let id = context.message();
@@ -160,7 +165,7 @@ impl ShardState {
                     &publication,
                     of_session,
                     qos,
-                    selection,
+                    options,
                     &mut counts,
                     effects,
                 )
@@ -168,7 +173,7 @@ impl ShardState {
             };
             let dropped = counts.dropped - dropped_before;
             self.count_dropped(session, DropReason::QueueFull, dropped.into(), effects);
-            if selection.tracking != Tracking::None {
+            if options.tracking != Tracking::None {
                 tracked.push((session, queued));
             }
         }
@@ -178,14 +183,15 @@ impl ShardState {
         }
         for (session, queued) in tracked {
             match queued {
-                Ok(sequence) => self.report_waiting(context, session, sequence, effects),
+                Ok(sequence) => self.report_if_away(context, session, sequence, effects),
                 Err(outcome) => self.report(context, session, id, outcome, effects),
             }
         }
         counts
     }
 
-    /// Returns the sequence number of the delivery. `None`: the queue is full.
+    /// Queues the message for one session. Returns its sequence number, or `None` if there is no
+    /// room.
     #[expect(
         clippy::too_many_arguments,
         reason = "one step of `deliver`, which has all of them at hand"
@@ -196,14 +202,14 @@ impl ShardState {
         publication: &Publication,
         of_session: &[Match],
         qos: u8,
-        selection: Selection<'_>,
+        options: AppendOptions<'_>,
         counts: &mut AppendCounts,
         effects: &mut Vec<Effect>,
     ) -> Option<u64> {
         let id = of_session.first()?.session;
         let size = size_of(publication);
         let dropped_before = counts.dropped;
-        if !selection.is_borrowed && !self.make_room(context, id, size, selection, counts, effects) {
+        if !options.is_borrowed && !self.make_room(context, id, size, options, counts, effects) {
             counts.dropped += 1;
             return None;
         }
@@ -212,13 +218,13 @@ impl ShardState {
         let retain_as_published = of_session.iter().any(|found| found.options.retain_as_published);
         let delivery = DeliveryOptions {
             qos,
-            retain: selection.retained || (publication.retain && retain_as_published),
-            share: selection.share,
+            retain: options.retained || (publication.retain && retain_as_published),
+            share: options.share,
             subscription_ids: &ids,
         };
         let (client, session) = self.sessions.get_mut(id)?;
         let first = session.queue.next_sequence();
-        if selection.copy_per_identifier && ids.len() > 1 {
+        if options.copy_per_identifier && ids.len() > 1 {
             // The copies share the room that was made for one.
             for subscription_ids in mqtt_topic::copies_per_identifier(&ids) {
                 session.queue.push(
@@ -235,8 +241,8 @@ impl ShardState {
         }
         // The receipt is about the last copy, since a full queue drops the others first.
         let sequence = session.queue.next_sequence() - 1;
-        if selection.tracking != Tracking::None {
-            session.queue.set_tracking(sequence, selection.tracking);
+        if options.tracking != Tracking::None {
+            session.queue.set_tracking(sequence, options.tracking);
         }
         if session.connected {
             effects.push(Effect::QueueGrew {
@@ -245,18 +251,18 @@ impl ShardState {
                 epoch: session.owner.epoch,
             });
         }
-        if selection.times_waiting && selection.tracking != Tracking::None {
-            self.time_waiting(context, id, sequence, counts.dropped > dropped_before);
+        if options.times_waiting && options.tracking != Tracking::None {
+            self.start_waiting(context, id, sequence, counts.dropped > dropped_before);
         }
         for _ in first..=sequence {
             counts.sessions += 1;
-            self.queued(id, publication.expires_at_ms, size);
+            self.note_queued(id, publication.expires_at_ms, size);
         }
         Some(sequence)
     }
 
     /// Updates totals and deadlines after a message was queued.
-    pub(super) fn queued(&mut self, id: SessionId, expires_at_ms: u64, size: u64) {
+    pub(super) fn note_queued(&mut self, id: SessionId, expires_at_ms: u64, size: u64) {
         self.totals.queued_messages += 1;
         self.totals.queued_bytes += size;
         self.schedule_sweep(id, expires_at_ms);
@@ -286,14 +292,14 @@ impl ShardState {
         context: &ApplyContext,
         id: SessionId,
         size: u64,
-        selection: Selection<'_>,
+        options: AppendOptions<'_>,
         counts: &mut AppendCounts,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let Some(session) = self.sessions.get(id) else {
             return false;
         };
-        let window = if selection.allows_window {
+        let window = if options.allows_window {
             session.window
         } else {
             0
@@ -325,14 +331,18 @@ impl ShardState {
     }
 }
 
-/// How the message was selected for the session.
+/// The options of an `Append` that apply to each of its deliveries.
 #[derive(Clone, Copy)]
-struct Selection<'a> {
+struct AppendOptions<'a> {
     /// The shared subscription that selected the session.
     share: Option<&'a str>,
+    /// The message is a retained one, sent because of a new subscription.
     retained: bool,
+    /// The member has asked for this message of its group, so the queue's limits do not apply.
     is_borrowed: bool,
+    /// A queue may exceed its message limit by the client's window of deliveries in flight.
     allows_window: bool,
+    /// A connected client that is slow to acknowledge also causes a `waiting` receipt.
     times_waiting: bool,
     copy_per_identifier: bool,
     tracking: Tracking,
@@ -345,9 +355,4 @@ fn identifiers(of_session: &[Match]) -> Vec<u32> {
         .map(|found| found.options.subscription_id)
         .filter(|id| *id != 0)
         .collect()
-}
-
-fn appended(counts: AppendCounts) -> ShardResponse {
-    let AppendCounts { sessions, dropped } = counts;
-    answer::of(Response::Appended(Appended { sessions, dropped }))
 }

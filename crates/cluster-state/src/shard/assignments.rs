@@ -1,5 +1,8 @@
-//! The members of shared subscriptions that QoS 2 messages of the outbox go to. A message is sent
-//! again after a failure, perhaps by another node, and must then reach the same member.
+//! Records which member of a shared subscription gets a QoS 2 message.
+//!
+//! The shard's leader sends the messages of the outbox, a replicated queue of outgoing messages. If
+//! it sends number 7 to member A and fails, the next leader sends 7 again, and might select B. So a
+//! leader commits its choice first, and the first choice holds until the message is delivered.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,6 +36,7 @@ fn key(assignment: &Assignment) -> (u64, String) {
 }
 
 impl ShardState {
+    /// Records new assignments. The answer lists the earlier ones that overrule a requested one.
     pub(super) fn assign(&mut self, requested: Vec<Assignment>) -> ShardResponse {
         let mut assignments = Vec::new();
         for assignment in requested {

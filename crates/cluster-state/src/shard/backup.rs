@@ -1,13 +1,18 @@
-//! Backup and restore of sessions. A copy has the messages that a client could still receive.
-//! Restoring never replaces a session that is newer than the backup.
+//! Backup and restore of sessions. A backup reads copies of the sessions and their queued messages.
+//! A restore commits one `RestoreSession`, and then a `RestoreMessage` for each message.
+//!
+//! A restore never replaces a live session, and can be repeated after an interruption. A restored
+//! session carries the backup's id until a client connects, and takes restored messages only that
+//! long. A command either carries its message, or names an already stored one by its digest.
 
 use std::sync::Arc;
 
 use cluster_proto::{
-    Appended, Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, ShardResponse,
-    Subscription, Tracking, rejected::Reason, shard_response::Response,
+    Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, ShardResponse,
+    Subscription, Tracking, rejected::Reason,
 };
 
+use super::answer::appended;
 use super::connect::after;
 use super::deadlines::Due;
 use super::messages::{is_past, size_of};
@@ -53,7 +58,7 @@ pub struct MessageCopy {
 impl ShardState {
     /// The next persistent session after a client id.
     pub fn session_copy_after(&self, client: &str, now_ms: u64) -> Option<SessionCopy> {
-        let mut persistent = self.sessions.behind(client).filter(|(_, _, session)| {
+        let mut persistent = self.sessions.after(client).filter(|(_, _, session)| {
             let ends = session.connected && session.expiry_s == 0;
             !ends && session.is_alive(now_ms)
         });
@@ -229,9 +234,9 @@ impl ShardState {
         } else {
             session.queue.set_tracking(command.sequence, tracking);
         }
-        self.queued(id, expires_at_ms, size);
+        self.note_queued(id, expires_at_ms, size);
         self.refer_to(message, publication, effects);
-        self.report_waiting(context, id, command.sequence, effects);
+        self.report_if_away(context, id, command.sequence, effects);
         appended(1, 0)
     }
 
@@ -240,7 +245,8 @@ impl ShardState {
         session.is_some_and(|session| session.queue.first_in(sequence..=sequence).is_some())
     }
 
-    /// Sets the limits for one more restored message, with as much of the window as it needs.
+    /// Sets the queue's limits for one more restored message. The message limit grows as needed by
+    /// up to `limits.window`, because the backup also has the messages that were in flight.
     fn set_restore_limits(&mut self, id: SessionId, limits: RestoreLimits) {
         let Some((_, session)) = self.sessions.get_mut(id) else {
             return;
@@ -274,8 +280,4 @@ fn backup_owner(backup: u64, epoch: u64) -> Owner {
         incarnation: backup,
         epoch,
     }
-}
-
-fn appended(sessions: u32, dropped: u32) -> ShardResponse {
-    answer::of(Response::Appended(Appended { sessions, dropped }))
 }

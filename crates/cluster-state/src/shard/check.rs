@@ -158,7 +158,7 @@ impl ShardState {
                 format!("{filter} has no subscriber")
             })?;
             let queueing = subscribers.iter().any(|(_, options)| options.qos > 0);
-            require(queueing == subscribers.is_route(), || {
+            require(queueing == subscribers.needs_route(), || {
                 format!("{filter}: the number of subscriptions above QoS 0 is wrong")
             })?;
             for (id, options) in subscribers.iter() {

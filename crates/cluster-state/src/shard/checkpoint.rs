@@ -1,4 +1,7 @@
 //! Checkpoints of a shard: all records, the changed ones, and restoring the state from records.
+//!
+//! A checkpoint is the state saved as key-value records. Indexes, deadlines, totals and reference
+//! counts are not saved: a restore rebuilds them. Message bodies are stored by the caller.
 
 use std::sync::Arc;
 
@@ -204,10 +207,10 @@ impl RecordsByKind {
             state.restore_timer(&key, timer)?;
         }
         for filter in self.announced {
-            let is_route = state.is_route(&filter);
+            let needs_route = state.needs_route(&filter);
             state
                 .announcements
-                .insert(state.announcements.intern(&filter), is_route);
+                .insert(state.announcements.intern(&filter), needs_route);
         }
         if let Some(id) = state.messages.unreferenced() {
             return Err(fault(

@@ -1,4 +1,13 @@
 //! Session ownership: connecting, taking over, disconnecting, and the wills and expiry that follow.
+//!
+//! A client may connect to any node, but at most one connection owns its session. Each `Connect`
+//! gets a higher *epoch*, which the connection's later commands carry as a fencing token.
+//!
+//! Example: a client with epoch 7 on node 1 reconnects to node 2, and gets epoch 8. `OwnerLost`
+//! tells node 1 to close its connection, and a late `Disconnect` with epoch 7 is rejected.
+//!
+//! Wills and presence events go to the outbox, a replicated queue that the shard's leader
+//! publishes. So they survive the failure of the client's node.
 
 use std::sync::Arc;
 
@@ -15,7 +24,8 @@ use super::presence::{Departure, arrival};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
 use super::{ApplyContext, Effect, EndReason, ShardState, answer, record};
 
-/// Completes the position of a will among its client's messages, if the proposer has begun it.
+/// Stamps a will with its connection's epoch, which orders it after that connection's messages. The
+/// proposer cannot know the epoch yet, and asks for this by setting `qos_switches`.
 fn with_epoch(mut will: Will, epoch: u64) -> Will {
     if let Some(publication) = &mut will.publication
         && publication.qos_switches > 0
@@ -86,7 +96,7 @@ impl ShardState {
         };
         self.owners.insert(session.owner_key(client));
         self.totals.connected += 1;
-        // Before the answer, because a repeated command is answered from the state.
+        // Set the window first: a repeated command is answered from the state, and must agree.
         session.set_window(command.window);
         let response = connected(session, session_present, previous);
         self.sessions
@@ -104,7 +114,8 @@ impl ShardState {
         session.filter(|session| session.is_alive(now_ms))
     }
 
-    /// The owner on another node whose last acknowledgements may not be committed yet.
+    /// Returns the current owner if it is on another node, and the proposer has not closed it yet.
+    /// The takeover must wait, because that owner's last acknowledgements may not be committed.
     fn owner_to_wait_for(&self, command: &Connect) -> Option<Owner> {
         let closed_epoch = command.closed_epoch?;
         let session = self.sessions.get(self.sessions.find(&command.client)?)?;
@@ -162,13 +173,16 @@ impl ShardState {
 
     fn reason_to_end(&self, context: &ApplyContext, command: &Connect, id: SessionId) -> Option<EndReason> {
         let session = self.sessions.get(id)?;
-        match () {
-            // This check comes first: a large session that ends by a clean start counts as expired
-            // while it is released in parts.
-            () if command.clean_start => Some(EndReason::CleanStart),
-            () if !session.is_alive(context.now_ms) => Some(EndReason::Expired),
-            () if session.connected && session.expiry_s == 0 => Some(EndReason::Disconnected),
-            () => None,
+        // This check comes first: a large session that ends by a clean start counts as expired
+        // while it is released in parts.
+        if command.clean_start {
+            Some(EndReason::CleanStart)
+        } else if !session.is_alive(context.now_ms) {
+            Some(EndReason::Expired)
+        } else if session.connected && session.expiry_s == 0 {
+            Some(EndReason::Disconnected)
+        } else {
+            None
         }
     }
 
@@ -194,8 +208,8 @@ impl ShardState {
         Some(id)
     }
 
-    /// Removes a session from the indexes of owners and deadlines. Unless `sent_before` is known,
-    /// any of its messages may have been sent.
+    /// Marks a session as disconnected, and cancels its deadlines. `sent_before` is the first
+    /// sequence number that was not sent. Without it, any queued message may have been sent.
     pub(super) fn forget_connection(&mut self, id: SessionId, sent_before: Option<u64>) {
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return;
@@ -249,7 +263,7 @@ impl ShardState {
         };
         self.report_departure(context, id, departure, effects);
         self.connection_lost(context, id, command.sent_before, effects);
-        self.report_waiting(context, id, 0, effects);
+        self.report_if_away(context, id, 0, effects);
         self.hand_over_named(&command.client, &command.hand_over, effects);
         answer::done()
     }
@@ -357,7 +371,7 @@ impl ShardState {
                 }
                 self.report_departure(context, id, DisconnectReason::NodeDown.into(), effects);
                 self.connection_lost(context, id, None, effects);
-                self.report_waiting(context, id, 0, effects);
+                self.report_if_away(context, id, 0, effects);
             }
             self.hand_over_named(&client, &command.hand_over, effects);
         }
@@ -422,7 +436,7 @@ impl ShardState {
         if let Some(delivery) = session.queue.remove(sequence, size) {
             if delivery.is_tracked() {
                 self.report(context, id, message, outcome, effects);
-                self.settle_waiting(id);
+                self.stop_waiting_if_done(id);
             }
             self.totals.queued_messages -= 1;
             self.totals.queued_bytes -= size;
@@ -432,6 +446,7 @@ impl ShardState {
     }
 }
 
+/// Whether the session belongs to another user. A renewed token in the user name is the same user.
 fn is_closed_to(session: &StoredSession, command: &Connect) -> bool {
     let is_renewal = command.renewed_epoch != 0 && command.renewed_epoch == session.owner.epoch;
     command.is_bound_to_user && !is_renewal && is_other_user(&session.user, &command.user)

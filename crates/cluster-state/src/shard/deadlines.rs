@@ -1,4 +1,5 @@
-//! Deadlines in order of time, so that a `Tick` touches only what is due.
+//! The deadlines of a shard in order of time, so that a `Tick` command touches only what is due.
+//! Each has a time, a kind and a name, which is a client id or a retained message's topic.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ pub(crate) enum Due {
     Sweep,
     /// A retained message expires. The deadline's name is its topic.
     Retained,
-    /// A `waiting` receipt may be due: acknowledgements are late, or the quiet period ends.
+    /// A `waiting` receipt may be due, which reports that a client has not acknowledged a message.
     Waiting,
 }
 

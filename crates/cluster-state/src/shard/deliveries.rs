@@ -13,8 +13,7 @@ use super::rising::shrink;
 /// of a long queue does not rewrite all of it.
 pub(crate) const CHUNK: u64 = 256;
 
-/// Low bits of `QueuedDelivery::index_and_offset` and `QueuedDelivery::command_and_flags` that hold the offset
-/// and the flags.
+/// The number of low bits that hold the offset or the flags in the fields of `QueuedDelivery`.
 const LOW_BITS: u32 = 8;
 
 const QOS: u32 = 0b0000_0011;
@@ -34,6 +33,7 @@ pub(crate) fn can_store(message: MessageId) -> bool {
 pub(crate) struct QueuedDelivery {
     /// The index of the message's log entry, and the offset of the sequence number in its chunk.
     index_and_offset: u64,
+    /// The position of the message's command in that entry, and the flags above.
     command_and_flags: u32,
     ids: u32,
 }

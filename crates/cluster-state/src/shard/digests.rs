@@ -1,8 +1,11 @@
-//! Messages that commands name by a digest, so that a shard stores them once for many sessions:
-//! retained messages for new subscriptions, and the messages of a backup.
+//! Lets commands name a message by its digest (a hash), so that a shard stores it once for many
+//! sessions. Retained messages for new subscriptions and the messages of a backup use this.
 //!
-//! A digest is known for as long as its message exists. Each use pins the message for some minutes,
-//! because devices seldom ask at the same moment.
+//! Example: 1,000 devices subscribe to one retained message. `KeepBody` puts it into the log once,
+//! and each device's command carries only the digest.
+//!
+//! A digest is known for as long as its message exists. Devices seldom ask at the same moment, so a
+//! *pin* keeps the message for some minutes after its last use, even if no queue refers to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,10 +27,10 @@ type Digest = [u8; 32];
 
 #[derive(Default, Debug)]
 pub(crate) struct Digests {
-    /// The message, and the end of its pin; 0: it has none.
+    /// The message of each digest, and the time at which its pin ends (0 if it is not pinned).
     known: BTreeMap<Digest, (MessageId, u64)>,
     by_message: BTreeMap<MessageId, Digest>,
-    /// Each pin is one reference to its message. The value is the message's size.
+    /// The size of each pinned message, by the end of its pin. A pin holds one reference.
     pins: BTreeMap<(u64, MessageId), u64>,
     pinned_bytes: u64,
     changed: BTreeSet<Digest>,
@@ -62,7 +65,7 @@ impl Digests {
         Some(if is_full { 0 } else { *until_ms })
     }
 
-    /// Sets the end of a message's pin; 0: it has none. Returns whether it had one.
+    /// Sets the end of a message's pin, or removes the pin with 0. Returns true if it was pinned.
     fn set_pin(&mut self, digest: Digest, id: MessageId, until_ms: u64, size: u64) -> bool {
         let (_, before_ms) = self.known.insert(digest, (id, until_ms)).unwrap_or_default();
         self.by_message.insert(id, digest);
@@ -78,7 +81,7 @@ impl Digests {
         removed.is_some()
     }
 
-    /// Adds records up to `max` in total. Returns whether all changes were added.
+    /// Adds changed checkpoint records until `changes` has `max`. Returns true if none is left.
     pub(crate) fn take_dirty(&mut self, max: usize, changes: &mut Changes) -> bool {
         while changes.len() < max
             && let Some(digest) = self.changed.pop_first()

@@ -1,7 +1,8 @@
-//! Gives sessions back the time in which the cluster was off. No client could return meanwhile.
+//! Postpones the expiry of sessions by the time in which the whole cluster was off, since no client
+//! could reconnect. A session with one hour left at the shutdown has one hour left at the restart.
 //!
-//! This applies to sessions whose interval is the server's limit. A client that has chosen a
-//! shorter one wants its session to end by then.
+//! This applies only to sessions whose expiry interval is the server's limit. A client that has
+//! chosen a shorter one wants its session to end by then. No downtime is credited twice.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::ShardState;
 use super::deadlines::Due;
 
 impl ShardState {
-    /// The end of the last downtime that sessions have got back.
+    /// The end of the last downtime that was credited to sessions.
     pub fn downtime_until_ms(&self) -> u64 {
         self.downtime_until_ms
     }

@@ -1,4 +1,8 @@
 //! Effects of a command on the node that applies it. Every replica computes the same effects.
+//!
+//! The state machine does no I/O. It returns effects, and the node closes connections, stores
+//! message bodies and updates metrics. A *group* here is a shared subscription or an integration
+//! whose backlog is stored in the partitions of a stream.
 
 use std::sync::Arc;
 
@@ -30,7 +34,7 @@ pub enum Effect {
         reason: EndReason,
         /// The expiry interval of the session.
         expiry_s: u32,
-        /// That interval was the server's limit.
+        /// Whether `expiry_s` was the server's limit.
         is_expiry_capped: bool,
     },
     /// The shard got its first plain subscription above QoS 0 for a filter, or lost its last one.
@@ -59,8 +63,8 @@ pub enum Effect {
         /// The message.
         publication: Publication,
     },
-    /// A partition refers to this message. Its payload is the concatenation of those of its parts,
-    /// which must stay readable until it is stored itself.
+    /// A partition has joined small messages into one block. The block's payload is their payloads
+    /// concatenated, so they must stay readable until the block is stored.
     MessagesJoined {
         /// The message's id. No command has this position.
         id: MessageId,
@@ -88,7 +92,7 @@ pub enum Effect {
         /// The epoch of its connection.
         epoch: u64,
     },
-    /// The outbox has new messages.
+    /// The outbox has new messages for the shard's leader to publish.
     OutboxReady,
     /// Deliveries were dropped.
     Dropped {
@@ -161,7 +165,7 @@ pub enum StreamDrop {
 }
 
 impl StreamDrop {
-    /// The reason among those of all deliveries. `None`: the messages were owed to no receiver.
+    /// The matching reason for dropped deliveries, or `None` if no receiver was owed the messages.
     pub(super) fn of_delivery(self) -> Option<DropReason> {
         match self {
             Self::History(_) => None,

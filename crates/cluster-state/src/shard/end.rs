@@ -1,5 +1,9 @@
 //! Ending a session releases its subscriptions and messages. A large session is released in parts,
 //! so that no log entry takes long to apply.
+//!
+//! The first part marks the session as expired and publishes its will, so no client can resume half
+//! a session. Messages of shared subscriptions are handed over to other members where possible. The
+//! rest is dropped, and each tracked delivery reports that in a receipt.
 
 use std::sync::Arc;
 

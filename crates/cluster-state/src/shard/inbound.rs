@@ -1,4 +1,8 @@
 //! QoS 2 messages from clients: stored until their PUBREL, then moved to the outbox. [MQTT5 4.3.3]
+//!
+//! The outbox is the shard's replicated queue of numbered outgoing messages. The leader sends them
+//! to their subscribers, and then commits `OutboxDone`, which is also applied here. One command
+//! frees the packet id and fills the outbox, so a crash neither loses nor duplicates a message.
 
 use cluster_proto::{Inbound, OutboxDone, OutboxGaps, Release, ShardResponse};
 
@@ -57,8 +61,8 @@ impl ShardState {
         answer::existed(vec![true])
     }
 
-    /// Adds a message to the outbox. `client` is the publisher whose later messages must wait for
-    /// it. Empty: none.
+    /// Adds a message to the outbox. Later messages of `client` must wait for it. If `client` is
+    /// empty, no publisher waits.
     pub(super) fn put_in_outbox(&mut self, body: OutboxBody, client: &str, effects: &mut Vec<Effect>) {
         self.outbox.push(body, client);
         if effects.last() != Some(&Effect::OutboxReady) {
@@ -66,6 +70,7 @@ impl ShardState {
         }
     }
 
+    /// Removes delivered messages, and fills their room with waiting receipts and due timers.
     pub(super) fn outbox_done(
         &mut self,
         context: &ApplyContext,
@@ -97,7 +102,8 @@ impl ShardState {
         self.outbox.contains(number)
     }
 
-    /// The numbers below this one that have left the outbox: the lowest ones, and the nearest ones.
+    /// Two ranges of delivered numbers: all below the oldest message, and the run just below
+    /// `number`. A destination uses them to shrink its deduplication state.
     pub fn outbox_gaps_below(&self, number: u64) -> OutboxGaps {
         self.outbox.gaps_below(number)
     }

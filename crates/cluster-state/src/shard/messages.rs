@@ -34,17 +34,15 @@ impl MessageId {
     }
 }
 
-/// Metadata of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Stored {
+pub(crate) struct MessageInfo {
     pub(crate) size: u64,
-    /// 0: never.
+    /// The time at which the message expires, or 0 if it never does.
     pub(crate) expires_at_ms: u64,
     pub(crate) references: u64,
 }
 
-impl Stored {
-    /// Whether the message has expired and must not be delivered.
+impl MessageInfo {
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         is_past(self.expires_at_ms, now_ms)
     }
@@ -62,7 +60,7 @@ pub(crate) fn size_of(publication: &Publication) -> u64 {
 
 #[derive(Default, Debug)]
 pub(crate) struct Messages {
-    stored: RisingMap<MessageId, Stored>,
+    stored: RisingMap<MessageId, MessageInfo>,
     /// Highest id in the last checkpoint. Ids only increase.
     checkpointed: MessageId,
     /// Messages in the last checkpoint that were released since.
@@ -71,7 +69,7 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
-    pub(crate) fn get(&self, id: MessageId) -> Option<&Stored> {
+    pub(crate) fn get(&self, id: MessageId) -> Option<&MessageInfo> {
         self.stored.get(id)
     }
 
@@ -91,7 +89,7 @@ impl Messages {
         references: u64,
         effects: &mut Vec<Effect>,
     ) {
-        let stored = Stored {
+        let stored = MessageInfo {
             size: size_of(&publication),
             expires_at_ms: publication.expires_at_ms,
             references,
@@ -102,7 +100,7 @@ impl Messages {
 
     /// Adds a message with one reference, whose body is made of other messages' bodies.
     pub(crate) fn insert_joined(&mut self, id: MessageId, size: u64) {
-        let stored = Stored {
+        let stored = MessageInfo {
             size,
             expires_at_ms: 0,
             references: 1,
@@ -139,17 +137,17 @@ impl Messages {
             index,
             command: u32::MAX,
         };
-        self.stored.behind(last).map(|(_, stored)| stored.size).sum()
+        self.stored.after(last).map(|(_, stored)| stored.size).sum()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (MessageId, &Stored)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (MessageId, &MessageInfo)> {
         self.stored.iter()
     }
 
     /// Adds a message from a checkpoint. Its references are counted while the other records are
     /// restored.
     pub(crate) fn restore(&mut self, id: MessageId, record: &MessageRecord) {
-        let stored = Stored {
+        let stored = MessageInfo {
             size: record.size,
             expires_at_ms: record.expires_at_ms,
             references: 0,
@@ -175,14 +173,14 @@ impl Messages {
             .map(|(id, _)| id)
     }
 
-    /// Adds records up to `max` in total. Returns whether all changes were added.
+    /// Adds changed checkpoint records until `changes` has `max`. Returns true if none is left.
     pub(crate) fn take_dirty(&mut self, max: usize, changes: &mut Changes) -> bool {
         while changes.len() < max
             && let Some(id) = self.released.pop()
         {
             changes.insert(record::message_key(id), None);
         }
-        let mut new = self.stored.behind(self.checkpointed);
+        let mut new = self.stored.after(self.checkpointed);
         while changes.len() < max
             && let Some((id, stored)) = new.next()
         {
@@ -200,7 +198,7 @@ impl Messages {
     }
 }
 
-impl Stored {
+impl MessageInfo {
     fn encode(&self) -> Vec<u8> {
         MessageRecord {
             size: self.size,

@@ -1,6 +1,8 @@
 //! The replicated state of one shard: sessions with their subscriptions and queues, retained
-//! messages, timers, and partitions of streams.
+//! messages, timers, and partitions of streams. A shard is a Raft group that holds the client ids
+//! and topics that hash to it.
 //!
+//! For each log entry, the caller runs `begin_entry`, `apply` for each command, and `end_entry`.
 //! The state has no bodies of queued messages. Effects tell the caller which bodies to store, and
 //! when to delete them.
 
@@ -103,9 +105,11 @@ impl ApplyContext {
 /// The state of one shard.
 #[derive(Default, Debug)]
 pub struct ShardState {
+    /// The log position of the last applied command.
     applied: MessageId,
+    /// The latest epoch. Each connection gets the next one, as a fencing token.
     last_epoch: u64,
-    /// The end of the last downtime that sessions have got back.
+    /// The end of the last cluster downtime by which the expiry of sessions was postponed.
     downtime_until_ms: u64,
     sessions: Sessions,
     /// All plain (not shared) subscriptions.
@@ -113,17 +117,20 @@ pub struct ShardState {
     /// The members of shared subscriptions, by complete filter (`$share/…`).
     shares: BTreeMap<Arc<str>, BTreeSet<SessionId>>,
     messages: Messages,
+    /// Accepted messages, such as wills, that the leader has yet to send to their subscribers.
     outbox: Outbox,
-    /// Receipts that wait for room in the outbox.
+    /// Receipts (events about deliveries) that wait for room in the outbox.
     deferred: Outbox,
     /// The receipts of the current append, until they are sorted. `None` between commands.
     held_receipts: Option<Vec<Receipt>>,
     timers: Timers,
     partitions: Partitions,
     retained: Retained,
+    /// Deduplication of messages from outboxes.
     sources: Sources,
     assignments: Assignments,
     deadlines: Deadlines,
+    /// Deduplication of log entries that a node proposed twice.
     origins: Origins,
     announcements: Announcements,
     /// Connected sessions by node, incarnation and client id.
@@ -177,8 +184,9 @@ impl ShardState {
         response
     }
 
-    /// Adds the facts that are not repeated from an earlier answer. The number of the client's last
-    /// message in the outbox is not replicated: after a restart, a replica knows only those of wills.
+    /// Adds the parts of an answer that come from the current state, even for a repeated command.
+    /// The number of the client's last message in the outbox is not replicated: after a restart, a
+    /// replica knows it only for wills.
     fn complete_response(&self, client: &str, response: &mut ShardResponse) {
         let number = self.outbox.last_of(client);
         match &mut response.response {

@@ -1,10 +1,16 @@
 //! Deduplication of log entries. A node proposes an entry again if its outcome is unknown. If the
 //! entry was applied before, it changes nothing and gets the same answers.
+//!
+//! An entry's *origin* is its proposing node, a series, and a sequence number that starts at 1. A
+//! node begins a higher series when it restarts or abandons entries.
+//!
+//! The entries of a series are applied once, in order and without gaps. After entry 5, another 5 is
+//! `Repeated`, 6 is `New`, and 7 is a `Gap`.
 
 use std::collections::BTreeMap;
 
 use cluster_proto::{
-    AnswerRecord, Appended, Connected, Origin, OriginRecord, ShardResponse, rejected::Reason,
+    AnswerRecord, Connected, Origin, OriginRecord, ShardResponse, rejected::Reason,
     shard_command::Command, shard_response::Response,
 };
 
@@ -14,7 +20,7 @@ use super::{ApplyContext, ShardState, answer};
 /// Number of nodes to remember, far more than a cluster has. The next entry of a forgotten node
 /// would be taken for a gap.
 const NODES_MAX: usize = 512;
-/// The same before protocol 4. All replicas must forget the same nodes.
+/// The number of nodes to remember before protocol 4. All replicas must forget the same nodes.
 const FEW_NODES_MAX: usize = 64;
 /// Number of recent entries of a node whose answers are kept. A node never waits for more.
 const ANSWERED_MAX: u64 = 4;
@@ -56,7 +62,7 @@ enum CurrentEntry {
 
 #[derive(Default, Debug)]
 pub(crate) struct Origins {
-    /// Ordered by time of the last entry, the most recent node last.
+    /// The progress of each node. The node with the most recent entry is last.
     nodes: Vec<NodeProgress>,
     entry: CurrentEntry,
 }
@@ -243,11 +249,11 @@ impl ShardState {
                 response: Some(Response::Connected(first)),
             }) => self.connected_before(command, first),
             Some(response) => response.clone(),
-            None if matches!(command, Command::Append(_)) => {
-                answer::of(Response::Appended(Appended::default()))
-            }
+            None if matches!(command, Command::Append(_)) => answer::appended(0, 0),
             // The answer had details, which are no longer known.
-            None if self.origins.is_old(sequence) && !is_plain(command) => answer::rejected(Reason::Unknown),
+            None if self.origins.is_old(sequence) && !has_plain_answer(command) => {
+                answer::rejected(Reason::Unknown)
+            }
             None => answer::done(),
         })
     }
@@ -273,7 +279,7 @@ impl ShardState {
 }
 
 /// Whether a successful answer to the command has no details.
-fn is_plain(command: &Command) -> bool {
+fn has_plain_answer(command: &Command) -> bool {
     !matches!(
         command,
         Command::Connect(_)

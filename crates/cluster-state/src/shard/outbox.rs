@@ -1,6 +1,12 @@
 //! Messages that are accepted but not yet delivered to all destinations: QoS 2 messages after their
 //! PUBREL, wills, presence events, receipts, due timers, and unfinished messages of former members
 //! of shared subscriptions.
+//!
+//! The outbox is replicated, so these messages survive a node's failure. The shard's leader sends
+//! them in the order of their numbers, and then commits their removal.
+//!
+//! An unavailable ("lost") destination shard must not block the rest. If message 5 waits for one, 6
+//! and 7 may be delivered first. Message 5 is then *overtaken*: `passed` is 4, `reached` is 7.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +23,7 @@ use crate::encoding::Changes;
 /// The most receipts, and the most timers, in an outbox. Further ones wait outside, so that a flood
 /// of them does not delay wills.
 const PACED_MAX: usize = 256;
-/// The same limit including those that wait for a lost shard, which delay nothing.
+/// The most receipts, and the most timers, including overtaken ones, which delay nothing.
 const PACED_WITH_OVERTAKEN_MAX: usize = 65_536;
 /// The most messages of an outbox that are sent before the first of them is marked as done.
 pub const OUTBOX_BATCH_MAX: usize = 256;
@@ -98,7 +104,6 @@ impl OutboxBody {
     }
 }
 
-/// A message and its publisher.
 #[derive(Debug)]
 struct Item {
     body: OutboxBody,
@@ -192,7 +197,7 @@ impl Outbox {
         self.items.insert(number, Item { body, client });
     }
 
-    /// The number of a client's last message in the outbox. 0: none.
+    /// The number of a client's last message in the outbox, or 0 if it has none.
     pub(crate) fn last_of(&self, client: &str) -> u64 {
         self.last.get(client).copied().unwrap_or(0)
     }
@@ -274,7 +279,7 @@ impl Outbox {
         self.items.values().filter_map(|item| item.body.message())
     }
 
-    /// Returns the message that the item refers to, if any.
+    /// Adds an item from a checkpoint. Returns the stored message that it refers to, if any.
     pub(crate) fn restore_item(
         &mut self,
         number: u64,
@@ -307,7 +312,7 @@ impl Outbox {
         Ok(message)
     }
 
-    /// Adds records up to `max` in total. Returns whether all changes were added.
+    /// Adds changed checkpoint records until `changes` has `max`. Returns true if none is left.
     pub(crate) fn take_dirty(&mut self, letter: u8, max: usize, changes: &mut Changes) -> bool {
         while changes.len() < max
             && let Some(number) = self.done.pop()

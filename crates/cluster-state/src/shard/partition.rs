@@ -1,7 +1,12 @@
-//! A stream's partition: messages under ascending offsets, and the progress of its group.
+//! A stream's partition: stored messages under ascending offsets.
 //!
-//! Memory holds an entry for each block, and nothing for each message. A block is a message of the
-//! shard like any other, so its body is stored, copied and verified in the same way.
+//! A stream may be the backlog of a *group*: a shared subscription or an integration. The partition
+//! then tracks which offsets are *finished*: acknowledged, dropped, or made dead letters after too
+//! many failures. With offsets 0 to 9 stored and 0 to 6 finished, the backlog is 3. Every offset
+//! below the end is stored or finished.
+//!
+//! Consecutive messages are stored together in *blocks*. Memory holds an entry for each block, and
+//! nothing for each message. The shard stores, copies and verifies a block like any message body.
 
 mod blocks;
 mod checkpoint;
@@ -26,7 +31,8 @@ use crate::encoding::Changes;
 #[derive(Default, Debug)]
 pub(super) struct Partitions {
     by_stream: BTreeMap<u64, Partition>,
-    /// A stream up to this id that has no partition here was deleted.
+    /// The version of the cluster's list of streams that was applied last. Stream ids come from the
+    /// same counter, so a stream up to this id without a partition here was deleted.
     pub(super) version: u64,
     /// Streams whose partition the current entry has changed.
     touched: BTreeSet<u64>,
@@ -44,11 +50,14 @@ pub struct Partition {
     /// Unfinished messages that a member has left without an acknowledgement.
     attempts: BTreeMap<u64, Attempt>,
     dead_letters: DeadLetters,
+    /// The end of the block at which the last rewind began. See `skips`.
     skips_before: u64,
+    /// The time until which new messages are refused, because of `refusing_limit`.
     refuses_until_ms: u64,
     refusing_limit: SizeLimit,
     drops_dead_letters_until_ms: u64,
-    /// Messages before this offset may have been dead letters. They are kept if they fail again.
+    /// The offset after the last requeued dead letter. A message below it is kept if it fails, even
+    /// while new dead letters are dropped.
     requeued_until: u64,
     finished_total: u64,
     dropped_total: u64,
@@ -77,7 +86,7 @@ impl Store<'_> {
 }
 
 impl Partition {
-    /// The backup whose messages it would recognize as restored.
+    /// The id of the backup that was last restored into this partition, if any.
     pub fn restored_backup(&self) -> Option<u64> {
         let (backup, series) = &self.restored;
         (!series.is_empty()).then_some(*backup)
@@ -103,8 +112,8 @@ impl Partition {
         self.attempts.get(&offset)
     }
 
-    /// Whether a message lies before the time of the last rewind. The leader finishes these,
-    /// because the state knows only the times of blocks.
+    /// Whether a message is older than the time that the group was rewound to. A rewind reopens
+    /// whole blocks, so the leader finishes such messages without delivering them.
     pub fn skips(&self, offset: u64, stored_at_ms: u64) -> bool {
         offset < self.skips_before && stored_at_ms < self.plan.rewound_to_ms
     }

@@ -1,5 +1,6 @@
-//! Events for the start and the end of connections. They go through the outbox of the client's
-//! shard, so they keep their order across takeovers, and outlive the node of the connection.
+//! Presence events, which report that a client has connected or disconnected. They go through the
+//! outbox of the client's shard, a replicated queue that its leader publishes. So they keep their
+//! order across takeovers, and outlive the node of the connection.
 
 use cluster_proto::{Connect, DisconnectReason, LastDisconnect, Presence, PresenceEvent};
 
@@ -10,7 +11,7 @@ use super::{ApplyContext, Effect, OutboxBody, ShardState};
 #[derive(Clone, Copy)]
 pub(super) struct Departure {
     pub(super) reason: i32,
-    /// The next connection has a clean start.
+    /// Whether the session is discarded, because the next connection has a clean start.
     pub(super) is_discarded: bool,
 }
 
@@ -23,7 +24,7 @@ impl From<DisconnectReason> for Departure {
     }
 }
 
-/// The event for a CONNECT that asks for events.
+/// The event for a new connection, or `None` if the command asks for no presence events.
 pub(super) fn arrival(context: &ApplyContext, command: &Connect) -> Option<Box<PresenceEvent>> {
     let connection = Presence {
         connected_at_ms: context.now_ms,
@@ -70,7 +71,7 @@ impl ShardState {
         self.report_presence(Box::new(event), effects);
     }
 
-    /// The client's own messages do not wait for the event.
+    /// Puts an event into the outbox. The client's own messages do not wait for it.
     pub(super) fn report_presence(&mut self, event: Box<PresenceEvent>, effects: &mut Vec<Effect>) {
         self.put_in_outbox(OutboxBody::Presence(event), "", effects);
     }

@@ -1,5 +1,9 @@
 //! The unfinished deliveries of one session: references to messages, under ascending sequence
 //! numbers.
+//!
+//! A delivery stays until it is acknowledged or dropped, in any order. If 4 is acknowledged before
+//! 3 and 5, the queue has a gap. Packet ids derive from the numbers, so a delivery keeps its number
+//! across reconnects. Checkpoints save the queue in chunks, and rewrite only the changed ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -13,9 +17,9 @@ use super::deliveries::{CHUNK, Deliveries, QueuedDelivery};
 use super::record;
 use crate::encoding::Changes;
 
-/// Flag of `QueuedDelivery::ids`: the other bits are an index into `Queue::id_sets`, which has several
-/// identifiers or a shared subscription. Without the flag, the value is the only subscription
-/// identifier, which has at most 28 bits, or 0 for none.
+/// Flag of `QueuedDelivery::ids`: the other bits are an index into `Queue::id_sets`, which has
+/// several identifiers or a shared subscription. Without the flag, the value is the only
+/// subscription identifier, which has at most 28 bits, or 0 for none.
 const IN_SET: u32 = 1 << 31;
 
 /// The options with which a message is delivered to a session.
@@ -35,8 +39,9 @@ pub(crate) struct Queue {
     /// Deliveries below this number may have been sent by an earlier connection.
     sent_before: u64,
     bytes: u64,
-    /// The number of deliveries with receipts.
+    /// The number of tracked deliveries, whose outcome is reported in a receipt.
     tracked: usize,
+    /// The combinations of identifiers and shared subscription that deliveries refer to.
     id_sets: Vec<SubscriptionIds>,
     /// Sequence numbers below this one are in the last checkpoint.
     checkpointed: u64,
@@ -396,7 +401,8 @@ impl Queue {
 
     /// The first delivery that may be dropped to make room. Deliveries that may have been sent are
     /// kept: a QoS 2 packet id must not be reused half-way. While the client is connected, any QoS
-    /// 2 delivery may have been sent, and the first `window` deliveries go only if there are no others.
+    /// 2 delivery may have been sent, and the first `window` deliveries go only if there are no
+    /// others.
     pub(crate) fn droppable(&self, connected: bool, window: u32) -> Option<(u64, QueuedDelivery)> {
         const CHECKED_MAX: usize = 256;
         if !connected {

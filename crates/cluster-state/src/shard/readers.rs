@@ -1,4 +1,5 @@
-//! The positions of a persistent session's subscriptions that read a stream.
+//! Stores how far each subscription of a persistent session has read a stream, so that it continues
+//! there after a reconnect. A position has one offset for each partition of the stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,8 +10,8 @@ use super::session::StoredSession;
 use super::{ShardState, answer};
 
 impl ShardState {
-    /// The commands that move readers back to the end of each partition that they are beyond.
-    /// `ends` is keyed by the id of the stream and the number of the partition.
+    /// The commands that move readers back to the end of each partition that they are beyond, which
+    /// happens if a disaster recovery loses messages. `ends` is keyed by stream id and partition.
     pub fn reader_rewinds(&self, ends: &BTreeMap<(u64, usize), u64>) -> Vec<TrackStream> {
         let mut rewinds = Vec::new();
         for (client, _, session) in self.sessions.iter() {
@@ -36,7 +37,7 @@ impl ShardState {
         rewinds
     }
 
-    /// Accepted from a closed connection too, as long as no other one has taken over.
+    /// Stores a position. A closed connection may do so too, until another one takes over.
     pub(super) fn track_stream(&mut self, command: TrackStream) -> ShardResponse {
         let id = match self.last_owned(&command.client, command.epoch) {
             Ok(id) => id,
@@ -51,7 +52,7 @@ impl ShardState {
 }
 
 impl StoredSession {
-    /// Records positions, for those of their subscriptions that exist.
+    /// Records positions. A position is ignored if its subscription does not exist.
     pub(super) fn set_positions(&mut self, positions: impl IntoIterator<Item = StreamPosition>) {
         for position in positions {
             if let Some((name, _)) = self.subscriptions.get_key_value(position.subscription.as_str()) {

@@ -1,5 +1,9 @@
-//! Receipts: events about tracked deliveries. The command that changes the queue also records the
-//! event, so each delivery has one outcome, whichever node fails.
+//! Receipts: events that report what became of a tracked delivery, such as `delivered` or
+//! `expired`. The command that changes the queue also records the event, so each delivery has one
+//! outcome, whichever node fails.
+//!
+//! Receipts are published from the outbox, the shard's replicated queue of outgoing messages. It
+//! takes only a limited number of them, and the rest wait in `deferred`.
 
 use std::sync::Arc;
 
@@ -79,8 +83,9 @@ impl ShardState {
         }
     }
 
-    /// Queues the held receipts by client id, so that all replicas give them the same numbers. Those
-    /// of one client keep their order.
+    /// Queues the receipts that an append has held back. Each replica visits the sessions in
+    /// another order, so they are sorted by client id first. One client's receipts keep their
+    /// order.
     pub(super) fn release_receipts(&mut self, effects: &mut Vec<Effect>) {
         let mut held = self.held_receipts.take().unwrap_or_default();
         held.sort_by(|one, other| one.client.cmp(&other.client));

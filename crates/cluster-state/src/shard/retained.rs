@@ -1,5 +1,8 @@
 //! Retained messages by topic, and the search for those that match a new subscription. [MQTT5
 //! 3.3.1.3]
+//!
+//! Topics are sorted as strings, so a search skips what cannot match. For `a/+/c`, it looks up
+//! `a/1/c`, and then jumps past the rest of `a/1/`. A search can stop and continue later.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::{Bound, ControlFlow};
@@ -21,7 +24,7 @@ const LEVELS_MAX: usize = 64;
 
 #[derive(Default, Debug)]
 pub(crate) struct Retained {
-    /// Boxed, because up to half of the places in a tree are unused.
+    /// The message of each topic. It is boxed, because up to half of a tree's slots are unused.
     topics: BTreeMap<Arc<str>, Box<Publication>>,
     bytes: u64,
     /// Number and bytes of messages for each quota owner that has any.
@@ -98,7 +101,7 @@ impl Retained {
         }
     }
 
-    /// Adds records up to `max` in total. Returns whether all changes were added.
+    /// Adds changed checkpoint records until `changes` has `max`. Returns true if none is left.
     pub(crate) fn take_dirty(&mut self, max: usize, changes: &mut Changes) -> bool {
         while changes.len() < max
             && let Some(topic) = self.changed.pop_first()
@@ -134,7 +137,7 @@ impl<'a> Search<'a> {
     fn run(&mut self, filter: &TopicFilter) {
         let stopped = if !filter.has_wildcards() {
             let found = self.topics.get(filter.as_str());
-            found.map_or(ControlFlow::Continue(()), |publication| self.show(publication))
+            found.map_or(ControlFlow::Continue(()), |publication| self.visit_match(publication))
         } else if filter.levels() > LEVELS_MAX {
             self.compare_all(filter)
         } else {
@@ -162,7 +165,7 @@ impl<'a> Search<'a> {
         ControlFlow::Continue(())
     }
 
-    fn show(&mut self, publication: &Publication) -> ControlFlow<()> {
+    fn visit_match(&mut self, publication: &Publication) -> ControlFlow<()> {
         let topic = publication.topic.as_str();
         if topic < self.from || is_past(publication.expires_at_ms, self.now_ms) {
             return ControlFlow::Continue(());
@@ -175,7 +178,7 @@ impl<'a> Search<'a> {
             self.count_check(topic)?;
             let name = TopicName::parse(ByteString::from(&**topic));
             if name.is_ok_and(|name| filter.matches(&name)) {
-                self.show(publication)?;
+                self.visit_match(publication)?;
             }
         }
         ControlFlow::Continue(())
@@ -206,7 +209,7 @@ impl<'a> Search<'a> {
         if (rest.is_empty() || rest == ["#"])
             && let Some(publication) = self.topics.get(prefix.as_str())
         {
-            self.show(publication)?;
+            self.visit_match(publication)?;
         }
         if rest.is_empty() {
             return ControlFlow::Continue(());
@@ -225,7 +228,7 @@ impl<'a> Search<'a> {
             self.count_check(topic)?;
             // A leading wildcard does not match topics that start with `$`. [MQTT-4.7.2-1]
             if !(prefix.is_empty() && topic.starts_with('$')) {
-                self.show(publication)?;
+                self.visit_match(publication)?;
             }
         }
         ControlFlow::Continue(())
@@ -244,7 +247,7 @@ impl<'a> Search<'a> {
             let Some(end) = below.find('/') else {
                 let hidden = prefix.is_empty() && topic.starts_with('$');
                 if !hidden && (rest.is_empty() || rest == ["#"]) {
-                    self.show(publication)?;
+                    self.visit_match(publication)?;
                 }
                 from = just_after(topic);
                 continue;

@@ -1,18 +1,22 @@
-//! Retained messages for the new subscriptions of a persistent session. Its connection queues them
-//! page by page, as the client takes them. The session records how far each subscription has got,
-//! so that the next connection continues there.
+//! Queues retained messages for the new subscriptions of a persistent session.
+//!
+//! A filter such as `#` may match more than a queue holds. So the connection queues them page by
+//! page, as the client takes them. Each page names already stored messages by their digests.
+//!
+//! A *cursor* records how far a subscription has got. One command queues a whole page and moves the
+//! cursor, or does neither. So the next connection continues without a gap or a duplicate.
 
 use std::sync::Arc;
 
 use cluster_proto::{QueueRetained, RetainedCursor, ShardResponse, TrackRetained, rejected::Reason};
 
-use super::messages::Stored;
+use super::messages::MessageInfo;
 use super::queue::DeliveryOptions;
 use super::session::{SessionId, StoredSession};
 use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer};
 
 /// The session, the identifier of its subscription, and the messages.
-type Admitted = (SessionId, u32, Vec<(MessageId, Stored)>);
+type Admitted = (SessionId, u32, Vec<(MessageId, MessageInfo)>);
 
 impl ShardState {
     pub(super) fn track_retained(&mut self, command: TrackRetained) -> ShardResponse {
@@ -53,7 +57,7 @@ impl ShardState {
             }
             self.messages.add_reference(message);
             self.pin(&copy.digest, context.now_ms);
-            self.queued(id, stored.expires_at_ms, stored.size);
+            self.note_queued(id, stored.expires_at_ms, stored.size);
         }
         effects.push(Effect::QueueGrew {
             client: command.client.into(),
@@ -97,7 +101,7 @@ impl ShardState {
 }
 
 impl StoredSession {
-    /// Records where a subscription's remaining retained messages begin, if it exists.
+    /// Stores a cursor. Removes it instead if no messages remain or the subscription is gone.
     pub(super) fn set_cursor(&mut self, cursor: RetainedCursor) {
         let subscription = self.subscriptions.get_key_value(cursor.filter.as_str());
         match subscription.zip(cursor.next) {

@@ -48,8 +48,8 @@ impl<K: Ord + Copy, V> RisingMap<K, V> {
 
     /// The number of the block that holds the key, or would hold it.
     fn block_of(&self, key: K) -> usize {
-        let behind = self.blocks.partition_point(|block| block.from <= key);
-        behind.saturating_sub(1)
+        let after = self.blocks.partition_point(|block| block.from <= key);
+        after.saturating_sub(1)
     }
 
     pub(crate) fn get(&self, key: K) -> Option<&V> {
@@ -123,7 +123,7 @@ impl<K: Ord + Copy, V> RisingMap<K, V> {
     }
 
     /// Entries after a key.
-    pub(crate) fn behind(&self, key: K) -> impl Iterator<Item = (K, &V)> {
+    pub(crate) fn after(&self, key: K) -> impl Iterator<Item = (K, &V)> {
         let rest = self.entries_from(self.block_of(key));
         rest.skip_while(move |(known, _)| *known <= key)
     }
@@ -190,8 +190,8 @@ mod tests {
                     }
                 }
                 prop_assert!(map.iter().eq(model.iter().map(|(key, value)| (*key, value))));
-                let behind = model.range((Bound::Excluded(first), Bound::Unbounded));
-                prop_assert!(map.behind(first).eq(behind.map(|(key, value)| (*key, value))));
+                let after = model.range((Bound::Excluded(first), Bound::Unbounded));
+                prop_assert!(map.after(first).eq(after.map(|(key, value)| (*key, value))));
                 prop_assert_eq!((map.len(), map.last()), (model.len(), model.keys().last().copied()));
                 prop_assert_eq!(map.get(first), model.get(&first));
                 prop_assert_eq!(map.get_mut(first + 1), model.get_mut(&(first + 1)));

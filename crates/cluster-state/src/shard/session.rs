@@ -1,4 +1,7 @@
 //! A client's session, and the table of all sessions of a shard.
+//!
+//! Callers change a session through `get_mut`, and must then call one of the `*_changed` methods.
+//! These mark it as dirty, so that the next checkpoint saves its changed records.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -32,7 +35,7 @@ pub(crate) struct Options {
     pub(crate) no_local: bool,
     pub(crate) retain_as_published: bool,
     pub(crate) retain_handling: u8,
-    /// 0: none.
+    /// The Subscription Identifier, or 0 if there is none.
     pub(crate) subscription_id: u32,
 }
 
@@ -83,30 +86,30 @@ pub(crate) struct Sweep {
 
 #[derive(Default, Debug)]
 pub(crate) struct StoredSession {
+    /// The current or last connection.
     pub(crate) owner: Owner,
     pub(crate) connected: bool,
     pub(crate) user: Box<str>,
     pub(crate) expiry_s: u32,
-    /// `expiry_s` was the server's limit, which may have been raised since.
+    /// Whether `expiry_s` was the server's limit, which may have been raised since.
     pub(crate) is_expiry_capped: bool,
-    /// Set while disconnected. `None`: never.
+    /// The time at which the session expires. `None` while connected, or if it never expires.
     pub(crate) expires_at_ms: Option<u64>,
-    /// Changed only by [`Sessions::replace_will`], which counts its size.
+    /// The will. Change it only with [`Sessions::replace_will`], which counts its size.
     pub(crate) will: Option<Box<StoredWill>>,
-    /// Set while disconnected if a will is to be published.
+    /// The time at which the delayed will of a disconnected client is published.
     pub(crate) will_due_ms: Option<u64>,
     pub(crate) last_disconnect: Option<LastDisconnect>,
-    /// Set while a connection with events owns the session.
+    /// The connection's details for its disconnect event, if it has presence events.
     pub(crate) presence: Option<Box<Presence>>,
-    /// The client is away or does not acknowledge, and a `waiting` receipt has said so.
+    /// Whether a `waiting` receipt has reported that the client is away or does not acknowledge.
     pub(crate) is_absence_reported: bool,
-    /// Set from an append with `times_waiting` until no tracked delivery is left.
+    /// The timing of `waiting` receipts. It is removed when no queued delivery needs a receipt.
     pub(crate) waiting: Option<Box<WaitingRecord>>,
     pub(crate) limits: QueueLimits,
     /// Whether `Sessions::near_limit` counts this session.
     pub(crate) is_counted_near_limit: bool,
-    /// The most deliveries that can be in flight, over all connections that have left some. 0:
-    /// unknown.
+    /// The most deliveries that can be in flight, or 0 if that is unknown.
     pub(crate) window: u32,
     pub(crate) subscriptions: SmallMap<Arc<str>, Options>,
     /// The position of each subscription that has not got all its retained messages, by filter.
@@ -140,9 +143,9 @@ impl StoredSession {
         self.limits.has_room(&self.queue, messages, bytes)
     }
 
-    /// The limits for one more delivery, with room for `window` in flight. After a disconnect, the queue
-    /// keeps the part of that room which it uses. Sent deliveries cannot be dropped, so they must
-    /// not take the room of new ones.
+    /// The limits for a new delivery. Sent deliveries cannot be dropped, so up to `window` of them
+    /// come on top of the message limit. With a limit of 100 and a window of 10, a connected client
+    /// may have 110. After a disconnect, the queue keeps only the extra room that it uses.
     pub(crate) fn limits_with_window(&self, window: u32) -> QueueLimits {
         let mut limits = self.limits;
         if limits.messages_max != 0 && self.queue.len() >= limits.messages_max {
@@ -169,7 +172,8 @@ impl StoredSession {
             || is_near(self.queue.bytes(), self.limits.bytes_max)
     }
 
-    /// Takes in the window of a new connection.
+    /// Sets the window for a new connection. While deliveries of an earlier one are in flight, the
+    /// larger window holds, and an unknown one counts as the largest.
     pub(crate) fn set_window(&mut self, window: u32) {
         let has_in_flight = self.queue.first_sequence() < self.queue.sent_before();
         self.window = if !has_in_flight {
@@ -290,14 +294,14 @@ fn space_of(client: &str) -> Option<&str> {
     client.split_once('/').map(|(space, _)| space)
 }
 
-/// Boxed, because a growing table reserves twice the memory that it needs.
+/// A client id and its session. Boxed, because a growing table reserves twice what it needs.
 type Slot = Option<Box<(Arc<str>, StoredSession)>>;
 
 #[derive(Default, Debug)]
 pub(crate) struct Sessions {
     names: BTreeMap<Arc<str>, SessionId>,
-    /// The same for look-ups: in a large tree, each comparison misses the processor's cache. Its
-    /// order differs between replicas, so it is never iterated.
+    /// A copy of `names` for fast look-ups: in a large tree, each comparison misses the CPU cache.
+    /// Its order differs between replicas, so it is never iterated.
     index: foldhash::HashMap<Arc<str>, SessionId>,
     /// Number of sessions by the part of their client id before the first slash. Sessions without a
     /// slash are not counted.
@@ -342,7 +346,7 @@ impl Sessions {
     }
 
     /// Sessions after a client id, in order.
-    pub(crate) fn behind(
+    pub(crate) fn after(
         &self,
         client: &str,
     ) -> impl Iterator<Item = (&Arc<str>, SessionId, &StoredSession)> {
@@ -351,13 +355,10 @@ impl Sessions {
             .filter_map(|(client, id)| Some((client, *id, self.get(*id)?)))
     }
 
-    /// Number of sessions whose client id has this part before the first slash, such as the name of
-    /// a tenant.
     pub(crate) fn in_space(&self, space: &str) -> u64 {
         self.spaces.get(space).copied().unwrap_or_default()
     }
 
-    /// Number of sessions for each such part.
     pub(crate) fn spaces(&self) -> &BTreeMap<Box<str>, u64> {
         &self.spaces
     }
@@ -422,17 +423,15 @@ impl Sessions {
         previous
     }
 
-    /// Size of the wills of all sessions.
     pub(crate) fn will_bytes(&self) -> u64 {
         self.will_bytes
     }
 
-    /// Number of sessions whose queue is near its limit.
     pub(crate) fn near_limit(&self) -> u64 {
         self.near_limit
     }
 
-    /// Updates that number after a change of a session's queue or limits.
+    /// Updates `near_limit`, the number of nearly full queues, after a queue or its limits changed.
     pub(crate) fn count_near_limit(&mut self, id: SessionId) {
         let Some((_, session)) = self.get_mut(id) else {
             return;
@@ -491,7 +490,7 @@ impl Sessions {
         std::mem::take(&mut self.gone)
     }
 
-    /// Adds records up to `max` in total. Returns whether all changes were added.
+    /// Adds changed checkpoint records until `changes` has `max`. Returns true if none is left.
     pub(crate) fn take_dirty(&mut self, max: usize, changes: &mut Changes) -> bool {
         while changes.len() < max
             && let Some(id) = self.dirty.pop()

@@ -1,5 +1,6 @@
-//! Unfinished messages of a former member of a shared subscription. They go through the outbox to
-//! other members. [MQTT5 4.8.2]
+//! Hands the unacknowledged messages of a shared subscription's member over to the other members,
+//! when it disconnects, unsubscribes or ends. They move to the outbox, a replicated queue from
+//! which the shard's leader sends them again. [MQTT5 4.8.2]
 
 use std::ops::Range;
 

@@ -1,5 +1,13 @@
-//! Deduplication of messages from other shards' outboxes: a message that is sent twice is applied
-//! once.
+//! Deduplication of messages from other shards: a message that is sent twice is applied once.
+//!
+//! A *source* shard sends numbered messages from its outbox, and repeats the unconfirmed ones after
+//! a failure. What this shard must remember depends on the order in which they can arrive:
+//!
+//! - In order: the last number is enough. After 7, a 6 is a repetition.
+//! - Out of order: the command has a *floor*, below which the source repeats nothing. The *window*
+//!   holds each applied number from there on. With floor 5 and window {5, 7}, a 6 is new.
+//! - Past a message that is stuck: the floor cannot rise. The command then has *gaps*, ranges that
+//!   have left the outbox. They replace single numbers, which keeps the window small.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,9 +17,9 @@ use cluster_proto::{OutboxGaps, RewindSource, ShardResponse, SharedNumbers, Sour
 use super::{OUTBOX_BATCH_MAX, ShardState, answer};
 use crate::Offsets;
 
-/// The name in a window for the appends to plain subscriptions. No group or stream has it.
+/// The window's key for appends to plain subscriptions. No shared subscription or stream has it.
 const PLAIN: &str = "";
-/// The same for the commands that store a retained message.
+/// The window's key for commands that store a retained message.
 const RETAINED: &str = "#";
 
 /// The `source_number` of the commands for a message with this number in its outbox.
@@ -25,16 +33,14 @@ pub fn source_number(outbox_number: u64) -> u64 {
 pub(crate) enum SourceCommand<'a> {
     /// Append to the queues of all plain subscriptions.
     Append,
-    /// The same, with the lowest number that the source may still repeat. These commands may arrive
-    /// out of order. A repetition may have either form.
+    /// Like `Append`, but out of order, with the floor. A repetition may have either form.
     AppendFrom(u64),
     /// Store as the retained message.
     Retain,
     /// Append to the queue of the selected member of this shared subscription. Selecting another
     /// member does not deliver the message again.
     Share(&'a str),
-    /// The same, with the lowest number that the source may still repeat. These commands may arrive
-    /// out of order.
+    /// Like `Share`, but out of order, with the floor.
     ShareFrom(&'a str, u64),
 }
 
@@ -48,9 +54,10 @@ impl<'a> SourceCommand<'a> {
     }
 }
 
-/// The last message applied from one source.
+/// The commands that were applied from one source.
 #[derive(Default, Debug)]
-struct Applied {
+struct SourceProgress {
+    /// The last message in order. The next three fields say which of its commands are applied.
     number: u64,
     appended: bool,
     retained: bool,
@@ -58,7 +65,7 @@ struct Applied {
     window: AppliedCommands,
 }
 
-impl Applied {
+impl SourceProgress {
     /// Turns to another message, of which no command is applied yet.
     fn begin(&mut self, number: u64) {
         self.number = number;
@@ -90,11 +97,11 @@ impl Applied {
 /// The applied commands of one source that may arrive out of order.
 #[derive(Default, Debug)]
 struct AppliedCommands {
-    /// All below this number are done.
+    /// The number below which every command counts as applied.
     floor: u64,
     /// The numbers from `floor` on, by `SourceCommand::name_in_window`.
     numbers: BTreeMap<String, BTreeSet<u64>>,
-    /// Numbers that have left the source's outbox. It is empty until a message has had gaps.
+    /// The numbers that have left the source's outbox. Empty until a command has reported gaps.
     done: Offsets,
 }
 
@@ -149,7 +156,7 @@ impl AppliedCommands {
 }
 
 #[derive(Default, Debug)]
-pub(crate) struct Sources(BTreeMap<u32, Applied>);
+pub(crate) struct Sources(BTreeMap<u32, SourceProgress>);
 
 impl ShardState {
     /// The [`source_number`] of the last message that this shard's outbox has taken. 0: none.
@@ -165,6 +172,7 @@ impl ShardState {
             .map_or(0, |applied| applied.number.max(applied.window.last()))
     }
 
+    /// Forgets the numbers that a source has lost in a disaster recovery, and will use again.
     pub(super) fn rewind_source(&mut self, command: &RewindSource) -> ShardResponse {
         if let Some(applied) = self.sources.0.get_mut(&command.source_shard) {
             applied.window.rewind(command.number);
@@ -216,7 +224,8 @@ impl Sources {
             return applied.note_in_window(command.name_in_window(), number, floor);
         }
         if !applied.window.done.is_empty() {
-            // The gaps have closed, since a message without them belongs to the oldest batch.
+            // A message without gaps is in the outbox's oldest batch, so all earlier batches are
+            // done.
             let batch = source_number(OUTBOX_BATCH_MAX as u64);
             applied.window.note_done(0..number.saturating_sub(batch));
         }
@@ -241,7 +250,7 @@ impl Sources {
             share_filter: filter.clone(),
             numbers: numbers.iter().copied().collect(),
         };
-        let record = |(source, applied): (&u32, &Applied)| SourceRecord {
+        let record = |(source, applied): (&u32, &SourceProgress)| SourceRecord {
             source_shard: *source,
             number: applied.number,
             appended: applied.appended,
@@ -256,7 +265,7 @@ impl Sources {
 
     pub(crate) fn restore(records: Vec<SourceRecord>) -> Self {
         let shared = |shared: SharedNumbers| (shared.share_filter, shared.numbers.into_iter().collect());
-        let applied = |record: SourceRecord| Applied {
+        let applied = |record: SourceRecord| SourceProgress {
             number: record.number,
             appended: record.appended,
             retained: record.retained,

@@ -1,5 +1,9 @@
 //! Subscriptions of persistent sessions. Plain ones are matched in the shard. Members of shared
 //! subscriptions are known to all nodes, and the publisher's node selects one.
+//!
+//! A plain subscription above QoS 0 needs a *route*, which makes publishers send matching messages
+//! to this shard. Its filter is *announced* once all nodes use the route, and the SUBACK waits for
+//! that. QoS 0 messages are not queued, so they need no route to the shard.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +36,7 @@ impl Subscribers {
         self.by_session.len()
     }
 
-    pub(crate) fn is_route(&self) -> bool {
+    pub(crate) fn needs_route(&self) -> bool {
         self.queueing > 0
     }
 
@@ -69,7 +73,8 @@ impl ShardState {
         self.subscribed(context, id, &subscriptions, existed)
     }
 
-    /// The session that a connection, or an operator, may change the subscriptions of.
+    /// Finds the session whose subscriptions a command may change. A connection must own it. An
+    /// operator passes `Epoch::MAX`, and may change only a disconnected session.
     fn subscriber(&self, client: &str, epoch: u64) -> Result<SessionId, Reason> {
         if Epoch(epoch) != Epoch::MAX {
             return self.owned(client, epoch);
@@ -124,9 +129,9 @@ impl ShardState {
         match parsed {
             SubscriptionFilter::Plain(plain) => {
                 let subscribers = self.filters.get_or_insert_with(plain, Subscribers::default);
-                let before = subscribers.is_route();
+                let before = subscribers.needs_route();
                 subscribers.insert(id, options);
-                let after = subscribers.is_route();
+                let after = subscribers.needs_route();
                 self.route_changed(before, after, filter, effects);
             }
             SubscriptionFilter::Shared { .. } => {
@@ -200,9 +205,9 @@ impl ShardState {
         match parse(&filter) {
             Some(SubscriptionFilter::Plain(plain)) => {
                 if let Some(subscribers) = self.filters.get_mut(&plain) {
-                    let before = subscribers.is_route();
+                    let before = subscribers.needs_route();
                     subscribers.remove(id);
-                    let after = subscribers.is_route();
+                    let after = subscribers.needs_route();
                     if subscribers.by_session.is_empty() {
                         self.filters.remove(&plain);
                     }
@@ -248,8 +253,8 @@ impl ShardState {
             SubscriptionFilter::Plain(plain) => {
                 let subscribers = self.filters.get_or_insert_with(&plain, Subscribers::default);
                 subscribers.insert(id, options);
-                let is_route = subscribers.is_route();
-                self.announcements.route_changed(&filter, is_route);
+                let needs_route = subscribers.needs_route();
+                self.announcements.route_changed(&filter, needs_route);
             }
             SubscriptionFilter::Shared { .. } => {
                 self.shares.entry(filter).or_default().insert(id);

@@ -1,5 +1,8 @@
 //! Trims the queues of disconnected clients when a node runs short of memory. Message bodies can
 //! move to disk, references to them cannot.
+//!
+//! The caller collects `queue_lengths`, chooses a length to keep, and proposes the commands that
+//! `surplus` returns. Both only read, a slice of the sessions at a time, after the client `behind`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -48,7 +51,7 @@ impl ShardState {
     /// Adds the queue lengths of the next disconnected clients. Returns the client after which to
     /// continue, if there are more.
     pub fn queue_lengths(&self, behind: &str, slice: Slice, lengths: &mut Vec<u64>) -> Option<Arc<str>> {
-        let mut sessions = self.sessions.behind(behind);
+        let mut sessions = self.sessions.after(behind);
         let mut last = None;
         for (client, _, session) in sessions.by_ref().take(slice.sessions) {
             if !session.connected {
@@ -65,7 +68,7 @@ impl ShardState {
     pub fn surplus(&self, behind: &str, length: u64, slice: Slice) -> Surplus {
         let mut found = Surplus::default();
         let mut left = slice.deliveries;
-        let mut sessions = self.sessions.behind(behind);
+        let mut sessions = self.sessions.after(behind);
         let mut last: Arc<str> = behind.into();
         for (client, _, session) in sessions.by_ref().take(slice.sessions) {
             let wanted = excess(session, length).min(left);

@@ -1,4 +1,8 @@
 //! Handles `Tick`: publishes delayed wills and timers, and expires sessions and messages.
+//!
+//! Replicas never read a clock, so the leader proposes a `Tick` when a deadline is due. The `Tick`
+//! handles the deadlines up to its timestamp. If too many are due, the leader uses an earlier
+//! timestamp, which spreads the work over several log entries.
 
 use cluster_proto::{ReceiptKind, ShardResponse, Tick};
 

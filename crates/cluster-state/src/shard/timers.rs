@@ -1,4 +1,10 @@
-//! Timers: messages that enter the outbox when they are due. The caller stores their bodies.
+//! Timers: delayed messages, which clients publish to `$delayed/`. The caller stores their bodies.
+//!
+//! A due timer *fires*: its message moves to the outbox, the replicated queue that the shard's
+//! leader publishes. Timers fire in order of time, and wait while the outbox has no room.
+//!
+//! A timer replaces an earlier one with the same id, which the publisher controls with a key. A
+//! message with a key and an empty payload only cancels the earlier timer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -13,12 +19,12 @@ use super::sources::SourceCommand;
 use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState, answer, record};
 use crate::encoding::{Changes, RestoreError, fault};
 
-/// Timers pause while so many receipts wait in the shard, since each may cause many more.
+/// The backlog of delivery receipts at which timers pause, since each may cause many more.
 const RECEIPTS_MAX: u64 = 250_000;
 
 type TimerId = [u8; 16];
 
-/// A timer. Those of one millisecond are sorted in the order in which they were set.
+/// A timer that has not fired. Timers sort by due time, then in the order in which they were set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PendingTimer {
     /// The time at which it is due.
@@ -29,7 +35,7 @@ pub struct PendingTimer {
 }
 
 impl PendingTimer {
-    /// A key that sorts like the timers, by id or by time.
+    /// The timer's cursor for paging through a list, which is sorted by id or by time.
     pub fn place(&self, by_id: bool) -> Vec<u8> {
         if by_id {
             return self.id.to_vec();
@@ -142,7 +148,7 @@ impl Timers {
         self.by_time.iter().map(|timer| timer.message)
     }
 
-    /// Adds records up to `max` in total. Returns whether all changes were added.
+    /// Adds changed checkpoint records until `changes` has `max`. Returns true if none is left.
     pub(crate) fn take_dirty(&mut self, max: usize, changes: &mut Changes) -> bool {
         while changes.len() < max
             && let Some(id) = self.changed.pop_first()
@@ -234,7 +240,7 @@ impl ShardState {
         )
     }
 
-    /// Returns whether the timer existed.
+    /// Removes a timer and releases its message. Returns true if the timer existed.
     fn cancel_timer(&mut self, id: &[u8], effects: &mut Vec<Effect>) -> bool {
         let Some(message) = self.remove_timer(id) else {
             return false;

@@ -1,4 +1,7 @@
 //! Read access to a shard's state, for delivery, start-up, metrics and operators.
+//!
+//! A session's *owner* is its connection. It is identified by its node, that node's incarnation
+//! (which rises with each restart), and an epoch (which rises with each connection).
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -137,7 +140,7 @@ impl ShardState {
         self.sessions.near_limit()
     }
 
-    /// The plain subscriptions that match a topic. The cost does not depend on their number.
+    /// Counts the plain subscriptions that match a topic, without visiting each of them.
     pub fn fan_out(&self, topic: &str) -> usize {
         let mut count = 0;
         self.filters
@@ -162,7 +165,7 @@ impl ShardState {
         client: &str,
         visit: &mut dyn FnMut(&Arc<str>, SessionView) -> ControlFlow<()>,
     ) {
-        for (client, _, session) in self.sessions.behind(client) {
+        for (client, _, session) in self.sessions.after(client) {
             if visit(client, SessionView::of(session)).is_break() {
                 return;
             }
@@ -260,7 +263,7 @@ impl ShardState {
         })
     }
 
-    /// Whether any session has a subscription.
+    /// Whether any session has a plain (not shared) subscription.
     pub fn has_filters(&self) -> bool {
         !self.filters.is_empty()
     }
@@ -269,7 +272,7 @@ impl ShardState {
     pub fn has_route_for(&self, topic: &str) -> bool {
         let mut found = false;
         self.filters
-            .for_each_match(topic, |subscribers| found |= subscribers.is_route());
+            .for_each_match(topic, |subscribers| found |= subscribers.needs_route());
         found
     }
 
@@ -277,7 +280,7 @@ impl ShardState {
     pub fn routes(&self) -> impl Iterator<Item = String> {
         self.filters
             .iter()
-            .filter(|(_, subscribers)| subscribers.is_route())
+            .filter(|(_, subscribers)| subscribers.needs_route())
             .map(|(filter, _)| filter)
     }
 
@@ -294,11 +297,11 @@ impl ShardState {
         })
     }
 
-    /// Shared subscriptions after `behind` (`$share/…`), in order, with their number of members.
-    pub fn shares_after(&self, behind: &str) -> impl Iterator<Item = (&Arc<str>, usize)> {
+    /// Shared subscriptions after `after` (`$share/…`), in order, with their number of members.
+    pub fn shares_after(&self, after: &str) -> impl Iterator<Item = (&Arc<str>, usize)> {
         let shares = self
             .shares
-            .range::<str, _>((Bound::Excluded(behind), Bound::Unbounded));
+            .range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
         shares.map(|(filter, members)| (filter, members.len()))
     }
 

@@ -1,7 +1,14 @@
-//! The `waiting` receipt: a client is away, or leaves a tracked delivery unacknowledged.
+//! Decides when to publish a `waiting` receipt. It reports that a client is away or does not
+//! acknowledge, so that an application can wake it. Only *tracked* deliveries cause receipts.
 //!
-//! Time matters only for a session with a `WaitingRecord`, which entries before protocol 6 never
-//! create. All replicas must use the same times, so they are part of the protocol.
+//! One receipt stands for all pending deliveries, and starts a *quiet period*. Example: a message
+//! for an offline client is reported at once. Ten more in the next minute cause one receipt when
+//! the period ends. Only a delivery with `OutcomeAndWaiting` always gets a receipt of its own.
+//!
+//! A session's `WaitingRecord` has the timing: the deliveries `first..before` are reported at
+//! `due_ms` if they are still queued. Entries before protocol 6 create no such record, so the quiet
+//! period lasts until the client reconnects. All replicas must use the same durations, so these are
+//! part of the protocol.
 
 use std::cmp::Reverse;
 
@@ -14,13 +21,13 @@ use super::{ApplyContext, Effect, ShardState};
 /// Time for a connected client to acknowledge. A session has one deadline at a time, so a delivery
 /// may get up to twice as long.
 const UNACKNOWLEDGED_MS: u64 = 5_000;
-/// Time after a receipt in which the next one is postponed.
+/// The length of the quiet period.
 const QUIET_MS: u64 = 180_000;
 
 impl ShardState {
-    /// Makes a session's receipts depend on time, after a tracked delivery was queued.
-    /// A delivery that has displaced another one takes over its deadline.
-    pub(super) fn time_waiting(
+    /// Starts the acknowledgement deadline for a newly queued tracked delivery. If it has displaced
+    /// an older one from a full queue, it inherits the running deadline.
+    pub(super) fn start_waiting(
         &mut self,
         context: &ApplyContext,
         id: SessionId,
@@ -52,7 +59,7 @@ impl ShardState {
     }
 
     /// Ends the deadline and the quiet period if no tracked delivery is left.
-    pub(super) fn settle_waiting(&mut self, id: SessionId) {
+    pub(super) fn stop_waiting_if_done(&mut self, id: SessionId) {
         if let Some((client, session)) = self.sessions.get_mut(id)
             && !session.queue.has_tracked()
             && let Some(waiting) = session.waiting.take()
@@ -82,7 +89,7 @@ impl ShardState {
     }
 
     /// Reports the tracked deliveries from a sequence number on, if their client is away.
-    pub(super) fn report_waiting(
+    pub(super) fn report_if_away(
         &mut self,
         context: &ApplyContext,
         id: SessionId,
@@ -94,8 +101,8 @@ impl ShardState {
         }
     }
 
-    /// Reports the tracked deliveries from a sequence number on. Also schedules their expiry, so that
-    /// it is reported in time.
+    /// Reports the tracked deliveries from a sequence number on. Also schedules their expiry, so
+    /// that it is reported in time.
     fn report_pending(
         &mut self,
         context: &ApplyContext,
@@ -148,8 +155,8 @@ impl ShardState {
         }
     }
 
-    /// Moves `first` behind the deliveries that a receipt stands for. If there was no receipt, they are
-    /// due at the end of the quiet period.
+    /// After a receipt, marks all queued deliveries as reported. If the quiet period has suppressed
+    /// the receipt, schedules one for the end of that period.
     fn postpone_unreported(&mut self, id: SessionId, is_reported: bool) {
         if let Some((client, session)) = self.sessions.get_mut(id)
             && let Some(waiting) = &mut session.waiting

@@ -13,7 +13,7 @@ pub(crate) struct StoredWill {
     pub(crate) message_expiry_s: u32,
     /// The size of the message for limits and totals.
     pub(crate) size: u64,
-    /// Kept apart, so that a large payload is never copied.
+    /// The payload, kept apart so that it is never copied.
     payload: Bytes,
     /// The will without its payload.
     encoded: Box<[u8]>,

@@ -1,5 +1,10 @@
-//! The index of a partition's messages. The messages of one command are a block, which is joined
-//! with its neighbours when there are enough of them.
+//! The index of a stream partition's messages, by offset.
+//!
+//! An entry for each message would take too much memory, so the index holds *blocks* of consecutive
+//! messages. Each append adds a small *open* block at the end. Once there are enough, they are
+//! joined into one closed block: 512 appends of one short message end up as one entry.
+//!
+//! Blocks never overlap, and each holds one reference to its body. A closed block is never joined.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,13 +62,14 @@ pub(super) struct Blocks {
     by_first: BTreeMap<u64, Block>,
     /// The offset of the next message.
     pub(super) end: u64,
-    /// All offsets from here to the end are stored, in blocks that were not joined.
+    /// The offset at which the open blocks begin. They reach to `end` without a gap.
     pub(super) open_from: u64,
     open_bytes: u64,
     pub(super) messages: u64,
     pub(super) bytes: u64,
-    /// `end` as of the last checkpoint, and the blocks before it that have changed since.
+    /// The value of `end` at the last checkpoint.
     checkpointed: u64,
+    /// The first offsets of the blocks below `checkpointed` that have changed since.
     changed: BTreeSet<u64>,
 }
 
@@ -143,8 +149,8 @@ impl Blocks {
         store.release(block.message);
     }
 
-    /// Keeps later messages out of the open block, if it has begun before this time. A block is
-    /// deleted only when its last message is too old.
+    /// Closes the open blocks if the first one is older than this time. A block expires only with
+    /// its last message, so joining newer messages to it would keep the old ones too long.
     pub(super) fn close_if_older(&mut self, than_ms: u64) {
         if self
             .at(self.open_from)

@@ -1,4 +1,6 @@
-//! The checkpoint records of partitions.
+//! Saves and restores the partitions of streams as checkpoint records. A partition has one record
+//! for its settings and progress, and one for each block of messages or dead letters. A key is a
+//! letter, the stream's id, and for a block its first offset. Bodies are stored elsewhere.
 
 use cluster_proto::{
     BlockRecord, DeadLetter, DeadLetterRecord, MessageReference, PartitionRecord, RestoredSeries,

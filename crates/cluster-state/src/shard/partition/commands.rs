@@ -1,13 +1,24 @@
-//! Applies the commands of partitions.
+//! Applies the commands that change a shard's partitions of streams.
+//!
+//! `SyncPartitions` creates and deletes partitions, and brings each its *plan*: the stream's
+//! settings. `Append` stores messages. If a group of consumers reads the stream, three actions take
+//! messages out of its backlog ("finish" them):
+//!
+//! - `Settle` records acknowledged, expired and declined messages, and also failed attempts.
+//! - `Bury` and `BuryBlock` turn messages into dead letters.
+//! - `Transfer` gives a QoS 2 message to one member for good.
+//!
+//! These are rejected if the group was rewound since, because the messages are then due again.
 
 use cluster_proto::{
-    AppendRecord, Appended, Assignment, DeadLetter, Done, PartitionCommand, PartitionPlan, Publication,
+    AppendRecord, Assignment, DeadLetter, Done, PartitionCommand, PartitionPlan, Publication,
     RestoreRecord, Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action,
     rejected::Reason, shard_response::Response,
 };
 
 use super::{Partition, Partitions, Store};
 use crate::Offsets;
+use crate::shard::answer::appended;
 use crate::shard::messages::size_of;
 use crate::shard::sources::SourceCommand;
 use crate::shard::{ApplyContext, Effect, OutboxBody, ShardState, StreamDrop, answer, record};
@@ -70,7 +81,7 @@ impl ShardState {
                 .entry(plan.stream)
                 .or_insert_with(|| unplanned(plan.stream));
             if partition.plan != *plan || partition.end() == 0 {
-                partition.follow(*plan, store);
+                partition.apply_plan(*plan, store);
                 partition.is_dirty = true;
                 partitions.touched.insert(plan.stream);
             }
@@ -128,12 +139,12 @@ impl ShardState {
             Some(Action::Settle(settle)) => partition.settle(settle, store),
             Some(Action::Bury(letter)) => {
                 if partition.finish(letter.offset..letter.offset.saturating_add(1), store) > 0 {
-                    partition.bury_single(letter, context.message(), body, store);
+                    partition.dead_letter_single(letter, context.message(), body, store);
                 }
                 answer::done()
             }
             Some(Action::BuryBlock(block)) => {
-                partition.bury(&block.offsets, context, body, store);
+                partition.dead_letter(&block.offsets, context, body, store);
                 answer::done()
             }
             Some(Action::TakeDeadLetters(take)) => {
@@ -156,7 +167,8 @@ impl ShardState {
         }
     }
 
-    /// Puts a QoS 2 message into the outbox, for this member only.
+    /// Puts a QoS 2 message into the outbox, from which the leader sends it to the member's shard.
+    /// If the member has no persistent session, the proposer delivers the message instead.
     fn send_to_member(
         &mut self,
         context: &ApplyContext,
@@ -282,10 +294,10 @@ impl Partition {
         }
         let offset = self.end();
         if let Some(letter) = restore.dead_letter {
-            // It needs an offset as its name, but no place in the stream.
+            // The dead letter is identified by an offset, so use one up without storing a message.
             self.blocks.skip();
             self.finished.add(offset);
-            self.bury_single(DeadLetter { offset, ..letter }, id, body, store);
+            self.dead_letter_single(DeadLetter { offset, ..letter }, id, body, store);
             return appended(1, 0);
         }
         self.blocks
@@ -295,8 +307,4 @@ impl Partition {
         }
         appended(1, 0)
     }
-}
-
-fn appended(sessions: u32, dropped: u32) -> ShardResponse {
-    answer::of(Response::Appended(Appended { sessions, dropped }))
 }

@@ -1,8 +1,11 @@
-//! The messages of a partition that have failed. They are numbered in the order of their failures,
-//! and stored in blocks like the backlog.
+//! Dead letters: the messages of a stream's partition whose delivery has failed too often. They
+//! leave the backlog (are "finished"), and are kept until they are requeued or deleted.
 //!
-//! Commands from before protocol 6 store single dead letters. Each is a block that is never joined,
-//! with the message's offset as its number.
+//! Dead letters are numbered in the order of their failures, and stored in immutable blocks.
+//! Deleting number 3 of a block `0..8` only marks it as `taken`. The block goes when all eight are.
+//!
+//! Commands from before protocol 6 store *single* dead letters. Each is a block that is never
+//! joined with others, with the message's offset as its number.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,9 +26,9 @@ const UNNUMBERED: u64 = u64::MAX;
 #[derive(Debug)]
 pub struct DeadLetters {
     pub(super) blocks: Blocks,
-    /// Numbers in the stored blocks that are no dead letters any more.
+    /// The numbers of deleted or requeued dead letters whose block is still stored.
     taken: Offsets,
-    /// The failures of single dead letters. All others are in the bodies.
+    /// The failure details of single dead letters. Other dead letters have them in their block.
     pub(super) singles: BTreeMap<u64, DeadLetter>,
 }
 
@@ -40,7 +43,7 @@ impl Default for DeadLetters {
 }
 
 impl DeadLetters {
-    /// The blocks from a number on, each with its dead letters from there.
+    /// The blocks from a number on, each with the numbers of its remaining dead letters.
     pub fn blocks_from(&self, from: u64) -> impl Iterator<Item = (Block, Offsets)> {
         let blocks = self.blocks.from(from).map(move |block| {
             let mut numbers = Offsets::default();
@@ -109,8 +112,9 @@ impl DeadLetters {
 }
 
 impl Partition {
-    /// Makes dead letters of a body's records, which have these offsets, unless they are finished.
-    pub(super) fn bury(
+    /// Turns the messages at these offsets into dead letters, except those that are finished
+    /// already. `body` is a block with a copy of each message.
+    pub(super) fn dead_letter(
         &mut self,
         offsets: &[u64],
         context: &ApplyContext,
@@ -139,7 +143,7 @@ impl Partition {
     /// Appends a block of dead letters. Returns its first number.
     pub(super) fn push_dead_letters(&mut self, id: MessageId, count: u32, bytes: u64) -> u64 {
         if !self.dead_letters.is_numbered() {
-            // No single dead letter has had a number from here on.
+            // Numbering starts above every offset that a single dead letter may have used.
             self.dead_letters.blocks.start_at(self.blocks.end);
         }
         let first = self.dead_letters.blocks.end;
@@ -147,7 +151,8 @@ impl Partition {
         first
     }
 
-    /// Deletes dead letters, and appends the body with their records, if any. Returns their count.
+    /// Deletes dead letters, and returns their count. A non-empty `body` has copies of them to
+    /// requeue. In that case nothing happens unless all still exist, so none is requeued twice.
     pub(super) fn take_dead_letters(
         &mut self,
         context: &ApplyContext,
@@ -165,7 +170,8 @@ impl Partition {
             let bytes = store.insert(context.message(), body);
             self.blocks
                 .push(context.message(), numbers.len() as u32, bytes, context.now_ms);
-            // Before the first drop, replicas of 0.4.0 may be present, which lack this field.
+            // Replicas before protocol 7 lack `requeued_until`. A time here proves that none is
+            // left.
             if self.drops_dead_letters_until_ms != 0 {
                 self.requeued_until = self.blocks.end;
             }
@@ -176,7 +182,7 @@ impl Partition {
             .sum()
     }
 
-    /// Drops the oldest block of dead letters. False: there is none.
+    /// Drops the oldest block of dead letters. Returns false if there is none.
     pub(super) fn drop_dead_letters(&mut self, reason: StreamDrop, store: &mut Store<'_>) -> bool {
         let Some(oldest) = self.dead_letters.blocks.at(0) else {
             return false;
@@ -187,7 +193,7 @@ impl Partition {
     }
 
     /// Adds a single dead letter.
-    pub(super) fn bury_single(
+    pub(super) fn dead_letter_single(
         &mut self,
         letter: DeadLetter,
         id: MessageId,

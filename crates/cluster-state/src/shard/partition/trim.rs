@@ -1,4 +1,9 @@
-//! Limits of a partition's age and size, and changes of its stream's settings.
+//! Enforces the age and size limits of a stream's partition, and applies its settings (its plan).
+//!
+//! A `Trim` command carries the limits, and deletes whole blocks of messages. If a group of
+//! consumers reads the stream, its unfinished messages are the *backlog*, which age never deletes.
+//! Above the size limit, finished messages go first. If that is not enough, the partition either
+//! refuses new messages for a while, or drops dead letters and then the oldest of the backlog.
 
 use cluster_proto::{AppendRecord, PartitionPlan, SizeLimit, Trim};
 
@@ -46,6 +51,7 @@ impl Partition {
             .drops_dead_letters_until_ms
             .max(trim.drops_dead_letters_until_ms);
         let limit = trim.limit();
+        // A node is far above its disk budget. This command only refuses new messages.
         if limit == SizeLimit::Ceiling {
             return self.refuse(trim);
         }
@@ -74,6 +80,7 @@ impl Partition {
         if self.bytes() <= bytes_max || left == 0 && !self.is_oldest_needed() {
             return;
         }
+        // Half of the limit is reserved for the backlog, however large the dead letters are.
         if trim.keeps_room_for_backlog && self.blocks.bytes <= bytes_max / 2 {
             return;
         }
@@ -101,7 +108,7 @@ impl Partition {
         self.refusing_limit = trim.limit();
     }
 
-    /// The first finished offset behind a block.
+    /// The first finished offset after a block.
     fn next_finished(&self, block: &Block) -> Option<u64> {
         self.finished.range_from(block.end()).map(|range| range.start)
     }
@@ -111,7 +118,7 @@ impl Partition {
         self.plan.is_group && self.finished.next_missing(block.first) < block.end()
     }
 
-    /// Whether a `Trim` with this time would delete a block. It looks behind unfinished messages.
+    /// Whether a `Trim` with this time would delete a block, even one after unfinished messages.
     pub fn has_expired(&self, before_ms: u64) -> bool {
         let later = |block: &Block| self.blocks.at(self.next_finished(block)?);
         std::iter::successors(self.blocks.at(0), later)
@@ -144,7 +151,7 @@ impl Partition {
         }
     }
 
-    pub(super) fn follow(&mut self, plan: PartitionPlan, store: &mut Store<'_>) {
+    pub(super) fn apply_plan(&mut self, plan: PartitionPlan, store: &mut Store<'_>) {
         let is_rewound = std::mem::replace(&mut self.plan, plan).rewinds != plan.rewinds;
         if is_rewound {
             self.rewind(plan.rewound_to_ms);
@@ -156,7 +163,7 @@ impl Partition {
         }
     }
 
-    /// Makes the stored messages unfinished from the first block that reaches a time.
+    /// Rewinds the group: all blocks from the first one that reaches `to_ms` become backlog again.
     fn rewind(&mut self, to_ms: u64) {
         self.finished = Offsets::default();
         self.skips_before = 0;
