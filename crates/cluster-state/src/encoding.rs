@@ -1,4 +1,7 @@
 //! Checkpoint records: key encoding, and the error for a record that cannot be read.
+//!
+//! A checkpoint is a state machine saved on disk as key-value records. Each checkpoint writes only
+//! the records that changed since the previous one, which the code calls dirty.
 
 use std::collections::BTreeMap;
 use std::fmt;

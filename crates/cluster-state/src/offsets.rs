@@ -34,7 +34,7 @@ impl Offsets {
         self.ranges.keys().next().copied()
     }
 
-    /// The offset behind the highest one. 0: there is none.
+    /// The highest offset plus one, or 0 if the set is empty.
     pub fn end(&self) -> u64 {
         self.ranges.values().next_back().copied().unwrap_or(0)
     }

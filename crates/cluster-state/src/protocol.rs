@@ -9,11 +9,12 @@ pub const PATTERN_RETIREMENT: u32 = 5;
 pub const RUNS: u32 = 6;
 /// A queue can have one copy of a message for each subscription identifier.
 pub const COPIES_PER_IDENTIFIER: u32 = 7;
-/// Large bodies travel apart from their calls.
+/// Large message bodies are sent between nodes separately from the calls that they belong to.
 pub const CUT_BODIES: u32 = 7;
-/// Dates apart from the cluster's time, downtimes, and blocks of streams with a limited span.
+/// Wall-clock dates are kept apart from the cluster's monotonic time. Sessions get the cluster's
+/// downtime back, and a stream's block covers a limited span of time.
 pub const CALENDAR: u32 = 7;
-/// Messages of an outbox overtake those that wait for a lost shard.
+/// A shard's outgoing messages may overtake earlier ones whose destination shard is unavailable.
 pub const OUTBOX_GAPS: u32 = 7;
 /// An integration's dead letters leave room for its backlog.
 pub const BACKLOG_ROOM: u32 = 7;

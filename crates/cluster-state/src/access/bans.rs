@@ -122,7 +122,7 @@ fn is_in_force(ban: &Ban, now_ms: u64) -> bool {
     ban.until_ms.is_none_or(|end| end > now_ms)
 }
 
-/// The digit of the kind, then the value.
+/// The key of a ban: the digit of its kind, then the banned value.
 fn key(kind: BanKind, value: &str) -> String {
     format!("{}{value}", kind as u8)
 }

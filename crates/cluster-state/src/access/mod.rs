@@ -50,6 +50,7 @@ pub struct AccessState {
     history: History,
     bans: Bans,
     has_passwords: bool,
+    /// The ids of the latest accepted requests. A retried request succeeds without a change.
     requests: VecDeque<u64>,
     is_summary_dirty: bool,
     are_rules_dirty: bool,

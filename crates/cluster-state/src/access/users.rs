@@ -13,12 +13,12 @@ use super::{GROUPS_MAX, USERS_MAX, refusal};
 #[derive(Default)]
 pub struct User {
     hashes: Box<str>,
-    /// Sorted. All members share the name of a group.
+    /// The user's groups, sorted. All members of a group share one allocation of its name.
     groups: Box<[Arc<str>]>,
 }
 
 impl User {
-    /// The hashes of the password, separated by a blank. `None`: the user has no password.
+    /// The hashes of the password, separated by a space, or `None` if the user has no password.
     pub fn hashes(&self) -> Option<&str> {
         Some(&*self.hashes).filter(|hashes| !hashes.is_empty())
     }

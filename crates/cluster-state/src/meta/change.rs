@@ -1,4 +1,8 @@
-//! Applies `ChangeRoutes`. The whole batch is checked before anything is changed.
+//! Applies `ChangeRoutes`, a batch that adds and removes routes and members of shared
+//! subscriptions. The whole batch is checked before anything is changed.
+//!
+//! A route tells publishers that a node or a shard wants the messages of a topic filter. A batch is
+//! refused if its proposer has restarted (has a new incarnation) or was declared down since.
 
 use bytestring::ByteString;
 use cluster_proto::{ChangeRoutes, RouteChange, ShareMember, route_change::Destination as To};
@@ -117,7 +121,7 @@ impl MetaState {
         } else if added && !self.is_live(member.node) {
             return Err("the member's session is not persistent, and its node is not a live member");
         }
-        // The shard may not know yet that the client's node is down.
+        // The shard may not know yet that the client's node is down. Node 0 means disconnected.
         if member.shard.is_some() && !self.is_live(member.node) {
             member.node = 0;
         }

@@ -200,8 +200,7 @@ impl MetaState {
             let qos_0_only = record.qos_0_nodes.contains(&node);
             self.routes.add_node(&filter, node, qos_0_only);
         }
-        // Records written by the first version of Flotilla have no shard versions: 0 stands for
-        // them.
+        // A record without shard versions is read as if they were all 0.
         let versions = record.shard_versions.into_iter().chain(std::iter::repeat(0));
         for (shard, version) in record.shards.into_iter().zip(versions) {
             let shard = u16::try_from(shard).map_err(|_| fault(key, "invalid shard number"))?;

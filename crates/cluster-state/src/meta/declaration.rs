@@ -1,5 +1,8 @@
-//! The limits of a declaration of a stream or group. They hold for the configuration, for the API,
-//! and for the commands in the log.
+//! Validates an operator's declaration of a stream or group. The configuration, the API and the
+//! commands in the log all use these checks.
+//!
+//! The name tells the kind. `$share/NAME/FILTER` is a group: a shared subscription with a stored
+//! backlog. `$integration/NAME` is an integration's backlog. A name without `$` is a plain stream.
 
 use std::ops::RangeInclusive;
 
@@ -10,11 +13,12 @@ use mqtt_topic::SubscriptionFilter;
 pub const PARTITIONS_MAX: u32 = 16;
 const FILTERS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 200;
+/// The allowed values of `deliveries_max`, the failed deliveries that make a message a dead letter.
 /// The first two failures may be the fault of other messages, so they are never enough.
 const DELIVERIES: RangeInclusive<u32> = 3..=1000;
 
-/// Checks a declaration, as far as that needs no cluster. Returns the key of each wrong setting, with
-/// a description that names its value.
+/// Checks a declaration, as far as that needs no cluster. Returns the key of each wrong setting,
+/// with a description that names its value.
 pub fn declaration_problems(name: &str, declare: &DeclareStream) -> Vec<(&'static str, String)> {
     let is_group = group_filter(name).is_some();
     let integration = name.strip_prefix(Stream::INTEGRATION_PREFIX);

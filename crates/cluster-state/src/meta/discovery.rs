@@ -1,25 +1,29 @@
-//! Finds route patterns in a sample of topic filters.
+//! Finds route patterns in a sample of topic filters. The routes of filters that fit a pattern are
+//! spread over the shards, instead of being held by every node.
+//!
+//! Example: `devices/1/command` to `devices/99/command` give `devices/{key}/command`. A level that
+//! varies is a *key*, written as `None` here. The other levels are *constants*.
 //!
 //! Filters with wildcards in the same places are compared level by level. A text that many of them
 //! share is a constant. The remaining filters have a key there, if their texts differ enough.
-//! Constants matter: each publish that matches a pattern may cost a call.
+//! Constants are preferred: each publish that matches a pattern may cost a call to another node.
 
 use std::collections::BTreeMap;
 
 use super::patterns::{LEVELS_MAX, Pattern, Patterns, may_be_key};
 
-/// Filters of one form that make a pattern.
+/// The minimum number of filters of one form that make a pattern.
 pub const FILTERS_MIN: usize = 64;
-/// Different texts that make a level a key.
+/// The minimum number of different texts that make a level a key.
 const TEXTS_MIN: usize = 16;
 /// Filters in a full sample.
 pub const SAMPLE_MAX: usize = 4096;
 
-/// Filters with the same number of levels, split into these.
+/// Filters that are split into their levels. All have the same number of levels.
 type SplitFilters<'a> = Vec<&'a [&'a str]>;
 
 impl Patterns {
-    /// The next pattern to add, for a sample of filters that are not keyed.
+    /// The next pattern to add, given a sample of filters that fit no pattern yet.
     pub fn discover(&self, sample: &[String]) -> Option<Pattern> {
         let split = sample
             .iter()
@@ -46,9 +50,11 @@ impl Patterns {
         find(TEXTS_MIN).or_else(|| find(2))
     }
 
-    /// A pattern for these levels that is within the limits. If they are used up, constants become
-    /// keys until it replaces other patterns. Earlier levels go first: later ones tend to tell commands
-    /// from reports. The first level stays, since it may be a tenant.
+    /// Builds a pattern from these levels, within the limits on the number of patterns.
+    ///
+    /// If there is no room, constants become keys until the new pattern replaces existing ones.
+    /// Earlier levels are tried first, because later ones tend to tell commands from reports. The
+    /// first level stays, since it may be a tenant.
     fn fit_in(&self, levels: Vec<Option<&str>>) -> Option<Pattern> {
         let is_constant = |place: &usize| levels[*place].is_some_and(|text| may_be_key(*place, text));
         let constants: Vec<usize> = (1..levels.len()).filter(is_constant).collect();
@@ -83,13 +89,14 @@ impl Patterns {
     }
 }
 
-/// The levels that cannot be keys. The others are empty.
+/// Blanks every level that could be a key, which leaves wildcards and a leading `$` level.
 fn shape_of<'a>(levels: &[&'a str]) -> Vec<&'a str> {
     let fixed = |(place, text): (usize, &&'a str)| if may_be_key(place, text) { "" } else { *text };
     levels.iter().enumerate().map(fixed).collect()
 }
 
-/// Adds the patterns of filters whose first levels fit `before`.
+/// Decides on the next level of `filters`, and recurses. `before` has the levels decided so far.
+/// Complete patterns are added to `found`.
 fn descend<'a>(
     filters: &SplitFilters<'a>,
     before: &[Option<&'a str>],

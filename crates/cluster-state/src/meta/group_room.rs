@@ -1,4 +1,7 @@
-//! The room for further groups: the cluster's limit, and each tenant's share of it.
+//! Decides whether one more group (a shared subscription) may get a stored backlog.
+//!
+//! The cluster has a limit on streams and groups together. So that no tenant uses it up, a tenant
+//! gets no more once it has as many as remain free. A single tenant thus stops at 500 of 1,000.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +32,7 @@ impl GroupLimit {
 #[derive(Debug)]
 pub struct GroupRoom {
     free: usize,
-    /// Empty in a cluster without tenants.
+    /// The number of streams and groups of each tenant. Empty in a cluster without tenants.
     by_tenant: BTreeMap<String, usize>,
 }
 

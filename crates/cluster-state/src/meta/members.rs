@@ -1,5 +1,9 @@
 //! Membership: nodes join, are declared down, restart with a new incarnation, leave, and are
 //! retired.
+//!
+//! An incarnation numbers one run of a node. Once it is declared down, its routes are removed, and
+//! the node must join with a higher one. A leaving node stays a member while its replicas move
+//! away. A retired node is removed for good, and its id is never used again.
 
 use cluster_proto::{Join, Member, NodeDown, Recover};
 
@@ -117,7 +121,7 @@ impl MetaState {
         Ok(())
     }
 
-    /// Continues the cluster with one node, under a new cluster id.
+    /// Disaster recovery: retires all nodes but one, which continues under a new cluster id.
     pub(super) fn recover(
         &mut self,
         command: Recover,

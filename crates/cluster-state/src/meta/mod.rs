@@ -1,5 +1,8 @@
 //! The replicated state of the meta group: cluster members, shard placement, routes (which nodes
 //! and shards want which topics), and the users, rules and bans of `access`.
+//!
+//! The meta group is the one Raft group whose state every node holds. Sessions and messages are
+//! divided among the other Raft groups, the shards.
 
 mod change;
 mod check;
@@ -92,7 +95,7 @@ pub enum MetaEffect {
 pub struct MetaState {
     cluster_id: String,
     shards: u16,
-    /// 0 until it is raised for the first time.
+    /// The protocol version in use, or 0 until it is raised for the first time.
     protocol: u32,
     members: BTreeMap<u64, Member>,
     retired: BTreeSet<u64>,
@@ -108,7 +111,6 @@ pub struct MetaState {
     shares: Shares,
     streams: Catalog,
     access: AccessState,
-    /// The distances of the wall clock from the cluster's time, the oldest first.
     eras: Vec<Era>,
     dirty: Dirty,
 }
@@ -219,7 +221,8 @@ impl MetaState {
         Ok(())
     }
 
-    /// The distances of the wall clock from the cluster's time, the oldest first.
+    /// The eras, oldest first. An era is a period in which the wall clock has a constant offset
+    /// from the cluster's monotonic time.
     pub fn eras(&self) -> &[Era] {
         &self.eras
     }

@@ -1,8 +1,14 @@
-//! Route patterns: forms that many topic filters have, such as `devices/{key}/command`. The routes
-//! of filters that fit one are keyed. They are held by the nodes of one shard, not by all nodes.
+//! Route patterns: forms that many topic filters have, such as `devices/{key}/command`.
 //!
-//! A topic that matches a pattern determines the one filter of that form which matches it. So the
-//! publisher's node knows which filters to ask for, and needs no tree of them.
+//! A route says which node or shard wants the messages of a filter. Every node holds the routes of
+//! the meta group, which is too costly with one filter for each device. So the routes of a filter
+//! that fits a pattern are *keyed*: only the nodes of one shard hold them.
+//!
+//! A topic matches at most one filter of each pattern. With `devices/{key}/#`, a message to
+//! `devices/7/reboot` can only match `devices/7/#`. So the publisher's node knows which filters to
+//! ask for, and needs no tree of them.
+//!
+//! A pattern *retires* before it is removed. Meanwhile its routes are kept in both places.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,19 +21,19 @@ use mqtt_topic::{FilterTree, TopicFilter};
 use super::MetaState;
 use crate::protocol;
 
-/// Patterns in a cluster.
+/// The most patterns in a cluster.
 const PATTERNS_MAX: usize = 1024;
-/// Patterns with the same first level. That level is the name of a tenant, if there are tenants.
+/// The most patterns with the same first level, which is the tenant's name if there are tenants.
 const PATTERNS_PER_ROOT_MAX: usize = 64;
-/// Levels of a pattern: one for each bit of `Pattern::keys`.
+/// The most levels of a pattern: one for each bit of `Pattern::keys`.
 pub(super) const LEVELS_MAX: usize = u32::BITS as usize;
-/// Size of a pattern without its keys.
+/// The maximum length of `Pattern::filter`.
 const BYTES_MAX: usize = 512;
 
 /// A topic filter in which some levels are keys. A key stands for any level but a wildcard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pattern {
-    /// `+` is in place of each key.
+    /// The pattern as a topic filter, with `+` in place of each key.
     filter: TopicFilter,
     /// Bit n is set if level n is a key.
     keys: u32,
@@ -39,7 +45,8 @@ fn is_wildcard(level: &str) -> bool {
     matches!(level, "+" | "#")
 }
 
-/// A leading key is like a leading wildcard: it matches no topic that begins with `$`.
+/// Whether a key can stand for this text at level number `place`. Like a leading wildcard, a
+/// leading key matches no topic that begins with `$`.
 pub(super) fn may_be_key(place: usize, text: &str) -> bool {
     !(is_wildcard(text) || place == 0 && text.starts_with('$'))
 }
@@ -56,7 +63,8 @@ impl Pattern {
         })
     }
 
-    /// Checks a pattern. Each node publishes its own `$SYS` topics, so these have none.
+    /// Returns `None` for an invalid pattern, or one under `$SYS`: those topics are local to a
+    /// node.
     pub(super) fn decode(
         RoutePattern {
             filter,
@@ -156,7 +164,7 @@ impl fmt::Display for Pattern {
 #[derive(Default, Debug)]
 pub struct Patterns {
     list: Vec<Pattern>,
-    /// Places in `list`.
+    /// The indexes into `list`, by each pattern's filter.
     tree: FilterTree<Vec<usize>>,
     digest: u64,
 }
@@ -193,8 +201,7 @@ impl Patterns {
         }
     }
 
-    /// The closest pattern that a filter fits: one that stays, with the fewest keys. With a pattern,
-    /// the filter's routes are keyed.
+    /// The best pattern that a filter fits: preferably not retiring, then with the fewest keys.
     pub fn of_filter(&self, filter: &str) -> Option<&Pattern> {
         let distance = |pattern: &Pattern| (pattern.is_retiring, pattern.keys.count_ones(), pattern.keys);
         let mut found: Option<&Pattern> = None;
@@ -226,8 +233,8 @@ impl Patterns {
         filters
     }
 
-    /// The list with a further pattern. At a limit, that replaces the patterns which it covers.
-    /// `None`: it exists, or there is no room.
+    /// Returns the list with `pattern` added, or `None` if it exists or there is no room. At a
+    /// limit, the new pattern replaces the patterns that it covers.
     pub(super) fn with(&self, pattern: &Pattern) -> Option<Vec<Pattern>> {
         if self.place_of(&pattern.encode()).is_some() {
             return None;
@@ -285,7 +292,7 @@ impl MetaState {
 
     fn set_patterns(&mut self, list: Vec<Pattern>) {
         self.patterns = Arc::new(Patterns::new(list));
-        self.routes.note_pattern();
+        self.routes.note_patterns_changed();
     }
 
     /// The route patterns.

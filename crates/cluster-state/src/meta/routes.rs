@@ -1,5 +1,12 @@
 //! The route table: topic filters, the nodes with connected subscribers, and the shards with
 //! persistent sessions.
+//!
+//! A node that goes down may have hundreds of thousands of routes, too many to remove in one log
+//! entry. So `forget_node` only hides them, and `remove_gone` deletes them in steps. Each replica
+//! does that at its own pace, so look-ups and checkpoints must skip hidden ("gone") routes.
+//!
+//! A counter tells old routes from new ones. If a node is forgotten as removal 5, its routes with
+//! `added_after < 5` are hidden. Routes that it adds after a restart are visible.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +88,7 @@ fn find<K: Ord + Copy, V>(sorted: &[(K, V)], key: K) -> Result<usize, usize> {
     sorted.binary_search_by_key(&key, |(known, _)| *known)
 }
 
-/// The owner of a set of routes.
+/// The node or shard that a route leads to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum RouteTarget {
     /// Routes to a node.
@@ -90,9 +97,6 @@ pub enum RouteTarget {
     Shard(u16),
 }
 
-/// The route table. When a node goes down, its routes are hidden at once and removed from the tree
-/// in steps, since there may be hundreds of thousands. Hidden routes are not part of the replicated
-/// state.
 #[derive(Default, Debug)]
 pub(crate) struct Routes {
     filters: FilterTree<Destinations>,
@@ -100,10 +104,11 @@ pub(crate) struct Routes {
     by_target: BTreeMap<RouteTarget, BTreeSet<TopicFilter>>,
     /// Number of `forget_node` calls so far.
     removals: u32,
-    /// Nodes with hidden routes: those added before this removal number.
+    /// The number of the latest removal of each node that still has hidden routes.
     gone: BTreeMap<u64, u32>,
     /// The filters of the hidden routes.
     to_remove: Vec<(u64, BTreeSet<TopicFilter>)>,
+    /// A counter that increases whenever the destinations of some topic change.
     generation: u64,
     changed: BTreeSet<TopicFilter>,
 }
@@ -114,8 +119,8 @@ impl Routes {
         self.generation
     }
 
-    /// Records that a change of the patterns changes how the destinations of some topics are found.
-    pub(crate) fn note_pattern(&mut self) {
+    /// Increases the generation, because the route patterns also decide where a message goes.
+    pub(crate) fn note_patterns_changed(&mut self) {
         self.generation += 1;
     }
 
@@ -197,7 +202,8 @@ impl Routes {
         }
     }
 
-    /// Adds a route to a shard. The highest version wins, in any order of arrival.
+    /// Adds a route to a shard. `version` is the index of the shard's log entry that caused the
+    /// change. The highest version wins, in any order of arrival.
     pub(crate) fn add_shard(&mut self, filter: &TopicFilter, shard: u16, version: u64) {
         let shards = &mut self
             .filters
@@ -320,10 +326,10 @@ impl Routes {
         self.by_target.values().map(BTreeSet::len).sum()
     }
 
-    fn wanted_by<'a>(&'a self, place: RouteTarget, behind: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        let behind = (Bound::Excluded(behind), Bound::Unbounded);
+    fn routes_to<'a>(&'a self, place: RouteTarget, after: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        let after = (Bound::Excluded(after), Bound::Unbounded);
         let wanted = self.by_target.get(&place);
-        let wanted = wanted.map(|wanted| wanted.range::<str, _>(behind));
+        let wanted = wanted.map(|wanted| wanted.range::<str, _>(after));
         wanted.into_iter().flatten().map(TopicFilter::as_str)
     }
 }
@@ -364,13 +370,13 @@ impl MetaState {
         self.routes.by_target.keys().copied()
     }
 
-    /// The filters with a route to this target that follow `behind`, in order.
+    /// The filters with a route to this target that follow `after`, in order.
     pub fn routes_to<'a>(
         &'a self,
         place: RouteTarget,
-        behind: &str,
+        after: &str,
     ) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.routes.wanted_by(place, behind)
+        self.routes.routes_to(place, after)
     }
 
     /// All filters with their destinations.

@@ -54,8 +54,8 @@ impl MetaState {
         }
     }
 
-    /// The tenant settings that all nodes use. `None`: the members have not declared theirs yet,
-    /// and each uses its own.
+    /// The tenant settings that all nodes use. Until the members have declared theirs, this is
+    /// `None`, and each node uses its own.
     pub fn tenants(&self) -> Option<&TenantSettings> {
         self.tenants.as_ref()
     }
@@ -67,7 +67,7 @@ impl MetaState {
         declared.map(&setting).fold(setting(own), Ord::max)
     }
 
-    /// Whether a node promises its publishers that a quorum has synced their messages.
+    /// Whether any node promises its publishers that a quorum has synced their messages.
     pub fn needs_synced_logs(&self, own: &NodeSettings) -> bool {
         self.highest(own, |settings| settings.ack == SYNCED)
     }

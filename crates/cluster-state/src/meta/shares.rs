@@ -1,5 +1,13 @@
 //! Members of shared subscriptions. Every node knows all of them, so that the publisher's node can
 //! select one.
+//!
+//! A member with a persistent session has a `shard`, and stays while it is disconnected (`node` is
+//! 0). A transient member has no shard, and ends with its connection.
+//!
+//! Changes come from several nodes, in any order. For example, a client moves from node 1 to node
+//! 2, and node 1 reports the disconnect last. Two numbers expose such late changes. The *epoch*
+//! increases with each connection of the client. The *version* is the index of the shard's log
+//! entry that changed the subscription.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +24,7 @@ pub(super) type Key = (String, String);
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct VersionedMember {
     pub(super) member: ShareMember,
-    /// The version of its subscription in a shard.
+    /// The version of the member's subscription, or 0 for a transient member.
     pub(super) version: u64,
 }
 
@@ -133,13 +141,13 @@ impl Shares {
 
     /// Checks up to `max` members, and updates those that were connected to a node that is down.
     pub(super) fn remove_gone(&mut self, max: usize, effects: &mut Vec<MetaEffect>) {
-        let Some((node, behind)) = self.searches.pop() else {
+        let Some((node, after)) = self.searches.pop() else {
             return;
         };
         let mut seen = 0;
         let mut last = None;
         let mut gone = Vec::new();
-        for (key, entry) in self.members.range((behind, Bound::Unbounded)).take(max) {
+        for (key, entry) in self.members.range((after, Bound::Unbounded)).take(max) {
             seen += 1;
             last = Some(key);
             if entry.known.member.node == node && self.is_gone(entry) {
@@ -278,9 +286,9 @@ impl MetaState {
     /// The complete `$share/name/filter` and the client id of members that follow the given one, in
     /// order.
     pub fn share_members_after(&self, filter: &str, client: &str) -> impl Iterator<Item = (&str, &str)> {
-        let behind = (filter.to_owned(), client.to_owned());
+        let after = (filter.to_owned(), client.to_owned());
         let members = &self.shares.members;
-        let members = members.range((Bound::Excluded(behind), Bound::Unbounded));
+        let members = members.range((Bound::Excluded(after), Bound::Unbounded));
         let there = members.filter(move |(_, entry)| self.shares.view(entry).is_some());
         there.map(|((filter, client), _)| (filter.as_str(), client.as_str()))
     }

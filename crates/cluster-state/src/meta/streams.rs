@@ -1,4 +1,12 @@
-//! The definitions of streams, and of the groups that have a backlog.
+//! The catalog of streams: their definitions, and the commands that change them.
+//!
+//! A stream is a stored sequence of messages. It is divided into partitions, each in a different
+//! shard. A *group* is a stream that is the backlog of a shared subscription or an integration. A
+//! stream is either *declared* by an operator, or *opened* when a client joins a shared
+//! subscription. A *growth* multiplies a stream's partitions, in several phases.
+//!
+//! Ids and versions come from one counter and are never reused. So a late command cannot hit a
+//! newer stream of the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -19,9 +27,9 @@ use crate::placement::shard_of;
 
 /// Most streams and groups in a cluster.
 pub const STREAMS_MAX: usize = 1000;
-const PARTITIONS: u32 = 4;
-const DELIVERIES: u32 = 20;
-/// A recovery skips so many ids and versions, which the lost entries may have used.
+const PARTITIONS_DEFAULT: u32 = 4;
+const DELIVERIES_DEFAULT: u32 = 20;
+/// The ids and versions that a disaster recovery skips, because lost entries may have used them.
 const SKIPPED_BY_RECOVERY: u64 = 1 << 32;
 /// The first letter of a stream's key in a checkpoint.
 pub(super) const STREAM: u8 = b't';
@@ -37,7 +45,7 @@ pub struct Catalog {
     declared: FilterTree<Vec<String>>,
     pub(super) version: u64,
     changed: BTreeSet<String>,
-    /// The names of the streams for which `Stream::is_switching` holds.
+    /// The names of the streams whose new messages are held back during a growth.
     switching: BTreeSet<String>,
 }
 
@@ -112,7 +120,8 @@ impl Catalog {
         self.restore(stream);
     }
 
-    /// Prepares for a recovery, after which shards may use their offsets and outbox numbers again.
+    /// Prepares for a disaster recovery. Shards may have lost the end of their logs, so the
+    /// positions that growths have recorded are no longer valid.
     pub(super) fn recover(&mut self) {
         for stream in self
             .streams
@@ -240,11 +249,12 @@ impl MetaState {
             stream.raises_qos_0 = raises_qos_0;
         }
         stream.deliveries_max = match declare.deliveries_max {
-            0 if stream.is_group() => DELIVERIES,
+            0 if stream.is_group() => DELIVERIES_DEFAULT,
             count => count,
         };
-        (stream.is_declared, stream.keep_for_ms, stream.bytes_max) =
-            (true, declare.keep_for_ms, declare.bytes_max);
+        stream.is_declared = true;
+        stream.keep_for_ms = declare.keep_for_ms;
+        stream.bytes_max = declare.bytes_max;
         Ok(stream)
     }
 
@@ -267,8 +277,8 @@ impl MetaState {
         Ok(())
     }
 
-    /// Adds shards until there are `count`, beginning with that of the name. `spreads`: each one
-    /// has the preferred leader with the fewest partitions so far.
+    /// Extends `present` to `count` different shards, starting at the shard that the name hashes
+    /// to. With `spreads`, it prefers shards whose leader has the fewest of these partitions.
     fn shards_for(&self, name: &str, present: &[u32], count: usize, spreads: bool) -> Vec<u32> {
         let first = shard_of(name, self.shards);
         let leader_of = |shard: &u32| self.replicas(*shard as u16).first().filter(|_| spreads);
@@ -287,9 +297,9 @@ impl MetaState {
         chosen
     }
 
-    /// The number of partitions for a wish. 0: the default.
+    /// Limits a requested number of partitions to what is possible. 0 requests the default.
     fn partitions(&self, wanted: u32) -> u16 {
-        let wanted = if wanted == 0 { PARTITIONS } else { wanted };
+        let wanted = if wanted == 0 { PARTITIONS_DEFAULT } else { wanted };
         self.shards.min(wanted.min(PARTITIONS_MAX) as u16)
     }
 
@@ -313,7 +323,7 @@ impl MetaState {
             filters: Vec::from_iter(group_filter(name)),
             shards: self.shards_for(name, &[], count.into(), spreads),
             is_keyed_by_topic,
-            deliveries_max: DELIVERIES,
+            deliveries_max: DELIVERIES_DEFAULT,
             ..Stream::default()
         })
     }

@@ -84,8 +84,8 @@ struct Graph {
 }
 
 impl Graph {
-    /// Vertices: the sink, the nodes, and for each shard one for itself and one for each zone.
-    /// Those of shared machines follow.
+    /// Builds the residual graph. Its vertices are numbered in this order: the sink, the nodes,
+    /// each shard followed by its zones, and the shared machines.
     fn new(cells: &[Vec<Cell>], topology: &Topology) -> Self {
         const SINK: usize = 0;
         let zones = &topology.zones;
