@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use allocation_counter::AllocationInfo;
 use config::Listener;
-use mqtt_codec::ProtocolVersion;
+use mqtt_codec::{Packet, PacketId, ProtocolVersion, QoS, Subscribe, SubscribeFilter, SubscriptionOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::runtime::{Builder, Runtime};
 
-use super::testing::connect;
+use super::testing::{clean_connect, connect, encoded};
 use crate::listener;
 use crate::node::Node;
 use crate::testing::node;
@@ -42,14 +42,22 @@ async fn client(node: &Arc<Node>, id: &str, is_clean: bool) -> DuplexStream {
 }
 
 async fn subscribe(client: &mut DuplexStream, filter: &str) {
-    let length = filter.len() as u8;
-    let packet = [&[0x82, length + 5, 0, 1, 0, length], filter.as_bytes(), &[1]].concat();
+    let subscribe = Subscribe {
+        packet_id: PacketId::new(1).unwrap(),
+        subscription_id: None,
+        user_properties: Vec::new(),
+        filters: vec![SubscribeFilter {
+            filter: filter.into(),
+            options: SubscriptionOptions::with_qos(QoS::AtLeastOnce),
+        }],
+    };
+    let packet = encoded(&Packet::Subscribe(subscribe), ProtocolVersion::V3_1_1);
     client.write_all(&packet).await.unwrap();
     assert_eq!(client.read_u32().await.unwrap(), 0x9003_0001);
     assert_eq!(client.read_u8().await.unwrap(), 1);
 }
 
-/// Passes one message from client to client, without an allocation of its own.
+/// Passes one message from client to client, as raw bytes because the codec would allocate.
 async fn pass([publisher, subscriber]: &mut [DuplexStream; 2], topic: u16, qos: u8) {
     let length = PUBLISH_BYTES + 2 * usize::from(qos);
     let [a, b, c] = [topic / 100, topic / 10 % 10, topic % 10].map(|digit| b'0' + digit as u8);
@@ -103,8 +111,8 @@ async fn connect_over_tcp(address: SocketAddr, number: u16) -> TcpStream {
     let open = move || {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        let packet = format!("\x10\x16\x00\x04MQTT\x04\x02\x00\x3c\x00\x0adevice-{number:03}");
-        stream.write_all(packet.as_bytes()).unwrap();
+        let packet = clean_connect(&format!("device-{number:03}"), 60);
+        stream.write_all(&packet).unwrap();
         let mut connack = [0; 4];
         stream.read_exact(&mut connack).unwrap();
         assert_eq!(connack, [0x20, 2, 0, 0]);
@@ -175,7 +183,8 @@ async fn a_ping_frees_the_buffers_of_earlier_messages() {
     connection.events.reserve(100);
     let ping = async {
         assert_eq!(client.read_u32().await.unwrap(), 0x2002_0000);
-        client.write_u16(0xc000).await.unwrap();
+        let request = encoded(&Packet::PingReq, ProtocolVersion::V3_1_1);
+        client.write_all(&request).await.unwrap();
         assert_eq!(client.read_u16().await.unwrap(), 0xd000);
     };
     tokio::select! {

@@ -1,4 +1,5 @@
-//! Asks the login service about the messages and subscriptions of a connection.
+//! Asks the login service, an external HTTP server, whether a client may publish or subscribe. The
+//! service is asked only where no access rule decides.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +15,15 @@ use crate::auth::question::{Question, TopicAnswer, Wish};
 use crate::net::Origin;
 use crate::node::Node;
 
-/// Requests that one client has under way.
+/// The most concurrent requests for one client.
 const REQUESTS_MAX: usize = 8;
 /// The first pause before a denied question is repeated. Each further one is twice as long.
 const DENIAL_PAUSE_MIN: Duration = Duration::from_millis(250);
-/// A short `timeout` says that the service answers quickly, not that it recovers quickly.
+/// The shortest time for which a denied question is repeated. The configured `timeout` may be
+/// shorter, but a service that answers quickly need not recover quickly.
 const DOUBT_MIN: Duration = Duration::from_secs(5);
 
-/// A filter in the client's view, and its QoS.
+/// A filter without the tenant's prefix, and its QoS.
 pub(super) type Wanted = (SubscriptionFilter, u8);
 
 fn question_of(wish: Wish, access: &ClientAccess, origin: &Origin, priority: Priority) -> Question {
@@ -53,8 +55,8 @@ pub(super) fn question_about_message(
     }
 }
 
-/// Asks until the service allows, or has denied for as long as an outage is waited out. `None`: it
-/// has not decided.
+/// Repeats a denied question for a limited time, because a failing service may deny by mistake.
+/// Returns the last answer, or `None` if the service has not decided.
 pub(super) async fn outlast_denial(node: Arc<Node>, question: Question) -> Option<TopicAnswer> {
     let mut answer = node.authenticator.ask_about_topic(question.clone()).await?;
     let until = Instant::now() + node.config.auth.http.timeout.get().max(DOUBT_MIN);
@@ -67,7 +69,7 @@ pub(super) async fn outlast_denial(node: Arc<Node>, question: Question) -> Optio
     Some(answer)
 }
 
-/// Returns whether each filter is allowed. `None`: the service has not decided on all of them.
+/// Returns whether each filter is allowed, or `None` if the service leaves any undecided.
 pub(super) fn about_filters(
     node: &Node,
     access: &ClientAccess,
@@ -80,7 +82,8 @@ pub(super) fn about_filters(
     let mut question = question_of(Wish::Subscribe, access, origin, priority);
     Box::pin(async move {
         let mut decided = Vec::new();
-        // A new client waits with one question. The others go ahead, or it would never get all.
+        // Only a new client's first question has low priority. If all of them had, a client with
+        // many filters would never get all its answers from a busy service.
         let alone = if priority == Priority::New {
             wanted.len().min(1)
         } else {
@@ -105,7 +108,7 @@ pub(super) fn about_filters(
                 decided.push(((filter, *qos), answer?.is_allowed));
             }
             question.priority = Priority::Begun;
-            // Cached answers do not wait.
+            // Cached answers are ready at once, so a long list would starve other tasks.
             tokio::task::yield_now().await;
         }
         Some(decided)

@@ -1,5 +1,8 @@
 //! A connection's hold on its client id and session. Dropping it gives everything back, however the
 //! task ends.
+//!
+//! The drop withdraws the subscriptions, and proposes a `Disconnect` to the session's shard (its
+//! Raft group). That command decides about the will and the session's expiry.
 
 use std::time::Duration;
 
@@ -25,19 +28,19 @@ pub(super) struct Attachment {
     /// Whether the will is published: always, unless the client disconnects normally.
     /// [MQTT-3.1.2-10]
     publish_will: bool,
+    /// The Session Expiry Interval from the client's DISCONNECT, which replaces that of CONNECT.
     new_expiry: Option<u32>,
     /// The reason for the end of the connection, which its session remembers.
     pub(super) ending: (DisconnectReason, Option<ReasonCode>),
-    /// Connection slots of its address, user and tenant.
+    /// The connection's share of the connection limits of the node, address, user and tenant.
     _slots: Box<[ConnectionSlot]>,
-    /// Sequence number of a persistent session's first delivery that was not sent; `None` if the task
-    /// was cancelled.
+    /// Sequence number of a persistent session's first delivery that was not sent; `None` if the
+    /// task was cancelled.
     pub(super) sent_before: Option<u64>,
-    /// Dropped when the end of the connection is committed, or cannot be.
+    /// A signal that is dropped when the end of the connection is committed, or cannot be.
     committed: Option<oneshot::Sender<()>>,
-    /// Gauge that counts this connection as open.
-    counted: Gauge,
-    /// Wakes everybody who waits for the end of this connection when it is dropped.
+    open_gauge: Gauge,
+    /// A guard whose drop wakes the tasks that wait for the end of this connection.
     _ended: Ending,
 }
 
@@ -46,10 +49,10 @@ impl Attachment {
         handle: SessionHandle,
         session_expiry_interval: u32,
         slots: Box<[ConnectionSlot]>,
-        counted: Gauge,
+        open_gauge: Gauge,
         ended: Ending,
     ) -> Self {
-        counted.increment(1.0);
+        open_gauge.increment(1.0);
         Self {
             handle,
             subscriptions: Subscriptions::default(),
@@ -60,7 +63,7 @@ impl Attachment {
             _slots: slots,
             sent_before: None,
             committed: None,
-            counted,
+            open_gauge,
             _ended: ended,
         }
     }
@@ -109,8 +112,8 @@ impl Drop for Attachment {
         if handle.persistent {
             handle.shards().detach(handle.client(), handle.epoch);
         }
-        let is_published = handle.node.presence_name.is_some();
-        let (reason, reason_code) = if stays || is_published {
+        let has_presence = handle.node.presence_name.is_some();
+        let (reason, reason_code) = if stays || has_presence {
             self.ending
         } else {
             Default::default()
@@ -124,7 +127,7 @@ impl Drop for Attachment {
             hand_over,
             reason: reason.into(),
             reason_code: reason_code.map(|code| u32::from(code as u8)),
-            is_discarded: is_published && handle.mailbox.is_discarded(),
+            is_discarded: has_presence && handle.mailbox.is_discarded(),
         }));
         if let Some(committed) = self.committed.take() {
             let done = Box::new(move |_| drop(committed));
@@ -140,6 +143,6 @@ impl Drop for Attachment {
             handle.shards().propose_soon(handle.shard, command, within);
         }
         handle.node.registry.leave(handle.client(), handle.epoch);
-        self.counted.decrement(1.0);
+        self.open_gauge.decrement(1.0);
     }
 }

@@ -1,4 +1,8 @@
-//! Accepting a client: from the first byte of its connection to the CONNACK.
+//! Accepts a client: from the first byte of its connection to the CONNACK.
+//!
+//! `check_connect` checks the node's state, bans, credentials, tenant, will and connection limits,
+//! under a timeout. Only then does `claim` take over the client id and its session. So a client
+//! with a wrong password never closes the connection that has its client id.
 //!
 //! A future is as large as its largest branch, so the steps that few clients take are boxed.
 
@@ -49,9 +53,9 @@ struct Read {
     bytes: u64,
 }
 
-/// Reads the CONNECT, and returns the connection with its CONNACK waiting to be written. `None`: it
-/// was refused, or did not arrive in time.
-/// `slot` is present if the connection holds one of its listener's slots for handshakes.
+/// Reads the CONNECT, and returns the connection with its CONNACK waiting to be written. Returns
+/// `None` if the CONNECT was refused, or did not arrive in time. `slot` is present if the
+/// connection holds one of its listener's slots for handshakes.
 pub(crate) async fn accept<S: Stream>(
     node: &Arc<Node>,
     stream: S,
@@ -109,7 +113,7 @@ struct PendingConnection<'a, S> {
     /// The configured limits when the connection was opened.
     live: Arc<ReloadableSettings>,
     stream: Option<S>,
-    /// The arrival of the CONNECT. Until then, the end of the handshakes before MQTT.
+    /// The time at which the CONNECT arrived or, until then, at which the transport was ready.
     opened: Instant,
     origin: Origin,
     decoder: Decoder,
@@ -158,7 +162,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         }
         self.check_node(connect.version)?;
         let handshake = self.negotiate(&connect)?;
-        // Before the login, which is expensive, and again with the verified names.
+        // Bans are checked before the expensive login, and again with the verified names.
         self.check_bans(connect.version, connect.username.as_deref(), None)?;
         // If users or rules are reloaded from here on, `claim` has the connection checked again.
         let generation = self.node.authenticator.generation();

@@ -1,5 +1,11 @@
-//! Ending a connection: deliver what the client had sent, send the last packet, release the
-//! session.
+//! Ends a connection without losing what its client has already sent.
+//!
+//! A sensor may send PUBLISH and DISCONNECT, and close its socket at once. Its message must still
+//! reach the subscribers, and its will must not be published. So `drain` first finishes the
+//! client's packets, within a time limit. `finish` then releases the session and writes the last
+//! packet. Neither the will nor the client's next connection overtakes a drained message.
+//!
+//! A message is *held* while it waits in this connection for earlier messages or for its route.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
@@ -19,27 +25,28 @@ use crate::observe::drops::Loss;
 use crate::routing::mailbox::{Close, Event};
 
 use super::delivering::hand_over;
-use super::{CLOSE_TIMEOUT, Connection, Stream, TURNS_MAX};
+use super::{CLOSE_TIMEOUT, Connection, Stream, TURN_TIME_MAX};
 
 /// Time for the client's last messages to reach their destinations. Electing a new shard leader
 /// takes less.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for that during a takeover. It is renewed while packets are held up.
+/// The time limit for draining during a takeover. It is renewed while packets are held up.
 const TAKEOVER_DRAIN_TIMEOUT: Duration = Duration::from_millis(700);
 /// Limit for those renewals. The new connection waits a little longer.
 const TAKEOVER_DRAIN_MAX: Duration = TAKEOVER_WAIT.saturating_sub(Duration::from_millis(300));
 /// After the last packet, reading ends when the client has been silent for this long.
 const SILENCE: Duration = Duration::from_millis(300);
-/// Size of the buffer for discarded input.
-const DISCARD: usize = 4096;
+const DISCARD_BYTES: usize = 4096;
 /// A shorter connection never counts as lost: many devices wake, publish and power off.
 const ESTABLISHED_MS: u64 = 60_000;
 
 /// Why a connection ended.
 #[derive(Debug)]
 pub(super) enum End {
+    /// The client has sent DISCONNECT.
     Left(Disconnect),
     KeepAlive,
+    /// The stream has ended or failed without a DISCONNECT.
     Lost,
     Protocol(ProtocolError),
     Closed(Close),
@@ -55,7 +62,6 @@ pub(super) enum End {
     LoginRequired,
     /// A new ban applies to the client. The text describes it for operators.
     Banned(Box<str>),
-    /// The client's credentials have expired.
     Expired,
 }
 
@@ -183,7 +189,7 @@ impl<S: Stream> Connection<S> {
         }
         self.publishing.begin_ending();
         self.delivering.drop_cursors();
-        let mut rest = DrainState {
+        let mut state = DrainState {
             // A write may fail while received data is still waiting to be read.
             reads: matches!(end, End::Lost),
             is_taken_over: matches!(end, End::Closed(Close::TakenOver)),
@@ -191,33 +197,34 @@ impl<S: Stream> Connection<S> {
         };
         let mut deadline = Instant::now() + DRAIN_TIMEOUT;
         let mut is_done = false;
-        while !rest.is_taken_over {
+        while !state.is_taken_over {
             let held = self.publishing.held_messages();
-            is_done = self.drain_until(deadline, &mut rest).await;
-            // A burst that still moves gets more time, unless a will waits for its end.
-            if is_done || self.publishing.held_messages() >= held || self.leaves_will(&rest.end) {
+            is_done = self.drain_until(deadline, &mut state).await;
+            // A burst that still moves gets more time, unless a will waits for its end. The loop
+            // ends, because it only repeats with fewer held messages than before.
+            if is_done || self.publishing.held_messages() >= held || self.leaves_will(&state.end) {
                 break;
             }
             deadline += DRAIN_TIMEOUT;
         }
         // The takeover may have begun meanwhile.
-        if rest.is_taken_over {
+        if state.is_taken_over {
             let deadline = deadline.min(Instant::now() + TAKEOVER_DRAIN_MAX);
-            is_done = self.drain_for_takeover(deadline, &mut rest).await;
+            is_done = self.drain_for_takeover(deadline, &mut state).await;
         }
         if !is_done {
             debug!(client_id = ?&**self.client.id(), "the client's last messages are not delivered yet");
         }
-        rest.end
+        state.end
     }
 
     /// Drains for a short period, and for more of them while packets are held up. Returns false if
     /// the time ran out.
-    async fn drain_for_takeover(&mut self, deadline: Instant, rest: &mut DrainState) -> bool {
+    async fn drain_for_takeover(&mut self, deadline: Instant, state: &mut DrainState) -> bool {
         loop {
             let was_held_up = self.delays_successor();
             let period_end = deadline.min(Instant::now() + TAKEOVER_DRAIN_TIMEOUT);
-            if self.drain_until(period_end, rest).await {
+            if self.drain_until(period_end, state).await {
                 return true;
             }
             // Messages that were released just now get a whole period to arrive.
@@ -229,8 +236,8 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Drains until everything is delivered or a takeover begins. Returns false at the deadline.
-    async fn drain_until(&mut self, deadline: Instant, rest: &mut DrainState) -> bool {
-        let turns = std::future::poll_fn(|cx| self.poll_rest(cx, rest));
+    async fn drain_until(&mut self, deadline: Instant, state: &mut DrainState) -> bool {
+        let turns = std::future::poll_fn(|cx| self.poll_drain(cx, state));
         // `unconstrained`, because a read that yields to other tasks would look like the end of the
         // input.
         timeout_at(deadline, tokio::task::unconstrained(turns))
@@ -248,36 +255,36 @@ impl<S: Stream> Connection<S> {
             && (self.publishing.has_unpublished() || self.operation.holds_message() || has_blocked_input)
     }
 
-    /// Ready when everything is delivered, or when a takeover begins.
-    fn poll_rest(&mut self, cx: &mut Context<'_>, rest: &mut DrainState) -> Poll<()> {
+    /// Returns `Ready` when everything is delivered, or when a takeover begins.
+    fn poll_drain(&mut self, cx: &mut Context<'_>, state: &mut DrainState) -> Poll<()> {
         let began = self.client.begin_turn();
         loop {
-            if began.elapsed() > TURNS_MAX {
+            if began.elapsed() > TURN_TIME_MAX {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            if matches!(rest.end, End::Lost) {
+            if matches!(state.end, End::Lost) {
                 // The client is gone, and a full buffer would stop the input.
                 self.client.out.clear();
             }
             let waiting = self.socket.buffered();
-            let was_taken_over = rest.is_taken_over;
-            let turn = self.drain_turn(cx, rest);
+            let was_taken_over = state.is_taken_over;
+            let turn = self.drain_turn(cx, state);
             self.settle();
-            if rest.is_taken_over != was_taken_over {
+            if state.is_taken_over != was_taken_over {
                 return Poll::Ready(());
             }
             let progress = match turn {
                 Ok(progress) => progress,
                 Err(End::Unavailable | End::Undecided | End::Closed(_)) => return Poll::Ready(()),
                 Err(later) => {
-                    rest.reads = false;
+                    state.reads = false;
                     if !matches!(later, End::Lost) {
                         // Ignore everything after a DISCONNECT or a protocol error.
                         self.socket.discard_input();
                     }
                     if matches!(later, End::Left(_)) {
-                        rest.end = later;
+                        state.end = later;
                     }
                     true
                 }
@@ -286,7 +293,7 @@ impl<S: Stream> Connection<S> {
                 continue;
             }
             // A write can meet the client's reset before the runtime reports its last packets.
-            let expects_input = rest.reads && self.socket.has_failed_write();
+            let expects_input = state.reads && self.socket.has_failed_write();
             if (waiting > 0 || expects_input)
                 && let Some(deadline) = self.publishing.throttled_until(self.client.steady)
             {
@@ -300,7 +307,7 @@ impl<S: Stream> Connection<S> {
             if waits {
                 return Poll::Pending;
             }
-            if !self.await_qos_0(&rest.end) {
+            if !self.await_qos_0(&state.end) {
                 return Poll::Ready(());
             }
         }
@@ -311,8 +318,8 @@ impl<S: Stream> Connection<S> {
         self.access.has_will() && !is_normal
     }
 
-    /// Begins to wait until other nodes have the client's QoS 0 messages, which its will and its next
-    /// connection must not overtake. False: there is nothing to wait for.
+    /// Begins to wait until other nodes have the client's QoS 0 messages, which its will and its
+    /// next connection must not overtake. Returns false if there is nothing to wait for.
     fn await_qos_0(&mut self, end: &End) -> bool {
         let within = if self.leaves_will(end) {
             DRAIN_TIMEOUT
@@ -322,12 +329,12 @@ impl<S: Stream> Connection<S> {
         self.publishing.await_qos_0(&self.client.handle, within)
     }
 
-    fn drain_turn(&mut self, cx: &mut Context<'_>, rest: &mut DrainState) -> Result<bool, End> {
+    fn drain_turn(&mut self, cx: &mut Context<'_>, state: &mut DrainState) -> Result<bool, End> {
         let mut progress = self.poll_operation(cx)?;
-        progress |= self.poll_answers(cx, &mut rest.is_taken_over)?;
+        progress |= self.poll_answers(cx, &mut state.is_taken_over)?;
         progress |= self.publishing.poll_held(&mut self.client, cx)?;
         progress |= self.socket.poll_upload(cx, self.publishing.is_routed());
-        if rest.reads && self.poll_input(cx)? {
+        if state.reads && self.poll_input(cx)? {
             return Ok(true);
         }
         if self.may_read() && self.socket.buffered() > 0 {
@@ -407,8 +414,9 @@ impl<S: Stream> Connection<S> {
         node.farewells.fetch_sub(1, Relaxed);
     }
 
-    /// Settles the loans, and takes the messages that go to other members of their groups.
-    /// A clean session's other messages count as dropped, unless its client has left.
+    /// Takes the undelivered messages of shared subscriptions, which go to other members. Messages
+    /// that were borrowed from a stream return to that stream instead. A clean session's other
+    /// messages count as dropped, unless its client has sent DISCONNECT.
     async fn take_shared(&mut self, end: &End, left_over: Vec<Event>) -> Vec<Delivery> {
         let mut borrowed = 0;
         let mut transferred = Vec::new();
@@ -455,7 +463,7 @@ pub(super) async fn close<S: Stream>(stream: &mut S) {
     if stream.shutdown().await.is_err() {
         return;
     }
-    let mut discarded = [0; DISCARD];
+    let mut discarded = [0; DISCARD_BYTES];
     while let Ok(Ok(1..)) = tokio::time::timeout(SILENCE, stream.read(&mut discarded)).await {}
 }
 

@@ -1,4 +1,8 @@
 //! Takes events from the mailbox, and passes each to the part of the connection that handles it.
+//!
+//! An event is a message for the client, or an answer from the cluster. Messages stay in the
+//! mailbox while the output is full, as it is on a slow *line* (the network path to the client).
+//! Answers and flags, such as a request to close, pass those messages.
 
 use std::task::Context;
 
@@ -9,12 +13,12 @@ impl<S: Stream> Connection<S> {
     /// Handles events from the mailbox, as long as the socket has room for messages.
     pub(super) fn poll_mailbox(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let out_max = self.client.out_max();
-        // These are older. A steady flow of new messages must not keep them from a slow line.
+        // The session's queue is older than the mailbox, so new messages must not starve it.
         self.delivering.send_session_queue(&mut self.client, out_max);
         let mut any = false;
         while self.client.out.len() < out_max && !self.delivering.has_leading_retained(&self.client) {
-            // No more messages than bytes can be sent. So a slow line leaves most of a long backlog
-            // untouched.
+            // A message takes at least one byte, so `out_max` also bounds their number. A slow line
+            // thus leaves most of a long backlog untouched.
             let count_max = out_max;
             let count = self.take_events(count_max, out_max, cx)?;
             any |= count > 0;
@@ -23,7 +27,7 @@ impl<S: Stream> Connection<S> {
             }
         }
         let flags = self.client.handle.mailbox.peek(cx.waker());
-        self.follow_after_burst(flags)?;
+        self.apply_flags_after_burst(flags)?;
         Ok(self.take_answers()? || any)
     }
 
@@ -60,7 +64,7 @@ impl<S: Stream> Connection<S> {
         if failed && flags.close.is_none() {
             return Err(End::Unavailable);
         }
-        self.follow_after_burst(flags)?;
+        self.apply_flags_after_burst(flags)?;
         if flags.queue_grew {
             self.delivering.queue_grew();
         }
@@ -81,21 +85,22 @@ impl<S: Stream> Connection<S> {
         if cluster.may_acknowledge() {
             cx.waker().wake_by_ref();
         }
-        self.follow(flags)
+        self.apply_flags(flags)
     }
 
-    /// Like `follow`, but an orderly close waits while the line takes messages as fast as they are written.
-    fn follow_after_burst(&mut self, mut flags: Flags) -> Result<(), End> {
+    /// Like `apply_flags`, but an orderly close waits while the line takes messages as fast as they
+    /// are written.
+    fn apply_flags_after_burst(&mut self, mut flags: Flags) -> Result<(), End> {
         if matches!(flags.close, Some(Close::ShuttingDown | Close::Moving))
             && self.client.probes_line()
             && !self.operation.holds_connack()
         {
             flags.close = None;
         }
-        self.follow(flags)
+        self.apply_flags(flags)
     }
 
-    fn follow(&mut self, flags: Flags) -> Result<(), End> {
+    fn apply_flags(&mut self, flags: Flags) -> Result<(), End> {
         if let Some(close) = flags.close {
             return Err(End::Closed(close));
         }
@@ -120,6 +125,7 @@ impl<S: Stream> Connection<S> {
         Ok(any)
     }
 
+    /// Handles an answer. Callers filter messages out, but one that came here would be delivered.
     pub(super) fn event(&mut self, event: Event) -> Result<(), End> {
         let client = &mut self.client;
         match event {

@@ -18,12 +18,12 @@ pub(super) struct SessionHandle {
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) epoch: Epoch,
     pub(super) shard: ShardId,
-    /// The shard keeps the session's subscriptions and queue.
+    /// Whether the session's shard (its Raft group) stores its subscriptions and queue.
     pub(super) persistent: bool,
 }
 
 impl SessionHandle {
-    /// The client id, in the cluster's view.
+    /// The client id, with its tenant's prefix.
     pub(super) fn client(&self) -> &ByteString {
         &self.mailbox.client
     }

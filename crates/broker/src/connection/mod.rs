@@ -4,6 +4,12 @@
 //! Each part of a connection owns its fields, and is given the other parts that it uses.
 //! `Connection` only joins them: here for a turn, in `read` for the client's packets, in `events`
 //! for the mailbox, and in `ending` for the last turns.
+//!
+//! A *turn* is one poll of the task. The *mailbox* brings messages from publishers and answers from
+//! the cluster. The *line* is the network path to the client, and the *window* limits its
+//! unacknowledged deliveries. A topic in the *cluster's view* has its tenant's prefix.
+//!
+//! A turn neither reads nor writes while the node's lease has lapsed.
 
 #[cfg(test)]
 mod allocation_tests;
@@ -53,13 +59,13 @@ use socket::Socket;
 use subscribing::SubscribeHandler;
 use timer::Timer;
 
-/// Bytes of deliveries that may wait for the socket of a fast line. As many bytes of replies stop the
-/// reading.
+/// The most bytes of deliveries that wait in the output. Reading pauses while replies, such as
+/// PUBACKs, take up this many bytes.
 const OUT_MAX: usize = 256 * 1024;
 /// Finished deliveries are replicated after one or two of these periods.
 const COMMIT_PERIOD_MS: u64 = 100;
 /// A connection that is busy for this long yields to other tasks.
-const TURNS_MAX: Duration = Duration::from_millis(1);
+const TURN_TIME_MAX: Duration = Duration::from_millis(1);
 /// Filters that one connection handles before it yields to other tasks. A packet or a session may
 /// have hundreds of thousands.
 const FILTERS_PER_BATCH: usize = 256;
@@ -106,8 +112,8 @@ pub(crate) fn serve<S: Stream>(mut connection: Box<Connection<S>>) -> impl Futur
 }
 
 impl<S: Stream> Connection<S> {
-    /// `has_earlier`: an earlier connection may have left a will or messages in the queues of
-    /// subscribers. `will_topic` is in the cluster's view.
+    /// `has_earlier` is true if an earlier connection may have left a will or messages in the
+    /// queues of subscribers. `will_topic` is in the cluster's view.
     fn new(
         socket: Socket<S>,
         client: Client,
@@ -131,7 +137,7 @@ impl<S: Stream> Connection<S> {
         })
     }
 
-    /// Keep alive as agreed in CONNACK, in seconds; 0: none.
+    /// Keep alive as agreed in CONNACK, in seconds, or 0 if there is none.
     pub(crate) fn keep_alive_s(&self) -> u16 {
         self.client.facts.keep_alive
     }
@@ -155,9 +161,10 @@ impl<S: Stream> Connection<S> {
         }
     }
 
+    /// Runs a turn once the node's scheduler for connections (`crowd`) allows it.
     fn poll_in_turn(&mut self, tickets: &mut Tickets, cx: &mut Context<'_>) -> Poll<End> {
         let urgency = || match self.client.handle.mailbox.urgency(cx.waker()) {
-            // The output may be a CONNACK.
+            // Waiting output is urgent, because it may be a CONNACK.
             Urgency::Unasked if !self.client.out.is_empty() => Urgency::UnderWay,
             urgency => urgency,
         };
@@ -194,7 +201,7 @@ impl<S: Stream> Connection<S> {
                 return self.pause(cx);
             }
             if self.access.is_outdated(&self.client.node) {
-                self.access_handler().follow_stored()?;
+                self.access_handler().apply_cluster_changes()?;
             }
             let mut progress = self.poll_operation(cx)?;
             progress |= match self.poll_mailbox(cx) {
@@ -229,14 +236,14 @@ impl<S: Stream> Connection<S> {
             }
             now = Instant::now();
             // A single read may bring a thousand messages for a thousand receivers.
-            if now - began > TURNS_MAX {
+            if now - began > TURN_TIME_MAX {
                 cx.waker().wake_by_ref();
                 return Ok(());
             }
         }
     }
 
-    /// Lets the window follow the client. True: it has grown.
+    /// Adapts the window to the client's acknowledgements. Returns true if the window has grown.
     fn adapt_window(&mut self) -> bool {
         let steady = self.client.steady;
         let has_grown = self.client.session.follow_client(steady);

@@ -32,8 +32,8 @@ enum Requester {
 }
 
 impl Operation {
-    /// Whether the configured subscriptions are under way. They work before the client has its
-    /// CONNACK.
+    /// Whether the configured subscriptions are under way. The CONNACK is not written until they
+    /// are in effect.
     #[inline]
     pub(super) fn holds_connack(&self) -> bool {
         self.on_behalf
@@ -53,7 +53,8 @@ impl Operation {
         }
     }
 
-    /// Reports the result of a SUBSCRIBE or UNSUBSCRIBE. False: it is the client's own.
+    /// Reports the result of a SUBSCRIBE or UNSUBSCRIBE to its requester. Returns false if the
+    /// request is the client's own, which the caller has to answer.
     pub(super) fn report_on_behalf(&mut self, client: &Client, codes: &[ReasonCode]) -> bool {
         match self.on_behalf.as_mut().and_then(|own| own.running.take()) {
             None => return false,
@@ -122,7 +123,7 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    /// Starts the next change of an operator, if no packet is in progress. Ok(true): it has.
+    /// Starts an operator's next change if no packet is in progress, and returns true if it does.
     #[inline]
     pub(super) fn start_on_behalf(&mut self) -> Result<bool, End> {
         if self.operation.on_behalf.is_none() || self.operation.is_running() {
@@ -145,7 +146,7 @@ impl<S: Stream> Connection<S> {
     }
 }
 
-/// The request that the client would make for a change. `None`: it could not.
+/// The request that the client would make for a change, or `None` if it could not make one.
 fn action_for(client: &Client, change: &ChangeSubscription) -> Option<Action> {
     let filter = SubscriptionFilter::parse(change.filter.as_str().into()).ok()?;
     client.access.seen_filter(&filter)?;

@@ -1,4 +1,8 @@
-//! The request that a packet has made to the cluster. Later packets wait for its answer.
+//! The one request to the cluster or the login service that a client's later packets wait for.
+//!
+//! For example, a PUBLISH behind a SUBSCRIBE is not handled until the subscription is stored. This
+//! keeps the client's packets in order. During a long wait, pings are still answered, so that the
+//! client does not give up its connection.
 
 use std::task::{Context, Poll};
 
@@ -12,7 +16,7 @@ use super::publishing::{AskedPublish, HeldPublish};
 use super::subscribing::Step;
 
 /// Time after the CONNACK in which requests count as a part of the CONNECT.
-const FIRST_MS: u64 = 10_000;
+const CONNECT_PHASE_MS: u64 = 10_000;
 /// A PINGREQ waits for earlier packets for one or two of these periods. Clients use its answer as
 /// a sign that those are handled, so it overtakes only slow ones.
 const PING_PERIOD_MS: u64 = 500;
@@ -31,17 +35,17 @@ pub(super) enum Answer {
 #[derive(Default)]
 pub(super) struct Operation {
     request: Option<BoxFuture<'static, Answer>>,
-    /// The request goes to the login service, so its duration says nothing about a shard.
+    /// Whether the login service is asked. The wait then says nothing about a shard's load.
     asks_service: bool,
-    /// The request is about a PUBLISH, which would be dropped together with it.
+    /// Whether the request owns a PUBLISH, which would be dropped together with it.
     is_for_message: bool,
-    /// The client could take a PINGRESP for the confirmation of that PUBLISH.
+    /// Whether pings wait, because a PINGRESP could seem to confirm that PUBLISH.
     holds_pings: bool,
-    /// The period from which pings are answered during a wait for the cluster; 0: there is no wait.
+    /// The time from which pings are answered, in units of `PING_PERIOD_MS`; 0 if nothing waits.
     ping_period: u32,
-    /// Held while a new connection has a request.
+    /// The part of the shard's capacity for new clients that a new connection's request occupies.
     subscribe_room: Option<SubscribeRoom>,
-    /// `None`: nobody but the client is changing its subscriptions.
+    /// Changes of subscriptions that operators or the configuration have requested, if any.
     pub(super) on_behalf: Option<Box<OnBehalf>>,
 }
 
@@ -57,15 +61,11 @@ impl Operation {
         self.asks_service = true;
     }
 
-    /// Marks the request that has just started as one about a PUBLISH.
-    pub(super) fn hold_message(&mut self) {
+    /// Marks the request that has just started as one that owns a PUBLISH. `lets_pings_pass` may
+    /// only be true if that PUBLISH gets an acknowledgement of its own.
+    pub(super) fn hold_message(&mut self, lets_pings_pass: bool) {
         self.is_for_message = true;
-        self.holds_pings = true;
-    }
-
-    /// Lets pings overtake the held PUBLISH, since it gets an acknowledgement of its own.
-    pub(super) fn let_pings_pass(&mut self) {
-        self.holds_pings = false;
+        self.holds_pings = !lets_pings_pass;
     }
 
     pub(super) fn holds_pings(&self) -> bool {
@@ -105,14 +105,14 @@ impl Operation {
         Some(answer)
     }
 
-    /// Takes or returns room in the window of the session's shard: while the first SUBSCRIBEs of a
-    /// connection wait, fewer new clients are admitted. Call it at the end of a turn.
+    /// Takes or returns `subscribe_room`. While the first SUBSCRIBEs of a connection wait, fewer
+    /// new clients are admitted. Call it at the end of a turn.
     #[inline]
     pub(super) fn count_first_subscribes(&mut self, client: &Client) {
         if !self.is_running() || self.asks_service {
             self.subscribe_room = None;
         } else if self.subscribe_room.is_none()
-            && client.now().saturating_sub(client.facts.since_ms) < FIRST_MS
+            && client.now().saturating_sub(client.facts.since_ms) < CONNECT_PHASE_MS
         {
             self.subscribe_room = Some(client.node.cluster.sessions().subscribe_room(client.id()));
         }

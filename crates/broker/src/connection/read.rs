@@ -1,4 +1,8 @@
 //! Reads the client's packets, and passes each to the part of the connection that handles it.
+//!
+//! Packets are handled in order. Reading pauses while one waits for the cluster (an *operation*),
+//! or a limit is reached, so that TCP slows the client down. During a long wait, `poll_ping` still
+//! handles PINGREQ and PUBACK. Otherwise a slow SUBSCRIBE would make the client's ping time out.
 
 use std::task::{Context, Poll};
 
@@ -11,8 +15,8 @@ use super::{Answer, Connection, End, Stream};
 use crate::net::arrivals;
 use crate::routing::mailbox::Close;
 
-/// Unacknowledged messages of a client without Receive Maximum (before MQTT 5.0). Beyond that
-/// nothing is read.
+/// Reading pauses at this many unacknowledged messages. This bounds clients before MQTT 5.0, which
+/// have no Receive Maximum.
 const UNACKNOWLEDGED_MAX: usize = 4096;
 /// A connection that is taken over stops reading after this many bytes.
 const LAST_BYTES_MAX: u64 = 16 << 10;
@@ -27,7 +31,7 @@ impl<S: Stream> Connection<S> {
             && !self.socket.waits_for_memory()
     }
 
-    /// Decodes buffered input, then reads once. Ok(true): something was done.
+    /// Decodes buffered input, then reads once. Returns true on progress.
     pub(super) fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let steady = self.client.steady;
         if !self.may_read() || self.publishing.throttled_until(steady).is_some() {
@@ -47,7 +51,8 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Answers a PINGREQ that is next in line, while earlier packets wait long for the cluster.
-    /// PUBACKs are handled too, because it may be behind them. Ok(true): a packet was handled.
+    /// PUBACKs are handled too, because the PINGREQ may be behind them. Returns true if a packet
+    /// was handled.
     pub(super) fn poll_ping(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let steady = self.client.steady;
         let operation = &mut self.operation;
@@ -79,7 +84,7 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    /// Reads once, and decodes the input. Ok(true): something was done.
+    /// Reads once, and decodes the input. Returns true on progress.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let size = self.socket.packet_size();
         let Some(room) = self
@@ -155,7 +160,8 @@ impl<S: Stream> Connection<S> {
             && self.publishing.throttled_until(self.client.steady).is_none()
     }
 
-    /// Handles the next packet, and those that may follow it. Ok(false): the last is not complete.
+    /// Handles the next packet, and those that may follow it. Returns false if a packet is
+    /// incomplete.
     fn decode_packets(&mut self, only_one: bool) -> Result<bool, End> {
         while self.decode_packet()? {
             if only_one || !self.takes_packets() {
@@ -246,18 +252,17 @@ mod tests {
     use std::task::Waker;
     use std::time::Duration;
 
-    use mqtt_codec::ProtocolVersion;
+    use mqtt_codec::{Acknowledgement, Disconnect, PacketId, ProtocolVersion, ReasonCode};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::connection::testing::{connect, connect_over};
+    use crate::connection::testing::{connect, connect_over, encoded};
     use crate::net::handshakes::Handshakes;
     use crate::testing::node;
 
-    const DISCONNECT: [u8; 2] = [0xE0, 0];
-
-    /// A new socket is read at once, so its CONNECT can overtake the runtime's report of older input.
+    /// A new socket is read at once, so its CONNECT can overtake the runtime's report of older
+    /// input.
     #[tokio::test]
     async fn a_takeover_reads_input_that_the_runtime_has_not_reported() {
         let (_files, node) = node().await;
@@ -272,7 +277,8 @@ mod tests {
 
         // Nothing below awaits, so the runtime cannot notice the packet.
         let mut client = client.into_std().unwrap();
-        client.write_all(&DISCONNECT).unwrap();
+        let disconnect = encoded(&Packet::Disconnect(Disconnect::default()), ProtocolVersion::V5);
+        client.write_all(&disconnect).unwrap();
         let deadline = Instant::now() + Duration::from_secs(10);
         while accepted.peek(&mut [0]).is_err() {
             assert!(Instant::now() < deadline, "the DISCONNECT did not arrive");
@@ -290,9 +296,12 @@ mod tests {
         let (_files, node) = node().await;
         let (mut connection, mut client) = connect(&node, "c", ProtocolVersion::V3_1_1, true).await;
         connection.operation.start(std::future::pending());
-        let ping_puback_ping = [0xC0, 0, 0x40, 2, 0, 1, 0xC0, 0];
-        client.write_all(&ping_puback_ping).await.unwrap();
-        client.write_all(&DISCONNECT).await.unwrap();
+        let ack = Acknowledgement::new(PacketId::new(1).unwrap(), ReasonCode::Success);
+        let disconnect = Packet::Disconnect(Disconnect::default());
+        for packet in [Packet::PingReq, Packet::PubAck(ack), Packet::PingReq, disconnect] {
+            let bytes = encoded(&packet, ProtocolVersion::V3_1_1);
+            client.write_all(&bytes).await.unwrap();
+        }
         let mut answers = [0; 8];
         let reading = tokio::time::timeout(Duration::from_secs(30), client.read_exact(&mut answers));
         tokio::select! {

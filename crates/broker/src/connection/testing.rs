@@ -42,9 +42,8 @@ pub(super) async fn connect_over<S: Stream>(
     if version == ProtocolVersion::V5 && !clean {
         connect.properties.session_expiry_interval = Some(3600);
     }
-    let mut bytes = WriteQueue::new();
-    encode(&Packet::Connect(Box::new(connect)), version, &mut bytes).unwrap();
-    client.write_all_buf(&mut bytes).await.unwrap();
+    let bytes = encoded(&Packet::Connect(Box::new(connect)), version);
+    client.write_all(&bytes).await.unwrap();
     let is_ready = async {
         while !node.cluster.is_ready() {
             tokio::task::yield_now().await;
@@ -78,4 +77,18 @@ pub(super) fn enter(connection: &mut Connection<DuplexStream>, name: &str, qos: 
     attachment
         .subscriptions
         .enter(&client.handle, &client.access, &subscription);
+}
+
+pub(super) fn encoded(packet: &Packet, version: ProtocolVersion) -> bytes::Bytes {
+    let mut out = WriteQueue::new();
+    encode(packet, version, &mut out).unwrap();
+    out.copy_behind(0)
+}
+
+/// The CONNECT of a clean session in MQTT 3.1.1.
+pub(super) fn clean_connect(client_id: &str, keep_alive: u16) -> bytes::Bytes {
+    let mut connect = Connect::new(ProtocolVersion::V3_1_1, client_id.into());
+    connect.clean_start = true;
+    connect.keep_alive = keep_alive;
+    encoded(&Packet::Connect(Box::new(connect)), ProtocolVersion::V3_1_1)
 }

@@ -23,6 +23,7 @@ pub(super) struct Throttle {
     bytes: RateLimiter,
     /// Additional limit on bytes while memory is short.
     overload: RateLimiter,
+    /// The node's memory pressure when the last message was charged.
     level: Level,
     /// The client's tenant, if it has a rate limit for all its clients together.
     tenant: Option<Arc<Tenant>>,
@@ -37,7 +38,7 @@ impl Default for Throttle {
 }
 
 impl Throttle {
-    /// `messages` and `bytes` are limits per second; 0: no limit.
+    /// `messages` and `bytes` are limits per second; 0 means no limit.
     pub(super) fn new(messages: u64, bytes: u64, tenant: Option<Arc<Tenant>>) -> Self {
         Self {
             messages: RateLimiter::new(messages, BURST_US),
@@ -55,7 +56,6 @@ impl Throttle {
         [self.messages.paid_at_us(), self.bytes.paid_at_us()]
     }
 
-    /// Restores the state of the client's previous connection.
     pub(super) fn restore_debt(&mut self, [messages, bytes]: [u64; 2]) {
         self.messages.restore_debt(messages);
         self.bytes.restore_debt(bytes);
@@ -114,7 +114,7 @@ impl Throttle {
         self.overload.set(rate, now_us, OVERLOAD_WAIT_US);
     }
 
-    /// Time at which reading continues, in milliseconds; `None`: it is not paused.
+    /// Time at which reading continues, in milliseconds, or `None` if it is not paused.
     pub(super) fn waits_until(&self, now_ms: u64) -> Option<u64> {
         let limiters = [&self.messages, &self.bytes, &self.overload];
         let own_ms = limiters.into_iter().map(RateLimiter::allowed_at_ms).max()?;
@@ -131,7 +131,7 @@ pub(super) struct DeliveryLimiter {
 }
 
 impl DeliveryLimiter {
-    /// `messages` and `bytes` are limits per second; 0: no limit. Returns `None` if there is
+    /// `messages` and `bytes` are limits per second; 0 means no limit. Returns `None` if there is
     /// neither.
     pub(super) fn new(messages: u64, bytes: u64) -> Option<Box<Self>> {
         (messages > 0 || bytes > 0).then(|| {
@@ -148,7 +148,6 @@ impl DeliveryLimiter {
         [self.messages.paid_at_us(), self.bytes.paid_at_us()]
     }
 
-    /// Restores the state of the client's previous connection.
     pub(super) fn restore_debt(&mut self, [messages, bytes]: [u64; 2]) {
         self.messages.restore_debt(messages);
         self.bytes.restore_debt(bytes);
@@ -179,7 +178,7 @@ impl DeliveryLimiter {
         (!was_paused && self.waits_until(now_ms).is_some()).then_some(latest)
     }
 
-    /// Time at which the next message may be sent, in milliseconds; `None`: now.
+    /// Time at which the next message may be sent, in milliseconds, unless that is now.
     pub(super) fn waits_until(&self, now_ms: u64) -> Option<u64> {
         let allowed_at_ms = self.messages.allowed_at_ms().max(self.bytes.allowed_at_ms());
         (allowed_at_ms > now_ms).then_some(allowed_at_ms)

@@ -15,7 +15,8 @@ impl Client {
     /// Adds the last packet to the output, and completes the records of the connection.
     pub(crate) fn write_last_packet(&mut self, end: &End) {
         self.report_repeats();
-        // The output may be cut off within a packet, so nothing can follow what is withheld.
+        // A node without a lease must not acknowledge anything, so it discards its output. A packet
+        // may be half written, so no DISCONNECT can follow either.
         let is_withheld = self.is_fenced();
         self.write_disconnect(end);
         if is_withheld {

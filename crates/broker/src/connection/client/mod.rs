@@ -1,5 +1,8 @@
 //! The client as publishing, delivering and subscribing see it: its identity and rights, its MQTT
 //! session, its output, and the records that operators get of it.
+//!
+//! A *turn* is one poll of the connection's task, and the *line* is the network path to the client.
+//! Topics and client ids in the *cluster's view* have the tenant's prefix, which clients never see.
 
 mod disconnect;
 mod refused;
@@ -42,18 +45,18 @@ pub(super) struct Client {
     pub(super) session: Session,
     /// Packets that wait for the socket.
     pub(super) out: WriteQueue,
-    /// Bytes that the client's line can soon carry. 0: it is still busy with earlier ones.
+    /// The bytes that the line can soon carry; 0 while it is still busy with earlier ones.
     pub(super) line_room: u32,
     pub(super) tally: TurnCounts,
     /// Milliseconds since the node started, as of this turn. Rate limits and keep alive do not
     /// depend on the wall clock.
     pub(super) steady: u64,
-    /// The wall clock; 0: this turn has not read it.
+    /// The cached wall clock in milliseconds; 0 until this turn reads it.
     now: Cell<u64>,
     /// Version of the list of traces when it was last checked.
     traces_version: u32,
     traced: Option<Box<Traced>>,
-    /// `None`: no message was refused or dropped recently.
+    /// Counts of recently refused or dropped messages, if there are any.
     repeats: Option<Box<Repeats>>,
 }
 
@@ -125,7 +128,6 @@ impl Client {
         expires_at.map_or(0, |_| self.now())
     }
 
-    /// Whether the client's credentials have expired.
     pub(super) fn has_expired(&self) -> bool {
         self.access
             .is_over(self.now_for(self.access.admission.expires_at_ms))
@@ -144,7 +146,8 @@ impl Client {
         !self.out.is_empty() && !self.node.cluster.may_acknowledge()
     }
 
-    /// The length up to which deliveries are added to the output. Further ones wait in their queues.
+    /// The length up to which deliveries are added to the output. Further ones wait in their
+    /// queues.
     pub(super) fn out_max(&self) -> usize {
         let memory_max = if self.node.quotas.memory.is_short() {
             OUT_SHORT_MAX
@@ -155,7 +158,7 @@ impl Client {
         memory_max.min(self.line_room as usize)
     }
 
-    /// Whether the next write will either fill the line, or raise its room.
+    /// Whether the next write tests the line's speed: it either fills the line or raises its room.
     pub(super) fn probes_line(&self) -> bool {
         let room = self.line_room as usize;
         (1..OUT_MAX).contains(&room) && self.out.len() >= room
@@ -183,7 +186,7 @@ impl Client {
         });
     }
 
-    /// Translates a message from the tenant's topic space. `None`: it is not for this tenant.
+    /// Removes the tenant's prefix from a message. Returns `None` if it is not for this tenant.
     #[inline]
     pub(super) fn seen(&self, delivery: Delivery) -> Option<Delivery> {
         let Some(tenant) = &self.access.tenant else {
@@ -199,7 +202,7 @@ impl Client {
         })
     }
 
-    /// Translates messages of the session, which have topics as the client sees them.
+    /// Adds the tenant's prefix again to messages that were taken out of the session.
     pub(super) fn in_cluster_view(&self, messages: Vec<Delivery>) -> Vec<Delivery> {
         let Some(tenant) = &self.access.tenant else {
             return messages;

@@ -32,7 +32,7 @@ impl Client {
         }
     }
 
-    /// Records a refused packet. `topic` is in the cluster's view, or empty if it is not known.
+    /// Records a refused packet. `topic` has the tenant's prefix, or is empty if it is not known.
     #[cold]
     pub(crate) fn record_refused(&self, action: &'static str, topic: &str, code: ReasonCode, cause: Cause) {
         self.node.audit.refused(Refused {

@@ -102,7 +102,7 @@ impl Repeats {
 }
 
 impl Client {
-    /// Records a refused or dropped message. `topic` is in the cluster's view, or empty if it is
+    /// Records a refused or dropped message. `topic` has the tenant's prefix, or is empty if it is
     /// not known.
     #[cold]
     pub(crate) fn record_message(&mut self, failure: Failure, topic: &str) {

@@ -11,7 +11,6 @@ use crate::observe::trace::{Tracer, event};
 use super::Client;
 use crate::connection::End;
 
-/// State of a connection that is traced.
 pub(super) struct Traced {
     tracers: Vec<Arc<Tracer>>,
     decoder: Decoder,
@@ -55,8 +54,8 @@ impl Traced {
 }
 
 impl Client {
-    /// Looks up the traces that want this connection's packets, if their list has changed. `seen`:
-    /// bytes of the output that are older than the trace.
+    /// Looks up the traces that want this connection's packets, if their list has changed. A new
+    /// trace skips the first `seen` bytes of the output.
     #[inline]
     pub(crate) fn follow_traces(&mut self, seen: usize) {
         if self.traces_version != self.node.audit.traces.version() {
@@ -116,7 +115,6 @@ impl Client {
         }
     }
 
-    /// Records that output was written.
     #[inline]
     pub(crate) fn trace_written(&mut self) {
         if let Some(traced) = &mut self.traced {

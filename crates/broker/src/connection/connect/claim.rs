@@ -1,5 +1,12 @@
 //! Claiming a client id: the connection that has it is closed, and the session's shard makes the
 //! new one its owner.
+//!
+//! A device that was connected to node A reconnects to node B. B asks A to close the old connection
+//! (a *kick*), and then proposes `Connect` to the shard, the Raft group that stores the session. If
+//! the shard names another owner, B kicks that one and tries again.
+//!
+//! Each owner gets a higher *epoch*, and the shard rejects the commands of earlier ones. A slow
+//! CONNECT is *overtaken* if its client has connected again meanwhile, and is then refused.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -54,7 +61,7 @@ const OVERTAKEN: &str = "another connection with the same client id was opened m
 )]
 enum Claimed {
     Taken(Connected),
-    /// Not applied: this connection has to close first.
+    /// The CONNECT was not applied, because the named connection has to close first.
     OwnedBy(proto::Owner),
 }
 
@@ -65,8 +72,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         mut connect: Box<CheckedConnect>,
     ) -> Result<Box<Connection<S>>, Refusal> {
         let node = self.node;
-        let asks = node.config.auth.http.subscribe_url.is_some() && !connect.handshake.clean_start;
-        if asks {
+        let asks_service = node.config.auth.http.subscribe_url.is_some() && !connect.handshake.clean_start;
+        if asks_service {
             Box::pin(self.ask_before_claim(&mut connect)).await?;
         }
         let ticket = node.cluster.sessions().connect_ticket(&connect.client);
@@ -84,7 +91,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let persistent = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) =
             self.register(claim, &mut connect, Epoch(connected.epoch), persistent)?;
-        if asks {
+        if asks_service {
             Box::pin(self.ask_after_claim(&mut connect, &connected))
                 .await
                 .inspect_err(|_| attachment.suppress_will())?;
@@ -203,7 +210,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             access,
             ..
         } = &*connect;
-        // The limits leave out what a fast line would have in its output.
+        // A fast client has up to `OUT_MAX` in its output. A slow one gets that room here instead.
         let mailbox = Mailbox::new(
             node.next_connection(),
             client.clone(),
@@ -349,8 +356,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         let begun = Instant::now();
         let mut takes_over = self.close_previous(connect).await;
         let handshake = &connect.handshake;
-        // Counts towards the quota of sessions until the shard has answered.
-        let mut coming = None;
+        // The new session counts towards the quota until the shard has answered.
+        let mut reserved = None;
         let mut owner = self.known_owner(connect);
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
@@ -365,22 +372,22 @@ impl<S: Stream> PendingConnection<'_, S> {
             if begun.elapsed() > OVERTAKEN_AFTER && claim.is_overtaken() {
                 return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
             }
-            if coming.is_none() {
-                coming = Some(ask_for_session(self.node, &self.live.limits, connect).await);
+            if reserved.is_none() {
+                reserved = Some(ask_for_session(self.node, &self.live.limits, connect).await);
             }
-            let asked = owner.as_ref().map_or(0, |owner| owner.epoch);
-            let closed_epoch = (tried < KICKS_MAX).then_some(asked);
+            let kicked_epoch = owner.as_ref().map_or(0, |owner| owner.epoch);
+            let closed_epoch = (tried < KICKS_MAX).then_some(kicked_epoch);
             // The session of a closed connection may have ended with it, which frees its place in
             // the quota.
-            let refused = match &coming {
+            let refused = match &reserved {
                 Some(Err(why)) if !takes_over => Some(*why),
                 _ => None,
             };
             let claimed = self.request(connect, turn, closed_epoch, refused);
             match claimed.await? {
                 Claimed::Taken(connected) => {
-                    let unheard = connected.previous.filter(|previous| previous.epoch > asked);
-                    if let Some(previous) = unheard {
+                    let unkicked = connected.previous.filter(|previous| previous.epoch > kicked_epoch);
+                    if let Some(previous) = unkicked {
                         self.notify_later(connect, previous);
                     }
                     return Ok(connected);
@@ -401,7 +408,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     async fn close_remote(&mut self, connect: &CheckedConnect, owner: &proto::Owner) -> Result<(), Refusal> {
         let CheckedConnect { client, access, .. } = connect;
         let node = self.node;
-        let kick = node.cluster.sessions().kick(owner, client, self.kicks(connect));
+        let kick = node.cluster.sessions().kick(owner, client, self.kicked_by(connect));
         let previous = self.unless_gone(kick).await?;
         let audit = |address| self.audit_takeover(client, access, address, Some(owner.node_id()));
         match &previous {
@@ -425,12 +432,12 @@ impl<S: Stream> PendingConnection<'_, S> {
             Arc::clone(self.node),
             previous,
             client.clone(),
-            self.kicks(connect),
+            self.kicked_by(connect),
         ));
     }
 
     /// The reason given to the node of the previous connection.
-    fn kicks(&self, connect: &CheckedConnect) -> KickedBy {
+    fn kicked_by(&self, connect: &CheckedConnect) -> KickedBy {
         KickedBy::Connection {
             address: Some(self.origin.peer.to_string()),
             discards: connect.handshake.clean_start,
@@ -454,9 +461,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
     }
 
-    /// Asks the shard for the session. `closed_epoch`: epoch of the latest connection that was
-    /// asked to close; `None` takes the session without asking. `refused`: a quota is used up, so
-    /// only an existing session may be taken.
+    /// Asks the shard for the session. `closed_epoch` names the latest connection that was asked to
+    /// close; with `None`, the session is taken from any owner. If `refused` names a quota that is
+    /// used up, only an existing session may be taken.
     async fn request(
         &self,
         connect: &CheckedConnect,
@@ -468,7 +475,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let command = self.connect_command(connect, closed_epoch, refused.is_some());
         let cluster = &self.node.cluster;
         let mut answer = cluster.sessions().connect(command).await;
-        if matches!(&answer, Ok(first) if renewed_token::may_explain(first, &connect.access)) {
+        if matches!(&answer, Ok(first) if renewed_token::may_be_renewal(first, &connect.access)) {
             let command = self.connect_command(connect, closed_epoch, refused.is_some());
             answer = Box::pin(renewed_token::connect_again(cluster, command, &connect.access)).await;
         }
@@ -625,7 +632,7 @@ fn resumed(connected: &Connected) -> ResumedSession {
     }
 }
 
-/// Records the end of the certificate that a client has presented, and returns it.
+/// Records the expiry of the certificate that a client has presented, and returns it.
 fn note_certificate(node: &Node, origin: &Origin, client_id: &str) -> CertificateEnd {
     let Some(presented) = &origin.presented else {
         return CertificateEnd::NEVER;

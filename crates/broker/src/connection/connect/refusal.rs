@@ -17,16 +17,16 @@ use crate::observe::refusals::Refused;
 
 /// Why a connection is not accepted.
 pub(super) enum Refusal {
-    /// Closed without a CONNACK.
+    /// The connection is closed without a CONNACK.
     Silent(Rejected, &'static str),
-    /// Closed without a CONNACK, with advice of its own for operators.
+    /// Like `Silent`, with specific advice for operators.
     Explained(Rejected, Cause),
-    /// CONNACK with this reason code, in this version.
+    /// The client gets a CONNACK with the error's reason code, in this version.
     Answer(Rejected, ProtocolVersion, ProtocolError),
-    /// The reason will pass, and the client has not caused it. The CONNACK is usually left out: some
-    /// libraries never reconnect after one, but all do after a closed connection. The cause
-    /// replaces the usual one.
-    Passing(Rejected, ProtocolVersion, ProtocolError, Option<Box<Cause>>),
+    /// The reason is temporary, and the client has not caused it. The CONNACK is usually left out:
+    /// some libraries never reconnect after one, but all do after a closed connection. A `Cause`,
+    /// if present, replaces the default text for operators.
+    Temporary(Rejected, ProtocolVersion, ProtocolError, Option<Box<Cause>>),
 }
 
 impl Refusal {
@@ -41,7 +41,7 @@ impl Refusal {
         Cause::unreadable(error).map_or(Self::CLOSED, |cause| Self::Explained(why, cause))
     }
 
-    /// A refusal with a reason code, which decides whether it is passing.
+    /// A refusal with a reason code, which decides whether it is temporary.
     pub(super) fn new(
         why: Rejected,
         version: ProtocolVersion,
@@ -54,26 +54,25 @@ impl Refusal {
             | ReasonCode::ServerUnavailable
             | ReasonCode::ServerBusy
             | ReasonCode::UseAnotherServer
-            | ReasonCode::ConnectionRateExceeded => Self::Passing(why, version, error, None),
+            | ReasonCode::ConnectionRateExceeded => Self::Temporary(why, version, error, None),
             _ => Self::Answer(why, version, error),
         }
     }
 
     pub(super) fn unavailable(version: ProtocolVersion, detail: &'static str) -> Self {
         let error = ProtocolError::new(ReasonCode::ServerUnavailable, detail);
-        Self::Passing(Rejected::Unavailable, version, error, None)
+        Self::Temporary(Rejected::Unavailable, version, error, None)
     }
 
     /// The login service has not decided on a topic.
     pub(super) fn undecided(version: ProtocolVersion) -> Self {
         let error = ProtocolError::new(ReasonCode::ServerUnavailable, UNDECIDED);
         let cause = Box::new(Cause::undecided());
-        Self::Passing(Rejected::Unavailable, version, error, Some(cause))
+        Self::Temporary(Rejected::Unavailable, version, error, Some(cause))
     }
 }
 
 impl<S: Stream> PendingConnection<'_, S> {
-    /// The refusal of a login.
     pub(super) fn denied(&mut self, denial: Denial, version: ProtocolVersion) -> Refusal {
         self.private_cause = denial
             .cause
@@ -89,8 +88,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         Refusal::new(Rejected::Credentials, version, denial.reason_code, detail)
     }
 
-    /// Whether a passing refusal gets a CONNACK: by configuration, or to name another server.
-    fn answers_passing(&self, version: ProtocolVersion, reason_code: ReasonCode) -> bool {
+    /// Whether a temporary refusal gets a CONNACK: by configuration, or to name another server.
+    fn answers_temporary(&self, version: ProtocolVersion, reason_code: ReasonCode) -> bool {
         let is_redirection = reason_code == ReasonCode::UseAnotherServer
             && version == ProtocolVersion::V5
             && self.node.server_reference().is_some();
@@ -113,7 +112,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         Packet::ConnAck(Box::new(ConnAck::new(false, error.reason_code)))
     }
 
-    /// Logs a refusal, and keeps it for the list of recent ones. `sent`: the code in its CONNACK.
+    /// Logs a refusal, and keeps it for the list of recent ones. `sent` is the code in its CONNACK.
     fn record_refusal(&self, why: Rejected, error: &ProtocolError, sent: Option<ReasonCode>) {
         let (client_id, user) = &self.unverified;
         // Failed logins are logged by the authenticator.
@@ -124,7 +123,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 client_id = ?&**client_id, user = ?cluster::shown_user(user), address = %self.origin.peer,
                 listener = %self.origin.listener, left_out);
         }
-        // A storm of logins passes by itself.
+        // `ServerBusy` means a storm of logins, which says nothing about this client's credentials.
         if why == Rejected::Credentials && error.reason_code != ReasonCode::ServerBusy {
             let now_s = self.node.steady_ms() / 1000;
             if self.is_known_and_offline() {
@@ -172,8 +171,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         let (Refusal::Silent(why, _)
         | Refusal::Explained(why, _)
         | Refusal::Answer(why, ..)
-        | Refusal::Passing(why, ..)) = refusal;
-        if let Refusal::Passing(.., Some(cause)) = &refusal {
+        | Refusal::Temporary(why, ..)) = refusal;
+        if let Refusal::Temporary(.., Some(cause)) = &refusal {
             self.private_cause.get_or_insert(Cause::clone(cause));
         }
         self.node.metrics.rejected(why);
@@ -185,12 +184,12 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Refusal::Silent(Rejected::Closed, _) if self.read.bytes == 0 => {}
                 Refusal::Silent(_, detail) => self.record(Cause::rejected(why, detail), None),
                 Refusal::Explained(_, cause) => self.record(cause, None),
-                Refusal::Passing(_, version, error, _)
-                    if !self.answers_passing(version, error.reason_code) =>
+                Refusal::Temporary(_, version, error, _)
+                    if !self.answers_temporary(version, error.reason_code) =>
                 {
                     self.record_refusal(why, &error, None);
                 }
-                Refusal::Answer(_, version, error) | Refusal::Passing(_, version, error, _) => {
+                Refusal::Answer(_, version, error) | Refusal::Temporary(_, version, error, _) => {
                     self.record_refusal(why, &error, Some(error.reason_code));
                     let connack = self.refusal(version, error);
                     self.write(&connack, version).await;

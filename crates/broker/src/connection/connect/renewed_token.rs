@@ -1,5 +1,8 @@
-//! Lets a client whose user name has a JWT keep its session when the token is renewed. The node does
-//! not verify such a token, so this holds only if the login service has accepted the name.
+//! Lets a client whose user name has a JWT keep its session when the token is renewed. The node
+//! does not verify such a token, so this holds only if the login service has accepted the name.
+//!
+//! A session can be bound to its user name, and a new token changes that name. Two names count as
+//! the same user if their identifying claims, and the text around their tokens, are equal.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +25,7 @@ struct Identity<'a> {
 }
 
 impl<'a> Identity<'a> {
-    /// `None`: the name has no token with a subject.
+    /// Returns `None` if the name has no token with a subject.
     fn of(user: &'a str) -> Option<Self> {
         let (before, token, after) = split_at_token(user)?;
         let encoded = token.split('.').nth(1)?.trim_end_matches('=');
@@ -38,6 +41,7 @@ impl<'a> Identity<'a> {
         })
     }
 
+    /// The client's identity, if the login service has accepted its user name.
     fn vouched(access: &'a ClientAccess) -> Option<Self> {
         if access.admission.by != AdmittedBy::Http {
             return None;
@@ -53,7 +57,7 @@ pub(super) fn may_resume(owner: &str, access: &ClientAccess) -> bool {
 }
 
 /// Whether the shard has refused a client that may only have renewed its token.
-pub(super) fn may_explain(answer: &ShardResponse, access: &ClientAccess) -> bool {
+pub(super) fn may_be_renewal(answer: &ShardResponse, access: &ClientAccess) -> bool {
     names_other_user(answer) && Identity::vouched(access).is_some()
 }
 

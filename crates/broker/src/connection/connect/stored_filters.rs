@@ -1,5 +1,12 @@
 //! Asks the login service about the subscriptions of a resumed session. Without an answer, or with
 //! a new denial, the client is turned away, so that its session stays as it is.
+//!
+//! A service whose database restarts may deny everything for a moment. A client that relies on
+//! Session Present would silently lose its subscriptions. So a denial is *doubted* until it has
+//! lasted a minute. If the session might expire before the client's next attempt, the CONNACK waits
+//! a few seconds for another answer instead.
+//!
+//! The *claim* is the step in which this connection takes the session over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,8 +164,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         Err(Refusal::undecided(connect.handshake.version))
     }
 
-    /// Forgets denials that pass. The client may sleep or go to another node, and its next visit
-    /// must not take another brief denial for a lasting one.
+    /// Asks again later, and forgets the denials that have ended. The client may sleep or go to
+    /// another node, and its next visit must not take another brief denial for a lasting one.
     fn recheck_later(&self, connect: &CheckedConnect, denied: Vec<Wanted>) {
         let asked = asking::about_filters(self.node, &connect.access, &self.origin, denied, Priority::New);
         let node = Arc::clone(self.node);

@@ -73,8 +73,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
     }
 
-    /// Fails if the stream has ended right behind the CONNECT, however young that seems. It may
-    /// have waited in the kernel or a proxy, and must not close its client's next connection.
+    /// Fails if the stream has ended right behind the CONNECT, even before `GONE_FROM`. The CONNECT
+    /// may have waited in the kernel or a proxy, and must not close its client's next connection.
     pub(super) fn check_still_open(&mut self) -> Result<(), Refusal> {
         fault!(self.node.cluster.faults(), admits_gone_clients => return Ok(()));
         if self.gives_up().now_or_never() == Some(true) && self.input.is_empty() {
@@ -83,11 +83,13 @@ impl<S: Stream> PendingConnection<'_, S> {
         Ok(())
     }
 
-    /// Waits for the first thing behind the CONNECT. True: it is the end of the stream or a
-    /// DISCONNECT. Other packets have to be handled, even if the client does not wait for an
+    /// Waits for the first thing behind the CONNECT. Returns true if it is the end of the stream or
+    /// a DISCONNECT. Other packets have to be handled, even if the client does not wait for an
     /// answer.
     async fn gives_up(&mut self) -> bool {
-        if let Some(stream) = self.stream.as_mut().filter(|_| self.input.is_empty()) {
+        if let Some(stream) = &mut self.stream
+            && self.input.is_empty()
+        {
             let mut buffer = BytesMut::with_capacity(READ_AHEAD);
             let Ok(read @ 1..) = panics::contained_future(pin!(stream.read_buf(&mut buffer))).await else {
                 return true;
@@ -121,7 +123,7 @@ mod tests {
         let (current, _client) = testing::connect(&node, "d", ProtocolVersion::V3_1_1, true).await;
         let (stream, mut abandoned) = tokio::io::duplex(1024);
         abandoned
-            .write_all(b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01d")
+            .write_all(&testing::clean_connect("d", 0))
             .await
             .unwrap();
         drop(abandoned);

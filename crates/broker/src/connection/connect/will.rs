@@ -28,13 +28,13 @@ const BYTES_WHILE_SHORT: usize = 1024;
 pub(super) struct CheckedWill {
     /// The topic that access rules apply to.
     pub(super) local_topic: TopicName,
-    /// The topic in the cluster's view.
+    /// The topic with the tenant's prefix.
     pub(super) topic: TopicName,
     pub(super) stored: proto::Will,
 }
 
 impl<S: Stream> PendingConnection<'_, S> {
-    /// `client` is the client id in the cluster's view. `None`: the will is denied and dropped.
+    /// Returns `None` if the will is denied and dropped. `client` has the tenant's prefix.
     pub(super) async fn check_will(
         &mut self,
         will: &Will,
@@ -105,7 +105,7 @@ async fn check(
         publication: Some(Position::WILL.stamp(to_owned(&message, client, &owner))),
         delay_s: will.delay_interval.min(node.live().session.will_delay_max),
         message_expiry_s: message.publication.message_expiry_interval().unwrap_or(0),
-        // Also without rules: the first one may be added before the will is published.
+        // The author is stored even without rules: one may be added before the will is due.
         author: author::of_will(&will, access).map(Box::new),
     };
     Ok(Some(Box::new(CheckedWill {
@@ -115,7 +115,7 @@ async fn check(
     })))
 }
 
-/// Ok(false): the client connects without its will.
+/// Returns false if the client connects without its will.
 async fn authorize(
     node: &Arc<Node>,
     origin: &Origin,

@@ -1,5 +1,9 @@
-//! Hands on the messages that wait for a slow member of a group without a backlog. The publisher's
-//! node cannot know which members have room.
+//! Moves messages from a slow member of a shared subscription to members that have room.
+//!
+//! If a group has no replicated backlog, the publisher's node picks a member without knowing its
+//! load. So the member checks itself: with 100 messages waiting and 2 sent in the last 200 ms, it
+//! would need 10 s, and is *behind*. Only unsent messages of clean sessions move, and only if the
+//! strategy does not tie a message to one member.
 
 use config::SharedStrategy;
 use foldhash::HashSet;
@@ -18,7 +22,7 @@ const LAST_CHECK_MS: u64 = 30_000;
 /// A member is behind if it would need longer than this for its waiting messages.
 const WAIT_MAX_MS: u64 = 1000;
 
-/// A period in which messages wait.
+/// A period over which the client's rate of deliveries is measured, while messages wait for it.
 #[derive(Clone, Copy)]
 pub(super) struct Period {
     pub(super) ends_at: u64,

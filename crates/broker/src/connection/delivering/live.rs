@@ -1,4 +1,8 @@
 //! Delivers the messages that publishers have put into the client's mailbox.
+//!
+//! A message is sent at once, queued in the session, or *held*: QoS 0 must not overtake earlier
+//! messages of its publisher in that queue. A *grant* has the options of the matching
+//! subscriptions. A waiting message is copied, so that it does not pin its publisher's read buffer.
 
 use std::sync::Arc;
 
@@ -12,7 +16,7 @@ use crate::limits::queue_memory::LARGE_BYTES;
 use crate::routing::mailbox::{Batch, DeliveryOptions, Event, LiveMessage};
 
 impl Delivering {
-    /// Delivers the messages of an event until the output has this length. Returns the others.
+    /// Delivers the messages of an event until the output has `out_max` bytes. Returns the rest.
     pub(crate) fn deliver_event(
         &mut self,
         client: &mut Client,
@@ -110,7 +114,7 @@ impl Delivering {
         if client.session.is_durable() && qos > QoS::AtMostOnce {
             return;
         }
-        let is_value = *retain && self.awaits_copies();
+        let is_new_value = *retain && self.awaits_copies();
         let retain = *retain && grant.retain_as_published;
         let precedence = Precedence::of(batch, message);
         let is_held = qos == QoS::AtMostOnce && self.would_overtake(client, precedence);
@@ -135,7 +139,7 @@ impl Delivering {
                 publication.payload_len(),
                 publication.size(),
             );
-            if is_value && outcome == DeliveryOutcome::Sent {
+            if is_new_value && outcome == DeliveryOutcome::Sent {
                 let payload = publication.payload_slice();
                 self.work.superseded.note(topic, payload, &client.node.metrics);
             }
@@ -155,9 +159,9 @@ impl Delivering {
             share: None,
         };
         if is_held {
-            self.hold(client, delivery, is_value, precedence);
+            self.hold(client, delivery, is_new_value, precedence);
         } else {
-            self.deliver_live(client, delivery, is_value);
+            self.deliver_live(client, delivery, is_new_value);
         }
     }
 }

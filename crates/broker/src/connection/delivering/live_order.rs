@@ -1,8 +1,12 @@
-//! Keeps a QoS 0 message in its place among its publisher's messages with a higher QoS. These wait
-//! in the session's queue, which QoS 0 does not pass through.
+//! Keeps a QoS 0 message in its place among its publisher's messages with a higher QoS.
 //!
-//! The message is held until the queue is sent as far as it reached after the message's arrival. A
-//! replicated queue may have later messages of the publisher by then. The first of them releases it.
+//! A publisher sends A (QoS 1), B (QoS 0) and C (QoS 1). A and C wait in the subscriber's queue,
+//! which B bypasses. So B is *held* until the queue is sent up to the end that it had after B's
+//! arrival. A clean session's queue is in memory, where that end is known. For the replicated queue
+//! of a persistent session, the cluster is asked. The answer may already include C, so B is also
+//! released as soon as C is about to be sent.
+//!
+//! The held messages of one publisher always leave in the order of their arrival.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,11 +39,12 @@ pub(super) struct LiveOrder {
     /// The numbers of each publisher's messages.
     by_publisher: HashMap<u64, VecDeque<u64>>,
     bytes: usize,
-    /// The question for the end of a replicated queue, and the time at which it was asked.
+    /// The running request for the end of the replicated queue, with its node and start time.
     asking: Option<(Follows, BoxFuture<'static, u64>)>,
-    /// The messages before this number had arrived when that question was asked.
+    /// The messages before this number had arrived when that request began.
     asked_before: u64,
-    /// The end of that queue after all that a node had proposed at a time, one for each node.
+    /// The last answer for each publishing node, as (node, time, end). All messages that the node
+    /// had proposed by that time are before that end of the queue.
     ends: SmallVec<[(NodeId, Instant, u64); 3]>,
     /// Number of messages that have entered a queue in memory.
     entered: u64,
@@ -53,7 +58,8 @@ pub(super) struct Precedence {
     /// The key of the publisher's client id.
     publisher: u64,
     position: Position,
-    /// `None`: it only has to follow its publisher's held messages.
+    /// The node and the time by which the publisher's earlier messages were proposed. With `None`,
+    /// this message only has to follow its publisher's held messages.
     follows: Option<Follows>,
 }
 
@@ -71,9 +77,10 @@ impl Precedence {
 
 struct Held {
     delivery: Delivery,
-    is_value: bool,
+    /// Whether the message is a new retained value, which makes a waiting older one obsolete.
+    is_new_value: bool,
     precedence: Precedence,
-    /// The queue's messages before this number go first. `None`: not known yet.
+    /// The number up to which the queue has to be sent first, once it is known.
     after: Option<u64>,
 }
 
@@ -94,7 +101,6 @@ impl LiveOrder {
         self.next_number += 1;
     }
 
-    /// The oldest message of a publisher.
     fn first_of(&self, publisher: u64) -> Option<&Held> {
         self.held.get(self.by_publisher.get(&publisher)?.front()?)
     }
@@ -141,8 +147,8 @@ impl Delivering {
         end.is_none_or(|end| end > self.sent_to)
     }
 
-    /// Records a message of a shared subscription. True: it has QoS 0, and has to wait for one of its
-    /// topic in a queue in memory. Its publisher is not known here.
+    /// Records a message of a shared subscription. Returns true if it has QoS 0, and has to wait
+    /// for one of its topic in a queue in memory. Its publisher is not known here.
     pub(super) fn note_shared(&mut self, client: &Client, delivery: &Delivery) -> bool {
         let topic_bit = || 1 << (key_of(delivery.publication.topic().as_str()) % u64::from(u64::BITS));
         if client.session.queued().0 == 0
@@ -167,12 +173,12 @@ impl Delivering {
         }
     }
 
-    /// Holds a QoS 0 message back. It comes from `HeldMemory::keep`.
+    /// Holds a QoS 0 message back. The caller has copied it with `HeldMemory::keep`.
     pub(super) fn hold(
         &mut self,
         client: &Client,
         delivery: Delivery,
-        is_value: bool,
+        is_new_value: bool,
         precedence: Precedence,
     ) {
         let order = self.work.live_order.get_or_insert_default();
@@ -195,13 +201,14 @@ impl Delivering {
         };
         order.push(Held {
             delivery,
-            is_value,
+            is_new_value,
             precedence,
             after,
         });
     }
 
-    /// Finds out how far the queue has to be sent for the held messages. True: that is known now.
+    /// Finds out how far the queue has to be sent for the held messages. Returns true if that is
+    /// known now.
     pub(super) fn poll_live_order(&mut self, handle: &SessionHandle, cx: &mut Context<'_>) -> bool {
         let Some(order) = self.work.live_order.as_deref_mut() else {
             return false;
@@ -270,12 +277,12 @@ impl Delivering {
             let Some(held) = order.pop(first.precedence.publisher) else {
                 return;
             };
-            self.deliver_live(client, held.delivery, held.is_value);
+            self.deliver_live(client, held.delivery, held.is_new_value);
         }
     }
 
-    /// Sends the held messages that were published before a message of the replicated queue. False:
-    /// the output is full, and some of them are left.
+    /// Sends the held messages that were published before a message of the replicated queue.
+    /// Returns false if the output is full, and some of them are left.
     pub(super) fn release_before(&mut self, client: &mut Client, queued: &Publication) -> bool {
         if self.held() == 0 {
             return true;
@@ -289,14 +296,14 @@ impl Delivering {
                 return false;
             }
             if let Some(held) = order.pop(publisher) {
-                self.deliver_live(client, held.delivery, held.is_value);
+                self.deliver_live(client, held.delivery, held.is_new_value);
             }
         }
         true
     }
 
-    /// Handles the messages that have reached the mailbox during this turn. They may be earlier than
-    /// those just fetched from the replicated queue or a stream.
+    /// Handles the messages that have reached the mailbox during this turn. They may be earlier
+    /// than those just fetched from the replicated queue or a stream.
     pub(super) fn catch_up_with_mailbox(&mut self, client: &mut Client) {
         for event in client.handle.mailbox.take_live() {
             self.deliver_whole(client, event);

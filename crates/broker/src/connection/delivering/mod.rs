@@ -1,4 +1,10 @@
 //! Delivery: from the mailbox, the replicated queue and retained messages to the client's output.
+//!
+//! Publishers put messages into the connection's *mailbox*. Above QoS 0, a persistent session gets
+//! them from its replicated queue instead, and streams lend theirs to the client (*borrowing*). A
+//! message is sent when the output, the rate limits and the *window* of unacknowledged messages
+//! have room. Until then, a clean session queues it in memory. QoS 0 beyond a rate limit is
+//! dropped.
 
 mod behind;
 mod live;
@@ -35,7 +41,7 @@ pub(super) use undelivered::{hand_over, shed};
 
 /// The messages that a client is sent.
 pub(super) struct Delivering {
-    /// `None`: deliveries are not rate limited.
+    /// The rate limits for deliveries, if any are configured.
     limiter: Option<Box<DeliveryLimiter>>,
     /// The next number to fetch from the replicated queue.
     fetch_from: u64,
@@ -49,21 +55,21 @@ pub(super) struct Delivering {
 /// Messages in progress, and caches. An idle connection needs none of it.
 #[derive(Default)]
 struct Work {
-    /// The session's replicated queue may have messages.
+    /// Whether the session's replicated queue may have messages to fetch.
     pull: bool,
-    /// The next one has QoS 2, and its packet id was in use.
+    /// Whether fetching has stopped at a QoS 2 message whose packet id is still in use.
     needs_packet_id: bool,
-    /// An UNSUBSCRIBE may remove messages from that queue, or a SUBACK has to come first.
+    /// Whether fetching waits for a SUBACK, or for an UNSUBSCRIBE that may remove queued messages.
     is_queue_paused: bool,
-    /// `None`: no QoS 0 message has had to wait for the queue yet.
+    /// The QoS 0 messages that wait for queued ones. It is allocated on first use.
     live_order: Option<Box<LiveOrder>>,
-    /// `None`: the client has room for the messages of its groups.
+    /// The measurement of the client's speed, while it has no room for shared messages.
     behind: Option<Box<behind::Period>>,
     /// The current pages of retained messages for new subscriptions.
     retained: VecDeque<Delivery>,
-    /// The number of those that go before the messages in the mailbox.
+    /// The number of messages in `retained` that go before the messages in the mailbox.
     leading: u32,
-    /// `None`: no further pages follow.
+    /// The subscriptions that have further pages of retained messages, if any.
     cursors: Option<Box<Cursors>>,
     superseded: SupersededTopics,
     /// Deliveries whose PUBREC is not proposed yet.
@@ -74,7 +80,7 @@ struct Work {
     collects_until: u64,
 }
 
-/// Messages and bytes that a client is sent in a second; 0: no limit.
+/// Messages and bytes that a client is sent in a second; 0 means no limit.
 fn deliver_rates(node: &Node) -> (u64, u64) {
     let limits = &node.live().limits;
     (
@@ -84,7 +90,7 @@ fn deliver_rates(node: &Node) -> (u64, u64) {
 }
 
 impl Delivering {
-    /// `debt`: the part of its rate limits that the client's previous connection has used up.
+    /// `debt` is the part of its rate limits that the client's previous connection has used up.
     pub(super) fn new(client: &Client, debt: [u64; 2]) -> Self {
         let (messages, bytes) = deliver_rates(&client.node);
         let mut limiter = DeliveryLimiter::new(messages, bytes);
@@ -115,8 +121,8 @@ impl Delivering {
         DeliveryLimiter::change(&mut self.limiter, messages, bytes, client.steady);
     }
 
-    /// Sends what waits for the client, and reads the next retained messages. Ok(true): something
-    /// was done.
+    /// Sends what waits for the client, and reads the next retained messages. Returns true on
+    /// progress.
     pub(super) fn poll(
         &mut self,
         client: &mut Client,
@@ -152,7 +158,7 @@ impl Delivering {
         Ok(progress | self.poll_retained(client, cx)?)
     }
 
-    /// The next time at which something is due. `borrows`: streams may have messages for the client.
+    /// The next time at which something is due. `borrows` is true if streams may lend messages.
     pub(super) fn deadline(&self, client: &Client, borrows: bool) -> Option<u64> {
         let work = &self.work;
         let has_waiting = work.pull || borrows || client.session.queued().0 > 0 || !work.retained.is_empty();
@@ -182,9 +188,10 @@ impl Delivering {
         client.facts.in_flight.store(in_flight, Relaxed);
     }
 
-    /// Delivers a message from a publisher. `is_value`: it replaces a retained one on its way here.
-    fn deliver_live(&mut self, client: &mut Client, delivery: Delivery, is_value: bool) {
-        let value = is_value.then(|| delivery.publication.clone());
+    /// Delivers a message from a publisher. `is_new_value` is true for a new retained value that
+    /// may overtake an older one on its way to the client.
+    fn deliver_live(&mut self, client: &mut Client, delivery: Delivery, is_new_value: bool) {
+        let value = is_new_value.then(|| delivery.publication.clone());
         let is_delivered = self.deliver(client, delivery);
         if is_delivered && let Some(value) = value {
             self.work.superseded.note(
@@ -204,8 +211,8 @@ impl Delivering {
         follows_held || self.paced_until(client).is_some() || !client.session.may_send(qos)
     }
 
-    /// Sends or queues a message. One that has to wait comes from `HeldMemory::keep`. False: the
-    /// client does not get it.
+    /// Sends or queues a message. If it has to wait, the caller has copied it with
+    /// `HeldMemory::keep`. Returns false if the client does not get it.
     pub(super) fn deliver(&mut self, client: &mut Client, delivery: Delivery) -> bool {
         let Some(delivery) = client.seen(delivery) else {
             return false;
@@ -248,7 +255,8 @@ impl Delivering {
             .has_room(bytes, delivery.qos, client.handle.mailbox.caused_shortage())
     }
 
-    /// Opens a window that follows its client, before holding messages back would lose one.
+    /// Enlarges an adaptive window and sends queued messages, if `delivery` would not fit the
+    /// queue.
     fn make_room(&mut self, client: &mut Client, delivery: &Delivery) {
         while (client.session.lacks_bytes_for(delivery) || !self.has_memory_for(client, delivery))
             && self.held() == 0
@@ -260,7 +268,7 @@ impl Delivering {
         }
     }
 
-    /// Sends the oldest queued message. False: window or rate limits allow none.
+    /// Sends the oldest queued message. Returns false if window or rate limits allow none.
     fn send_next(&mut self, client: &mut Client) -> bool {
         if self.paced_until(client).is_some() {
             return false;
@@ -273,7 +281,7 @@ impl Delivering {
         true
     }
 
-    /// When the client may be sent the next message; `None`: now.
+    /// The time until which rate limits pause deliveries, if they do.
     pub(super) fn paced_until(&self, client: &Client) -> Option<u64> {
         self.limiter.as_ref()?.waits_until(client.steady)
     }

@@ -1,5 +1,12 @@
 //! The replicated queue of a persistent session: fetches its messages, and stores the client's
 //! acknowledgements.
+//!
+//! A message stays in the queue until its delivery is *finished* (acknowledged or skipped), and the
+//! session's shard has committed that. Finished deliveries are proposed in batches, so a crash may
+//! repeat some. A PUBREC is always committed before its PUBREL is sent.
+//!
+//! A *copy* is a retained message that was queued for a new subscription. It is skipped if the
+//! client already has a newer value. A *round* is a periodic batch of proposals.
 
 use cluster::proto::{self, ReceiptKind, SequenceRange, shard_command::Command};
 use cluster::{Fetch, LONG_ROUND, RoundRole};
@@ -129,7 +136,7 @@ impl Delivering {
         }
         // A copy stored by another version has no publisher; it is not a new value.
         let is_published = !(queued.retain && queued.publication.publisher.is_empty());
-        let is_value = message.retain && is_published && self.awaits_copies();
+        let is_new_value = message.retain && is_published && self.awaits_copies();
         let delivery = client.seen(Delivery {
             publication: message.publication,
             qos,
@@ -149,7 +156,7 @@ impl Delivering {
             .send_durable(queued.sequence, &delivery, now, &mut client.out);
         let sent = &delivery.publication;
         self.note(client, outcome, topic, qos, sent.payload_len(), sent.size());
-        if is_value && outcome == DeliveryOutcome::Sent {
+        if is_new_value && outcome == DeliveryOutcome::Sent {
             self.work
                 .superseded
                 .note(topic, &queued.publication.payload, &client.node.metrics);
@@ -184,7 +191,7 @@ impl Delivering {
         let is_alone = client.session.finished_count() == 1 && client.steady >= self.work.collects_until;
         self.work.collects_until = client.steady + LONG_ROUND.as_millis() as u64;
         if is_alone && self.work.acknowledge_at.is_none() && !has_many_finished(client) {
-            // It rides along with the shard's next entry.
+            // A single acknowledgement shares the shard's next log entry.
             let command = take_acknowledgements(client);
             return client
                 .handle
@@ -237,7 +244,8 @@ fn take_acknowledgements(client: &mut Client) -> proto::ShardCommand {
     }))
 }
 
-/// Whether finished deliveries have to be stored at once. They take up room in the queue until then.
+/// Whether finished deliveries have to be stored at once. They take up room in the queue until
+/// then.
 fn has_many_finished(client: &Client) -> bool {
     let messages_max = client.node.live().session.queue_messages_max;
     let room = messages_max.saturating_add(client.session.send_quota_max());

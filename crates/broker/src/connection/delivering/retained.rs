@@ -1,8 +1,13 @@
 //! Retained messages for new subscriptions. The next page is read when the client has taken the
 //! previous one, so any number of them can match.
 //!
-//! Clients expect retained messages before later live ones, however slow their line is. So the first
-//! pages are read at once, and the mailbox waits behind them. Live messages may pass further pages.
+//! Clients expect retained messages before later live ones, however slow their network is. So the
+//! first pages are read at once, and *lead*: the live messages in the mailbox wait behind them.
+//! Live messages may pass further pages.
+//!
+//! A *cursor* is one subscription's position in the retained messages, and a *part* is its share of
+//! a page. The messages that it gets are *copies*. For a persistent session, copies above QoS 0 are
+//! stored in its replicated queue, and are sent from there.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll};
@@ -29,9 +34,9 @@ const QUEUED_PAGE_MESSAGES: usize = 256;
 const QUEUED_PAGE_BYTES: usize = 512 << 10;
 /// Messages of a page for a client whose window is smaller.
 const PAGE_MESSAGES_MIN: usize = 4;
-/// Pages after the first that go before live messages, and so are read without waiting for the client.
+/// Pages after the first that go before live messages, and so are read without waiting for the
+/// client.
 const LEADING_PAGES: usize = 15;
-/// Pause before a page is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The subscriptions whose further pages follow.
@@ -41,7 +46,7 @@ pub(super) struct Cursors {
     step: Option<BoxFuture<'static, Step>>,
     /// Copies in the replicated queue that the connection has not fetched.
     unfetched: usize,
-    /// The last page failed, or the queue had no room for it.
+    /// Whether the last page failed, or the queue had no room for it.
     is_retry: bool,
     pages_begun: usize,
 }
@@ -49,14 +54,15 @@ pub(super) struct Cursors {
 enum Step {
     Read(Vec<Part>),
     Stored(Vec<Part>),
-    /// Nothing has changed.
+    /// The page was not read or not stored, and is tried again.
     Failed,
     /// It is unknown whether the queue has the page. The next connection will know.
     Unknown,
 }
 
 impl Delivering {
-    /// Begins a SUBSCRIBE. Values that are sent until `take_first_page` may be newer than its copies.
+    /// Begins a SUBSCRIBE. Values that are sent until `take_first_page` may be newer than its
+    /// copies.
     pub(crate) fn begin_subscribe(&mut self) {
         self.work.superseded.begin_reading();
     }
@@ -68,8 +74,8 @@ impl Delivering {
             || !self.work.retained.is_empty()
     }
 
-    /// Whether the mailbox has to wait for retained messages. It does not wait for those that a rate limit
-    /// or the largest window holds back.
+    /// Whether the mailbox has to wait for retained messages. It does not wait for those that a
+    /// rate limit or the largest window holds back.
     pub(crate) fn has_leading_retained(&self, client: &Client) -> bool {
         let fits = |next: &Delivery| {
             next.qos == QoS::AtMostOnce && client.session.queued().0 == 0
@@ -80,7 +86,8 @@ impl Delivering {
             && self.paced_until(client).is_none()
     }
 
-    /// Lets the waiting retained messages go before the mailbox, unless that may have older values of them.
+    /// Lets the waiting retained messages go before the mailbox, unless that may have older values
+    /// of them.
     fn let_retained_lead(&mut self, client: &Client) {
         let is_early = self
             .work
@@ -156,7 +163,7 @@ impl Delivering {
         Cursor {
             lacks_sys: position.is_none() && filter.is_reserved(),
             read: client.handle.shards().retained_read(filter.as_str(), position),
-            reading: self.work.superseded.reading(),
+            subscribe_number: self.work.superseded.subscribe_number(),
             barrier: None,
             subscription,
         }
@@ -175,7 +182,7 @@ impl Delivering {
         self.take_page(client, parts);
     }
 
-    /// The room for the next page. `waits`: it may wait for memory.
+    /// The size limits of the next page. With `waits`, reading it may wait for memory.
     pub(crate) fn page_room(&self, client: &Client, waits: bool) -> RetainedRoom {
         let mut room = Self::whole_page(client, waits);
         room.messages = room.messages.saturating_sub(self.work.retained.len());
@@ -210,7 +217,7 @@ impl Delivering {
     pub(crate) fn note_page(&mut self, parts: &[Part]) {
         for part in parts {
             for topic in part.topics() {
-                self.work.superseded.read_anew(topic, part.cursor.reading);
+                self.work.superseded.forget_older(topic, part.cursor.subscribe_number);
             }
             self.work.superseded.in_queue |= !part.copies.is_empty();
         }
@@ -255,14 +262,13 @@ impl Delivering {
         self.work.cursors = None;
     }
 
-    /// Records that copies were fetched from the replicated queue.
     pub(super) fn copies_fetched(&mut self, count: usize) {
         if let Some(cursors) = &mut self.work.cursors {
             cursors.unfetched = cursors.unfetched.saturating_sub(count);
         }
     }
 
-    /// Reads and stores the next page. Ok(true): something was done.
+    /// Reads and stores the next page. Returns true on progress.
     pub(super) fn poll_retained(&mut self, client: &Client, cx: &mut Context<'_>) -> Result<bool, End> {
         let Some(cursors) = &mut self.work.cursors else {
             return Ok(false);
@@ -279,7 +285,7 @@ impl Delivering {
             Step::Stored(parts) => {
                 let parts = self.still_wanted(parts);
                 self.take_page(client, parts);
-                // Resets the count if the copies were refused, or fetched already.
+                // An empty fetch resets `unfetched`, if the copies were refused or fetched already.
                 self.work.pull = client.session.is_durable();
             }
             Step::Failed => {
@@ -299,7 +305,7 @@ impl Delivering {
         let Some(cursors) = self.work.cursors.as_mut() else {
             return false;
         };
-        let Some(reading) = cursors.by_name.values().next().map(|first| first.reading) else {
+        let Some(number) = cursors.by_name.values().next().map(|first| first.subscribe_number) else {
             self.work.cursors = None;
             return true;
         };
@@ -308,7 +314,7 @@ impl Delivering {
         }
         cursors.pages_begun += 1;
         let next = cursors.by_name.values().take(FILTERS_PER_BATCH);
-        let next = next.take_while(|cursor| cursor.reading == reading);
+        let next = next.take_while(|cursor| cursor.subscribe_number == number);
         let parts = next.cloned().map(Part::empty).collect();
         let is_retry = std::mem::take(&mut cursors.is_retry);
         if is_retry {
@@ -351,8 +357,8 @@ impl Delivering {
 
     /// Leaves out the parts of subscriptions that were removed or replaced meanwhile.
     fn still_wanted(&self, mut parts: Vec<Part>) -> Vec<Part> {
-        let current = |name: &ByteString| Some(self.work.cursors.as_ref()?.by_name.get(name)?.reading);
-        parts.retain(|part| current(&part.cursor.subscription.name) == Some(part.cursor.reading));
+        let current = |name: &ByteString| Some(self.work.cursors.as_ref()?.by_name.get(name)?.subscribe_number);
+        parts.retain(|part| current(&part.cursor.subscription.name) == Some(part.cursor.subscribe_number));
         parts
     }
 }

@@ -1,5 +1,8 @@
 //! Reads a page of retained messages for a client. Those above QoS 0 for a persistent session go to
 //! its replicated queue, which assigns their packet ids.
+//!
+//! Each subscription's cursor is stored together with those *copies*, so a client that reconnects
+//! continues behind the last stored page.
 
 use cluster::proto::{self, Publication, RetainedCopy, RetainedCursor, ShardCommand, shard_command::Command};
 use cluster::{NamedBody, ProposeError, RetainedBarrier, RetainedRead, RetainedRoom, command};
@@ -16,11 +19,11 @@ use crate::routing::proposal::is_rejected;
 pub(crate) struct Cursor {
     pub(super) subscription: Subscription,
     pub(crate) read: RetainedRead,
-    /// Number of the SUBSCRIBE.
-    pub(super) reading: u64,
-    /// `None`: the subscription is from an earlier connection.
+    /// The number of the SUBSCRIBE, counted within this connection.
+    pub(super) subscribe_number: u64,
+    /// The Raft read indexes that the pages have to reflect; `None` until the first page is read.
     pub(super) barrier: Option<RetainedBarrier>,
-    /// The messages about this node, which no shard has, are still to come.
+    /// Whether this node's `$SYS` messages, which no shard stores, are still to come.
     pub(super) lacks_sys: bool,
 }
 
@@ -31,11 +34,11 @@ pub(crate) struct Part {
     /// The cursor's state in front of them.
     read_before: RetainedRead,
     lacked_sys: bool,
-    /// To be sent by the connection.
+    /// The messages that the connection sends directly.
     pub(super) deliveries: Vec<Delivery>,
-    /// To be added to the replicated queue.
+    /// The messages that go to the replicated queue.
     pub(super) copies: Vec<(QoS, Publication)>,
-    /// The queue had no room, so the part is empty and has to be read again.
+    /// Whether the queue had no room. The part is then empty and has to be read again.
     pub(super) is_refused: bool,
 }
 
@@ -53,7 +56,6 @@ impl Cursor {
 }
 
 impl Part {
-    /// A part without messages.
     pub(crate) fn empty(cursor: Cursor) -> Self {
         Self {
             read_before: cursor.read.clone(),
@@ -73,8 +75,8 @@ impl Part {
         sent.chain(self.copies.iter().map(|(_, copy)| copy.topic.as_str()))
     }
 
-    /// Whether the session's shard has to store anything for this part. It knows nothing of a first
-    /// part that is complete.
+    /// Whether the session's shard has to store anything for this part. A cursor that ends within
+    /// the first page is not stored.
     pub(crate) fn has_to_store(&self, handle: &SessionHandle, is_first: bool) -> bool {
         let is_tracked = handle.persistent && self.cursor.subscription.options.qos > QoS::AtMostOnce;
         let has_changed = if is_first {

@@ -1,5 +1,8 @@
 //! Drops outdated copies of retained messages. A new value may overtake the copy that a new
 //! subscription gets; the client would then take the old value for the latest.
+//!
+//! For example, a SUBSCRIBE reads "closed" for `door`, and a live "open" is sent first. The hash of
+//! "open" is remembered here, and the copy is dropped because its hash differs.
 
 use std::hash::BuildHasher;
 
@@ -15,19 +18,19 @@ const TOPICS_MAX: usize = 100_000;
 #[derive(Default)]
 pub(super) struct SupersededTopics {
     topics: HashMap<Box<str>, SentValue>,
-    /// The session's replicated queue may hold copies.
+    /// Whether the session's replicated queue may hold copies.
     pub(super) in_queue: bool,
-    /// Copies are being read for a SUBSCRIBE.
+    /// Whether copies are being read for a SUBSCRIBE.
     is_reading: bool,
     /// Number of the current SUBSCRIBE.
-    reading: u64,
+    subscribe_number: u64,
 }
 
 /// The last value of a topic that the client was sent.
 struct SentValue {
     digest: u64,
     /// Number of the SUBSCRIBE at that time.
-    reading: u64,
+    subscribe_number: u64,
 }
 
 fn digest(payload: &[u8]) -> u64 {
@@ -38,7 +41,7 @@ impl SupersededTopics {
     /// Begins to read copies. Values that are sent meanwhile may be newer.
     pub(super) fn begin_reading(&mut self) {
         self.is_reading = true;
-        self.reading += 1;
+        self.subscribe_number += 1;
     }
 
     /// Ends reading: the first page of copies is queued.
@@ -55,7 +58,7 @@ impl SupersededTopics {
     pub(super) fn note(&mut self, topic: &str, payload: &[u8], metrics: &Metrics) {
         let value = SentValue {
             digest: digest(payload),
-            reading: self.reading,
+            subscribe_number: self.subscribe_number,
         };
         if let Some(known) = self.topics.get_mut(topic) {
             *known = value;
@@ -72,14 +75,13 @@ impl SupersededTopics {
         sent.is_some_and(|sent| sent.digest != digest(copy))
     }
 
-    /// The number of the current SUBSCRIBE.
-    pub(super) fn reading(&self) -> u64 {
-        self.reading
+    pub(super) fn subscribe_number(&self) -> u64 {
+        self.subscribe_number
     }
 
     /// Forgets a value that was sent before the SUBSCRIBE with this number: its copy is newer.
-    pub(super) fn read_anew(&mut self, topic: &str, reading: u64) {
-        if self.topics.get(topic).is_some_and(|sent| sent.reading < reading) {
+    pub(super) fn forget_older(&mut self, topic: &str, subscribe_number: u64) {
+        if self.topics.get(topic).is_some_and(|sent| sent.subscribe_number < subscribe_number) {
             self.topics.remove(topic);
         }
     }

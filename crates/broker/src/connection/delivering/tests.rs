@@ -77,7 +77,7 @@ async fn a_copy_of_a_retained_message_does_not_come_behind_the_value_that_replac
         .delivering
         .deliver_whole(&mut connection.client, event(batch));
     connection.delivering.work.superseded.begin_reading();
-    connection.delivering.work.superseded.read_anew("t/3", 1);
+    connection.delivering.work.superseded.forget_older("t/3", 1);
     connection.delivering.send_waiting(&mut connection.client);
 
     let expected = [("t/1", "new"), ("t/2", "event"), ("t/2", "old"), ("t/3", "old")];
@@ -102,7 +102,7 @@ async fn who_asks_again_for_a_retained_message_gets_it_again() {
         .deliver_whole(&mut connection.client, event(batch));
 
     connection.delivering.work.superseded.begin_reading();
-    connection.delivering.work.superseded.read_anew("t/2", 1);
+    connection.delivering.work.superseded.forget_older("t/2", 1);
     connection.delivering.work.superseded.end_reading();
     connection.delivering.work.retained.push_back(copy("t/2", "new"));
     connection.delivering.send_waiting(&mut connection.client);

@@ -13,7 +13,7 @@ use crate::observe::drops::Loss;
 use crate::routing::handover::{self, Handover};
 use crate::routing::mailbox::{Event, Waiting};
 
-/// Drops the oldest messages that wait beyond these bytes.
+/// Drops the oldest waiting messages, down to the given bytes for QoS 0 and for higher QoS.
 pub(crate) fn shed(client: &mut Client, [kept_qos_0, kept_acknowledged]: Waiting) {
     let mailbox = &client.handle.mailbox;
     let metrics = &client.node.metrics;
@@ -62,7 +62,7 @@ impl Delivering {
     /// Takes the messages of shared subscriptions from a connection that ends. [MQTT-4.8.2-5]
     /// Also returns the number of other messages that end with the session.
     ///
-    /// `borrowed`: the number of messages in flight that go back to streams. `left_over`: the
+    /// `borrowed` is the number of messages in flight that go back to streams. `left_over` has the
     /// mailbox's messages when the connection began to end.
     pub(crate) fn take_undelivered(
         &self,

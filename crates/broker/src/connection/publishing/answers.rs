@@ -1,4 +1,8 @@
 //! Sends publishes to shards and other nodes, and acknowledges each when all of them have answered.
+//!
+//! For example, a message for a persistent session and for a client of another node has two
+//! *destinations*: the session's shard (its Raft group) and that node. Their answers arrive in the
+//! connection's mailbox. One failure fails the publish, but full queues only do if none had room.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +29,7 @@ pub(super) struct PartialAck {
     packet_id: PacketId,
     missing: usize,
     worst: ReasonCode,
-    /// At least one destination had room for the message.
+    /// Whether at least one destination had room for the message.
     has_room: bool,
 }
 
@@ -93,8 +97,8 @@ impl Publishing {
         }
     }
 
-    /// Takes one destination's answer to a batch. Err: it failed, and the client's version has no
-    /// reason code for that.
+    /// Takes one destination's answer to a batch. Ends the connection if the batch failed, and the
+    /// client's version has no reason code for that.
     pub(crate) fn batch_answered(
         &mut self,
         client: &mut Client,
@@ -201,8 +205,8 @@ impl Publishing {
     }
 }
 
-/// Answers a publish with the result of all its destinations, and records a failure. `is_full`: no
-/// queue had room for it.
+/// Answers a publish with the result of all its destinations, and records a failure. `is_full`
+/// means that no queue had room for it.
 pub(super) fn conclude(
     client: &mut Client,
     packet_id: Option<PacketId>,

@@ -1,5 +1,9 @@
 //! Checks a PUBLISH against the access rules, and asks the login service if none matches. Later
 //! packets wait for its answer, so the client's messages stay in order.
+//!
+//! Before MQTT 5.0, a denied message can be acknowledged like any other, and is then lost silently.
+//! So a sudden denial of a topic that was allowed is *doubted*: the question is repeated for a
+//! while.
 
 use std::sync::Arc;
 
@@ -24,7 +28,7 @@ pub(crate) struct AskedPublish {
 }
 
 impl Publishing {
-    /// Handles every PUBLISH.
+    /// Accepts or refuses a PUBLISH, or begins to ask the login service about it.
     #[inline(always)]
     pub(in crate::connection) fn publish(
         &mut self,
@@ -163,10 +167,7 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: HeldPublish) {
             generation,
         }))
     });
-    operation.hold_message();
-    if has_own_answer {
-        operation.let_pings_pass();
-    }
+    operation.hold_message(has_own_answer);
 }
 
 #[cold]

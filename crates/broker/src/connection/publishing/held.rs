@@ -1,5 +1,12 @@
-//! Publishes that wait, in their order: for earlier messages that take another path, or for a route
-//! that other nodes know.
+//! Holds publishes back that would overtake earlier ones, or whose route only other nodes know.
+//!
+//! A client sends a retained `state` and then a plain `event`. The state is stored before it is
+//! routed, so the event is *held* until that is done. Held messages leave strictly in their order.
+//!
+//! A *run* is a sequence of messages that are published together. A persistent session's QoS 2
+//! message is *kept* in its shard (its Raft group) until PUBREL *releases* it into the shard's
+//! *outbox*, which also sends wills. Messages *fill an entry* of the shard's log when they cause
+//! `DELIVERIES_MAX` deliveries.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,7 +46,8 @@ pub(super) enum Wait {
 /// Retained messages that are being published. Without messages, it only waits for earlier ones.
 pub(super) struct RetainedRun {
     messages: Vec<Summary>,
-    /// The wait for the client's messages in the outbox, which comes first. False: it has stalled.
+    /// The wait for the client's messages in the outbox, which comes first. It yields false if the
+    /// outbox has stalled.
     outbox: Option<BoxFuture<'static, bool>>,
     published: BoxFuture<'static, Vec<RoutingResult>>,
 }
@@ -96,8 +104,8 @@ impl Publishing {
     }
 
     /// Whether a message has to wait for QoS 2 messages in the session's shard. That takes several
-    /// syncs, so one on another topic waits only if it has QoS 0 and they are released. Every
-    /// message waits for those of an earlier connection, such as its will.
+    /// syncs, so it waits in three cases only: an earlier connection has left messages such as a
+    /// will, or it has QoS 0 and follows released messages, or it may have the same topic.
     pub(super) fn follows_qos_2(&self, message: &LiveMessage) -> bool {
         let has_released = self.has_released();
         if !has_released && !self.order.has_unreleased() {
@@ -220,8 +228,8 @@ impl Publishing {
         Poll::Ready(Ok(()))
     }
 
-    /// Publishes the first held message, or begins a wait for it. False: it waits for answers in the
-    /// mailbox.
+    /// Publishes the first held message, or begins a wait for it. Returns false if it waits for
+    /// answers in the mailbox.
     fn advance_first(&mut self, client: &mut Client) -> bool {
         let Some(first) = self.work.held.front() else {
             return false;

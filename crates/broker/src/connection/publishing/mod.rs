@@ -1,4 +1,12 @@
 //! PUBLISH: every destination has stored or received the message before it is acknowledged.
+//!
+//! Most messages are routed at once. A message is *held* if it could overtake an earlier one, such
+//! as a retained message that is still being stored. So a client's messages stay in order.
+//!
+//! A *destination* is a shard (a Raft group) or another node. A *run* is a sequence of held
+//! messages that are published together, possibly under a *claim* on their retained topics. A
+//! shard's *outbox* sends wills and released QoS 2 messages. A *round* is a periodic batch of
+//! proposals.
 
 mod answers;
 mod authorization;
@@ -40,37 +48,38 @@ use pipeline::Pipeline;
 
 /// The messages that a client publishes.
 pub(super) struct Publishing {
-    /// Made when the first limit applies.
+    /// The rate limiters, allocated when the first limit applies.
     throttle: Option<Box<Throttle>>,
     patience: Patience,
     order: Order,
-    /// Number of the client's last will or released QoS 2 message in the shard's outbox; 0: none.
+    /// Number of the client's last will or released QoS 2 message in the shard's outbox, or 0 if
+    /// there is none.
     released: Arc<AtomicU64>,
     work: Work,
 }
 
 /// Messages in progress, and caches.
 struct Work {
-    /// Made for the first message, and dropped when the client is idle.
+    /// The cached routes and unsent batches. They are dropped when the client is idle.
     publisher: Option<Box<Publisher<PacketId>>>,
     /// The topic that was translated last into the tenant's topic space.
     entered: Option<TopicName>,
     /// Publishes that wait for earlier messages, in order.
     held: VecDeque<HeldPublish>,
     wait: Option<Box<Wait>>,
-    /// Present while claimed runs are under way. Held messages join them, or wait for their end.
+    /// The claimed runs that are under way. Held messages join them, or wait for their end.
     pipeline: Option<Box<Pipeline>>,
-    /// Dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
+    /// A signal that is dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
     caught_up: Option<oneshot::Sender<()>>,
     /// Publishes that more than one destination has to answer for.
     parts: Vec<PartialAck>,
     /// Batches of publishes that shards and other nodes have not answered.
     batches_under_way: u32,
-    /// The deliveries that they make in one shard, if they go to all shards.
+    /// The deliveries that those batches cause in one shard. Only messages for all shards count.
     deliveries: u32,
     /// PUBRELs that are being stored.
     releases_under_way: u32,
-    /// A destination of the last batches is behind.
+    /// Whether a destination of the last batches is behind.
     congested: bool,
     is_ending: bool,
 }
@@ -92,20 +101,20 @@ fn new_publisher(client: &Client) -> Box<Publisher<PacketId>> {
 pub(super) struct HeldPublish {
     message: LiveMessage,
     packet_id: Option<PacketId>,
-    /// Present for a retained message or a timer: the account for its quota.
+    /// The account whose quota is charged, for a retained message or a timer.
     owner: Option<Owner>,
     position: Position,
-    /// It has a higher QoS, and the message before it has QoS 0.
+    /// Whether this message has QoS 1 or 2, and the message before it has QoS 0.
     follows_qos_0: bool,
-    /// It has QoS 2, and the session's shard keeps it until its PUBREL.
+    /// Whether this message has QoS 2, and the session's shard keeps it until its PUBREL.
     is_kept: bool,
-    /// It has arrived behind a run under way, or behind a held message that takes another path.
+    /// Whether this message arrived behind a run, or behind a held message that takes another path.
     has_queued: bool,
-    /// A claim for its run was refused.
+    /// Whether a claim for this message's run was refused.
     is_contested: bool,
 }
 
-/// Messages and bytes that a client may publish in a second; 0: no limit.
+/// Messages and bytes that a client may publish in a second; 0 means no limit.
 fn publish_rates(node: &Node) -> (u64, u64) {
     let limits = &node.live().limits;
     (
@@ -115,7 +124,7 @@ fn publish_rates(node: &Node) -> (u64, u64) {
 }
 
 impl Publishing {
-    /// `debt`: the part of its rate limits that the client's previous connection has used up.
+    /// `debt` is the part of its rate limits that the client's previous connection has used up.
     pub(super) fn new(
         client: &Client,
         debt: [u64; 2],
@@ -187,8 +196,9 @@ impl Publishing {
             || self.fills_entries()
     }
 
-    /// Whether the unanswered messages fill an entry of each shard. Further ones wait in the socket:
-    /// in the shards' queues, a burst for a fleet would hold up all other clients of this node.
+    /// Whether the unanswered messages fill an entry of each shard. Further ones wait in the
+    /// socket: in the shards' queues, a burst for a fleet would hold up all other clients of this
+    /// node.
     pub(super) fn fills_entries(&self) -> bool {
         self.work.deliveries as usize >= cluster::DELIVERIES_MAX && !self.work.is_ending
     }
@@ -275,7 +285,7 @@ impl Publishing {
                     node.count(uncounted).await;
                     Answer::Counted(Box::new(publish))
                 });
-                operation.hold_message();
+                operation.hold_message(false);
                 return Ok(());
             }
         }
@@ -325,8 +335,8 @@ impl Publishing {
         }
     }
 
-    /// Records a message whose route is not known here. True: it has QoS 0, and has to follow earlier
-    /// ones in the backlogs of groups.
+    /// Records a message whose route is not known here. Returns true if it has QoS 0, and has to
+    /// follow earlier ones in the backlogs of groups.
     fn follows_backlog(&mut self, node: &Node, message: &LiveMessage) -> bool {
         let topic = message.publication.topic();
         node.dispatcher.router.groups() > 0 && self.order.note_for_group(topic, message.qos)
@@ -416,7 +426,7 @@ impl HeldPublish {
         }
     }
 
-    /// Whether it is routed from here, on the same path as the message before it.
+    /// Whether the message is routed from here, on the same path as the message before it.
     fn is_plain(&self) -> bool {
         !self.message.retain && !self.is_kept && !self.follows_qos_0
     }

@@ -1,5 +1,13 @@
-//! Keeps a client's messages in order where they change their path: from the lanes of QoS 0 to the
-//! shards, from a QoS 2 message without PUBREL to any other, and from a backlog to QoS 0.
+//! Keeps a client's messages in order where they take different paths.
+//!
+//! QoS 0 goes straight to other nodes, while QoS 1 may go through a shard (a Raft group). So a
+//! QoS 1 message waits until those nodes have confirmed the QoS 0 messages before it.
+//!
+//! A persistent session's QoS 2 message is *kept* in its shard until PUBREL *releases* it into the
+//! shard's *outbox*. It is released early if a later message on its topic would overtake it.
+//!
+//! A shared subscription (a *group*) may store messages above QoS 0 in a *backlog*. Their topics
+//! are remembered here, so that later QoS 0 messages can follow them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,13 +39,13 @@ const BACKLOG_TOPICS_MAX: usize = 64;
 pub(super) struct Order {
     /// The position of the last admitted message.
     position: Position,
-    /// That message has QoS 0.
+    /// Whether the last admitted message has QoS 0.
     is_at_qos_0: bool,
-    /// The next QoS 0 message has to follow earlier messages in queues, or a will.
+    /// Whether the next QoS 0 message has to follow earlier messages in queues, or a will.
     pub(super) has_earlier: bool,
-    /// An earlier connection has left messages in the outbox, and none has waited for them yet.
+    /// Whether the next message has to wait for what an earlier connection has left in the outbox.
     pub(super) follows_outbox: bool,
-    /// QoS 0 messages were routed since the last flush.
+    /// Whether QoS 0 messages were routed since the last flush.
     pub(super) has_unsent_qos_0: bool,
     /// The key of the will's topic. An earlier connection's will may be in a backlog.
     will_topic: Option<u32>,
@@ -66,7 +74,7 @@ fn topic_bit(topic: &TopicName) -> u64 {
 }
 
 impl Order {
-    /// `has_earlier`: an earlier connection may have left a will or messages in queues.
+    /// `has_earlier` is true if an earlier connection may have left a will or messages in queues.
     pub(super) fn new(has_earlier: bool, will_topic: Option<&TopicName>) -> Self {
         Self {
             has_earlier,
@@ -97,7 +105,7 @@ impl Order {
         }
     }
 
-    /// `has_released`: earlier QoS 2 messages may be in the outbox.
+    /// `has_released` is true if earlier QoS 2 messages may be in the outbox.
     pub(super) fn note_kept(&mut self, packet_id: PacketId, topic: &TopicName, has_released: bool) {
         let under_way = self.under_way.get_or_insert_default();
         if !has_released && under_way.unreleased.is_empty() {
@@ -128,8 +136,8 @@ impl Order {
         under_way.is_some_and(|under_way| !under_way.unreleased.is_empty())
     }
 
-    /// Records a message that may go to a group. True: it has QoS 0, and earlier messages of its
-    /// topic may be in the group's backlog.
+    /// Records a message that may go to a group. Returns true if it has QoS 0, and earlier messages
+    /// of its topic may be in the group's backlog.
     pub(super) fn note_for_group(&mut self, topic: &TopicName, qos: QoS) -> bool {
         let key = topic_key(topic);
         let is_known = self.will_topic == Some(key)
@@ -149,7 +157,7 @@ impl Order {
 
 impl Publishing {
     /// Holds further messages back until other nodes have put the client's QoS 0 messages into
-    /// their mailboxes. False: there is nothing to wait for.
+    /// their mailboxes. Returns false if there is nothing to wait for.
     pub(in crate::connection) fn await_qos_0(&mut self, handle: &SessionHandle, within: Duration) -> bool {
         self.flush(handle);
         let Some(under_way) = &mut self.order.under_way else {
@@ -235,7 +243,8 @@ pub(super) fn release_command(handle: &SessionHandle, packet_id: PacketId) -> Co
     })
 }
 
-/// The number of the client's last message in the outbox, from the answer to a release; 0: none.
+/// The number of the client's last message in the outbox, from the answer to a release, or 0 if
+/// there is none.
 pub(super) fn outbox_number(response: &ShardResponse) -> u64 {
     match &response.response {
         Some(Response::Done(done)) => done.outbox_number,

@@ -1,6 +1,12 @@
-//! Decides whether a client's commands may wait for a round. They may if the client does not wait
-//! for its answers: it pauses after them, or it goes on publishing without them. Any other client
-//! would lose most of its throughput.
+//! Decides whether a client's messages may wait for a *round*, a periodic batch of Raft proposals.
+//!
+//! Rounds save disk syncs, but delay the *answer* (PUBACK or PUBREC). A sensor that publishes once
+//! a second does not notice that. A client that sends each message after the last answer would be
+//! slowed to one message a round. So messages wait only if their client pauses after its answers,
+//! or goes on publishing without them. Requests and responses never wait.
+//!
+//! A client earns *credit* by publishing while answers are outstanding. It loses credit when it
+//! falls silent before an answer, above all at its *window*, its limit of unanswered messages.
 
 use cluster::{ROUND, RoundRole};
 use mqtt_codec::QoS;
@@ -25,8 +31,9 @@ pub(super) struct Patience {
     pause_ends_at: u64,
     /// Whether the client has published since the last answer or delivery.
     has_published: bool,
+    /// Whether the latest messages may wait for a round.
     can_wait: bool,
-    /// `None`: the client has never had two unanswered messages.
+    /// The client's record, from the first time that it has two unanswered messages.
     flow: Option<Box<Flow>>,
 }
 
@@ -85,7 +92,7 @@ impl Flow {
 }
 
 impl Patience {
-    /// Begins with the CONNACK.
+    /// Begins at the time of the CONNACK, which counts as the first answer.
     pub(super) fn new(steady: u64) -> Self {
         Self {
             pause_ends_at: steady + PAUSE_MS,
@@ -102,7 +109,7 @@ impl Patience {
         }
     }
 
-    /// Records a PUBLISH. `is_request`: it is a request or a response, for which somebody else waits.
+    /// Records a PUBLISH. `is_request` marks a request or response, for which somebody else waits.
     #[inline]
     pub(super) fn note_publish(&mut self, steady: u64, qos: QoS, is_request: bool) {
         let mut can_wait = steady >= self.pause_ends_at;

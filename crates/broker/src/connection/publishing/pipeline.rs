@@ -3,6 +3,10 @@
 //! A single retained message is fastest through the leader of its topic. If further ones have to
 //! queue behind it, the connection claims their topics instead, and publishes them as a
 //! `claimed_run`. After a refused claim, they go through their leaders after all.
+//!
+//! A *run* is a sequence of waiting (*held*) messages that are published together. A *claim* is the
+//! leaders' permission to route retained topics from this node. Only one claim is requested at a
+//! time, and runs are acknowledged in their order.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -17,7 +21,7 @@ use crate::connection::{Client, End};
 use crate::routing::claimed_run::{self, EarlierRuns, RunMessage};
 use crate::routing::distribute::RoutingResult;
 
-/// No further run begins beside this many, or beside this many bytes.
+/// No further run begins while this many runs, or this many bytes, are under way.
 const RUNS_MAX: usize = 8;
 const BYTES_MAX: usize = 256 << 10;
 /// Reading goes on until the next run has this many messages or bytes.
@@ -27,6 +31,7 @@ const GATHERED_BYTES_MAX: usize = 32 << 10;
 pub(super) struct Pipeline {
     /// A random number that stands for this connection in its claims.
     owner: u64,
+    /// The number of claims that were requested so far.
     claims: u64,
     next: Option<NextRun>,
     runs: VecDeque<RunUnderWay>,
@@ -47,7 +52,7 @@ struct RunUnderWay {
     results: oneshot::Receiver<Vec<RoutingResult>>,
 }
 
-fn size_of<'a>(messages: impl Iterator<Item = &'a HeldPublish>) -> usize {
+fn total_bytes<'a>(messages: impl Iterator<Item = &'a HeldPublish>) -> usize {
     messages.map(|held| held.message.publication.size()).sum()
 }
 
@@ -86,10 +91,11 @@ impl Publishing {
         let held = &self.work.held;
         (self.has_run() || held.front().is_some_and(|first| first.message.retain))
             && held.len() < GATHERED_MAX
-            && size_of(held.iter()) < GATHERED_BYTES_MAX
+            && total_bytes(held.iter()) < GATHERED_BYTES_MAX
     }
 
-    /// Claims the topics of the first held messages. False: none of them wants that.
+    /// Begins to claim the topics of the first held messages. Returns false if no retained one had
+    /// to queue, if their claim was refused before, or if QoS 2 messages are under way.
     pub(super) fn begin_claim(&mut self, client: &Client) -> bool {
         if self.has_released() || self.order.has_unreleased() {
             return false;
@@ -114,7 +120,7 @@ impl Publishing {
         true
     }
 
-    /// Answers finished runs and begins new ones. Ok(true): something was done.
+    /// Answers finished runs and begins new ones. Returns true on progress.
     pub(super) fn poll_pipeline(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
         let mut any = false;
         while let Some(pipeline) = &mut self.work.pipeline {
@@ -155,7 +161,7 @@ impl Publishing {
         };
         let run: Vec<HeldPublish> = self.work.held.drain(..next.length).collect();
         let messages = run.iter().map(HeldPublish::summary).collect();
-        let bytes = size_of(run.iter());
+        let bytes = total_bytes(run.iter());
         let client_id = (&**client.id()).into();
         let run = run.into_iter().map(|held| RunMessage {
             stored: held.message.retain.then(|| held.stored(client.id())),

@@ -1,5 +1,8 @@
 //! Checks a connection against changed users, rules, bans and limits, and ends it if it is no
 //! longer allowed. Denied subscriptions are suspended when its session is resumed.
+//!
+//! A subscription is *wide* if the rules allow only a part of it, such as `#` for a client that may
+//! read `a/#`. It stays, and each of its messages is checked.
 
 mod reauthentication;
 
@@ -37,7 +40,8 @@ impl AccessState {
         self.will_topic.is_some()
     }
 
-    /// Whether the cluster's users, rules, bans or tenant settings have changed since the last check.
+    /// Whether the cluster's users, rules, bans or tenant settings have changed since the last
+    /// check.
     pub(super) fn is_outdated(&self, node: &Node) -> bool {
         self.generation != node.cluster.access_generation()
     }
@@ -71,7 +75,7 @@ impl AccessHandler<'_> {
 
     /// Applies changes of the cluster's users, rules, bans and tenant settings. Each turn begins
     /// with it, so they count from the client's next packet on.
-    pub(super) fn follow_stored(&mut self) -> Result<(), End> {
+    pub(super) fn apply_cluster_changes(&mut self) -> Result<(), End> {
         let Client {
             node, access, origin, ..
         } = &*self.client;
@@ -122,7 +126,7 @@ impl AccessHandler<'_> {
         );
         client.access.grants = grants;
         let refuses = client.node.config.auth.denied_will == DeniedWill::Refuse;
-        // The outbox checks the rules when the will is due, so a passing mistake need not cost it.
+        // The rules are checked again when the will is due, so a brief mistake need not delete it.
         let is_checked_later =
             || changed == Changed::Rules && author::of(&client.access.admission.principal).is_some();
         let is_lost = |topic: &mut Box<TopicName>| {

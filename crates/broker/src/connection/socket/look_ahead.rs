@@ -1,5 +1,7 @@
-//! Finds the packets that can be handled while earlier ones wait. A later, ordinary read finds the
-//! end of the stream, also after an error here.
+//! Finds a PINGREQ or PUBACK that can be handled while earlier packets wait for the cluster or the
+//! login service. Without a PINGRESP, the client would give up its connection.
+//!
+//! Looking ahead never ends the connection. After an error here, the next ordinary read does.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -53,7 +55,7 @@ impl<S: Stream> Socket<S> {
         Ok(())
     }
 
-    /// Reads once, until the input has at most this size. False: nothing has arrived.
+    /// Reads once, until the input has at most this size. Returns false if nothing has arrived.
     fn read_up_to(&mut self, cx: &mut Context<'_>, size: usize) -> io::Result<bool> {
         match self.poll_read(cx, size - self.input.len()) {
             Poll::Pending | Poll::Ready(Ok(0)) => Ok(false),

@@ -38,14 +38,15 @@ thread_local! {
 pub(super) struct Socket<S> {
     stream: S,
     decoder: Decoder,
-    /// Read and not decoded yet.
+    /// The bytes that are read and not decoded yet.
     input: Bytes,
-    /// `None`: no packet holds memory of the node's account.
+    /// The memory that large packets have reserved in the node's budget, if any.
     upload: Option<Box<Upload>>,
     received_bytes: Progress,
     sent_bytes: Progress,
     pace: Pace,
-    /// A look ahead has met an error, which the stream may not repeat. The input ends there.
+    /// Whether a look-ahead has met an error, which the stream may not repeat. The input ends
+    /// there.
     has_failed_read: bool,
     has_failed_write: bool,
 }
@@ -69,7 +70,6 @@ impl<S: Stream> Socket<S> {
         &mut self.stream
     }
 
-    /// Number of bytes that are read and not decoded.
     pub(super) fn buffered(&self) -> usize {
         self.input.len()
     }
@@ -111,8 +111,8 @@ impl<S: Stream> Socket<S> {
         self.input = self.input.slice(size..);
     }
 
-    /// Number of bytes that the next read may add to a packet of this size. None: it has to wait
-    /// for memory.
+    /// Number of bytes that the next read may add to a packet of this size. Returns `None` if it
+    /// has to wait for memory.
     pub(super) fn room_for(&mut self, account: &Account, size: usize) -> Option<usize> {
         let read = self.input.len();
         if read <= CARRY_MAX {
@@ -132,7 +132,7 @@ impl<S: Stream> Socket<S> {
         capacity.map(|capacity| capacity - read)
     }
 
-    /// Whether it can read before the buffered packets are decoded.
+    /// Whether more can be read before the buffered packets are decoded.
     pub(super) fn can_read_ahead(&self) -> bool {
         self.input.len() <= CARRY_MAX && !self.waits_for_memory()
     }
@@ -154,13 +154,14 @@ impl<S: Stream> Socket<S> {
         }
     }
 
-    /// Takes memory that was granted, and releases that of finished packets. `is_routed`: all
-    /// destinations have answered.
+    /// Releases the memory of finished packets if all their destinations have answered
+    /// (`is_routed`). Returns true if a waiting packet has just been granted its memory.
     pub(super) fn poll_upload(&mut self, cx: &mut Context<'_>, is_routed: bool) -> bool {
         let Some(upload) = &mut self.upload else {
             return false;
         };
-        // A packet that has got its turn is decoded before the next call.
+        // A packet that is granted memory is decoded before the next call, so `is_routed` covers
+        // it.
         if is_routed {
             upload.routed();
         }

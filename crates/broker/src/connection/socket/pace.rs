@@ -1,10 +1,10 @@
-//! Keeps a client's output as short as its line can carry in half a second.
+//! Keeps a client's output as short as its line (its network path) can carry in half a second.
 //!
-//! A reply cannot pass bytes that were written before it, and the kernel takes megabytes. At
-//! 20 kbit/s, a PINGRESP would wait minutes behind a queue. So the output is written in portions. The
+//! A reply cannot pass bytes that were written before it, and the kernel takes megabytes. At 20
+//! kbit/s, a PINGRESP would wait minutes behind a queue. So the output is written in portions. The
 //! next one begins when the kernel has sent most of the last, and deliveries stay in their queues
-//! until then. The time that a portion took sets the size of the next: about one TCP segment at
-//! 20 kbit/s, and megabytes after some twenty portions on a fast line.
+//! until then. The time that a portion took sets the size of the next: about one TCP segment at 20
+//! kbit/s, and megabytes after some twenty portions on a fast line.
 //!
 //! No write is larger than a portion, so neither is a TLS record or a WebSocket frame.
 
@@ -19,7 +19,7 @@ const VALID_MS: u64 = 10_000;
 pub(super) struct Pace {
     /// The size of the current portion in bytes.
     portion: u32,
-    /// The bytes of it that are written.
+    /// The bytes of the current portion that are written.
     written: u32,
     began_ms: u64,
 }
@@ -37,8 +37,9 @@ impl Pace {
         self.portion
     }
 
-    /// Records that new output of this length finds the line free. A burst restarts the clock, since
-    /// the pause before it says nothing about the line. A trickle does not, so its portions stay small.
+    /// Records that new output of this length finds the line free. A burst restarts the clock,
+    /// since the pause before it says nothing about the line. A trickle does not, so its portions
+    /// stay small.
     pub(super) fn offer(&mut self, bytes: usize, now_ms: u64) {
         if bytes >= self.portion as usize / 2 {
             self.began_ms = now_ms;
@@ -59,8 +60,8 @@ impl Pace {
         self.written >= self.portion
     }
 
-    /// Begins the next portion. It grows by half at most, because buffers on the way make a slow line
-    /// look fast at first.
+    /// Begins the next portion. It grows by half at most, because buffers on the way make a slow
+    /// line look fast at first.
     pub(super) fn begin_next(&mut self, now_ms: u64) {
         let took_ms = now_ms.saturating_sub(self.began_ms).max(1);
         let carried = u64::from(self.written) * PORTION_MS / took_ms;
@@ -77,7 +78,8 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Writes whole portions to a line with this many bytes a second, and returns the next one's size.
+    /// Writes whole portions to a line with this many bytes a second, and returns the next one's
+    /// size.
     fn flood(pace: &mut Pace, portions: usize, rate: u64) -> u32 {
         for _ in 0..portions {
             pace.wrote(pace.portion as usize);

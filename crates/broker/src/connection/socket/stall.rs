@@ -17,7 +17,7 @@ const PROGRESS_BYTES: u32 = 16 << 10;
 /// The movement of bytes in one direction.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Progress {
-    /// End of the current period; 0: no memory is held.
+    /// End of the current period, or 0 if no memory is held.
     until_ms: u64,
     bytes: u32,
 }
@@ -45,6 +45,7 @@ impl Progress {
 
 impl<S> Socket<S> {
     /// Ends the connection if it has stalled. Otherwise returns the time of the next check.
+    /// `is_read` is false while this node has paused reading.
     pub(crate) fn check_progress(&mut self, client: &Client, is_read: bool) -> Result<Option<u64>, End> {
         let memory = &client.node.quotas.memory;
         // Only a pause that the client causes counts against it.

@@ -12,10 +12,11 @@ use crate::limits::queue_memory::LARGE_BYTES;
 /// The memory of a connection's packets.
 #[derive(Default)]
 pub(super) struct Upload {
-    /// The buffer of the unfinished packet.
+    /// The memory for the buffer of the unfinished packet.
     reading: Option<Reservation>,
-    /// Large packets whose destinations have not answered.
+    /// The memory of large packets whose destinations have not answered.
     routing: Option<Reservation>,
+    /// The pool that the packet waits for, and its place in that pool's queue.
     waiting: Option<(Use, Turn)>,
 }
 
@@ -26,8 +27,8 @@ pub(super) fn is_busy(account: &Account) -> bool {
 }
 
 impl Upload {
-    /// The size of the buffer for a packet of `size` bytes, of which `read` have arrived. None: it
-    /// has to wait for its turn.
+    /// The size of the buffer for a packet of `size` bytes, of which `read` have arrived. Returns
+    /// `None` if it has to wait for its turn.
     pub(super) fn capacity(&mut self, account: &Account, read: usize, size: usize) -> Option<usize> {
         let reserved = self
             .reading
@@ -81,7 +82,7 @@ impl Upload {
         };
     }
 
-    /// Takes the memory that the packet waits for. True: it has just been granted.
+    /// Takes the memory that the packet waits for. Returns true if it has just been granted.
     pub(super) fn poll_turn(&mut self, cx: &mut Context<'_>) -> bool {
         let Some((of, turn)) = &mut self.waiting else {
             return false;
@@ -95,7 +96,6 @@ impl Upload {
         true
     }
 
-    /// Whether the packet waits for memory.
     pub(super) fn waits(&self) -> bool {
         self.waiting.is_some()
     }
@@ -117,7 +117,6 @@ impl Upload {
         self.routing = None;
     }
 
-    /// Whether it holds nothing and waits for nothing.
     pub(super) fn is_idle(&self) -> bool {
         self.reading.is_none() && self.routing.is_none() && !self.waits()
     }

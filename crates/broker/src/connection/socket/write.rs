@@ -1,4 +1,7 @@
-//! Writes the client's output, at the pace of its line.
+//! Writes the client's output at the pace of its *line*, the network path to it.
+//!
+//! A PINGRESP cannot pass bytes that the kernel already has. So the output is written in *portions*
+//! of about half a second, and the next begins only when most of the last has been sent.
 
 use std::io;
 use std::pin::Pin;
@@ -15,7 +18,8 @@ use crate::connection::{Client, End};
 use crate::net::{Stream, unsent};
 
 impl<S: Stream> Socket<S> {
-    /// Writes packets, and sets the room for further deliveries. Ok(true): either has changed something.
+    /// Writes packets, and sets the room for further deliveries. Returns true if bytes were
+    /// written, or the line has become full or free.
     pub(in crate::connection) fn poll_write(
         &mut self,
         client: &mut Client,
@@ -43,7 +47,8 @@ impl<S: Stream> Socket<S> {
             }
         };
         if was_full && (written > 0 || sent.is_ready()) {
-            // A full line moves only if the client takes bytes. Many cannot send while they do.
+            // A full line moves only if the client reads. That counts for its keep alive, because
+            // many clients cannot send while they read.
             client.session.data_received(client.steady);
             self.received_bytes.add(written);
         }
@@ -66,7 +71,7 @@ impl<S: Stream> Socket<S> {
         }
     }
 
-    /// Ready when all output is written, and the line has room for more.
+    /// Returns `Ready` when all output is written, and the line has room for more.
     fn poll_portions(
         &mut self,
         out: &mut WriteQueue,

@@ -69,8 +69,8 @@ pub(super) fn is_judged_otherwise(client: &Client, subscription: &Subscription) 
 }
 
 impl Subscriptions {
-    /// Checks the limits. `new`: subscriptions of the same packet that are new. The result says
-    /// whether this one is, too.
+    /// Checks the limits, and returns true if the subscription is new. `new` is the number of new
+    /// subscriptions before it in the same packet.
     pub(super) fn admit(
         &self,
         client: &Client,

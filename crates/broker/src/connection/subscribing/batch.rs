@@ -17,7 +17,7 @@ impl<S: Stream> Connection<S> {
         self.subscribe_handler().subscribe(request);
     }
 
-    /// False: the next packet stays in the input, and is handled by itself.
+    /// Adds the next packet to `request`. Returns false if it stays in the input instead.
     fn add_next_subscribe(&mut self, request: &mut SubscribeRequest) -> bool {
         let Some((packet, size)) = self.socket.peek_subscribe() else {
             return false;

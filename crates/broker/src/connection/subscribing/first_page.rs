@@ -15,8 +15,8 @@ use crate::connection::handle::SessionHandle;
 const STORE_ATTEMPTS: usize = 100;
 const STORE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether every node routes by a SUBSCRIBE. If so: the first page of its retained messages, and
-/// the entries whose retained messages cannot be read.
+/// The first page of retained messages, and the indexes of the filters whose retained messages
+/// cannot be read. An error means that some node may not know the subscriptions.
 pub(super) type AnnounceResult = Result<(Vec<Part>, Vec<(usize, ProposeError)>), ProposeError>;
 
 /// Waits until every node routes by the subscriptions, then reads retained messages, so that no

@@ -1,5 +1,9 @@
 //! SUBSCRIBE and UNSUBSCRIBE. `Subscriptions` is all that an idle connection keeps. The state of a
 //! packet in progress is a `Step`, which waits in the connection's `Operation`.
+//!
+//! A persistent session's subscription is stored in its shard (its Raft group), entered into this
+//! node's router, and *announced* to the other nodes. It is then *settled*: an identical SUBSCRIBE
+//! needs no further commit.
 
 mod admission;
 mod batch;
@@ -34,9 +38,9 @@ use subscribe::{PendingSubscribe, Stored, SubscribeCheck};
 /// The subscriptions of a connection.
 #[derive(Default)]
 pub(super) struct Subscriptions {
-    /// By the filter as the client wrote it, in the cluster's view.
+    /// The subscriptions by their filter as the client wrote it, plus the tenant's prefix.
     by_name: HashMap<ByteString, Box<RoutedSubscription>>,
-    /// `None`: no subscription is shared or reads a stream.
+    /// The state of the subscriptions that are shared or read a stream, if there are any.
     borrowing: Option<Box<Borrowing>>,
     /// The end of the queue when the session was resumed.
     resumed_queue_end: u64,
@@ -47,15 +51,15 @@ struct RoutedSubscription {
     filter: SubscriptionFilter,
     /// The granted QoS, on which an `acl` may depend.
     qos: u8,
-    /// Messages above QoS 0 reach the client through the session's shard.
+    /// Whether messages above QoS 0 reach the client through the session's shard.
     from_shard: bool,
-    /// It reads a stream, and so is not in the router after all.
+    /// Whether the subscription reads a stream, and so is not in the router.
     reads_stream: bool,
-    /// The options and the identifier with which the shard certainly has it, and has announced it.
+    /// The options and the Subscription Identifier with which the subscription is settled.
     settled: Option<(SubscriptionOptions, u32)>,
     /// The subscription's share in the tenant's quota.
     counted: Option<CountedSubscription>,
-    /// Present while the access rules deny it. Then it is not in the router either.
+    /// The stored form, while the access rules deny the subscription and keep it out of the router.
     suspended: Option<Box<StoredSubscription>>,
 }
 
@@ -81,7 +85,7 @@ impl Subscriptions {
         }
     }
 
-    /// Forgets that, before a command whose outcome may stay unknown.
+    /// Marks a subscription as not settled, before a command whose outcome may stay unknown.
     fn unsettle(&mut self, name: &str) {
         if let Some(known) = self.by_name.get_mut(name) {
             known.settled = None;
@@ -94,7 +98,6 @@ impl Subscriptions {
         wanted.stream.is_none() && settled == Some((wanted.options, wanted.subscription_id))
     }
 
-    /// The granted QoS of a subscription.
     pub(super) fn qos_of(&self, name: &str) -> Option<u8> {
         self.by_name.get(name).map(|known| known.qos)
     }
@@ -133,7 +136,8 @@ impl Subscriptions {
         self.borrowing.as_deref_mut()
     }
 
-    /// Checks all subscriptions against changed rules. Err: one that is not suspended is denied.
+    /// Checks all subscriptions against changed rules. Fails if one that is not suspended is
+    /// denied.
     pub(super) fn review(&self, access: &ClientAccess) -> Result<Review, End> {
         let mut review = Review::default();
         for (name, entered) in &self.by_name {
@@ -163,7 +167,7 @@ impl Subscriptions {
 /// The effect of changed rules on the subscriptions.
 #[derive(Default)]
 pub(super) struct Review {
-    /// The rules allow only a part of some subscription.
+    /// Whether the rules allow only a part of some subscription.
     pub(super) is_wide: bool,
     /// Suspended subscriptions that are allowed now.
     pub(super) allowed_again: Vec<ByteString>,
@@ -177,7 +181,7 @@ pub(super) enum Step {
     Checking(SubscribeCheck),
     /// A denied filter of a SUBSCRIBE ends the connection. None of its filters is stored.
     Denied,
-    /// The session's shard has stored a SUBSCRIBE; `None`: it has not.
+    /// The session's shard has stored a SUBSCRIBE, or has failed to (`None`).
     Subscribe(SubscribeRequest, Option<proto::Subscribed>),
     /// The first filters of a SUBSCRIBE are in the router.
     Stored(Box<Stored>),
@@ -209,8 +213,8 @@ impl SubscribeHandler<'_> {
             Step::Denied => return Err(End::Denied),
             Step::Subscribe(request, result) => self.subscribe_stored(request, result),
             Step::Stored(stored) => self.enter_stored(*stored),
-            Step::Announced(entering, told) => self.subscribe_announced(entering, told),
-            Step::Queued(entering, parts) => self.finish_subscribe(entering, parts),
+            Step::Announced(pending, announced) => self.subscribe_announced(pending, announced),
+            Step::Queued(pending, parts) => self.finish_subscribe(pending, parts),
             Step::Unsubscribe(packet, result) => self.finish_unsubscribe(packet, result)?,
             Step::Forgotten(packet, codes) => self.forget_next(packet, codes),
         }

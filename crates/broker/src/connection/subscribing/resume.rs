@@ -1,6 +1,9 @@
 //! The subscriptions of a resumed session. Those that the access rules deny are suspended: they
 //! stay in the session, and deliver again once the rules allow them. So wrong rules do no lasting
 //! harm to a client that relies on Session Present.
+//!
+//! One kind is removed instead: a shared subscription above QoS 0 that has other members, but no
+//! *backlog* (a stream that stores the group's messages).
 
 use access::rules::Coverage;
 use bytestring::ByteString;

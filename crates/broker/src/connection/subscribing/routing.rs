@@ -1,5 +1,8 @@
 //! Enters a connection's subscriptions into this node's router, and withdraws them, also after the
 //! connection has ended.
+//!
+//! The router matches messages to this node's clients. `want` and `unwant` tell the other nodes
+//! which messages to forward here. A subscription that reads a stream needs neither.
 
 use std::sync::Arc;
 
@@ -87,10 +90,11 @@ impl Subscriptions {
         }
     }
 
-    /// Withdraws all subscriptions of a connection that ends. `stays`: its session outlives it.
-    /// Returns the shared subscriptions whose queued messages the shard has to hand over.
+    /// Withdraws all subscriptions of a connection that ends. `stays` is true if its session
+    /// outlives it. Returns the shared subscriptions whose queued messages the shard has to hand
+    /// over.
     pub(crate) fn withdraw_all(&mut self, handle: &SessionHandle, stays: bool) -> Vec<String> {
-        // First, because a reader stores its position in the session.
+        // Readers of streams end first, because they store their positions in the session.
         self.borrowing = None;
         let leaving = if stays { Leaving::Away } else { Leaving::Ended };
         let hand_over = if stays {
@@ -99,7 +103,8 @@ impl Subscriptions {
             Vec::new()
         };
         if handle.persistent && !stays {
-            // The rest goes with the entry that ends the session, which must stay small.
+            // The log entry that ends the session must stay small, so most filters are removed
+            // first.
             let most: Vec<_> = self
                 .names()
                 .skip(FILTERS_PER_BATCH)
@@ -119,7 +124,8 @@ impl Subscriptions {
     }
 
     /// Shared subscriptions whose messages are handed over to another connected member while this
-    /// client is away. None if `shared_prefer_connected` is off or the whole node goes.
+    /// client is away. There are none if `shared_prefer_connected` is off, or the node is draining
+    /// or has no lease.
     fn to_hand_over(&self, handle: &SessionHandle) -> Vec<String> {
         let node = &handle.node;
         let goes = node.drain.is_asking() || !node.cluster.may_acknowledge();
@@ -184,8 +190,8 @@ impl RoutedSubscription {
     }
 }
 
-/// Withdraws plain subscriptions. A task takes the rest of a long list; the mailbox takes no messages
-/// for them.
+/// Withdraws plain subscriptions. A task takes the rest of a long list; the mailbox takes no
+/// messages for them.
 fn withdraw_in_batches(
     handle: &SessionHandle,
     plain: Vec<(ByteString, Box<RoutedSubscription>)>,

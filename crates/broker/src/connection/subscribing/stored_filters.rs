@@ -9,7 +9,7 @@ use crate::connection::handle::SessionHandle;
 /// Maximum number of filters in one command. Applying so many takes a few milliseconds.
 const FILTERS_MAX: usize = 1_000;
 
-/// Stores subscriptions. `None`: none of them is stored.
+/// Stores subscriptions. Returns `None` if none of them is stored.
 pub(super) async fn subscribe(
     handle: SessionHandle,
     subscriptions: Vec<proto::Subscription>,
@@ -32,8 +32,8 @@ pub(super) async fn subscribe(
     Some(stored)
 }
 
-/// Removes filters. `hand_over`: shared subscriptions among them whose messages go to other
-/// members.
+/// Removes filters. `hand_over` names the shared subscriptions among them whose messages go to
+/// other members.
 ///
 /// # Errors
 /// The number of filters that were removed before it failed.

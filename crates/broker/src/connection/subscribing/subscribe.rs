@@ -1,5 +1,9 @@
 //! SUBSCRIBE: a subscription is stored, announced to every node and acknowledged; then its retained
 //! messages follow.
+//!
+//! A message that is published on any node after the SUBACK reaches the subscription. A step that
+//! has to wait, such as for the session's shard (its Raft group), ends with a `Step` that names the
+//! next one. The client's later packets wait meanwhile.
 
 use admission::Priority;
 use cluster::{LogIndex, ProposeError, Unannounced, proto};
@@ -19,13 +23,14 @@ use crate::connection::{Answer, End, FILTERS_PER_BATCH};
 
 /// A SUBSCRIBE whose filters are in the router, and which other nodes may not know yet.
 pub(crate) struct PendingSubscribe {
+    /// The packet id and number of filters of each SUBSCRIBE that is handled in this batch.
     packets: Vec<(PacketId, usize)>,
     entries: Vec<Entry>,
 }
 
 struct Entry {
     code: ReasonCode,
-    /// `None`: it was refused.
+    /// The subscription, unless it was refused.
     subscription: Option<Subscription>,
     new: bool,
     wants_retained: bool,
@@ -45,7 +50,7 @@ pub(crate) struct Stored {
     existed: std::vec::IntoIter<bool>,
     unannounced: Option<Unannounced>,
     joinings: Vec<Joining>,
-    entering: PendingSubscribe,
+    pending: PendingSubscribe,
 }
 
 impl Entry {
@@ -138,12 +143,7 @@ impl SubscribeHandler<'_> {
         decided: Option<Vec<(Wanted, bool)>>,
     ) -> Result<(), End> {
         let Some(decided) = decided else {
-            let first = request
-                .entries
-                .iter()
-                .flatten()
-                .next()
-                .map_or("", |first| &first.name);
+            let first = first_filter(&request);
             let code = ReasonCode::UnspecifiedError;
             self.client
                 .record_refused("subscribe", first, code, Failure::Undecided.cause());
@@ -238,12 +238,7 @@ impl SubscribeHandler<'_> {
         // Messages that the client published before are not for the new subscriptions.
         self.publishing.flush(&self.client.handle);
         let Some(stored) = stored else {
-            let filter = request
-                .entries
-                .iter()
-                .flatten()
-                .next()
-                .map_or("", |first| &first.name);
+            let filter = first_filter(&request);
             self.client
                 .record_refused("subscribe", filter, ReasonCode::UnspecifiedError, unconfirmed());
             let codes = vec![ReasonCode::UnspecifiedError; request.entries.len()];
@@ -260,7 +255,7 @@ impl SubscribeHandler<'_> {
             existed: stored.existed.into_iter(),
             unannounced,
             joinings: Vec::new(),
-            entering: PendingSubscribe {
+            pending: PendingSubscribe {
                 packets: request.packets,
                 entries: Vec::new(),
             },
@@ -282,40 +277,40 @@ impl SubscribeHandler<'_> {
                     .joinings
                     .extend(borrowing.joining(&self.client.handle, subscription, entered.new));
             }
-            stored.entering.entries.push(entered);
+            stored.pending.entries.push(entered);
         }
         if stored.requested.len() > 0 {
             return self.yield_turn(Step::Stored(Box::new(stored)));
         }
         let Stored {
-            entering,
+            pending,
             unannounced,
             joinings,
             ..
         } = stored;
-        let cursors = entering.wanted();
+        let cursors = pending.wanted();
         let cursors =
             cursors.map(|(place, wanted)| (place, self.delivering.cursor(self.client, wanted.clone(), None)));
         let handle = self.client.handle.clone();
         let room = self.delivering.page_room(self.client, false);
-        let filters = entering
+        let filters = pending
             .accepted()
             .map(|subscription| subscription.name.clone())
             .collect();
         let cursors = cursors.collect();
         let mut announcing = async move {
-            let told = announce(handle, filters, unannounced, cursors, room).await?;
-            join(joinings).await.map(|()| told)
+            let announced = announce(handle, filters, unannounced, cursors, room).await?;
+            join(joinings).await.map(|()| announced)
         }
         .boxed();
         // A node that is alone seldom has to wait.
         match (&mut announcing).now_or_never() {
-            Some(told) => self.subscribe_announced(entering, told),
-            None => self.wait_for(announcing.map(|told| Step::Announced(entering, told))),
+            Some(announced) => self.subscribe_announced(pending, announced),
+            None => self.wait_for(announcing.map(|announced| Step::Announced(pending, announced))),
         }
     }
 
-    /// Enters a subscription into the router. `existed`: whether the session's shard had it before.
+    /// Enters a subscription into the router. `existed` says whether the shard had it before.
     fn enter_filter(&mut self, subscription: Subscription, existed: Option<bool>) -> Entry {
         let known = self.subscriptions.by_name.contains_key(&subscription.name);
         let replaced = existed.unwrap_or(known);
@@ -337,45 +332,45 @@ impl SubscribeHandler<'_> {
         }
     }
 
-    /// Continues with a SUBSCRIBE that was announced. A persistent session stores its first retained
-    /// messages before the SUBACK, so that they all arrive even if the connection ends.
-    pub(super) fn subscribe_announced(&mut self, mut entering: PendingSubscribe, told: AnnounceResult) {
-        let (mut parts, unreadable) = match told {
-            Ok(told) => told,
+    /// Continues with a SUBSCRIBE that was announced. A persistent session stores its first
+    /// retained messages before the SUBACK, so that they all arrive even if the connection ends.
+    pub(super) fn subscribe_announced(&mut self, mut pending: PendingSubscribe, announced: AnnounceResult) {
+        let (mut parts, unreadable) = match announced {
+            Ok(announced) => announced,
             Err(error) => {
-                for entry in &mut entering.entries {
+                for entry in &mut pending.entries {
                     self.take_back(entry, &error);
                 }
-                return self.finish_subscribe(entering, Ok(Vec::new()));
+                return self.finish_subscribe(pending, Ok(Vec::new()));
             }
         };
         for (place, error) in unreadable {
-            self.take_back(&mut entering.entries[place], &error);
+            self.take_back(&mut pending.entries[place], &error);
         }
         self.delivering.note_page(&parts);
         let handle = self.client.handle.clone();
         if !parts.iter().any(|part| part.has_to_store(&handle, true)) {
-            return self.finish_subscribe(entering, Ok(parts));
+            return self.finish_subscribe(pending, Ok(parts));
         }
         self.delivering.pause_queue();
         self.wait_for(async move {
             let stored = store_first(&handle, &mut parts).await;
-            Step::Queued(entering, stored.map(|()| parts))
+            Step::Queued(pending, stored.map(|()| parts))
         });
     }
 
     /// Answers a SUBSCRIBE, and sends its first retained messages.
     pub(super) fn finish_subscribe(
         &mut self,
-        mut entering: PendingSubscribe,
+        mut pending: PendingSubscribe,
         page: Result<Vec<Part>, ProposeError>,
     ) {
         self.delivering.resume_queue();
         if let Err(error) = &page {
-            let wanting = entering.entries.iter_mut().filter(|entry| entry.wants_retained);
+            let wanting = pending.entries.iter_mut().filter(|entry| entry.wants_retained);
             wanting.for_each(|entry| self.take_back(entry, error));
         }
-        if entering
+        if pending
             .accepted()
             .any(|subscription| is_judged_otherwise(self.client, subscription))
         {
@@ -386,10 +381,10 @@ impl SubscribeHandler<'_> {
             borrowing.look_up_streams();
         }
         if self.client.session.is_durable() {
-            entering.accepted().for_each(|one| self.subscriptions.settle(one));
+            pending.accepted().for_each(|one| self.subscriptions.settle(one));
         }
-        let codes = entering.entries.iter().map(|entry| entry.code).collect();
-        self.answer_subscribe(&entering.packets, codes);
+        let codes = pending.entries.iter().map(|entry| entry.code).collect();
+        self.answer_subscribe(&pending.packets, codes);
         self.delivering
             .take_first_page(self.client, page.unwrap_or_default());
         self.delivering.send_waiting(self.client);
@@ -416,6 +411,11 @@ impl SubscribeHandler<'_> {
             stored_filters::unsubscribe_soon(&self.client.handle, &[subscription.name.to_string()]);
         }
     }
+}
+
+fn first_filter(request: &SubscribeRequest) -> &str {
+    let first = request.entries.iter().flatten().next();
+    first.map_or("", |first| &first.name)
 }
 
 fn granted(qos: QoS) -> ReasonCode {

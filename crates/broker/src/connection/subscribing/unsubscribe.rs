@@ -65,9 +65,9 @@ impl SubscribeHandler<'_> {
         names.map(ToString::to_string).collect()
     }
 
-    /// Answers an UNSUBSCRIBE. `stored`: the error is the number of filters that were removed
-    /// before the shard failed. Err: filters are left, and this version has no reason code for
-    /// that.
+    /// Answers an UNSUBSCRIBE. An error in `stored` is the number of filters that were removed
+    /// before the shard failed. Before MQTT 5.0, UNSUBACK cannot report that, so the connection
+    /// ends.
     pub(super) fn finish_unsubscribe(
         &mut self,
         packet: Unsubscribe,

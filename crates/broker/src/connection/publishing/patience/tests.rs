@@ -86,7 +86,8 @@ fn a_publisher_with_a_window_keeps_its_throughput() {
 
 #[test]
 fn a_random_flow_waits_for_rounds() {
-    // The model sends one message a millisecond, so with quicker commits it looks like a window of two.
+    // The model sends one message a millisecond, so with quicker commits it looks like a window of
+    // two.
     for commit_ms in [3, 4, 10] {
         let (waited, skipped) = Model {
             commit_ms,
