@@ -33,7 +33,7 @@ pub fn connect_from(local: Option<IpAddr>, address: &str) -> BoxFuture<'_, io::R
         if let Some(local) = local {
             addresses.retain(|remote| remote.is_ipv4() == local.is_ipv4());
         }
-        first_success(
+        first_ok_or_last_error(
             addresses
                 .into_iter()
                 .map(|remote| attempt(local, remote))
@@ -41,6 +41,12 @@ pub fn connect_from(local: Option<IpAddr>, address: &str) -> BoxFuture<'_, io::R
         )
         .await
     })
+}
+
+/// Returns `host:port` for the parts of a URL. The default port is 80 for `http`, otherwise 443.
+pub fn http_address(scheme: Option<&str>, host: Option<&str>, port: Option<u16>) -> String {
+    let default_port = if scheme == Some("http") { 80 } else { 443 };
+    format!("{}:{}", host.unwrap_or_default(), port.unwrap_or(default_port))
 }
 
 async fn attempt(local: Option<IpAddr>, remote: SocketAddr) -> io::Result<TcpStream> {
@@ -57,7 +63,7 @@ async fn attempt(local: Option<IpAddr>, remote: SocketAddr) -> io::Result<TcpStr
 }
 
 /// Starts the next attempt after a failure or a head start. Earlier ones go on.
-async fn first_success<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
+async fn first_ok_or_last_error<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
     let mut waiting = attempts.into_iter();
     let mut running = FuturesUnordered::new();
     let mut error = io::Error::other("the host name has no address of the same IP version as the local one");
@@ -100,7 +106,7 @@ mod tests {
                 }
             };
             let began = Instant::now();
-            let result = first_success(addresses.into_iter().map(attempt).collect()).await;
+            let result = first_ok_or_last_error(addresses.into_iter().map(attempt).collect()).await;
             assert_eq!((began.elapsed().as_millis(), result.is_ok()), expected);
         }
     }

@@ -157,15 +157,15 @@ impl Peer {
             ))
         };
         match location.first {
-            Route::Named => first_success(named, seen, HEAD_START).await,
-            Route::Seen => first_success(seen, named, HEAD_START).await,
+            Route::Named => first_ok_or_combined_error(named, seen, HEAD_START).await,
+            Route::Seen => first_ok_or_combined_error(seen, named, HEAD_START).await,
         }
     }
 }
 
 /// Returns the first successful attempt of two. The second one starts when the first has failed, or
 /// after the head start.
-async fn first_success<T>(
+async fn first_ok_or_combined_error<T>(
     first: impl Future<Output = Result<T, PeerError>>,
     second: impl Future<Output = Result<T, PeerError>>,
     head_start: Duration,
@@ -254,18 +254,18 @@ mod tests {
     async fn the_second_attempt_starts_after_a_failure_or_the_head_start() {
         let begun = Instant::now();
         assert_eq!(
-            first_success(ready(Err(unreachable())), ready(Ok(2)), HEAD_START).await,
+            first_ok_or_combined_error(ready(Err(unreachable())), ready(Ok(2)), HEAD_START).await,
             Ok(2)
         );
         assert_eq!(begun.elapsed(), Duration::ZERO);
-        assert_eq!(first_success(pending(), ready(Ok(2)), HEAD_START).await, Ok(2));
+        assert_eq!(first_ok_or_combined_error(pending(), ready(Ok(2)), HEAD_START).await, Ok(2));
         assert_eq!(begun.elapsed(), HEAD_START);
         let late = async {
             sleep(HEAD_START * 2).await;
             Ok(1)
         };
         assert_eq!(
-            first_success(late, ready(Err(unreachable())), HEAD_START).await,
+            first_ok_or_combined_error(late, ready(Err(unreachable())), HEAD_START).await,
             Ok(1)
         );
     }
@@ -277,7 +277,7 @@ mod tests {
             (not_running(), unreachable(), false),
             (unreachable(), not_running(), false),
         ] {
-            let failed = first_success::<()>(ready(Err(one)), ready(Err(other)), HEAD_START).await;
+            let failed = first_ok_or_combined_error::<()>(ready(Err(one)), ready(Err(other)), HEAD_START).await;
             assert_eq!(failed.unwrap_err().is_connection_refused(), is_not_running);
         }
     }

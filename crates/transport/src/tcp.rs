@@ -42,7 +42,7 @@ impl TcpNet {
     /// The connection failed, or the certificate names another host.
     pub async fn connect_as(&self, address: &str, known_as: &str) -> io::Result<Box<dyn Io>> {
         let stream = sockets::connect(address).await?;
-        limit_unsent(&stream);
+        sockets::limit_unsent(&stream, UNSENT_BYTES_MAX);
         let Some(certificates) = &self.certificates else {
             return Ok(Box::new(stream) as Box<dyn Io>);
         };
@@ -115,7 +115,7 @@ impl TcpIncoming {
                     let (stream, from) = accepted?;
                     // If the connection is already closed, the first read or write reports it.
                     let _ = stream.set_nodelay(true);
-                    limit_unsent(&stream);
+                    sockets::limit_unsent(&stream, UNSENT_BYTES_MAX);
                     let Some(certificates) = self.certificates.clone() else {
                         return Ok((Box::new(stream), from.to_string(), Proof::none()));
                     };
@@ -154,12 +154,6 @@ async fn handshake(certificates: Arc<Certificates>, stream: TcpStream, from: Str
             io::ErrorKind::TimedOut,
             format!("{from}: TLS handshake timed out"),
         )),
-    }
-}
-
-fn limit_unsent(stream: &TcpStream) {
-    if let Err(error) = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
-        tracing::debug!(%error, "limiting the unsent bytes of a socket failed");
     }
 }
 

@@ -37,12 +37,12 @@ const AGENT: HeaderValue = HeaderValue::from_static(concat!("flotilla/", env!("C
 /// A response. Only one with status 200 has its body.
 pub(crate) type HttpResponse = Response<Bytes>;
 
-/// Clones share their connections.
+/// An HTTP client with a connection pool, which its clones share.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
     pooled: Arc<ArcSwap<Client<Connector, Full<Bytes>>>>,
     connector: Connector,
-    /// Opens a new connection for each request.
+    /// The client for retries, which opens a new connection for each request.
     fresh: Client<Connector, Full<Bytes>>,
     response_bytes_max: usize,
 }
@@ -171,8 +171,8 @@ impl Connector {
         let host = uri.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let is_plain = uri.scheme_str() == Some("http");
-        let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-        let stream = sockets::connect(&format!("{}:{port}", uri.host().unwrap_or_default())).await?;
+        let address = sockets::http_address(uri.scheme_str(), uri.host(), uri.port_u16());
+        let stream = sockets::connect(&address).await?;
         let stream: Box<dyn transport::Io> = match self.tls {
             _ if is_plain => Box::new(stream),
             None => return Err(io::Error::other("there are no CA certificates")),

@@ -1,32 +1,29 @@
-//! The bytes that a client's socket has taken, but not sent yet. The kernel allows megabytes. Replies
-//! would wait behind them, and one large message to a fleet would use up its memory for sockets.
+//! Limits the bytes that a client's socket has accepted, but not sent yet.
+//!
+//! By default the kernel accepts megabytes. A PINGRESP would wait behind them, and one large
+//! message to a fleet would use up the kernel's memory for sockets.
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 
-use socket2::SockRef;
-use tracing::debug;
+pub(crate) use sockets::limit_unsent as set_limit;
 
 /// The lowest limit, which sockets inherit from their listener.
 pub(crate) const LIMIT_MIN: u32 = 4 << 10;
-/// The highest limit on a node with many sockets. It costs a saturated connection with large messages
-/// about 15 % more CPU time, so the first sockets may exceed it.
+/// The highest limit on a node with many sockets. It costs a saturated connection with large
+/// messages about 15 % more CPU time, so the first sockets may exceed it.
 const CROWDED_LIMIT_MAX: u32 = 32 << 10;
-/// The system hands out the lowest free descriptor, so fewer sockets than this exceed that limit.
+/// The first descriptor to which `CROWDED_LIMIT_MAX` applies. The system hands out the lowest free
+/// descriptor, so a high one means that many are open.
 const FIRST_CROWDED: RawFd = 256;
 
-/// The limit for a socket that is written in portions of this size. It changes less often than they do.
+/// Returns the limit for a socket that is written `portion` bytes at a time. The limit is rounded
+/// down to a power of two, so that it rarely has to be set again.
 pub(crate) fn limit_for(socket: &impl AsFd, portion: u32) -> u32 {
     let limit = LIMIT_MIN.max(1 << portion.ilog2());
     if socket.as_fd().as_raw_fd() < FIRST_CROWDED {
         limit
     } else {
         limit.min(CROWDED_LIMIT_MAX)
-    }
-}
-
-pub(crate) fn set_limit(socket: &impl AsFd, bytes: u32) {
-    if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
-        debug!(%error, "limiting the unsent bytes of a socket failed");
     }
 }
 

@@ -38,12 +38,7 @@ impl Service<Uri> for Dialer {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let usual_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
-        let address = format!(
-            "{}:{}",
-            uri.host().unwrap_or_default(),
-            uri.port_u16().unwrap_or(usual_port)
-        );
+        let address = sockets::http_address(uri.scheme_str(), uri.host(), uri.port_u16());
         Box::pin(async move { sockets::connect(&address).await.map(TokioIo::new) })
     }
 }
