@@ -268,7 +268,7 @@ async fn disconnect(
 #[utoipa::path(
     post, path = "/api/v1/sessions/delete",
     request_body = SessionIds,
-    responses((status = 200, body = DeletedSessions), (status = 409)),
+    responses((status = 200, body = DeletedSessions)),
 )]
 async fn delete_sessions(this: ThisNode, Json(request): Json<SessionIds>) -> Reply<DeletedSessions> {
     check_count(request.client_ids.len(), "client ids")?;
