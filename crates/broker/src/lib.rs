@@ -58,7 +58,7 @@ use crate::routing::registry::Registry;
 use crate::routing::retained_order;
 use crate::routing::router::Router;
 
-/// Every file that the configuration names, looked at as a start would: users, keys, rules, tokens
+/// Returns the problems that a start would find in the configured files: users, keys, rules, tokens
 /// and certificates. Blocks.
 pub fn file_problems(config: &Config) -> Vec<Problem> {
     let mut problems = gate::file_problems(config);
@@ -76,7 +76,7 @@ pub fn file_problems(config: &Config) -> Vec<Problem> {
 /// Connections have this long to end when the node stops.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
-/// Why a broker did not start.
+/// The reason why a broker did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
     /// A listener could not be opened.
@@ -102,7 +102,7 @@ pub struct Broker {
     tasks: JoinSet<()>,
 }
 
-/// Starts the groups of a node, given their configuration, the clock, and who is told what they do.
+/// A function that starts a node's Raft groups. The observer receives their events.
 pub type Open<'a> = Box<
     dyn FnOnce(
             cluster::Config,
@@ -156,8 +156,7 @@ impl Broker {
         clock: Arc<dyn Clock>,
         open: Open<'a>,
     ) -> BoxFuture<'a, Result<Self, BrokerError>> {
-        // Boxed here, all that a broker does is compiled in this crate, and not again in each that
-        // starts one.
+        // Boxing the future here compiles the broker once, instead of in each crate that starts it.
         Box::pin(Self::open_and_start(config, authenticator, clock, open))
     }
 
@@ -192,9 +191,8 @@ impl Broker {
         })
     }
 
-    /// Serves a client on a stream that was accepted elsewhere, by the rules of the listener of
-    /// that name. Where there is none, the client has to name a user. It returns at once; the
-    /// connection ends as any other does.
+    /// Serves a client on a stream that was accepted elsewhere, with the settings of the named
+    /// listener. If there is no such listener, anonymous clients are refused. Returns at once.
     pub fn serve_stream<S>(&self, stream: S, peer: SocketAddr, listener: &str)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
@@ -243,7 +241,7 @@ impl Broker {
         self.node.registry.recheck_all();
     }
 
-    /// The name and the true address of each listener, in the order of the configuration.
+    /// The name and the bound address of each listener, in the order of the configuration.
     pub fn addresses(&self) -> &[(String, SocketAddr)] {
         &self.addresses
     }
@@ -276,15 +274,15 @@ impl Broker {
         drain::stop_timeout(&self.node)
     }
 
-    /// The drain that a stop begins with: over when all clients are gone, or were asked to go as
-    /// fast as `node.stop_timeout` wants it. It cannot be taken back.
+    /// Drains the node before a shutdown. Completes when all clients are gone, or have been told to
+    /// disconnect within `node.stop_timeout`. This drain cannot be cancelled.
     pub fn drain_to_stop(&self) -> BoxFuture<'static, ()> {
         let node = Arc::clone(&self.node);
         Box::pin(async move { drain::to_stop(&node).await })
     }
 
-    /// How short memory is: 0 not at all, 1 heavy publishers are read more slowly, 2 new
-    /// connections are refused, 3 QoS 0 messages are dropped.
+    /// The memory pressure: 0 none, 1 heavy publishers are read more slowly, 2 new connections are
+    /// refused, 3 QoS 0 messages are dropped.
     pub fn overload_level(&self) -> u8 {
         self.node.overload.level() as u8
     }
@@ -299,23 +297,23 @@ impl Broker {
         self.node.cluster.cluster_id()
     }
 
-    /// The groups of this node: for operators, who see the cluster and change who belongs to it.
+    /// A handle for inspecting the cluster and changing its membership.
     pub fn cluster(&self) -> Cluster {
         self.node.cluster.clone()
     }
 
-    /// Looks into the node and acts on it, for operators.
+    /// A handle for inspecting and administering this node.
     pub fn operator(&self) -> operator::Operator {
         self.operator.clone()
     }
 
-    /// How many shards the sessions and retained messages are spread over.
+    /// The number of shards that sessions and retained messages are spread over.
     pub fn shards(&self) -> u16 {
         self.node.cluster.shards().count()
     }
 
-    /// Drains the node, unless that was done, lets the last connections go for a few seconds, and
-    /// closes the data directory.
+    /// Drains the node, waits a few seconds for the last connections to end, and closes the data
+    /// directory.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(self.shut_down())
     }
@@ -327,12 +325,13 @@ impl Broker {
         self.node.stopping.cancel();
         self.node.registry.close_all(Close::ShuttingDown);
         let deadline = tokio::time::Instant::now() + STOP_WAIT;
-        let has_some = || {
+        let has_connections = || {
             self.node.registry.len() > 0 || self.node.farewells.load(std::sync::atomic::Ordering::Relaxed) > 0
         };
         let mut before = usize::MAX;
-        while has_some() && tokio::time::Instant::now() < deadline {
-            // Late arrivals are looked for only when no others leave: that visits all connections.
+        while has_connections() && tokio::time::Instant::now() < deadline {
+            // A client may have connected after `close_all`. That call visits all connections, so
+            // it is repeated only when their number stops falling.
             let left = self.node.registry.len();
             if left >= before {
                 self.node.registry.close_all(Close::ShuttingDown);
@@ -372,7 +371,8 @@ fn spawn_background_tasks(node: &Arc<Node>, outboxes: Arc<OutboxSignal>) -> Join
     ])
 }
 
-/// Opens the replicated state, and ties what it tells to what connections hold together.
+/// Opens the replicated state and builds the node. An observer passes the cluster's events on to
+/// the router and the connections.
 async fn open_node(
     config: Config,
     authenticator: Arc<dyn Authenticator>,
@@ -383,7 +383,7 @@ async fn open_node(
     let router = Arc::new(Router::new());
     let registry = Arc::new(Registry::default());
     let metrics = Arc::new(Metrics::new());
-    let late = Arc::new(OnceLock::new());
+    let node_cell = Arc::new(OnceLock::new());
     let observer = Arc::new(NodeObserver {
         router: Arc::clone(&router),
         registry: Arc::clone(&registry),
@@ -391,7 +391,7 @@ async fn open_node(
         outboxes: Arc::clone(outboxes),
         expired: ExpiredSessions::new(config.limits.session_expiry_max.as_secs_u32()),
         moves: Arc::new(Semaphore::new(1)),
-        node: Arc::clone(&late),
+        node: Arc::clone(&node_cell),
     });
     let certificates = Certificates::open(&config).map_err(BrokerError::PeerTls)?;
     let opened = cluster_config(&config, certificates.peers());
@@ -410,8 +410,8 @@ async fn open_node(
         metrics,
         certificates,
     ));
-    // Nothing else sets it.
-    let _ = late.set(Arc::downgrade(&node));
+    // The observer had to exist before the node. Only this line sets the cell, so it cannot fail.
+    let _ = node_cell.set(Arc::downgrade(&node));
     Ok(node)
 }
 

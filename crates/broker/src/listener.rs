@@ -1,4 +1,8 @@
 //! Listeners: accept sockets, and run the handshakes before MQTT: PROXY protocol, TLS, WebSocket.
+//!
+//! Each accepted socket gets a task. The task waits for a handshake slot, runs the handshakes that
+//! the listener has, and processes CONNECT. Then it frees the slot, and a new task serves the
+//! client. The slots bound the work on unfinished connections in a reconnect storm.
 
 pub(crate) mod streams;
 
@@ -100,12 +104,13 @@ fn listen(address: SocketAddr, is_ipv6_only: bool) -> std::io::Result<TcpListene
 }
 
 /// The parts of a running listener that its unfinished connections share.
-struct Entrance {
+struct ListenerState {
     node: Arc<Node>,
     listener: Listener,
     tls: Option<Arc<ListenerTls>>,
     proxy: ProxyCheck,
     handshakes: Arc<Handshakes>,
+    /// The limit on TLS handshakes that use the CPU at the same time.
     tls_turns: Queue,
 }
 
@@ -113,7 +118,7 @@ struct Entrance {
 /// kernel, whose queue would keep them until their clients have given up.
 pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
     let capacity = Capacity::of_this_machine(&node.config);
-    let entrance = Arc::new(Entrance {
+    let shared = Arc::new(ListenerState {
         node: Arc::clone(&node),
         listener: bound.listener,
         tls: bound.tls,
@@ -121,13 +126,13 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         handshakes: Handshakes::new(capacity.handshakes, capacity.lobby),
         tls_turns: Queue::new(capacity.tls_turns, capacity.handshakes, HANDSHAKE_WAIT),
     });
-    let listener = &entrance.listener;
+    let listener = &shared.listener;
     let name: Arc<str> = listener.name.as_str().into();
     let mut descriptors = DescriptorLimit::default();
     for count in 1_u64.. {
         let accepting = async {
             // With TLS, `tls_turns` lets the other tasks go first.
-            if entrance.tls.is_none() {
+            if shared.tls.is_none() {
                 give_way(&node, count).await;
             }
             pace(&node).await;
@@ -154,29 +159,29 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         };
         if !descriptors.leaves_reserve(&stream) {
             refuse_without_descriptor(&node, &origin);
-            entrance.handshakes.make_room(usize::MAX);
+            shared.handshakes.make_room(usize::MAX);
             continue;
         }
-        let admitting = admit(Arc::clone(&entrance), stream, origin);
-        tokio::spawn(entrance.node.crowd.in_turns(admitting));
+        let admitting = admit(Arc::clone(&shared), stream, origin);
+        tokio::spawn(shared.node.crowd.in_turns(admitting));
     }
 }
 
 /// Waits for a slot, and runs the handshakes of a connection.
-async fn admit(entrance: Arc<Entrance>, stream: TcpStream, origin: Origin) {
-    let Entrance { node, listener, .. } = &*entrance;
-    entrance.handshakes.await_first_bytes(&stream).await;
-    let Some(place) = take_slot(node, &entrance.handshakes, &origin).await else {
+async fn admit(shared: Arc<ListenerState>, stream: TcpStream, origin: Origin) {
+    let ListenerState { node, listener, .. } = &*shared;
+    shared.handshakes.await_first_bytes(&stream).await;
+    let Some(slot) = take_slot(node, &shared.handshakes, &origin).await else {
         return;
     };
     let socket = AcceptedSocket {
         node,
         listener,
-        entrance: &entrance,
+        shared: &shared,
         awaits_address: listener.trusts_forwarded_for(origin.peer.ip()),
         is_reencrypted: listener.client_certificate == ClientCertificate::Proxy,
         origin,
-        place,
+        slot,
     };
     socket.run(stream).await;
 }
@@ -242,13 +247,13 @@ fn configure(socket: &TcpListener, listener: &Listener) {
 struct AcceptedSocket<'a> {
     node: &'a Arc<Node>,
     listener: &'a Listener,
-    entrance: &'a Entrance,
+    shared: &'a ListenerState,
     /// The peer is a trusted proxy that may name the client in the WebSocket request.
     awaits_address: bool,
     /// A proxy has terminated the client's connection, so the TLS handshake is the proxy's own.
     is_reencrypted: bool,
     origin: Origin,
-    place: HandshakeSlot,
+    slot: HandshakeSlot,
 }
 
 impl AcceptedSocket<'_> {
@@ -256,25 +261,25 @@ impl AcceptedSocket<'_> {
         let limit = self.node.live().limits.connect_timeout.get();
         let deadline = Instant::now() + limit;
         if self.listener.proxy_protocol != ProxyProtocol::Off
-            && !Box::pin(self.ask_proxy(&mut stream, deadline)).await
+            && !Box::pin(self.read_proxy_header(&mut stream, deadline)).await
         {
             return;
         }
-        if !self.awaits_address && !self.is_one_of_few() {
+        if !self.awaits_address && !self.count_for_address() {
             return;
         }
-        let mut stream = self.place.watch(stream);
+        let mut stream = self.slot.watch(stream);
         stream.resets = reset::applies_to(self.listener);
         let Some((stream, deadline)) = self.open(stream, limit, deadline).await else {
             return;
         };
-        self.identify();
+        self.adopt_certificate();
         let within = deadline.saturating_duration_since(Instant::now());
         let origin = self.origin.clone();
-        let accepting = connection::accept(self.node, stream, origin, within, Some(&mut self.place));
+        let accepting = connection::accept(self.node, stream, origin, within, Some(&mut self.slot));
         if let Some(accepted) = Box::pin(accepting).await {
             let probing = TcpProbes::of_client(self.listener, accepted.keep_alive_s());
-            self.place.arrived(probing);
+            self.slot.arrived(probing);
             // A new task, because this one is large and the connection may be idle for years.
             tokio::spawn(connection::serve(accepted));
         }
@@ -288,15 +293,15 @@ impl AcceptedSocket<'_> {
         deadline: Instant,
     ) -> Option<(BoxedStream, Instant)> {
         // Handshakes are boxed to keep the task of a plain connection small.
-        match (self.listener.protocol, self.entrance.tls.clone()) {
+        match (self.listener.protocol, self.shared.tls.clone()) {
             (Protocol::Tcp, _) => Some((Box::new(stream) as BoxedStream, deadline)),
             (Protocol::Ws, _) => Box::pin(self.open_websocket(stream, deadline)).await,
             (Protocol::Tls, Some(tls)) => {
-                let stream = Box::pin(self.secure(tls, stream, limit)).await?;
+                let stream = Box::pin(self.accept_tls(tls, stream, limit)).await?;
                 Some((stream as BoxedStream, Instant::now() + limit))
             }
             (Protocol::Wss, Some(tls)) => {
-                let stream = Box::pin(self.secure(tls, stream, limit)).await?;
+                let stream = Box::pin(self.accept_tls(tls, stream, limit)).await?;
                 Box::pin(self.open_websocket(stream, Instant::now() + limit)).await
             }
             (Protocol::Tls | Protocol::Wss, None) => {
@@ -305,29 +310,29 @@ impl AcceptedSocket<'_> {
         }
     }
 
-    /// Adds this connection to the recent refusals.
-    fn record(&self, cause: Cause) {
+    fn record_refusal(&self, cause: Cause) {
         self.node
             .audit
             .refusals
             .note(Refused::connect(&self.origin, cause));
     }
 
-    /// Applies the limit per address to unfinished connections. They are counted apart, since it is
-    /// not known yet which of them replace another connection.
-    fn is_one_of_few(&mut self) -> bool {
+    /// Applies the limit per address to unfinished connections, and returns false if it is
+    /// exceeded. Established connections are counted separately, since a new one may take one of
+    /// them over.
+    fn count_for_address(&mut self) -> bool {
         let max = self.node.live().limits.connections_per_address_max;
-        let is_welcome = max == 0 || self.place.count_for(self.origin.peer.ip(), max);
-        if !is_welcome {
+        let has_room = max == 0 || self.slot.count_for(self.origin.peer.ip(), max);
+        if !has_room {
             self.node.metrics.rejected(Rejected::ConnectionsPerAddress);
             debug!(address = %self.origin.peer, "too many unfinished connections of this address");
             let reason = "too many unfinished connections from this address";
-            self.record(Cause::rejected(Rejected::ConnectionsPerAddress, reason));
+            self.record_refusal(Cause::rejected(Rejected::ConnectionsPerAddress, reason));
         }
-        is_welcome
+        has_room
     }
 
-    async fn secure(
+    async fn accept_tls(
         &mut self,
         tls: Arc<ListenerTls>,
         stream: HandshakeSocket,
@@ -338,12 +343,12 @@ impl AcceptedSocket<'_> {
         let cluster = &self.node.cluster;
         let handshake = tls.accept(
             stream,
-            &self.entrance.tls_turns,
+            &self.shared.tls_turns,
             Arc::clone(cluster.ticket_keys()),
             cluster.clock().now_ms(),
         );
         let handshake = panics::contained_future(Box::pin(handshake));
-        let cause = match self.place.with_progress_timeout(limit, handshake).await {
+        let cause = match self.slot.with_progress_timeout(limit, handshake).await {
             Some(Ok((stream, presented))) => {
                 self.origin.presented = presented.map(Arc::new);
                 if stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed) {
@@ -383,17 +388,17 @@ impl AcceptedSocket<'_> {
             }
         };
         // Health checks close the connection without sending a byte.
-        if self.place.bytes() > 0 {
-            self.record(cause);
+        if self.slot.bytes() > 0 {
+            self.record_refusal(cause);
         }
         None
     }
 
-    /// Reads the PROXY protocol header. Says whether the connection may continue.
-    async fn ask_proxy(&mut self, stream: &mut TcpStream, deadline: Instant) -> bool {
+    /// Reads the PROXY protocol header. Returns true if the connection may continue.
+    async fn read_proxy_header(&mut self, stream: &mut TcpStream, deadline: Instant) -> bool {
         let peer = self.origin.peer;
         match self
-            .entrance
+            .shared
             .proxy
             .read_proxy_header(self.listener, stream, peer, deadline)
             .await
@@ -410,16 +415,16 @@ impl AcceptedSocket<'_> {
             Ok(None) => false,
             Err(rejection) => {
                 self.node.metrics.proxy_rejected(rejection);
-                self.entrance.proxy.report(&self.listener.name, peer, rejection);
+                self.shared.proxy.report(&self.listener.name, peer, rejection);
                 let advice = "connect through the proxy, or check proxy_protocol and proxy_trusted";
-                self.record(Cause::new(RefusalKind::Proxy, rejection.to_string(), advice));
+                self.record_refusal(Cause::new(RefusalKind::Proxy, rejection.to_string(), advice));
                 false
             }
         }
     }
 
     /// Takes the certificate of the TLS handshake as the client's, unless it is that of a proxy.
-    fn identify(&mut self) {
+    fn adopt_certificate(&mut self) {
         let origin = &mut self.origin;
         if !self.is_reencrypted {
             origin.certificate = origin
@@ -434,7 +439,7 @@ impl AcceptedSocket<'_> {
         }
     }
 
-    /// Applies the `X-Forwarded-For` of a WebSocket request. Says whether the connection may
+    /// Applies a WebSocket request's `X-Forwarded-For`. Returns true if the connection may
     /// continue.
     fn apply_forwarded(&mut self, forwarded: &ForwardedFor) -> bool {
         if self.awaits_address {
@@ -447,7 +452,7 @@ impl AcceptedSocket<'_> {
             && self.listener.logs_in_by_certificate(&self.node.config.auth);
         if is_ambiguous {
             self.node.metrics.rejected(Rejected::WebSocket);
-            self.record(Cause::new(
+            self.record_refusal(Cause::new(
                 RefusalKind::Proxy,
                 "the request has X-Forwarded-For, so its certificate may be that of a proxy",
                 "set proxy_trusted to the address of the proxy, or set client_certificate = \"proxy\"",
@@ -462,7 +467,7 @@ impl AcceptedSocket<'_> {
         deadline: Instant,
     ) -> Option<(BoxedStream, Instant)> {
         let stream: BoxedStream = Box::new(self.upgrade(stream, deadline).await?);
-        if self.awaits_address && !self.is_one_of_few() {
+        if self.awaits_address && !self.count_for_address() {
             return None;
         }
         Some((stream, deadline))
@@ -502,7 +507,7 @@ impl AcceptedSocket<'_> {
         };
         self.node.metrics.rejected(why);
         if let Some(cause) = cause {
-            self.record(cause);
+            self.record_refusal(cause);
         }
         None
     }

@@ -1,5 +1,8 @@
-//! Converts a principal to the form stored with a will, for access checks when the will is
-//! published: the client may be gone by then.
+//! Converts between a `Principal` (a client's identity, as the access rules see it) and an `Author`
+//! (the same identity, stored with a will).
+//!
+//! The rules may change before a will is published. They are then applied to the author, since the
+//! client is gone.
 
 use access::{Certificate, Principal};
 use cluster::proto::{Author, CertificateNames, Claim};
@@ -11,11 +14,12 @@ use crate::auth::client_access::ClientAccess;
 /// is stored without it.
 const BYTES_MAX: usize = 4096;
 
-/// The author of a will, whose topic is in the cluster's view. An `acl` is not stored: if it allows
-/// the will, the author has a claim without a name, which no client can have.
+/// Returns the author to store with a will, whose topic includes the tenant's prefix.
 ///
-/// A principal that is too large gives an empty author, which still tells the outbox that the
-/// message is a will.
+/// A client's own `acl`, from its token or the login service, is not stored. If it allows the will,
+/// the author gets a marker instead: a claim without a name, which no client can have.
+///
+/// A principal that is too large gives an empty author, which still marks the message as a will.
 pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
     let principal = &access.admission.principal;
     let topic = will.publication.topic();
@@ -177,8 +181,8 @@ mod tests {
     fn a_will_of_an_oversized_principal_has_an_empty_author() {
         let mut client = everything();
         client.groups = vec!["x".repeat(BYTES_MAX)];
-        let admission = AcceptedLogin::new(client, crate::auth::AdmittedBy::Jwt);
-        let access = ClientAccess::new(&Anonymous, WideSubscriptions::Filter, admission, None);
+        let accepted = AcceptedLogin::new(client, crate::auth::AdmittedBy::Jwt);
+        let access = ClientAccess::new(&Anonymous, WideSubscriptions::Filter, accepted, None);
         let topic = TopicName::parse("t".into()).unwrap();
         let will = Will {
             publication: Publication::from_parts(topic, &MessageProperties::default(), "gone".into()),

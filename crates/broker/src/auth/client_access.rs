@@ -1,4 +1,10 @@
-//! Access of a connection: its authenticated client, its permissions and their expiry.
+//! The access rights of one connection: its accepted login, and the topics that it may use.
+//!
+//! The access rules decide first. They may leave a topic to the login service (`[auth.http]`),
+//! whose answers the connection caches as grants.
+//!
+//! A tenant's topics and client ids have two forms. The cluster's view has the tenant's prefix. The
+//! tenant's view, which the client has "seen", lacks it.
 
 use std::sync::Arc;
 
@@ -20,14 +26,14 @@ pub(crate) struct ClientAccess {
     /// The client's tenant. Topics and filters here are in the tenant's view, unless a method says
     /// otherwise.
     pub(crate) tenant: Option<Arc<Tenant>>,
-    /// `None` if there are no access rules.
+    /// The access rules that apply to this client. Without any, everything is allowed.
     permissions: Option<Arc<Permissions>>,
     /// Whether a subscription is accepted if the rules allow only a part of it.
     accepts_wide: bool,
-    /// Whether each message is checked again before delivery. Needed after a rule change, for
-    /// clients with such subscriptions: messages that the old rules allowed may still be queued.
+    /// Whether each message is checked again before delivery. After a rule change, messages that
+    /// only the old rules allowed may still be queued.
     pub(crate) judges_each: bool,
-    /// `None`: the login service was not asked about any topic yet.
+    /// The cached answers of the login service, allocated at the first question about a topic.
     pub(crate) grants: Option<Box<ServiceGrants>>,
 }
 
@@ -93,12 +99,13 @@ impl ClientAccess {
         }
     }
 
+    /// Returns true if the client's credentials have expired.
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {
         self.admission.expires_at_ms.is_some_and(|end| end <= now_ms)
     }
 
-    /// Whether the client may publish this message. An `acl` can depend on QoS and retain flag.
-    /// `None`: the login service has to be asked.
+    /// Returns whether the client may publish this message, or `None` if the login service has to
+    /// be asked. `steady` is the node's monotonic time in milliseconds.
     #[inline]
     pub(crate) fn may_publish_as(
         &self,
@@ -131,7 +138,7 @@ impl ClientAccess {
             .is_some_and(|grants| grants.subscribed.contains(&(filter.clone(), qos)))
     }
 
-    /// A filter of the cluster's view in the client's. `None`: it is outside of the tenant.
+    /// Removes the tenant's prefix from a filter. Returns `None` if the filter lacks it.
     pub(crate) fn seen_filter(&self, filter: &SubscriptionFilter) -> Option<SubscriptionFilter> {
         let Some(tenant) = &self.tenant else {
             return Some(filter.clone());
@@ -179,7 +186,7 @@ impl ClientAccess {
         }
     }
 
-    /// The same for a filter in the cluster's view.
+    /// Like `coverage`, for a filter in the cluster's view.
     pub(crate) fn coverage_of_entered(&self, filter: &SubscriptionFilter, qos: u8) -> Coverage {
         self.seen_filter(filter)
             .map_or(Coverage::Nothing, |filter| self.coverage(&filter, qos))

@@ -10,7 +10,7 @@ use std::path::Path;
 use text_file::{NewFileMode, StagedFile};
 
 /// Locks a file against changes by others until the result is dropped, and waits if it is locked.
-/// `None`: the file does not exist, or its file system has no locks.
+/// Returns `None` if the file does not exist, or its file system has no locks.
 pub fn lock(path: &Path) -> Option<File> {
     loop {
         let file = File::open(path).ok()?;

@@ -129,19 +129,19 @@ pub struct AcceptedLogin {
     pub expires_at_ms: Option<u64>,
     /// Revision of the password that authenticated the client. If it changes, the client is
     /// disconnected.
-    pub mark: Option<u64>,
+    pub password_revision: Option<u64>,
     /// The login service has failed to say whether the client is a superuser.
     pub may_be_superuser: bool,
 }
 
 impl AcceptedLogin {
-    /// An admission that does not expire.
+    /// Creates an accepted login that does not expire.
     pub fn new(principal: Principal, by: AdmittedBy) -> Self {
         Self {
             principal,
             by,
             expires_at_ms: None,
-            mark: None,
+            password_revision: None,
             may_be_superuser: false,
         }
     }
@@ -154,7 +154,7 @@ pub struct Denial {
     pub reason_code: ReasonCode,
     /// Details for operators, if there are any. The client must not get them.
     pub cause: Option<DenialCause>,
-    /// Whether it is a back-off after these very credentials have failed.
+    /// Whether the login met a back-off after these same credentials had failed.
     pub is_own_backoff: bool,
 }
 
@@ -187,7 +187,7 @@ pub trait Authenticator: Send + Sync + 'static {
         None
     }
 
-    /// Like `permissions`, if the cluster had these rules.
+    /// Like `permissions`, with these rules in place of those stored in the cluster.
     fn permissions_with(&self, _stored: Option<&Rules>, _principal: &Principal) -> Option<Permissions> {
         None
     }
@@ -197,7 +197,7 @@ pub trait Authenticator: Send + Sync + 'static {
         (None, None)
     }
 
-    /// Asks the login service about a topic. `None`: it has not decided.
+    /// Asks the HTTP login service about a topic. Returns `None` if the service has failed.
     fn ask_about_topic(&self, _question: Question) -> BoxFuture<'static, Option<TopicAnswer>> {
         Box::pin(std::future::ready(None))
     }
@@ -223,7 +223,7 @@ pub trait Authenticator: Send + Sync + 'static {
 
     /// Whether a client that was admitted earlier would still be admitted, as far as that can be
     /// known.
-    fn still_admits(&self, _admission: &AcceptedLogin) -> bool {
+    fn still_admits(&self, _accepted: &AcceptedLogin) -> bool {
         true
     }
 

@@ -1,4 +1,5 @@
-//! A question to the login service, and the placeholders for its parts.
+//! A question to the HTTP login service, such as "may this client publish to `a/b`?". The request
+//! templates of `[auth.http]` refer to its parts by placeholders such as `${topic}`.
 
 use access::Principal;
 use access::http_auth::{AuthRequest, CertificateNames};
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 use super::Secret;
 
-/// The thing that a client wants.
+/// The kind of a question: the permission that is asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wish {
     Login,
@@ -34,7 +35,7 @@ pub struct Question {
     pub(crate) priority: Priority,
     /// The client. Its user name is not verified yet if the question is about a login.
     pub(crate) principal: Principal,
-    /// See `AcceptedLogin::may_be_superuser`.
+    /// Whether the superuser check failed at the login, so that a denial has to repeat it.
     pub(crate) may_be_superuser: bool,
     /// The asker can go on without an answer, so it does not wait for the service to recover.
     pub(crate) is_optional: bool,
@@ -45,7 +46,8 @@ pub struct Question {
     pub(crate) clean_start: bool,
     /// The topic or filter, as the client sees it.
     pub(crate) topic: String,
-    /// Whether it is about reading the messages of a filter. mosquitto-go-auth tells that from subscribing.
+    /// Whether the question is about reading a filter's messages. A service for mosquitto-go-auth
+    /// decides on reading and subscribing separately.
     pub(crate) is_read: bool,
     pub(crate) qos: u8,
     pub(crate) retain: bool,
@@ -60,7 +62,7 @@ pub struct TopicAnswer {
 }
 
 impl TopicAnswer {
-    /// The time for which the connection may still use it.
+    /// The time for which the connection may still use this answer.
     pub(crate) fn left_ms(&self) -> u64 {
         self.valid_until
             .saturating_duration_since(Instant::now())
@@ -88,7 +90,7 @@ impl Question {
         }
     }
 
-    /// The default body of a login. `None`: the password is not UTF-8, which JSON cannot represent.
+    /// Returns the default body of a login, or `None` if the password is not UTF-8, as JSON needs.
     pub(crate) fn login_json(&self) -> Option<Vec<u8>> {
         let principal = &self.principal;
         let password = self
@@ -107,7 +109,8 @@ impl Question {
         Some(request.to_json())
     }
 
-    /// The values that an answer for VerneMQ may repeat as modifiers.
+    /// The request's values, by the names of VerneMQ's modifiers. An answer that repeats them asks
+    /// for no change.
     pub(crate) fn unmodified(&self) -> serde_json::Value {
         json!({
             "client_id": self.principal.client_id,
@@ -142,7 +145,9 @@ pub(crate) enum Field {
     CleanStart,
     Tenant,
     Claim(String),
+    /// The action as EMQX 4 numbers it: 1 subscribe, 2 publish.
     Access,
+    /// The action as mosquitto-go-auth numbers it: 1 read, 2 publish, 4 subscribe.
     Acc,
     Topic,
     Qos,

@@ -1,5 +1,8 @@
-//! Filter for the messages that a connection receives, for subscriptions of which the access rules
-//! allow only a part. The router applies it once per route, so it adds no cost per message.
+//! Filters the messages of subscriptions that the access rules allow only in part. For example, a
+//! client subscribes to `#`, but may read only `a/#`.
+//!
+//! The router applies the filter when it builds a route, the cached list of a topic's receivers. So
+//! the filter adds no cost per message.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,7 +12,7 @@ use mqtt_topic::TopicName;
 
 use crate::limits::tenants::Tenant;
 
-/// Topics that a client may read, in the cluster's view.
+/// The topics that a client may read. `contains` takes a topic with its tenant's prefix.
 #[derive(Debug)]
 pub(crate) struct ReadableTopics {
     pub(crate) permissions: Arc<Permissions>,

@@ -1,13 +1,14 @@
-//! Denials of topics that the login service has allowed to the same connection before.
+//! Detects reversals: the login service denies a topic that it has allowed to this connection.
 //!
-//! Many services answer `deny` while their database is away. A PUBACK of MQTT 3 cannot refuse, so
-//! believing that would drop an acknowledged message. The connection asks again for a while.
+//! Many services answer `deny` while their database is down. MQTT 3 has no negative PUBACK, so the
+//! denied message would be acknowledged and dropped. The connection therefore doubts a reversal: it
+//! asks again for a while before it believes the denial.
 
 use access::RecentMap;
 use cluster::key_of;
 use mqtt_topic::TopicName;
 
-/// A connection remembers at least half as many allowed topics.
+/// Maximum number of remembered topics. At least the most recent half is always kept.
 const TOPICS_MAX: usize = 4096;
 /// After a reversal has lasted, further ones are believed at once for this time. Otherwise a
 /// gateway that loses a thousand topics would hold up its allowed messages a thousand times.

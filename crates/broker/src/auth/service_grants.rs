@@ -1,4 +1,8 @@
-//! The decisions of the login service that one connection remembers.
+//! One connection's cache of the login service's decisions on topics.
+//!
+//! Without it, every PUBLISH would wait for the service. A permission in use is renewed in the
+//! background: if it lasts 60 s, the first message after 40 s asks again. An expired decision never
+//! allows a message. `steady` is the node's monotonic time in milliseconds.
 
 use foldhash::{HashMap, HashSet};
 use futures_util::FutureExt;
@@ -31,9 +35,9 @@ pub(crate) struct Decision {
     qos: QoS,
     retain: bool,
     is_allowed: bool,
-    /// The time at which it expires, on the node's steady clock.
+    /// The expiry of the decision, on the node's steady clock.
     until_ms: u64,
-    /// The time from which a use starts a renewal. `None`: one has been started.
+    /// The time from which a use starts a renewal, or `None` once a renewal has started.
     renew_from_ms: Option<u64>,
     renewal: Option<AbortOnDropHandle<Option<TopicAnswer>>>,
 }

@@ -1,4 +1,7 @@
 //! Clients whose streams were accepted elsewhere, such as in a simulation or a measurement.
+//!
+//! As with sockets, a stream from `listen` holds one of a limited number of handshake slots until
+//! its CONNECT is processed. `crowd.in_turns` lets a busy node run its other tasks first.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -47,7 +50,7 @@ pub(crate) fn spawn(node: &Arc<Node>, stream: BoxedStream, peer: SocketAddr, nam
     tokio::spawn(node.crowd.in_turns(serve(Arc::clone(node), stream, origin, None)));
 }
 
-/// If no listener has this name, the client has to name a user.
+/// Describes a stream's origin. If no listener has this name, anonymous clients are refused.
 fn origin(node: &Node, peer: SocketAddr, name: Arc<str>) -> Origin {
     let listener = node
         .config

@@ -66,7 +66,7 @@ impl Certificates {
         })
     }
 
-    /// The network for connections between nodes, which follows each renewal.
+    /// The network for connections between nodes. It always uses the files that were applied last.
     pub(crate) fn peers(&self) -> TcpNet {
         self.peers.clone()
     }

@@ -1,5 +1,5 @@
-//! The clients whose certificates near their end. A fleet often has them from one day, and would be
-//! locked out at once.
+//! Tracks the clients whose certificates expire soon, to warn the operator. A fleet's certificates
+//! are often issued on the same day, so all of its devices would be locked out at once.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub(crate) struct CertificateEnd {
 }
 
 impl CertificateEnd {
-    /// The end of a certificate that needs no warning, or of none.
+    /// The value for a client whose certificate needs no warning, or that has no certificate.
     pub(crate) const NEVER: Self = Self {
         warns_from_s: u32::MAX,
         ends_s: u32::MAX,
@@ -92,7 +92,8 @@ impl EndingCertificates {
             .collect()
     }
 
-    /// The entries for the list of refusals, the latest first. `now_ms` is the cluster's time.
+    /// Returns the warnings as entries for the operator's list of refusals, the latest first. The
+    /// clients are not refused yet. `now_ms` is the cluster's time, and `now_s` the system's.
     pub(crate) fn refusals(&self, now_ms: u64, now_s: i64) -> Vec<Refusal> {
         let refusal = |(client, presented): (&String, &Presented)| Refusal {
             at_ms: now_ms.saturating_add_signed((presented.seen_s - now_s) * 1000),

@@ -12,7 +12,7 @@ const HEADER: &str = "X-Forwarded-For";
 pub(crate) struct ForwardedFor(Vec<SocketAddr>);
 
 impl ForwardedFor {
-    /// `None` if the request does not have the header.
+    /// Returns `None` if the request does not have the header.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
         let lines = headers.get_all(HEADER).iter().rev();
         let entries = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
@@ -20,8 +20,8 @@ impl ForwardedFor {
         headers.contains_key(HEADER).then(|| Self(hops.collect()))
     }
 
-    /// The client of a request that came from `peer`. Each proxy appends the address that it sees,
-    /// so the first one that is not trusted is the client. It may have invented those before it.
+    /// Returns the client of a request from `peer`. Each proxy appends the address that it sees, so
+    /// the nearest untrusted address is the client. The client may have forged the remaining ones.
     pub(crate) fn client(&self, peer: SocketAddr, listener: &Listener) -> SocketAddr {
         let mut client = peer;
         for hop in &self.0 {

@@ -1,6 +1,12 @@
-//! Limit on the connections of a listener that have not finished CONNECT. At the limit, new
-//! connections wait in an admission queue. They replace silent ones, which therefore cannot block
-//! active clients. A handshake that the node has answered gets the time to finish.
+//! Limits the connections of a listener that have not finished CONNECT.
+//!
+//! Each such connection holds a slot. Sockets that send nothing could occupy all slots, so a
+//! connection that waits for a slot evicts silent ones. For example, a port scanner's socket can be
+//! evicted after 100 ms, and a client in the middle of a TLS handshake after 10 s.
+//!
+//! - A connection is evicted only to make room, and only while the node waits for its bytes.
+//! - Eviction sets a flag and wakes the reader. The read fails only if the kernel has no data.
+//! - A connection that has sent its complete login is never evicted.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -56,7 +62,7 @@ pub(crate) struct Handshakes {
     unfinished: Mutex<BTreeMap<SlotId, Arc<Mutex<HandshakeState>>>>,
     /// The earliest time of the next search for silent connections.
     next_search: Mutex<Instant>,
-    /// Held by the one waiting connection that searches for all.
+    /// The lock that lets only one waiting connection search for silent ones.
     searcher: tokio::sync::Mutex<()>,
 }
 
@@ -70,7 +76,7 @@ pub(crate) struct HandshakeSlot {
     id: SlotId,
     state: Arc<Mutex<HandshakeState>>,
     taken: Instant,
-    /// `None`: the CONNECT has waited long for the cluster.
+    /// The share of `Handshakes::slots`, which `await_cluster` may give back early.
     turn: Option<Turn>,
 }
 
@@ -83,7 +89,7 @@ struct HandshakeState {
     /// Whether data was received since the last reply.
     awaits_reply: bool,
     replies: u8,
-    /// Waker of the pending read. `None`: the node is not waiting for the client.
+    /// The waker of the pending read. It is set only while the node waits for the client.
     pending_read: Option<Waker>,
     close_if_silent: bool,
     /// The client has sent all that it has to, so its silence does not count.
@@ -186,7 +192,7 @@ impl HandshakeSlot {
     }
 
     /// Runs a handshake with a time limit, which is extended while bytes are transferred over a
-    /// slow line. `None`: the time is over.
+    /// slow line. Returns `None` on a timeout.
     pub(crate) async fn with_progress_timeout<T>(
         &self,
         limit: Duration,
@@ -216,7 +222,7 @@ impl HandshakeSlot {
     }
 
     /// Waits for the cluster's answer to a complete CONNECT. If that takes long, another connection
-    /// gets the slot: the admission of the CONNECT's shard bounds those that wait.
+    /// gets the slot. Each shard has its own limit on waiting CONNECTs.
     pub(crate) async fn await_cluster<T>(&mut self, mut answer: impl Future<Output = T> + Unpin) -> T {
         if let Ok(answer) = timeout(CLUSTER_WAIT_MAX, &mut answer).await {
             return answer;

@@ -25,10 +25,10 @@ const USUAL_KEEP_ALIVE_S: u16 = 60;
 /// TCP options for one connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TcpProbes {
-    /// Idle time before the first probe. `None`: no probes.
+    /// Idle time before the first probe, or `None` to send no probes.
     after: Option<Duration>,
     interval: Duration,
-    /// Time that sent data or probes may stay unacknowledged. `None`: the system's default.
+    /// Time that sent data or probes may stay unacknowledged, or `None` for the system's default.
     user_timeout: Option<Duration>,
     /// The socket has this timeout from its listener.
     inherits_timeout: bool,

@@ -222,7 +222,8 @@ fn source_v6(addresses: &[u8]) -> SocketAddr {
     SocketAddr::from((host, u16::from_be_bytes([addresses[32], addresses[33]])))
 }
 
-/// `None`: the proxy has not terminated TLS. HAProxy sends the field in any case.
+/// Parses the TLS field. Returns `None` if the client has not used TLS: HAProxy sends the field in
+/// any case.
 fn parse_tls(value: &[u8]) -> Result<Option<Tls>, Malformed> {
     let Some((&[client, a, b, c, d], additional)) = value.split_first_chunk::<5>() else {
         return Err(Malformed::Additional);

@@ -11,8 +11,8 @@ use config::{Listener, Protocol, ProxyProtocol};
 use socket2::SockRef;
 use tracing::debug;
 
-/// Whether a listener resets unanswered connections. `mosquitto_sub` needs the orderly close of TLS,
-/// and a proxy may be the end of its TLS.
+/// Returns true if a listener resets unanswered connections. Over TLS, `mosquitto_sub` needs an
+/// orderly close. That also excludes listeners behind a proxy, which may have terminated TLS.
 pub(crate) fn applies_to(listener: &Listener) -> bool {
     listener.protocol == Protocol::Tcp && listener.proxy_protocol == ProxyProtocol::Off
 }

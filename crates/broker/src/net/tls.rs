@@ -129,14 +129,14 @@ impl ListenerTls {
         keys: Arc<TicketKeys>,
         now_ms: u64,
     ) -> io::Result<(TlsStream<HandshakeSocket>, Option<PeerCertificate>)> {
-        let greeted = client_hello::read(stream).await?;
+        let hello = client_hello::read(stream).await?;
         let turn = turns
             .turn(Priority::New)
             .await
             .map_err(|_| io::ErrorKind::ResourceBusy)?;
         // Other tasks run first. Further handshakes then wait in `turns`, not in front of them.
         tokio::task::yield_now().await;
-        if greeted.handshake.io.is_closed() {
+        if hello.handshake.io.is_closed() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let listener = &self.listener;
@@ -149,7 +149,7 @@ impl ListenerTls {
             algorithms: self.provider.signature_verification_algorithms,
             keys,
             ticket_context: Arc::clone(&self.ticket_context),
-            record_bytes_max: greeted
+            record_bytes_max: hello
                 .record_max
                 .map_or(configured, |wanted| wanted.min(configured)),
             now_ms,
@@ -157,7 +157,7 @@ impl ListenerTls {
         });
         let config = self.config(&files, &handshake).map_err(io::Error::other)?;
         // This call exchanges the keys and signs. Its future waits for the client.
-        let answered = greeted.handshake.into_stream(config);
+        let answered = hello.handshake.into_stream(config);
         drop(turn);
         let stream = answered.await?;
         let chain = handshake.finish(stream.get_ref().1.peer_certificates())?;
@@ -193,7 +193,7 @@ impl ListenerTls {
 }
 
 impl PeerCertificate {
-    /// The names in the certificate. `None`: they cannot be read.
+    /// Returns the names in the certificate, or `None` if they cannot be read.
     pub(crate) fn names(&self) -> Option<Certificate> {
         panics::contained(|| Certificate::parse(self.chain.presented.first()?))
     }

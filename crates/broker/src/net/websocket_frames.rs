@@ -42,7 +42,7 @@ struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// `None`: the header is not complete yet.
+    /// Returns `None` if the header is not complete yet.
     fn parse(input: &[u8]) -> io::Result<Option<Self>> {
         let Some((&[first, second], rest)) = input.split_first_chunk() else {
             return Ok(None);
@@ -124,7 +124,7 @@ impl<S: Stream> ByteStream<S> {
         }
     }
 
-    /// Parses the next frame header, or a complete control frame. `false`: more bytes are needed.
+    /// Parses the next frame header or control frame. Returns false if more bytes are needed.
     fn next_frame(&mut self) -> io::Result<bool> {
         let Some(header) = FrameHeader::parse(&self.input)? else {
             return Ok(false);
@@ -181,8 +181,8 @@ impl<S: Stream> ByteStream<S> {
         Ok(true)
     }
 
-    /// Reads into `input`, which holds an incomplete frame header or control frame. `Ok(false)`:
-    /// the stream has ended.
+    /// Reads into `input`, which holds an incomplete frame header or control frame. Returns false
+    /// if the stream has ended.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let mut piece = [std::mem::MaybeUninit::uninit(); READ_SIZE];
         let mut piece = ReadBuf::uninit(&mut piece);

@@ -1,4 +1,8 @@
-//! Drain state of this node. `ops::drain` carries out the requests.
+//! The state of a drain, which takes this node out of service by moving its leaderships and clients
+//! to other nodes. The task in `ops::drain` watches the state, and does the work.
+//!
+//! An operator's drain can be replaced or cancelled. The drain of a shutdown, which has a deadline,
+//! cannot.
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -38,7 +42,6 @@ pub(crate) struct State {
     requests: u64,
 }
 
-/// Drain state of this node.
 pub(crate) struct Drain {
     pub(crate) state: watch::Sender<State>,
 }
@@ -56,7 +59,7 @@ impl Drain {
         self.state.borrow().phase
     }
 
-    /// Whether clients are disconnected and new ones refused.
+    /// Returns true once clients are asked to use another node, which begins with `HandingOver`.
     pub(crate) fn is_asking(&self) -> bool {
         self.phase() >= DrainPhase::HandingOver
     }

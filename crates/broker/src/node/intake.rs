@@ -1,5 +1,10 @@
-//! The steps that every new message takes, be it from a client, a will, the API or a bridge: its
-//! timer, the broker's own properties, and the check for room.
+//! The steps that every new message takes, whether from a client, a will, the API or a bridge.
+//!
+//! - `take_timer` turns a message to `$delayed/60/a` into one to `a` with a timer of 60 s. A timer
+//!   with a key replaces the earlier one with the same topic and key.
+//! - `complete` adds the broker's properties and the expiry.
+//! - `may_store` checks disk, memory and quotas. Retained messages and timers count against the
+//!   quotas of their owner: the publisher's tenant or user. A deletion is never refused.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -19,7 +24,7 @@ use crate::routing::sender_properties::{Sender, replace};
 use crate::routing::timer;
 
 impl LiveMessage {
-    /// Whether it counts against the quotas of an owner.
+    /// Returns true if the message counts against the quotas of an owner.
     pub(crate) fn has_owner(&self) -> bool {
         self.retain || self.timer.is_some()
     }
@@ -31,12 +36,12 @@ impl LiveMessage {
         })
     }
 
-    /// Whether it is retained, now or when its timer is due.
+    /// Returns true if the message is retained, now or when its timer is due.
     fn gets_retained(&self) -> bool {
         self.retain || self.timer.as_ref().is_some_and(|timer| timer.retain)
     }
 
-    /// Whether it deletes a retained message, or cancels a timer. [MQTT-3.3.1-6]
+    /// Returns true if the message deletes a retained one, or cancels a timer. [MQTT-3.3.1-6]
     fn frees_room(&self) -> bool {
         self.publication.payload_len() == 0
             && self
@@ -70,7 +75,7 @@ impl Node {
         timer::take(publication, &self.cluster, &self.wall_offset).map(Some)
     }
 
-    /// Completes an allowed message whose topic is in the cluster's view: adds the broker's
+    /// Completes an allowed message whose topic already has its tenant's prefix: adds the broker's
     /// properties, and starts its expiry, or leaves that to its timer.
     #[inline]
     pub(crate) fn complete(&self, message: &mut LiveMessage, sender: Sender<'_>, owner: Option<&Owner>) {
@@ -103,7 +108,7 @@ impl Node {
         }
     }
 
-    /// A retained message is left alone, since its expiry would delete the state of its topic.
+    /// Sets the default expiry, except on a retained message: its topic would lose its state.
     fn apply_default_expiry(&self, message: &mut LiveMessage) {
         if !message.retain && message.publication.message_expiry_interval().is_none() {
             let seconds = self.config.mqtt.message_expiry_default.as_secs_u32().max(1);
@@ -132,19 +137,20 @@ impl Node {
         }
     }
 
-    /// The measures that other nodes have to count before `may_store` can decide on these messages.
+    /// Returns the usage figures that `count` has to fetch from other nodes before `may_store` can
+    /// decide on these messages.
     pub(crate) fn uncounted(&self, messages: &[&LiveMessage], owner: &Owner) -> Vec<Measure> {
         let limits = &self.live().limits;
-        let is_short = self.overload.refuses_persistence();
+        let lacks_memory = self.overload.refuses_persistence();
         let retained = messages.iter().filter(|message| message.gets_retained());
         let retained: smallvec::SmallVec<[_; 1]> = retained.map(|message| &message.publication).collect();
         let timers: Vec<_> = messages.iter().filter_map(|message| message.as_timer()).collect();
         let quotas = self.storage_quotas(limits);
         let may_retain = timers.iter().any(|new| new.timer.retain);
-        let is_tight = is_short
+        let is_tight = lacks_memory
             || self.cluster.is_short_of_disk()
             || may_retain && !quotas.has_spare_retained(&retained, owner);
-        let mut uncounted = quotas.uncounted_retained(&retained, owner, is_short);
+        let mut uncounted = quotas.uncounted_retained(&retained, owner, lacks_memory);
         uncounted.extend(quotas.uncounted_timers(&timers, owner, is_tight));
         uncounted
     }
@@ -180,18 +186,18 @@ impl Node {
     pub(crate) fn may_keep(&self, message: &LiveMessage, owner: &Owner) -> Result<(), Limited> {
         let live = self.live();
         let quotas = self.storage_quotas(&live.limits);
-        let is_short = self.overload.refuses_persistence();
+        let lacks_memory = self.overload.refuses_persistence();
         if let Some(timer) = message.as_timer()
             && !message.frees_room()
         {
-            if is_short && !self.replaces_timer(message) {
+            if lacks_memory && !self.replaces_timer(message) {
                 return Err(Limited::Overload);
             }
             quotas.admit_timer(timer, owner)?;
         }
         let publication = &message.publication;
         if message.gets_retained() && publication.payload_len() > 0 {
-            if is_short && message.retain && !quotas.replaces_retained(publication) {
+            if lacks_memory && message.retain && !quotas.replaces_retained(publication) {
                 return Err(Limited::Overload);
             }
             let room = quotas.admit_retained(publication, owner);

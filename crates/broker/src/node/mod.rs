@@ -61,11 +61,13 @@ pub(crate) struct Node {
     live: ArcSwap<ReloadableSettings>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) authenticator: Arc<dyn Authenticator>,
+    /// The login service's recent denials of subscriptions in stored sessions.
     pub(crate) stored_denials: Mutex<StoredDenials>,
     pub(crate) cluster: Cluster,
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) quotas: Quotas,
+    /// The scheduler that makes connections take turns when very many wake at once.
     pub(crate) crowd: Arc<Crowd>,
     pub(crate) overload: Arc<Overload>,
     pub(crate) metrics: Arc<Metrics>,
@@ -76,13 +78,13 @@ pub(crate) struct Node {
     pub(crate) stalled_clients: Mutex<Vec<String>>,
     pub(crate) sys: SysTopics,
     pub(crate) drain: Drain,
-    /// The node's name in presence events. `None`: they are off.
+    /// The node's name in presence events, or `None` if these events are off.
     pub(crate) presence_name: Option<String>,
     pub(crate) sender_properties: SenderProperties,
     pub(crate) wall_offset: WallOffset,
     pub(crate) auto_subscriptions: Vec<AutoSubscription>,
-    /// Closed connections whose last packets are still being written, or whose messages are still
-    /// on their way to other members.
+    /// The number of closed connections whose last packets are still being written, or whose
+    /// messages are still on their way to other members.
     pub(crate) farewells: AtomicUsize,
     /// Cancelled when the node stops.
     pub(crate) stopping: CancellationToken,
@@ -182,11 +184,10 @@ impl Node {
 
     /// The resource that is short, so that persistent sessions and their subscriptions are refused.
     pub(crate) fn refuses_persistence(&self) -> Option<Limited> {
-        match () {
-            () if self.cluster.is_short_of_disk() => Some(Limited::Disk),
-            () if self.overload.refuses_persistence() => Some(Limited::Overload),
-            () => None,
+        if self.cluster.is_short_of_disk() {
+            return Some(Limited::Disk);
         }
+        self.overload.refuses_persistence().then_some(Limited::Overload)
     }
 
     /// Limits for topics and filters with the tenant's name in front.

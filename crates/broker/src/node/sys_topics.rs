@@ -59,6 +59,7 @@ impl SysTopics {
             .collect()
     }
 
+    /// Stores a message as the latest value of its topic.
     pub(crate) fn replace(&self, message: &LiveMessage) {
         self.latest
             .lock()

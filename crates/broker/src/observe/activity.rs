@@ -1,4 +1,5 @@
-//! The traffic of one connection, for operators.
+//! The traffic counters of one connection. Operators see them, and a periodic check uses them to
+//! find subscribers that have stopped acknowledging.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
@@ -6,20 +7,20 @@ use cluster::proto::ConnectionTraffic;
 
 use super::traffic::Flow;
 
-/// Only the connection's task writes it, so it needs no atomic additions. The last two fields
-/// belong to the one task that calls `check_progress`.
+/// Each field has a single writer, so no atomic additions are needed. The caller of
+/// `check_progress` writes the last two fields, and the connection's task all others.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     received: Totals,
     sent: Totals,
-    /// Seconds on the node's steady clock.
+    /// The time of the last read. All times here are seconds on the node's steady clock.
     last_packet_s: AtomicU32,
     last_publish_s: AtomicU32,
     /// Messages sent with QoS 1 or 2. It wraps around.
-    sent_above_0: AtomicU32,
-    /// Those of them that were no longer in flight at `progress_s`.
+    sent_qos_1_2: AtomicU32,
+    /// The number of QoS 1 and 2 messages that were no longer in flight at `progress_s`.
     finished: AtomicU32,
-    /// 0 before the first check.
+    /// The time of the last check that found progress, or 0 before the first check.
     progress_s: AtomicU32,
 }
 
@@ -39,7 +40,7 @@ impl Totals {
 }
 
 impl Activity {
-    /// Adds the traffic of one turn.
+    /// Adds the traffic since the previous call.
     pub(crate) fn add(&self, received: &Flow, sent: &Flow, steady_ms: u64) {
         let now_s = (steady_ms / 1000) as u32;
         if received.bytes > 0 {
@@ -50,14 +51,14 @@ impl Activity {
         }
         self.received.add(received);
         self.sent.add(sent);
-        let before = self.sent_above_0.load(Relaxed);
-        self.sent_above_0
+        let before = self.sent_qos_1_2.load(Relaxed);
+        self.sent_qos_1_2
             .store(before.wrapping_add(sent.messages[1] + sent.messages[2]), Relaxed);
     }
 
     /// Returns the time of the last check that found a new acknowledgement, or nothing in flight.
     pub(crate) fn check_progress(&self, in_flight: u32, now_s: u32) -> u32 {
-        let finished = self.sent_above_0.load(Relaxed).wrapping_sub(in_flight);
+        let finished = self.sent_qos_1_2.load(Relaxed).wrapping_sub(in_flight);
         let progress_s = self.progress_s.load(Relaxed);
         if in_flight > 0 && progress_s > 0 && finished == self.finished.load(Relaxed) {
             return progress_s;

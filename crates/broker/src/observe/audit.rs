@@ -29,7 +29,7 @@ const TAKEOVERS_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of these log lines that may be written at once.
 const TAKEOVERS_BURST: u32 = 50;
 
-/// Average interval between log lines about filters that are hardly meant, and their burst.
+/// Average interval between log lines about topics that are probably mistakes, and their burst.
 const DOUBTS_INTERVAL: Duration = Duration::from_secs(60);
 const DOUBTS_BURST: u32 = 10;
 
@@ -39,7 +39,7 @@ pub(crate) struct Audit {
     pub(crate) refusals: Refusals,
     pub(crate) ending_certificates: EndingCertificates,
     pub(crate) traces: Arc<Traces>,
-    /// The rules of the alarms that this node's metrics meet.
+    /// The alarm conditions that this node's metrics currently meet.
     pub(crate) conditions: Mutex<Vec<AlarmCondition>>,
     pub(crate) denials: LogLimit,
     /// Limits log lines about refused connections. The authenticator logs wrong credentials itself.
@@ -52,7 +52,7 @@ pub(crate) struct Audit {
     pub(crate) takeovers: [LogLimit; 2],
     /// Limits log lines about dead letters of groups, and about refused QoS 2 messages.
     pub(crate) dead_letters: LogLimit,
-    /// Limits log lines about filters and topics that are hardly meant.
+    /// Limits log lines about filters and topics that are probably mistakes.
     doubts: LogLimit,
 }
 

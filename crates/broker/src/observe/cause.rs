@@ -273,8 +273,8 @@ impl Cause {
         }
     }
 
-    /// A failed WebSocket handshake. `None`: the client only closed the connection, as health
-    /// checks do.
+    /// A failed WebSocket handshake. Returns `None` if the client only closed the connection, as
+    /// health checks do.
     pub(crate) fn websocket(failed: Failed) -> Option<Self> {
         use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
         let (reason, advice) = match failed {
@@ -304,7 +304,7 @@ impl Cause {
         Some(Self::new(Kind::WebSocket, reason, advice))
     }
 
-    /// A failed read. `None`: the client or the network ended the connection, not this node.
+    /// A failed read. Returns `None` if the client or the network ended the connection.
     pub(crate) fn unreadable(error: &io::Error) -> Option<Self> {
         if handshakes::was_evicted(error) {
             let reason = "silent for too long while other clients waited to connect";

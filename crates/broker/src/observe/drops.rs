@@ -1,5 +1,6 @@
-//! Recent drops of this node, by reason and receiver. Operators see them as refusals of the kind
-//! `drop`, and in alarms.
+//! Counts the messages that this node has dropped recently, by reason and receiver. Metrics only
+//! say how many were lost, and this says who lost them. Operators see the counts in alarms, and in
+//! the list of refusals under the kind `drop`.
 
 use std::borrow::Borrow;
 use std::cmp::Reverse;
@@ -31,7 +32,7 @@ pub(crate) enum Loss {
     TooLarge,
     RateLimited,
     Congested,
-    /// A timer has no receiver yet, so this one is recorded for its publisher.
+    /// The publisher of a delayed message was banned. This loss is recorded for the publisher.
     Banned,
 }
 
@@ -153,7 +154,7 @@ struct Tallies<K> {
 }
 
 impl<K: Hash + Eq + Clone> Tallies<K> {
-    /// Copies the key only if it is new.
+    /// Adds to a receiver's tally. The key is copied only if it is new.
     fn add<Q>(&mut self, receiver: &Q, count: u64)
     where
         K: Borrow<Q>,
@@ -192,8 +193,8 @@ pub(crate) struct RecentDrops {
 }
 
 impl RecentDrops {
-    /// Drops of QoS 0 come in floods and must not delay publishers, so they are left out while the
-    /// lock is taken.
+    /// Records a client's drops. Drops of QoS 0 come in floods and must not delay publishers, so
+    /// they are left out if another thread holds the lock.
     pub(super) fn note_client(&self, loss: Loss, client: &str, count: u64) {
         let tallies = &self.clients[loss as usize];
         let locked = match loss {

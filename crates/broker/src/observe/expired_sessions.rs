@@ -1,5 +1,5 @@
-//! Names the sessions that have expired. A device with MQTT 3.1.1 cannot be told the server's
-//! limit, so only the operator can find out why its messages are gone.
+//! Logs and lists the sessions that have expired. A device with MQTT 3.1.1 cannot be told the
+//! server's limit, so only the operator can find out why its messages are gone.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(crate) struct ExpiredSessions {
     /// The value of `limits.session_expiry_max` at the start.
     first_limit_s: u32,
     lines: LogLimit,
-    /// The latest first.
+    /// The expired sessions, the latest first.
     recent: Mutex<VecDeque<Expired>>,
 }
 
@@ -42,7 +42,8 @@ impl ExpiredSessions {
         }
     }
 
-    /// `is_capped` is not known for restored sessions, and for those of version 0.4.0.
+    /// Records an expiry. `is_capped` says that the server's limit has shortened the interval.
+    /// Restored sessions and those of version 0.4.0 lack that flag, so the limit is compared too.
     pub(crate) fn note(&self, client_id: &str, expiry_s: u32, is_capped: bool) {
         let setting = if is_capped || expiry_s == self.first_limit_s {
             "limits.session_expiry_max"

@@ -1,5 +1,8 @@
-//! The last login of each known client, for the alarm about a fleet that is locked out. It counts
-//! clients instead of attempts, so guessing passwords does not raise the alarm.
+//! Detects a fleet that is locked out, for example after a wrong password file was deployed.
+//!
+//! Two hash tables of fixed size hold the time and result of each known client's last login. A
+//! client is known once it has logged in successfully. The alarm counts clients instead of
+//! attempts, so guessing passwords does not raise it.
 
 use std::hash::BuildHasher;
 use std::net::IpAddr;
@@ -7,9 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use foldhash::quality::FixedState;
 
-/// Clients with the same slot replace each other, which leaves a sample of a large fleet.
+/// The size of each table. Colliding clients replace each other, so a large fleet is sampled.
 const SLOTS: usize = 16_384;
-/// The bits of a slot. An unused slot is 0.
+/// A slot packs the time of the last login, three flags, and the upper bits of the client's hash
+/// (its fingerprint). An unused slot is 0.
 const SECOND: u64 = 0xFFFF_FFFF;
 const IS_REFUSED: u64 = 1 << 32;
 const IS_USED: u64 = 1 << 33;
@@ -20,7 +24,7 @@ const FINGERPRINT: u64 = !(SECOND | IS_REFUSED | HAS_VARYING_ID);
 const ACCEPTED_S: u64 = 60;
 const REFUSED_S: u64 = 300;
 const FLEET_S: u64 = 3600;
-/// A smaller share of the fleet is no lock-out: retired devices may retry for ever.
+/// The smallest share of the fleet that counts as a lock-out. Retired devices may retry for ever.
 const LOCKED_OUT_PERCENT_MIN: usize = 2;
 
 /// Times are seconds on the node's steady clock.
@@ -83,7 +87,8 @@ impl Logins {
         self.refused_until_s.store(now_s + REFUSED_S, Relaxed);
     }
 
-    /// Records the refusal of an unknown client id, if its user logs in from there with varying ids.
+    /// Records the refusal of an unknown client id, if its user has logged in from this address
+    /// with varying ids.
     pub(crate) fn refused_at(&self, user: &str, address: IpAddr, now_s: u64) {
         let (origin, fingerprint) = self.origin(user, address);
         let known = fingerprint | HAS_VARYING_ID;

@@ -89,7 +89,6 @@ impl Overtaking {
     ];
 }
 
-/// Handles of all metrics of the broker.
 pub(crate) struct Metrics {
     /// Open connections by transport and protocol version.
     connections: [[Gauge; 3]; 4],
@@ -360,7 +359,7 @@ impl Metrics {
 
     /// Counts a connection closed because of its PROXY protocol header.
     pub(crate) fn proxy_rejected(&self, rejection: Rejection) {
-        self.proxy_rejected[rejection.place()].increment(1);
+        self.proxy_rejected[rejection.index()].increment(1);
     }
 
     /// Counts messages that found no room before their receivers were known.

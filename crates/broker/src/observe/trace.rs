@@ -1,5 +1,8 @@
 //! Live traces for operators: the packets of one client, or all packets about a topic filter.
 //! Credentials are never included, and payloads only on request.
+//!
+//! Each trace has a bounded queue of events, or lines. A slow reader never delays a connection:
+//! lines are dropped, and the next one says how many are missing.
 
 pub(crate) mod event;
 mod polled;
@@ -49,7 +52,7 @@ pub(crate) struct Traces {
     version: AtomicU32,
     list: Mutex<Vec<Arc<Tracer>>>,
     lost: Counter,
-    /// Those that other nodes collect, by id.
+    /// The traces that other nodes poll from this one, by id.
     polled: Mutex<BTreeMap<u64, Polled>>,
 }
 

@@ -1,5 +1,7 @@
-//! Counts of packets, messages and bytes between a node and its clients. Every turn of a connection
-//! adds to them, so threads count apart. Shared counters would move between the cores all the time.
+//! Counts the packets, messages and bytes between a node and its clients.
+//!
+//! Connections add to the counts all the time, so shared counters would bounce between the cores.
+//! Each thread therefore has its own copy, called a stripe. Readers add up all stripes.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

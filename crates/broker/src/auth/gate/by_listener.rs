@@ -1,5 +1,5 @@
-//! Authenticator for listeners with different settings: each listener with its own users or rules
-//! gets its own `Gate`.
+//! Chooses the `Gate` for a client's listener. A gate authenticates and authorizes clients with one
+//! set of users and rules, so a listener with its own settings gets its own gate.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -112,7 +112,7 @@ impl Authenticator for Gates {
         self.of(&login.listener).exchange(method, login)
     }
 
-    /// All gates share their view of the cluster.
+    /// Attaches all gates, since they share the common gate's view of the cluster.
     fn attach(&self, cluster: &Cluster) {
         self.common.attach(cluster);
     }
@@ -155,9 +155,9 @@ impl Authenticator for Gates {
         }
     }
 
-    fn still_admits(&self, admission: &AcceptedLogin) -> bool {
-        let listener = admission.principal.listener.as_deref();
-        self.of(listener.unwrap_or_default()).still_admits(admission)
+    fn still_admits(&self, accepted: &AcceptedLogin) -> bool {
+        let listener = accepted.principal.listener.as_deref();
+        self.of(listener.unwrap_or_default()).still_admits(accepted)
     }
 
     fn upkeep(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {

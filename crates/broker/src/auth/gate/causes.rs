@@ -12,7 +12,7 @@ use crate::auth::DenialCause;
 /// Maximum length of a reason that quotes a part of a token or of a response.
 const REASON_CHARS_MAX: usize = 300;
 
-fn login(reason: &str, advice: &'static str) -> DenialCause {
+fn cause(reason: &str, advice: &'static str) -> DenialCause {
     let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
     DenialCause { reason, advice }
 }
@@ -32,17 +32,17 @@ pub(super) fn token(error: TokenError) -> DenialCause {
         TokenError::Audience => "compare the token's `aud` with auth.jwt_audience",
         TokenError::TooLarge => "let the issuer leave out claims",
     };
-    login(&error.to_string(), advice)
+    cause(&error.to_string(), advice)
 }
 
 pub(super) fn acl(problem: &str) -> DenialCause {
     let advice = "correct the `acl` in the token or in the answer of the authentication service";
-    login(&format!("the client's acl cannot be enforced: {problem}"), advice)
+    cause(&format!("the client's acl cannot be enforced: {problem}"), advice)
 }
 
 pub(super) fn service_refusal(reason: &str) -> DenialCause {
     let advice = "check the client's credentials, auth.http.url, and the service's answer for this client";
-    login(
+    cause(
         &format!("refused by the answer of the authentication service: {reason}"),
         advice,
     )
@@ -57,7 +57,7 @@ impl From<ServiceError> for Refusal {
         };
         let advice = "check the authentication service and the section [auth.http]";
         Self {
-            cause: Some(login(
+            cause: Some(cause(
                 &format!("the authentication service has not decided: {error}"),
                 advice,
             )),

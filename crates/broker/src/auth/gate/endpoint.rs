@@ -1,4 +1,8 @@
-//! The requests to the login service, as `[auth.http]` and its preset describe them.
+//! Builds the HTTP requests to the login service from the templates in `[auth.http]`.
+//!
+//! Each kind of question (`Wish`) has its own URL. A preset supplies the default bodies that a
+//! service written for another broker expects. For example, `username=${user}` becomes
+//! `username=anna`. A client's values can never change the host, or the depth of the path.
 
 use std::path::Path;
 
@@ -26,9 +30,9 @@ pub(super) struct Endpoint {
     pub(super) client: HttpClient,
     method: ServiceMethod,
     url: Template<Field>,
-    /// A later one replaces an earlier one of its name.
+    /// The header templates. If two have the same name, the later one wins.
     headers: Vec<(HeaderName, Template<Field>)>,
-    /// `None`: the default JSON of a login.
+    /// The body template. Without one, the default JSON of a login is sent.
     body: Option<Body<Field>>,
 }
 
@@ -218,7 +222,8 @@ impl Endpoint {
         self.wish == Wish::Publish && fields.any(|field| *field == Field::PayloadBase64)
     }
 
-    /// The request for a question. `None`: one of its values cannot stand in its place.
+    /// Builds the request for a question. Returns `None` if a value cannot be sent safely, such as
+    /// a line break in a header.
     pub(super) fn request(&self, question: &Question) -> Option<Request<Bytes>> {
         let mut url = self.url.value(question, percent_encoded).ok()??;
         let mut body = match &self.body {

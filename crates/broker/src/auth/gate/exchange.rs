@@ -18,7 +18,7 @@ pub(super) struct ScramExchange {
     /// User name that the client claims, known from its first message.
     user: Option<String>,
     /// Revision of the password that the client has to prove.
-    mark: Option<u64>,
+    password_revision: Option<u64>,
 }
 
 impl ScramExchange {
@@ -30,7 +30,7 @@ impl ScramExchange {
             login,
             server: Server::new(nonce),
             user: None,
-            mark: None,
+            password_revision: None,
         }
     }
 
@@ -45,7 +45,8 @@ impl ScramExchange {
         }
         let find_user = |name: &str| {
             let passwords = self.gate.passwords(name).file;
-            (self.user, self.mark) = (Some(name.to_owned()), passwords.revision(name));
+            self.user = Some(name.to_owned());
+            self.password_revision = passwords.revision(name);
             passwords.scram(name)
         };
         let scram_step = panics::contained(|| self.server.step(message, find_user));
@@ -56,12 +57,12 @@ impl ScramExchange {
             }
             ExchangeStep::Success { user, message } => {
                 attempt.succeed();
-                let admission = AcceptedLogin {
-                    mark: self.mark,
+                let accepted = AcceptedLogin {
+                    password_revision: self.password_revision,
                     ..AcceptedLogin::new(self.login.principal(Some(user)), AdmittedBy::Scram)
                 };
-                self.gate.check_client_id(&admission)?;
-                Ok(Step::Success(Some(message.into()), Box::new(admission)))
+                self.gate.check_client_id(&accepted)?;
+                Ok(Step::Success(Some(message.into()), Box::new(accepted)))
             }
             ExchangeStep::Failed(_) => {
                 attempt.set(Progress::Failed);
@@ -76,10 +77,10 @@ impl Exchange for ScramExchange {
         let processed = self.process(&data.unwrap_or_default());
         let user = self.user.as_deref();
         match processed {
-            Ok(Step::Success(message, admission)) => {
+            Ok(Step::Success(message, accepted)) => {
                 self.gate
-                    .note(&self.login, user, &Ok(AcceptedLogin::clone(&admission)));
-                Step::Success(message, admission)
+                    .note(&self.login, user, &Ok(AcceptedLogin::clone(&accepted)));
+                Step::Success(message, accepted)
             }
             Ok(step) => step,
             Err(refusal) => {

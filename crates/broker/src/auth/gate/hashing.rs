@@ -25,8 +25,8 @@ impl Hashing {
         }
     }
 
-    /// Verifies a password. One that was correct before needs no hash. A wrong one always gets it,
-    /// or the time would tell whether the user exists.
+    /// Verifies a password. A password that was correct before is accepted from a cache. Every
+    /// wrong one is hashed, so that the response time does not reveal whether the user exists.
     pub(super) async fn verify(
         self: &Arc<Self>,
         file: &PasswordFile,

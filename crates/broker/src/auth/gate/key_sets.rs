@@ -49,7 +49,7 @@ pub(super) struct KeySource {
     request: Request<Bytes>,
 }
 
-/// `None` if no URL is configured.
+/// Builds the request for the key set. Returns `None` if no URL is configured.
 pub(super) fn client(auth: &Auth) -> Result<Option<KeySource>, String> {
     let Some(url) = &auth.jwt_keys_url else {
         return Ok(None);
@@ -62,7 +62,7 @@ pub(super) fn client(auth: &Auth) -> Result<Option<KeySource>, String> {
 }
 
 impl KeySets {
-    /// `None` if no URL is configured.
+    /// Returns `None` if no URL is configured.
     pub(super) fn new(auth: &Auth, clock: Arc<dyn Clock>, counted: &[Counter; 2]) -> Option<Arc<Self>> {
         auth.jwt_keys_url.as_ref()?;
         Some(Arc::new(Self::with(

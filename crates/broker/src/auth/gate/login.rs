@@ -1,4 +1,9 @@
 //! Authentication by the credentials of a CONNECT packet, with the configured methods in order.
+//!
+//! The first method that allows or denies the client decides. For example, a user that the password
+//! file lacks goes on to the login service, but a wrong password ends the login. If a method is
+//! unavailable, the client is refused. A client that fails a check of its credentials never becomes
+//! anonymous.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -22,28 +27,28 @@ use crate::auth::{AcceptedLogin, AdmittedBy, Denial, DenialCause, Judgement, Log
 
 /// Decision of one authentication method.
 enum Decision {
-    Known(Box<AcceptedLogin>),
+    Allow(Box<AcceptedLogin>),
     /// The login has no credentials for this method.
-    NotMine,
+    NotApplicable,
     /// The method does not know the client; another one may.
     Unknown(Option<DenialCause>),
     /// The credentials are wrong, whatever other methods would say.
-    Wrong(Option<DenialCause>),
+    Deny(Option<DenialCause>),
 }
 
 impl Decision {
-    fn known(admission: AcceptedLogin) -> Self {
-        Self::Known(Box::new(admission))
+    fn allow(accepted: AcceptedLogin) -> Self {
+        Self::Allow(Box::new(accepted))
     }
 
-    /// Admits a client with the result of reading its `acl`, if it has one.
-    fn restricted(mut admission: AcceptedLogin, acl: Option<Result<Permissions, String>>) -> Self {
+    /// Accepts a client with its own access rules (`acl`), if it has any. Invalid ones deny it.
+    fn allow_with_acl(mut accepted: AcceptedLogin, acl: Option<Result<Permissions, String>>) -> Self {
         match acl.transpose() {
             Ok(acl) => {
-                admission.principal.acl = acl.map(Arc::new);
-                Self::known(admission)
+                accepted.principal.acl = acl.map(Arc::new);
+                Self::allow(accepted)
             }
-            Err(problem) => Self::Wrong(Some(causes::acl(&problem))),
+            Err(problem) => Self::Deny(Some(causes::acl(&problem))),
         }
     }
 }
@@ -51,8 +56,8 @@ impl Decision {
 impl GateState {
     pub(super) async fn login(&self, login: Login) -> Judgement {
         let mut result = self.authenticate(&login).await;
-        if let Ok(admission) = &result
-            && let Err(refusal) = self.check_client_id(admission)
+        if let Ok(accepted) = &result
+            && let Err(refusal) = self.check_client_id(accepted)
         {
             result = Err(refusal);
         }
@@ -87,17 +92,17 @@ impl GateState {
             let decision = decision?;
             attempt.set(Progress::Open);
             match decision {
-                Decision::Known(admission) => {
+                Decision::Allow(accepted) => {
                     // A certificate does not prove the user name in CONNECT, so failures for that
                     // name stay.
                     if *method != AuthMethod::Certificate {
                         attempt.succeed();
                     }
-                    return Ok(*admission);
+                    return Ok(*accepted);
                 }
-                Decision::NotMine => {}
+                Decision::NotApplicable => {}
                 Decision::Unknown(why) => (was_checked, cause) = (true, cause.or(why)),
-                Decision::Wrong(why) => {
+                Decision::Deny(why) => {
                     (was_checked, is_denied, cause) = (true, true, cause.or(why));
                     break;
                 }
@@ -150,43 +155,43 @@ impl GateState {
 
     fn by_certificate(&self, login: &Login) -> Decision {
         let Some(certificate) = &login.certificate else {
-            return Decision::NotMine;
+            return Decision::NotApplicable;
         };
         match certificate.name(self.auth.certificate_user.into()) {
-            Some(name) => Decision::known(AcceptedLogin::new(
+            Some(name) => Decision::allow(AcceptedLogin::new(
                 login.principal(Some(name.to_owned())),
                 AdmittedBy::Certificate,
             )),
-            None => Decision::NotMine,
+            None => Decision::NotApplicable,
         }
     }
 
     async fn by_password(&self, login: &Login, attempt: &Arc<Attempt>) -> Result<Decision, Refusal> {
         if !self.has_passwords() {
-            return Ok(Decision::NotMine);
+            return Ok(Decision::NotApplicable);
         }
         let (Some(user), Some(password)) = (&login.username, &login.password) else {
-            return Ok(Decision::NotMine);
+            return Ok(Decision::NotApplicable);
         };
         // The first stored user must not add the cost of a password hash to each login by token.
         if self.auth.password_file.is_none() && self.auth.has_tokens() && looks_like_token(password) {
-            return Ok(Decision::NotMine);
+            return Ok(Decision::NotApplicable);
         }
         let Passwords { file, is_stored } = self.passwords(user);
         let verified = self.hashing.verify(&file, user, password, attempt).await;
         let is_correct = verified.map_err(|_| Refusal::busy())?;
         if is_correct
             && !is_stored
-            && let Some(renewals) = &self.renewals
+            && let Some(upgrades) = &self.upgrades
         {
-            renewals.note(&file, user, password);
+            upgrades.request(&file, user, password);
         }
         Ok(match (is_correct, file.knows(user)) {
-            (true, _) => Decision::known(AcceptedLogin {
-                mark: file.revision(user),
+            (true, _) => Decision::allow(AcceptedLogin {
+                password_revision: file.revision(user),
                 ..AcceptedLogin::new(login.principal(Some(user.clone())), AdmittedBy::Password)
             }),
-            (false, true) => Decision::Wrong(None),
+            (false, true) => Decision::Deny(None),
             (false, false) => Decision::Unknown(None),
         })
     }
@@ -194,22 +199,22 @@ impl GateState {
     /// The user comes from the token; the user name in CONNECT is ignored.
     async fn by_token(&self, policy: &Policy, login: &Login) -> Result<Decision, Refusal> {
         let (Some(tokens), Some(password)) = (&policy.tokens, &login.password) else {
-            return Ok(Decision::NotMine);
+            return Ok(Decision::NotApplicable);
         };
         let Ok(token) = std::str::from_utf8(&password.0) else {
             return Ok(Decision::Unknown(None));
         };
         Ok(match self.verify(tokens, token).await? {
-            Ok(accepted) => {
-                let mut principal = login.principal(Some(accepted.user));
-                principal.groups = accepted.groups;
-                principal.claims = accepted.claims;
-                let acl = accepted.acl.map(|acl| Permissions::from_acl(&acl, &principal));
-                let admission = AcceptedLogin {
-                    expires_at_ms: Some(self.to_cluster_time(accepted.expires_at)),
+            Ok(valid) => {
+                let mut principal = login.principal(Some(valid.user));
+                principal.groups = valid.groups;
+                principal.claims = valid.claims;
+                let acl = valid.acl.map(|acl| Permissions::from_acl(&acl, &principal));
+                let accepted = AcceptedLogin {
+                    expires_at_ms: Some(self.to_cluster_time(valid.expires_at)),
                     ..AcceptedLogin::new(principal, AdmittedBy::Jwt)
                 };
-                Decision::restricted(admission, acl)
+                Decision::allow_with_acl(accepted, acl)
             }
             // An ordinary password is not a malformed token.
             Err(jwt::TokenError::Malformed) if !looks_like_token(password) => Decision::Unknown(None),
@@ -219,6 +224,9 @@ impl GateState {
 
     /// Verifies a token with the keys from files, then with fetched keys, and fetches again if none
     /// fits. Some issuers replace a key without a new key id.
+    ///
+    /// The outer error means that no keys could be fetched, the inner one that the token is
+    /// invalid.
     async fn verify(
         &self,
         tokens: &Tokens,
@@ -259,15 +267,15 @@ impl GateState {
         attempt: &Arc<Attempt>,
     ) -> Result<Decision, Refusal> {
         let (Some(service), Some(endpoint)) = (&self.service, policy.endpoint(Wish::Login)) else {
-            return Ok(Decision::NotMine);
+            return Ok(Decision::NotApplicable);
         };
         let has_credentials = login.username.is_some() || login.password.is_some();
         if !has_credentials && login.certificate.is_none() && self.auth.http.preset == ServicePreset::Flotilla
         {
-            return Ok(Decision::NotMine);
+            return Ok(Decision::NotApplicable);
         }
         if self.auth.http.preset.is_go_auth() && (login.username.is_none() || login.password.is_none()) {
-            return Ok(Decision::NotMine);
+            return Ok(Decision::NotApplicable);
         }
         let question = |wish, priority| Question {
             password: login.password.clone(),
@@ -287,8 +295,9 @@ impl GateState {
                 let mut principal = login.principal(allowed.user.or_else(|| login.username.clone()));
                 principal.groups = allowed.groups;
                 principal.claims = allowed.claims;
-                let has_check = self.policy.load().endpoint(Wish::Superuser).is_some();
-                let is_optional = has_check && allowed.acl.is_none() && self.only_service_denies(&principal);
+                // If `superuser_url` can be asked later, its failure does not refuse the login.
+                let has_superuser_url = self.policy.load().endpoint(Wish::Superuser).is_some();
+                let is_optional = has_superuser_url && allowed.acl.is_none() && self.only_service_denies(&principal);
                 let about_superuser = Question {
                     is_optional,
                     ..question(Wish::Superuser, Priority::Begun)
@@ -303,25 +312,25 @@ impl GateState {
                 } else {
                     allowed.acl.map(|acl| Permissions::from_acl(&acl, &principal))
                 };
-                let admission = AcceptedLogin {
+                let accepted = AcceptedLogin {
                     expires_at_ms: allowed.expires_at_ms,
                     may_be_superuser,
                     ..AcceptedLogin::new(principal, AdmittedBy::Http)
                 };
-                Decision::restricted(admission, acl)
+                Decision::allow_with_acl(accepted, acl)
             }
-            ServiceAnswer::Deny => Decision::Wrong(None),
-            ServiceAnswer::Refuse(reason) => Decision::Wrong(Some(causes::service_refusal(&reason))),
+            ServiceAnswer::Deny => Decision::Deny(None),
+            ServiceAnswer::Refuse(reason) => Decision::Deny(Some(causes::service_refusal(&reason))),
             ServiceAnswer::Ignore if has_credentials => Decision::Unknown(None),
-            ServiceAnswer::Ignore => Decision::NotMine,
+            ServiceAnswer::Ignore => Decision::NotApplicable,
         })
     }
 
     fn measure(&self, method: AuthMethod, decision: &Result<Decision, Refusal>, started: Instant) {
         let verdict = match decision {
-            Ok(Decision::NotMine) => return,
-            Ok(Decision::Known(_)) => BackendVerdict::Allow,
-            Ok(Decision::Wrong(_)) => BackendVerdict::Deny,
+            Ok(Decision::NotApplicable) => return,
+            Ok(Decision::Allow(_)) => BackendVerdict::Allow,
+            Ok(Decision::Deny(_)) => BackendVerdict::Deny,
             Ok(Decision::Unknown(_)) => BackendVerdict::Ignore,
             Err(_) => BackendVerdict::Unavailable,
         };

@@ -1,10 +1,14 @@
-//! Back-off after failed logins, and a queue for concurrent ones. For each user name at an address,
-//! the number of logins checked at the same time is limited to the number of failures that are
-//! still free; further logins wait. Concurrent guesses therefore count like sequential ones. Each
-//! success allows one more concurrent login, so that a fleet behind one address connects quickly.
+//! Slows down password guessing without locking out honest clients.
 //!
-//! An address with too many failures is not refused, since a whole fleet may share it. Its logins
-//! are checked last, and each failure keeps one of its slots for a while.
+//! After a number of free failures, a user name at an address gets an exponential back-off. An
+//! attacker could evade that by sending all guesses at once. So each key (see `LoginKeys`) has a
+//! queue, and a login needs a slot in it to be checked. For example, of 1,000 concurrent guesses
+//! only the first few are checked. The others wait, and then meet the back-off.
+//!
+//! - A user name at an address starts with about as many slots as it has free failures left.
+//! - Each success adds a slot, so that a fleet behind one address connects quickly.
+//! - An address with too many failures is not refused, since a whole fleet may share it. Its logins
+//!   get a low priority, and each failure keeps one of its slots for a while.
 
 mod attempt;
 
@@ -74,7 +78,7 @@ struct QueueState {
     budget: FailureBudget,
     /// Concurrent logins allowed for an address or a user name before any succeeds.
     shared_concurrent_max: u32,
-    /// Clients that have logged in before are exempt from the shared budgets.
+    /// The hashes of clients that have logged in before. They are exempt from the shared budgets.
     proven: RecentMap<u64, ()>,
     /// The guesses that were counted although their attempt did not finish.
     unfinished: RecentMap<u64, ()>,
@@ -123,14 +127,14 @@ struct KeyQueue {
     count: usize,
     slots: Queue,
     /// Successes since the last failure.
-    proven: u32,
+    successes: u32,
 }
 
 /// An entry in the queue of a key. On drop, its slot goes to the next one.
 struct QueueSlot {
     login_queue: Arc<LoginQueue>,
     key: Key,
-    /// `None` while the entry is waiting.
+    /// The right to be checked, or `None` while the entry is waiting.
     turn: Option<Turn>,
 }
 
@@ -142,14 +146,14 @@ struct LockedFailures<'a> {
 
 impl LoginQueue {
     /// `failures_max` is the shared budget of each address and each user name.
-    pub(super) fn new(patience: BackoffPolicy, failures_max: u32, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(policy: BackoffPolicy, failures_max: u32, clock: Arc<dyn Clock>) -> Self {
         Self {
             inner: Mutex::new(QueueState {
-                shared_concurrent_max: patience.free_failures.saturating_add(1),
-                backoff: Backoff::new(patience),
-                budget: FailureBudget::new(failures_max, BUDGET_REFILL_INTERVAL, patience.keys_max),
-                proven: RecentMap::new(2 * patience.keys_max),
-                unfinished: RecentMap::new(patience.keys_max),
+                shared_concurrent_max: policy.free_failures.saturating_add(1),
+                backoff: Backoff::new(policy),
+                budget: FailureBudget::new(failures_max, BUDGET_REFILL_INTERVAL, policy.keys_max),
+                proven: RecentMap::new(2 * policy.keys_max),
+                unfinished: RecentMap::new(policy.keys_max),
                 hasher: RandomState::new(),
                 queues: HashMap::new(),
             }),
@@ -157,7 +161,6 @@ impl LoginQueue {
         }
     }
 
-    /// Locks the counts of failures.
     fn lock_failures(&self) -> LockedFailures<'_> {
         LockedFailures {
             inner: self.inner.lock(),
@@ -183,7 +186,7 @@ impl LoginQueue {
             let queue = inner.queues.entry(key.clone()).or_insert_with(|| KeyQueue {
                 count: 0,
                 slots: Queue::new(concurrent_max as usize, usize::MAX, CONNECT_WAIT),
-                proven: 0,
+                successes: 0,
             });
             queue.count += 1;
             queue.slots.clone()
@@ -219,8 +222,8 @@ impl LockedFailures<'_> {
         matches!(key, Key::Address(_)) && !self.inner.budget.wait(key, self.now).is_zero()
     }
 
-    /// Counts a guess for its user. The password may be right, so neither these credentials nor
-    /// their address are marked.
+    /// Counts a login that ended before its password was hashed as a guess at its user. The
+    /// password may be right, so the failure does not count for these credentials or their address.
     fn unfinished(&mut self, keys: &LoginKeys) {
         if self.inner.unfinished.get(&keys.guess).is_some() {
             return;
@@ -232,7 +235,6 @@ impl LockedFailures<'_> {
         self.failed(keys);
     }
 
-    /// Counts a failed login.
     fn failed(&mut self, keys: LoginKeys) {
         let is_repeated = self.is_repeated(&keys);
         let LoginKeys {
@@ -243,7 +245,7 @@ impl LockedFailures<'_> {
         } = keys;
         for key in login.iter().chain(&shared) {
             if let Some(queue) = self.inner.queues.get_mut(key) {
-                queue.proven = 0;
+                queue.successes = 0;
             }
         }
         let guess = credentials
@@ -278,7 +280,7 @@ impl LockedFailures<'_> {
     fn succeeded(&mut self, keys: &LoginKeys) {
         for key in keys.login.iter().chain(&keys.shared) {
             if let Some(queue) = self.inner.queues.get_mut(key) {
-                queue.proven = queue.proven.saturating_add(1);
+                queue.successes = queue.successes.saturating_add(1);
             }
         }
         for key in keys.login.iter().chain(&keys.credentials) {
@@ -301,7 +303,7 @@ impl Drop for QueueSlot {
         queue.count -= 1;
         queue
             .slots
-            .set_slots(concurrent_max.saturating_add(queue.proven) as usize);
+            .set_slots(concurrent_max.saturating_add(queue.successes) as usize);
         self.turn = None;
         if queue.count == 0 {
             inner.queues.remove(&self.key);

@@ -1,17 +1,23 @@
-//! Authenticator that follows the configuration: it tries the configured methods in order. If a
-//! method cannot reach a decision, the client is refused.
+//! `Gate`, the authenticator that follows `[auth]` and `[access]`. It tries the configured login
+//! methods in order. If a method is unavailable, the client is refused.
+//!
+//! Users and rules come from files (`Policy`) and from the cluster's replicated state (`Stored`). A
+//! client's permissions consist of its own `acl` from its token or login, the stored rules, and the
+//! rules file, in this order. An HTTP login service may decide on the remaining topics.
+//!
+//! A reload replaces all files at once, or none of them.
 
 mod by_listener;
 mod causes;
 mod endpoint;
 mod exchange;
+mod hash_upgrades;
 mod hashing;
 mod key_sets;
 mod login;
 mod login_queue;
 mod outage;
 mod policy;
-mod renewal;
 mod service;
 mod sources;
 mod stored;
@@ -42,11 +48,11 @@ use crate::auth::{AcceptedLogin, AdmittedBy, Authenticator, DenialCause, Exchang
 use crate::limits::capacity::Capacity;
 use crate::limits::log_limit::LogLimit;
 use exchange::ScramExchange;
+use hash_upgrades::HashUpgrades;
 use hashing::Hashing;
 use key_sets::KeySets;
 use login_queue::LoginQueue;
 use policy::Policy;
-use renewal::Renewals;
 use service::Service;
 use sources::StoredScope;
 use stored::Stored;
@@ -76,13 +82,14 @@ struct GateState {
     generation: AtomicU64,
     hashing: Arc<Hashing>,
     service: Option<Arc<Service>>,
-    /// Has its own cache and limits, so that questions about topics cannot crowd out logins.
+    /// The client for questions about topics. It has its own cache and limits, so that these
+    /// questions cannot crowd out logins.
     topic_service: Arc<Service>,
     superuser_service: Arc<Service>,
     topic_problems: LogLimit,
     key_sets: Option<Arc<KeySets>>,
     /// Replaces old hashes in the password file.
-    renewals: Option<Arc<Renewals>>,
+    upgrades: Option<Arc<HashUpgrades>>,
     login_queue: Arc<LoginQueue>,
     clock: Arc<dyn Clock>,
     /// Seed for the fake hashes that unknown users are checked against; constant for the life of
@@ -196,16 +203,16 @@ impl Gate {
         let hashing = other.map(|other| Arc::clone(&other.hashing));
         let hashing = hashing.unwrap_or_else(|| Arc::new(Hashing::new(&Capacity::of_this_machine(config))));
         let same_file = other.filter(|other| other.auth.password_file == auth.password_file);
-        let renewals = match same_file {
-            Some(other) => other.renewals.clone(),
+        let upgrades = match same_file {
+            Some(other) => other.upgrades.clone(),
             None => auth
                 .password_file
                 .clone()
-                .map(|path| Arc::new(Renewals::new(path))),
+                .map(|path| Arc::new(HashUpgrades::new(path))),
         };
         let policy = Policy::load(&auth, &access, secret)?;
         let longest_wait = auth.failure_wait_max.get();
-        let patience = BackoffPolicy {
+        let backoff = BackoffPolicy {
             free_failures: auth.failures_free,
             first_wait: Duration::from_secs(1),
             longest_wait,
@@ -227,10 +234,10 @@ impl Gate {
             superuser_service: Service::new(config, Arc::clone(&clock), &Counter::noop()),
             topic_problems: LogLimit::new(TOPIC_LOG_INTERVAL),
             key_sets: KeySets::new(&auth, Arc::clone(&clock), &metrics.key_fetches),
-            renewals,
+            upgrades,
             hashing,
             login_queue: Arc::new(LoginQueue::new(
-                patience,
+                backoff,
                 auth.failures_shared_free.max(auth.failures_free),
                 Arc::clone(&clock),
             )),
@@ -266,8 +273,8 @@ impl Gate {
         if let Some(key_sets) = &inner.key_sets {
             key_sets.refresh();
         }
-        if let Some(renewals) = &inner.renewals {
-            renewals.forget_failed();
+        if let Some(upgrades) = &inner.upgrades {
+            upgrades.forget_failed();
         }
         inner.generation.fetch_add(1, Ordering::AcqRel);
     }
@@ -375,18 +382,19 @@ impl Authenticator for Gate {
         }
     }
 
-    fn still_admits(&self, admission: &AcceptedLogin) -> bool {
-        let Principal { user, listener, .. } = &admission.principal;
-        if admission.by == AdmittedBy::Anonymous {
+    fn still_admits(&self, accepted: &AcceptedLogin) -> bool {
+        let Principal { user, listener, .. } = &accepted.principal;
+        if accepted.by == AdmittedBy::Anonymous {
             return !self
                 .inner
                 .is_closed_by_stored_users(listener.as_deref().unwrap_or_default());
         }
-        let Some(mark) = admission.mark else { return true };
-        let renewals = self.inner.renewals.as_ref();
-        let after = renewals.and_then(|renewals| renewals.mark_after(mark));
+        // A changed password revokes the login. An upgraded hash of the same password does not.
+        let Some(revision) = accepted.password_revision else { return true };
+        let upgrades = self.inner.upgrades.as_ref();
+        let after = upgrades.and_then(|upgrades| upgrades.revision_after(revision));
         let current = self.inner.password_revision(user.as_deref().unwrap_or_default());
-        current.is_some_and(|current| current == mark || Some(current) == after)
+        current.is_some_and(|current| current == revision || Some(current) == after)
     }
 
     fn upkeep(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
@@ -397,12 +405,12 @@ impl Authenticator for Gate {
                     key_sets.run(|| inner.policy.load().key_sets.clone()).await;
                 }
             };
-            let renewing = async {
-                if let Some(renewals) = &inner.renewals {
-                    renewals.run(&inner.hashing).await;
+            let upgrading = async {
+                if let Some(upgrades) = &inner.upgrades {
+                    upgrades.run(&inner.hashing).await;
                 }
             };
-            tokio::join!(fetching, renewing);
+            tokio::join!(fetching, upgrading);
         })
     }
 
@@ -429,8 +437,8 @@ impl GateState {
     }
 
     /// Checks that the client id matches the certificate or is allowed for the user.
-    fn check_client_id(&self, admission: &AcceptedLogin) -> Result<(), Refusal> {
-        let principal = &admission.principal;
+    fn check_client_id(&self, accepted: &AcceptedLogin) -> Result<(), Refusal> {
+        let principal = &accepted.principal;
         let rule = ClientIdRule::from(self.auth.client_ids);
         let is_known = |name: &str| self.is_user(name);
         let is_permitted = match self.auth.client_id_by(principal.certificate.as_deref()) {

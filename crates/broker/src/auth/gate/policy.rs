@@ -27,7 +27,7 @@ pub(super) struct Tokens {
 }
 
 impl Policy {
-    /// The request of the login service for a wish, if it has one.
+    /// The login service's endpoint for this kind of question, if one is configured.
     pub(super) fn endpoint(&self, wish: Wish) -> Option<&Endpoint> {
         self.endpoints.iter().find(|endpoint| endpoint.wish == wish)
     }
@@ -37,7 +37,7 @@ impl Policy {
         let mut problems = Vec::new();
         let mut report = |key: &str, message: String| problems.push(Problem::new(key, message));
         let passwords = auth.password_file.as_deref().and_then(|path| {
-            let read = lines(path, |text| PasswordFile::parse(text, secret));
+            let read = parse_file(path, |text| PasswordFile::parse(text, secret));
             read.map_err(|message| report("auth.password_file", message)).ok()
         });
         let tokens = if auth.has_tokens() {
@@ -48,10 +48,10 @@ impl Policy {
             None
         };
         let rules = match (&access.rules, &access.mosquitto_acl) {
-            (Some(path), _) => lines(path, Rules::parse)
+            (Some(path), _) => parse_file(path, Rules::parse)
                 .map_err(|message| report("access.rules", message))
                 .ok(),
-            (None, Some(path)) => lines(path, Rules::parse_mosquitto)
+            (None, Some(path)) => parse_file(path, Rules::parse_mosquitto)
                 .map_err(|message| report("access.mosquitto_acl", message))
                 .ok(),
             (None, None) => None,
@@ -104,7 +104,7 @@ fn tokens(auth: &Auth) -> Result<Tokens, String> {
     Ok(Tokens { policy, keys })
 }
 
-fn lines<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, Vec<LineError>>) -> Result<T, String> {
+fn parse_file<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, Vec<LineError>>) -> Result<T, String> {
     let text = text_file::read_regular(path).map_err(|error| error.to_string())?;
     parse(&text).map_err(|errors| format!("{}: {}", path.display(), LineError::summary(&errors)))
 }

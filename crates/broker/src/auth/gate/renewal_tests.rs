@@ -41,7 +41,7 @@ async fn concurrent_logins_upgrade_all_hashes_and_stay_admitted() {
     let gate = world.gate();
     let upkeep = tokio::spawn(gate.upkeep());
     let logins = USERS.map(|(user, password)| gate.login(login(user, password)));
-    let admissions = futures_util::future::join_all(logins).await;
+    let results = futures_util::future::join_all(logins).await;
 
     let text = renewed(&world, 4).await;
     assert_eq!(text.lines().next(), Some("# people"));
@@ -52,11 +52,11 @@ async fn concurrent_logins_upgrade_all_hashes_and_stay_admitted() {
     );
     let file = PasswordFile::parse(&text.replace('\r', ""), [0; 32]).unwrap();
     gate.reload().unwrap();
-    for ((user, password), admission) in USERS.into_iter().zip(admissions) {
+    for ((user, password), accepted) in USERS.into_iter().zip(results) {
         let check: PasswordCheck = file.check(user);
         assert!(check.run(password.as_bytes()) && !check.run(b"other"), "{user}");
         assert!(
-            gate.still_admits(&admission.unwrap()),
+            gate.still_admits(&accepted.unwrap()),
             "{user} was admitted by the outdated hash"
         );
         assert!(gate.login(login(user, password)).await.is_ok());
@@ -79,9 +79,9 @@ async fn wrong_password_or_read_only_file_keeps_the_hash() {
     let set_mode =
         |mode| std::fs::set_permissions(world.users(), std::fs::Permissions::from_mode(mode)).unwrap();
     set_mode(0o400);
-    let admission = gate.login(login("carl", "secret-c")).await.unwrap();
-    let renewals = gate.inner.renewals.as_ref().unwrap();
-    while !renewals.has_failed() {
+    let accepted = gate.login(login("carl", "secret-c")).await.unwrap();
+    let upgrades = gate.inner.upgrades.as_ref().unwrap();
+    while !upgrades.has_failed() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(std::fs::read_to_string(world.users()).unwrap(), text);
@@ -89,7 +89,7 @@ async fn wrong_password_or_read_only_file_keeps_the_hash() {
     // The file is writable again, which takes effect with the next reload.
     set_mode(0o600);
     gate.reload().unwrap();
-    assert!(gate.still_admits(&admission));
+    assert!(gate.still_admits(&accepted));
     assert!(gate.login(login("carl", "secret-c")).await.is_ok());
     renewed(&world, 2).await;
     upkeep.abort();
@@ -100,12 +100,12 @@ async fn changed_password_revokes_the_admission() {
     let world = World::new().with_users(OUTDATED);
     let gate = world.gate();
     let upkeep = tokio::spawn(gate.upkeep());
-    let admission = gate.login(login("anna", "secret-a")).await.unwrap();
+    let accepted = gate.login(login("anna", "secret-a")).await.unwrap();
     let text = renewed(&world, 1).await;
     let other = access::password::PasswordHash::argon2id(b"new", [1; 16], Default::default());
     let world = world.with_users(&access::password::with_user(&text, "anna", &[other]));
     gate.reload().unwrap();
-    assert!(!gate.still_admits(&admission));
+    assert!(!gate.still_admits(&accepted));
     drop(world);
     upkeep.abort();
 }

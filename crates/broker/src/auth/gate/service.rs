@@ -1,5 +1,8 @@
-//! Client for the authentication service in `[auth.http]`, with a timeout, a cache and a circuit
-//! breaker.
+//! Client for the HTTP login service of `[auth.http]`, which decides on logins and topics.
+//!
+//! A reconnecting fleet must not overwhelm the service. So a question is first looked up in a
+//! cache. It then has to pass a circuit breaker, and waits for one of a limited number of request
+//! slots. Temporary failures are retried for a short time. Only answers are cached, never errors.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -62,9 +65,10 @@ pub(super) struct Service {
     breaker: Mutex<CircuitBreaker>,
     /// Hashes user names for the circuit breaker.
     hasher: RandomState,
-    /// The connections bound its waiters, since each has a limited number of questions.
+    /// The limit on concurrent requests. Its queue needs no bound, since each connection has a
+    /// limited number of open questions.
     pub(super) request_slots: Queue,
-    /// The number of these slots, with its fraction.
+    /// The number of request slots, which `adapt_slots` changes in fractions.
     concurrency: Mutex<f64>,
     outage: Outage,
     clock: Arc<dyn Clock>,
@@ -127,7 +131,7 @@ impl Service {
             return self.request(endpoint, question, key, None).await;
         }
         self.outage
-            .outlast(|| self.request(endpoint, question.clone(), key, attempt.cloned()))
+            .with_retries(|| self.request(endpoint, question.clone(), key, attempt.cloned()))
             .await
     }
 
@@ -136,7 +140,8 @@ impl Service {
         let now_ms = self.clock.now_ms();
         let answer = cache.get(key, now_ms)?;
         let left_ms = cache.left_ms(key, now_ms);
-        // A renewal has no use for the permission that it replaces, or for a passing denial.
+        // A renewal extends a permission that is about to expire. It must not get that same
+        // permission from the cache, or a denial that may have been temporary.
         let ends_soon = left_ms <= self.settings.allow_for.get().as_millis() as u64 / STALE_DIVISOR;
         if priority == Priority::Renewal && (ends_soon || !matches!(answer, AuthResponse::Allow(_))) {
             return None;
@@ -286,7 +291,8 @@ impl Service {
     }
 }
 
-/// The answer to a question that no request can hold. Another login method may be able to use it.
+/// The answer to a question whose values cannot be put into a request. A login is passed on to the
+/// next method.
 fn answer_without_request(wish: Wish) -> AuthResponse {
     if wish == Wish::Login {
         AuthResponse::Ignore

@@ -174,28 +174,28 @@ async fn service_is_asked_about_users_not_in_the_password_file() {
         "she is in the password file"
     );
     assert_eq!(server.count(), 0);
-    let admission = gate
+    let accepted_login = gate
         .judge(from("10.0.0.1", Some(("carl", "pass \"word\""))))
         .await
         .unwrap();
     assert_eq!(
-        (admission.by.as_str(), admission.principal.user.as_deref()),
+        (accepted_login.by.as_str(), accepted_login.principal.user.as_deref()),
         ("http", Some("carl-7"))
     );
-    assert_eq!(admission.principal.groups, ["ops"]);
-    assert_eq!(admission.principal.claims["site"], ["7"]);
+    assert_eq!(accepted_login.principal.groups, ["ops"]);
+    assert_eq!(accepted_login.principal.claims["site"], ["7"]);
     assert_eq!(
         server.last(),
         r#"{"client_id":"c-1","user":"carl","password":"pass \"word\"","address":"10.0.0.1","listener":"mqtt","protocol":"tcp"}"#
     );
     server.set_reply(Reply::Answer(r#"{"result":"allow","expires_in_s":60}"#));
-    let admission = gate.judge(from("10.0.0.1", Some(("dora", "x")))).await.unwrap();
+    let accepted_login = gate.judge(from("10.0.0.1", Some(("dora", "x")))).await.unwrap();
     assert_eq!(
-        admission.principal.user.as_deref(),
+        accepted_login.principal.user.as_deref(),
         Some("dora"),
         "the user name in CONNECT"
     );
-    assert_eq!(admission.expires_at_ms, Some(1_060_000));
+    assert_eq!(accepted_login.expires_at_ms, Some(1_060_000));
     server.set_reply(Reply::Answer(r#"{"result":"deny"}"#));
     assert_eq!(login(&gate, "eve", "x").await, WRONG);
     // The service is not asked about clients without credentials.
@@ -358,9 +358,9 @@ async fn cached_answers_keep_their_acl_and_end_with_their_expiry() {
     let world = server.world();
     let gate = world.gate();
     for _ in 0..2 {
-        let admission = gate.judge(from("10.0.0.1", Some(("carl", "x")))).await.unwrap();
-        assert_eq!((admission.expires_at_ms, server.count()), (Some(1_030_000), 1));
-        let permissions = gate.permissions(&admission.principal).unwrap();
+        let accepted_login = gate.judge(from("10.0.0.1", Some(("carl", "x")))).await.unwrap();
+        assert_eq!((accepted_login.expires_at_ms, server.count()), (Some(1_030_000), 1));
+        let permissions = gate.permissions(&accepted_login.principal).unwrap();
         let may = |topic: &str| permissions.may_publish(&TopicName::parse(topic.into()).unwrap());
         assert!(may("own/carl") && !may("own/dora"));
         world.pass_ms(15_000);

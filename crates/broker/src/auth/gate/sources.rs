@@ -1,5 +1,5 @@
-//! Combines a gate's files with the users and rules that are stored in the cluster. The cluster
-//! comes first.
+//! Combines the two sources of users and rules: the node's files, and those stored in the cluster.
+//! If both have a password for a user, the stored one counts.
 
 use std::borrow::Cow;
 use std::hash::BuildHasher;
@@ -63,8 +63,8 @@ impl GateState {
         self.has_stored_passwords() && !self.scope.open_listeners.iter().any(|open| open == listener)
     }
 
-    /// The source that knows a user. Unknown names are spread over both sources, so that the cost
-    /// of the decoy does not reveal them.
+    /// Returns the source that knows a user. An unknown user is checked against a decoy hash. Such
+    /// names are spread over both sources, so that the time of the check does not reveal them.
     pub(super) fn passwords(&self, user: &str) -> Passwords {
         let of_file = |file| Passwords {
             file,
@@ -104,7 +104,7 @@ impl GateState {
         }
     }
 
-    /// A number that changes with a user's password. `None`: the user has none.
+    /// Returns a number that changes with a user's password, or `None` if the user has no password.
     pub(super) fn password_revision(&self, user: &str) -> Option<u64> {
         match self.stored_hashes(user) {
             Some(hashes) => PasswordFile::of_users([(user, &*hashes)], self.secret).revision(user),

@@ -1,4 +1,5 @@
-//! The users, groups and rules that are stored in the cluster, in the forms that a gate works with.
+//! Reads users, groups and access rules from the cluster's replicated state, and converts them to
+//! the types that are also used for password and rule files.
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};

@@ -106,7 +106,7 @@ pub(super) fn from(address: &str, credentials: Option<(&str, &str)>) -> Login {
 
 pub(super) async fn login(gate: &Gate, user: &str, password: &str) -> Result<Option<String>, ReasonCode> {
     let judged = gate.judge(from("10.0.0.1", Some((user, password)))).await;
-    judged.map(|admission| admission.principal.user)
+    judged.map(|accepted| accepted.principal.user)
 }
 
 #[tokio::test]
@@ -156,8 +156,8 @@ async fn unverifiable_user_name_is_ignored() {
         Err(ReasonCode::NotAuthorized)
     );
     claimed.permits_anonymous = true;
-    let admission = world.gate().judge(claimed).await.unwrap();
-    assert_eq!(admission.principal.user, None);
+    let accepted = world.gate().judge(claimed).await.unwrap();
+    assert_eq!(accepted.principal.user, None);
 }
 
 #[tokio::test]
@@ -401,9 +401,9 @@ async fn certificate_login_does_not_reset_failures_of_a_user() {
     assert!(login(&gate, "anna", "wrong").await.is_err());
     let mut shown = from("10.0.0.1", Some(("bob", "whatever")));
     shown.certificate = Some(Arc::new(Certificate::from_proxy("device-7")));
-    let admission = gate.judge(shown.clone()).await.unwrap();
+    let accepted = gate.judge(shown.clone()).await.unwrap();
     assert_eq!(
-        (admission.principal.user.as_deref(), admission.by.as_str()),
+        (accepted.principal.user.as_deref(), accepted.by.as_str()),
         (Some("device-7"), "certificate")
     );
     shown.username = Some("anna".to_owned());
@@ -548,7 +548,7 @@ async fn reload_applies_all_files_or_none() {
     let mut world = World::new();
     world.config.access.rules = Some(world.write("rules", "allow all a/#"));
     let gate = world.gate();
-    let admission = gate
+    let accepted = gate
         .judge(from("10.0.0.1", Some(("anna", "secret"))))
         .await
         .unwrap();
@@ -558,7 +558,7 @@ async fn reload_applies_all_files_or_none() {
     let error = gate.reload().unwrap_err();
     assert!(error.contains("line 1"), "{error}");
     assert_eq!(gate.generation(), generation);
-    assert!(gate.still_admits(&admission));
+    assert!(gate.still_admits(&accepted));
     assert!(
         login(&gate, "anna", "secret").await.is_ok(),
         "the old file still applies"
@@ -566,12 +566,12 @@ async fn reload_applies_all_files_or_none() {
     world.write("rules", "");
     gate.reload().unwrap();
     assert!(gate.generation() > generation);
-    assert!(!gate.still_admits(&admission), "the password has changed");
+    assert!(!gate.still_admits(&accepted), "the password has changed");
     assert_eq!(
         login(&gate, "anna", "secret").await,
         Err(ReasonCode::BadUserNameOrPassword)
     );
-    let permissions = gate.permissions(&admission.principal).unwrap();
+    let permissions = gate.permissions(&accepted.principal).unwrap();
     let topic = mqtt_topic::TopicName::parse("a/b".into()).unwrap();
     assert!(
         !permissions.may_publish(&topic),

@@ -1,4 +1,7 @@
-//! Asks the login service about the topics that no access rule matches.
+//! Asks the HTTP login service about the topics that no access rule matches.
+//!
+//! A superuser may use all topics. If `superuser_url` failed during a client's login, it is asked
+//! again whenever the service denies that client a topic.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use super::{BackendVerdict, GateState};
 use crate::auth::question::{Question, TopicAnswer, Wish};
 
 impl GateState {
-    /// `None`: the service has not decided.
+    /// Returns the service's decision, or `None` if the service has failed.
     pub(super) async fn ask_about_topic(&self, question: Question) -> Option<TopicAnswer> {
         let about_superuser = question.may_be_superuser.then(|| {
             Box::new(Question::new(

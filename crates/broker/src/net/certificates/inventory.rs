@@ -72,16 +72,16 @@ pub struct Entry {
     pub file: PathBuf,
     /// The name and the validity period.
     pub validity: Validity,
-    /// Only the first entry of a file has any.
+    /// The defects of the whole file, which are kept in its first entry.
     defects: Vec<Defect>,
-    /// Only the first entry of a listener's chain has one.
+    /// The certificate that a listener presents, which is kept in the first entry of its chain.
     presented: Option<CertificateDer<'static>>,
 }
 
 /// The most urgent entry of a file, in words.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// Never `Valid`.
+    /// The urgency, which is never `Valid`.
     pub status: Status,
     /// A short text that stays the same while the condition lasts.
     pub title: String,
@@ -105,7 +105,8 @@ impl Entry {
             ..
         } = self.validity;
         let lifetime_s = not_after_s.saturating_sub(not_before_s);
-        // A fixed period would warn about these all the time.
+        // A fixed period would warn all the time about revocation lists and short-lived
+        // certificates.
         let warning_s = if self.kind == Kind::RevocationList || lifetime_s <= SHORT_LIVED_S {
             WARNING_S.min(lifetime_s / 3)
         } else {
@@ -269,7 +270,8 @@ impl Inventory {
     }
 
     /// This node's own certificates with a kind of problem that the same chain did not have before.
-    /// Authorities and revocation lists never count: refusing them would keep trusting somebody.
+    /// Authorities and revocation lists never count: refusing their reload would keep revoked
+    /// certificates trusted.
     pub(super) fn worse_than(&self, before: &Self, now_s: i64) -> Vec<&Entry> {
         let is_worse = |entry: &&Entry| {
             let chain = || before.entries.iter().filter(|old| old.used_by == entry.used_by);

@@ -34,11 +34,11 @@ pub(crate) enum Rejection {
 }
 
 impl Rejection {
-    /// Values of the metric's label `reason`, by [`Self::place`].
+    /// Values of the metric's label `reason`, by [`Self::index`].
     pub(crate) const REASONS: [&str; 4] = ["untrusted", "missing", "malformed", "late"];
 
     /// Position of this variant in [`Self::REASONS`].
-    pub(crate) fn place(self) -> usize {
+    pub(crate) fn index(self) -> usize {
         match self {
             Self::Untrusted => 0,
             Self::Missing => 1,
@@ -71,8 +71,8 @@ impl ProxyCheck {
         }
     }
 
-    /// Reads the header if one is expected. `Ok(None)`: the connection was closed first, as TCP
-    /// health checks do.
+    /// Reads the header. A connection that may omit it and does so gets an empty one. Returns
+    /// `Ok(None)` if the connection was closed first, as by a TCP health check.
     pub(crate) async fn read_proxy_header(
         &self,
         listener: &Listener,

@@ -32,7 +32,7 @@ const TICKET_MESSAGE_BYTES: usize = 96;
 /// The settings of one handshake, and what it has established so far.
 #[derive(Debug)]
 pub(super) struct Handshake {
-    /// `None`: clients are not asked for a certificate.
+    /// The CAs for client certificates. Without them, clients are not asked for a certificate.
     pub(super) trust: Option<Arc<Trust>>,
     pub(super) needs_certificate: bool,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
@@ -57,8 +57,8 @@ pub(super) struct TlsSession {
 }
 
 impl Handshake {
-    /// The verified form of the certificates that rustls reports for the completed handshake.
-    /// rustls may have discarded a ticket after it was decrypted, so only those count.
+    /// Returns the verified chain, if it equals `proven`: the certificates that rustls reports for
+    /// the completed handshake. They can differ, since rustls may discard a decrypted ticket.
     pub(super) fn finish(&self, proven: Option<&[CertificateDer<'static>]>) -> io::Result<Option<Chain>> {
         let chain = self.session.lock().chain.take();
         match chain.filter(|chain| Some(chain.presented.as_slice()) == proven) {

@@ -45,7 +45,7 @@ pub(super) struct RevocationList {
 /// The certificates of its CA that a list is complete for (`issuingDistributionPoint`).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Scope {
-    /// Empty: any distribution point.
+    /// The distribution points that the list covers. If there are none, it covers all.
     points: Vec<String>,
     only_clients: bool,
     only_authorities: bool,
@@ -166,8 +166,8 @@ fn entries(
     list: &CertificateRevocationList<'_>,
     signed: &Signed<'_>,
 ) -> Result<HashMap<BigUint, Entry>, String> {
-    // The parser takes entries that it cannot read for an empty list. They are the third sequence,
-    // after the algorithm and the issuer.
+    // The parser returns an empty list if it cannot read the entries. So look for them in the raw
+    // DER, where they are the third sequence, after the algorithm and the issuer.
     let mut sequences = Elements::new(signed.fields).filter(|(tag, _)| *tag == SEQUENCE);
     let has_entries = sequences.nth(2).is_some_and(|(_, content)| !content.is_empty());
     if has_entries && list.iter_revoked_certificates().next().is_none() {

@@ -21,7 +21,7 @@ pub(super) struct Signed<'a> {
 }
 
 impl<'a> Signed<'a> {
-    /// `None` if the object is malformed.
+    /// Returns `None` if the object is malformed.
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
         let content = Elements::new(der).expect(SEQUENCE)?;
         let mut parts = Elements::new(content);

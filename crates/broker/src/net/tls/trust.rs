@@ -93,8 +93,8 @@ impl Trust {
         })
     }
 
-    /// Whether the chain of an open connection was revoked. Nothing else closes it: a late list, or
-    /// a CA that is removed too early, would disconnect a whole fleet.
+    /// Returns true if the chain of an open connection was revoked. Other failures do not count: an
+    /// expired list, or a CA that is removed too early, would disconnect a whole fleet.
     pub(super) fn is_revoked(&self, chain: &Chain) -> bool {
         // Usually the same path holds, so that a reload verifies no signatures of certificates.
         let path = iter::once(&0).chain(&chain.intermediates);
@@ -114,6 +114,8 @@ impl Trust {
         lists_current_at: Option<UnixTime>,
     ) -> Result<(Vec<usize>, Arc<TrustAnchor<'static>>), Error> {
         let (own, others) = presented.split_first().ok_or(Error::BadDer)?;
+        // webpki reads only X.509 version 3. It gets a converted copy of a version 1 certificate,
+        // with algorithms that verify the signature over the original bytes.
         let version_1 = Version1::parse(own);
         let over_original = version_1.iter().flat_map(|own| own.algorithms(self.algorithms));
         let over_original: Vec<_> = over_original.collect();

@@ -1,4 +1,8 @@
-//! The traces that this node runs for other nodes. Each lasts as long as its node polls it.
+//! The traces that this node runs for other nodes.
+//!
+//! An operator starts a packet trace on one node, but the clients may be connected to any. So that
+//! node polls the others for events. The first poll starts a trace here. The trace ends with the
+//! poll that is marked as the last, or when the polls stop.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -26,7 +30,9 @@ pub(super) struct Polled {
 }
 
 impl Traces {
-    /// Starts or continues a trace, and takes its events. `None`: it cannot start.
+    /// Starts or continues a trace, and takes its events. Returns `None` if too many traces run, or
+    /// the subject is invalid. The result's `total` includes lost events, so the caller can count
+    /// them.
     pub(crate) fn poll(self: &Arc<Self>, poll: &PollTrace) -> Option<TracedEvents> {
         let mut all = self.polled.lock();
         let is_full = all.len() >= TRACES_MAX;

@@ -1,4 +1,8 @@
-//! One login's way through the queues of its keys, and the count of its result.
+//! One login attempt under the limits against password guessing.
+//!
+//! Failures are counted by key: the address, the user name, and both together. Each key has a queue
+//! with a few slots, and an attempt holds its slots while it is checked. An address is over budget,
+//! or suspect, if it has had too many failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +18,8 @@ use super::{LoginKeys, LoginQueue, QueueSlot, Refusal};
 /// slots then allows 55 failures a second.
 const FAILURE_HOLD: Duration = Duration::from_millis(200);
 
-/// A login that is being checked. Dropping it counts its failure, and then frees its slots. A hash
-/// or request that outlasts the client holds it, so that closing the socket evades no limit.
+/// A login that is being checked. Dropping it counts a failure, if any, and then frees its slots. A
+/// running hash or HTTP request keeps the attempt alive, so closing the socket evades no limit.
 pub(in crate::auth::gate) struct Attempt {
     login_queue: Arc<LoginQueue>,
     keys: LoginKeys,
@@ -25,13 +29,13 @@ pub(in crate::auth::gate) struct Attempt {
     progress: Mutex<Progress>,
 }
 
-/// The way in which an attempt counts if it ends now.
+/// The state of an attempt, which decides how it is counted when it is dropped.
 #[derive(Clone, Copy)]
 pub(in crate::auth::gate) enum Progress {
-    /// Not at all.
+    /// Nothing has failed, so nothing is counted.
     Open,
-    /// The password waits for a hash. A remembered one would not wait, so the client has learnt
-    /// something. This counts as a guess at the user, once for each password.
+    /// The password waits for a hash. A cached correct password would not wait, so the delay tells
+    /// the client something. This counts as a guess at the user, once for each password.
     Hashing,
     Failed,
 }
@@ -53,8 +57,8 @@ impl Attempt {
         self.pass(queues).await
     }
 
-    /// Takes the slots without waiting, for a check that costs next to nothing. It needs one of its
-    /// address only if that is over budget.
+    /// Takes the slots without waiting, for a cheap check such as SCRAM. The queue of the address
+    /// is skipped unless the address is over budget.
     pub(in crate::auth::gate) fn take_slots(&mut self) -> Result<(), Refusal> {
         let mut queues = self.begin()?;
         if self.priority == Priority::New {

@@ -1,4 +1,10 @@
 //! Upgrades outdated password hashes to argon2id in the password file when their users log in.
+//!
+//! Only a login reveals the password, so it queues the upgrade. A background task hashes the
+//! passwords, and rewrites the file in batches.
+//!
+//! A revision is a fingerprint of a user's entry in the file. Clients are disconnected when their
+//! revision changes. An upgrade must not do that, so it records which revision replaces which.
 
 use std::io;
 use std::path::PathBuf;
@@ -28,78 +34,76 @@ struct Request {
     user: String,
     old: PasswordHash,
     password: Secret,
-    /// Hash of the user's entry in the password file.
-    mark: u64,
+    revision: u64,
     file: Arc<PasswordFile>,
 }
 
 /// A new hash that is ready to be written.
-struct Hashed {
-    renewal: HashUpgrade,
-    /// Hashes of the user's entry before and after the change.
-    mark: u64,
-    mark_after: Option<u64>,
+struct ReadyUpgrade {
+    upgrade: HashUpgrade,
+    revision: u64,
+    revision_after: Option<u64>,
 }
 
-pub(super) struct Renewals {
+pub(super) struct HashUpgrades {
     path: PathBuf,
     requests: mpsc::Sender<Request>,
     /// Receiver of `requests`, until `run` takes it.
     waiting: Mutex<Option<mpsc::Receiver<Request>>>,
-    /// Hash of each entry with an outdated password hash, with the hash of the entry that replaced
-    /// it; `None` if it has not been replaced yet.
-    marks: Arc<Mutex<HashMap<u64, Option<u64>>>>,
-    is_reported: AtomicBool,
+    /// Maps the revision of each outdated entry to its successor, or to `None` until it is
+    /// replaced.
+    successors: Arc<Mutex<HashMap<u64, Option<u64>>>>,
+    is_failure_logged: AtomicBool,
 }
 
-impl Renewals {
+impl HashUpgrades {
     pub(super) fn new(path: PathBuf) -> Self {
         let (requests, waiting) = mpsc::channel(WAITING_MAX);
         Self {
             path,
             requests,
             waiting: Mutex::new(Some(waiting)),
-            marks: Arc::default(),
-            is_reported: AtomicBool::new(false),
+            successors: Arc::default(),
+            is_failure_logged: AtomicBool::new(false),
         }
     }
 
     /// Requests a new hash for a user who has just logged in, if the current one is outdated. Each
     /// hash is requested only once.
-    pub(super) fn note(&self, file: &Arc<PasswordFile>, user: &str, password: &Secret) {
-        let (Some(old), Some(mark)) = (file.outdated_hash(user), file.revision(user)) else {
+    pub(super) fn request(&self, file: &Arc<PasswordFile>, user: &str, password: &Secret) {
+        let (Some(old), Some(revision)) = (file.outdated_hash(user), file.revision(user)) else {
             return;
         };
-        let mut marks = self.marks.lock();
-        if marks.contains_key(&mark) {
+        let mut successors = self.successors.lock();
+        if successors.contains_key(&revision) {
             return;
         }
         let request = Request {
             user: user.to_owned(),
             old: old.clone(),
             password: password.clone(),
-            mark,
+            revision,
             file: Arc::clone(file),
         };
         if self.requests.try_send(request).is_ok() {
-            marks.insert(mark, None);
+            successors.insert(revision, None);
         }
     }
 
-    /// Hash of the entry that replaced the one with this hash. User and password are the same.
-    pub(super) fn mark_after(&self, mark: u64) -> Option<u64> {
-        self.marks.lock().get(&mark).copied().flatten()
+    /// Returns the revision that an upgrade has put in place of this one.
+    pub(super) fn revision_after(&self, revision: u64) -> Option<u64> {
+        self.successors.lock().get(&revision).copied().flatten()
     }
 
     /// Forgets hashes that were not replaced, so that the next login tries again.
     pub(super) fn forget_failed(&self) {
-        self.marks.lock().retain(|_, after| after.is_some());
-        self.is_reported.store(false, Ordering::Relaxed);
+        self.successors.lock().retain(|_, after| after.is_some());
+        self.is_failure_logged.store(false, Ordering::Relaxed);
     }
 
     #[cfg(test)]
     pub(super) fn has_failed(&self) -> bool {
-        self.is_reported.load(Ordering::Relaxed)
+        self.is_failure_logged.load(Ordering::Relaxed)
     }
 
     /// Creates and writes new hashes until the node stops.
@@ -117,10 +121,10 @@ impl Renewals {
             let mut next = Some(first);
             while let Some(request) = next {
                 if let Ok(new) = hashing.hash(request.password).await {
-                    batch.push(Hashed {
-                        mark: request.mark,
-                        mark_after: request.file.revision_with(&request.user, &new),
-                        renewal: HashUpgrade {
+                    batch.push(ReadyUpgrade {
+                        revision: request.revision,
+                        revision_after: request.file.revision_with(&request.user, &new),
+                        upgrade: HashUpgrade {
                             user: request.user,
                             old: request.old,
                             new,
@@ -128,7 +132,7 @@ impl Renewals {
                     });
                 } else {
                     // The threads are busy. The user's next login asks again.
-                    self.marks.lock().remove(&request.mark);
+                    self.successors.lock().remove(&request.revision);
                 }
                 if batch.len() >= BATCH_MAX {
                     break;
@@ -141,12 +145,12 @@ impl Renewals {
     }
 
     /// Writes new hashes to the file, and waits while somebody else changes it.
-    async fn write(&self, batch: Arc<[Hashed]>) {
+    async fn write(&self, batch: Arc<[ReadyUpgrade]>) {
         loop {
             let path = self.path.clone();
             let batch = Arc::clone(&batch);
-            let marks = Arc::clone(&self.marks);
-            let edit = move || edited_file::edit(&path, |text| renewed(text, &batch, &marks));
+            let successors = Arc::clone(&self.successors);
+            let edit = move || edited_file::edit(&path, |text| upgraded_text(text, &batch, &successors));
             match run_blocking(edit).await {
                 Ok(()) => return,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => tokio::time::sleep(PAUSE).await,
@@ -157,7 +161,7 @@ impl Renewals {
 
     /// Logs a failure, once until the next reload.
     fn report_failure(&self, error: &io::Error) {
-        if !self.is_reported.swap(true, Ordering::Relaxed) {
+        if !self.is_failure_logged.swap(true, Ordering::Relaxed) {
             info!(
                 path = %self.path.display(),
                 %error,
@@ -170,16 +174,16 @@ impl Renewals {
 /// The text with new hashes, or `None` if it has none of the old ones any more. Records the
 /// replaced entries before the new text can be read, so that clients admitted by an old hash stay
 /// connected.
-fn renewed(text: &str, batch: &[Hashed], marks: &Mutex<HashMap<u64, Option<u64>>>) -> Option<String> {
-    let renewals: Vec<HashUpgrade> = batch.iter().map(|hashed| hashed.renewal.clone()).collect();
-    let (text, found) = with_renewals(text, &renewals);
+fn upgraded_text(text: &str, batch: &[ReadyUpgrade], successors: &Mutex<HashMap<u64, Option<u64>>>) -> Option<String> {
+    let upgrades: Vec<HashUpgrade> = batch.iter().map(|ready| ready.upgrade.clone()).collect();
+    let (text, found) = with_renewals(text, &upgrades);
     if found.is_empty() {
         return None;
     }
-    let mut marks = marks.lock();
-    for hashed in batch {
-        if found.iter().any(|renewal| renewal.user == hashed.renewal.user) {
-            marks.insert(hashed.mark, hashed.mark_after);
+    let mut successors = successors.lock();
+    for ready in batch {
+        if found.iter().any(|upgrade| upgrade.user == ready.upgrade.user) {
+            successors.insert(ready.revision, ready.revision_after);
         }
     }
     info!(target: "audit", event = "password hashes renewed", users = found.len());
