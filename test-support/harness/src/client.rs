@@ -317,15 +317,15 @@ impl Client {
             .map(|_| ())
     }
 
+    /// Sends a normal DISCONNECT without waiting for the end of the connection.
+    pub async fn send_disconnect(&mut self) -> Result<()> {
+        self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)))
+            .await
+    }
+
     /// Sends DISCONNECT with a reason code and waits until the broker has closed the connection.
     pub async fn disconnect_with(mut self, reason_code: ReasonCode) -> Result<()> {
-        let disconnect = Disconnect {
-            reason_code,
-            session_expiry_interval: None,
-            reason_string: None,
-            server_reference: None,
-            user_properties: Default::default(),
-        };
+        let disconnect = Disconnect::new(reason_code);
         self.send(&Packet::Disconnect(disconnect)).await?;
         self.drain_until_closed().await
     }

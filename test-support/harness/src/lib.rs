@@ -34,7 +34,9 @@ pub use examples::{CodeBlock, code_blocks, example};
 pub use front::{free_address, known_behind};
 pub use link::{Cut, Link};
 pub use memory::{resident, resident_peak};
-pub use mqtt_codec::{Packet, PacketId, QoS};
+pub use mqtt_codec::{
+    Acknowledgement, ConnAck, Disconnect, Packet, PacketId, ProtocolVersion, QoS, ReasonCode, SubAck,
+};
 pub use options::{ConnectOptions, Message};
 pub use process::Process;
 pub use program::{flotilla, program};

@@ -4,8 +4,10 @@ use std::num::NonZeroU16;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use bytestring::ByteString;
-use mqtt_codec::{Connect, PacketId, ProtocolVersion, Publication, Publish, QoS, Will};
+use mqtt_codec::{Connect, Packet, PacketId, ProtocolVersion, Publication, Publish, QoS, Will};
 use mqtt_topic::TopicName;
+
+use crate::client::encoded;
 
 /// Builder for a CONNECT. The default has clean start, no keep alive, no properties and no will.
 #[derive(Clone, Debug)]
@@ -122,6 +124,25 @@ impl ConnectOptions {
         self.connect.password = Some(Bytes::copy_from_slice(password));
         self
     }
+
+    /// The method of an enhanced authentication.
+    pub fn authentication_method(mut self, method: &str) -> Self {
+        self.connect.properties.authentication_method = Some(ByteString::from(method));
+        self
+    }
+
+    /// The first data of an enhanced authentication.
+    pub fn authentication_data(mut self, data: &[u8]) -> Self {
+        self.connect.properties.authentication_data = Some(Bytes::copy_from_slice(data));
+        self
+    }
+
+    /// Encodes the CONNECT, for a test that writes the bytes itself.
+    pub fn encode(self) -> Vec<u8> {
+        let version = self.connect.version;
+        let bytes = encoded(&Packet::Connect(Box::new(self.connect)), version);
+        bytes.expect("a test uses short fields here").to_vec()
+    }
 }
 
 /// Builder for a message. The default is QoS 0, not retained, without properties.
@@ -142,6 +163,15 @@ impl Message {
     /// A message for `topic`, which must be a valid topic name.
     pub fn new(topic: &str, payload: impl AsRef<[u8]>) -> Self {
         let topic = TopicName::parse(ByteString::from(topic)).expect("a test uses valid topic names here");
+        Self::with_topic(topic, payload)
+    }
+
+    /// A message with an empty topic name and a topic alias in its place.
+    pub fn by_alias(alias: u16, payload: impl AsRef<[u8]>) -> Self {
+        Self::with_topic(TopicName::empty(), payload).topic_alias(alias)
+    }
+
+    fn with_topic(topic: TopicName, payload: impl AsRef<[u8]>) -> Self {
         Message {
             topic,
             payload: Bytes::copy_from_slice(payload.as_ref()),
@@ -232,6 +262,13 @@ impl Message {
             subscription_ids: Default::default(),
             publication,
         }
+    }
+
+    /// Encodes the PUBLISH in MQTT 5.0, for a test that writes the bytes itself. With QoS 1 or 2,
+    /// the packet id must be set.
+    pub fn encode_v5(self) -> Vec<u8> {
+        let bytes = encoded(&Packet::Publish(self.build()), ProtocolVersion::V5);
+        bytes.expect("the message fits into a packet").to_vec()
     }
 
     fn bytes_property(mut self, identifier: u8, value: &[u8]) -> Self {

@@ -266,9 +266,8 @@ async fn topic_aliases_and_response_topics_work_for_tenants() -> Result<()> {
             .user_property("k", "v")
     };
     publish(&mut writer, question("ask/1", "first")).await?;
-    // PUBLISH with QoS 1, an empty topic, packet id 900 and a topic alias.
-    let unnamed = [&[0x32, 14, 0, 0, 3, 0x84, 3, 0x23, 0, 1], b"second".as_slice()].concat();
-    writer.send_raw(&unnamed).await?;
+    let unnamed = Message::by_alias(1, "second").qos(1).packet_id(900);
+    writer.send_publish(unnamed).await?;
     let packet_id = PacketId::new(900).context("not zero")?;
     ensure!(writer.expect_puback(packet_id).await?.reason_code == ReasonCode::Success);
     let first = expect(&mut reader, "ask/1", "first").await?;

@@ -6,7 +6,10 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use harness::{Cluster, ClusterOptions, LIMIT};
+use harness::{
+    Acknowledgement, Cluster, ClusterOptions, ConnAck, Disconnect, LIMIT, Message, Packet, PacketId,
+    ProtocolVersion, ReasonCode, SubAck, encoded,
+};
 
 use crate::support::TerminalClient as Client;
 
@@ -66,14 +69,53 @@ const PUBCOMP: u8 = 0x70;
 const SUBSCRIBE: u8 = 0x82;
 const PINGREQ: u8 = 0xC0;
 
-/// The first byte of an expected packet, and the answer. A client's first message has the id 3.
-type Step = (u8, &'static [u8]);
+/// The packet id of a client's first message.
+const FIRST_MESSAGE_ID: u16 = 3;
 
-const NEW: Step = (CONNECT, &[0x20, 3, 0, 0, 0]);
-const RESUMED: Step = (CONNECT, &[0x20, 3, 1, 0, 0]);
-const SUBSCRIBED: Step = (SUBSCRIBE, &[0x90, 4, 0, 1, 0, 0]);
-const DISCONNECT: Step = (0xE0, &[]);
-const PUBACK: &[u8] = &[0x40, 2, 0, 3];
+/// The first byte of an expected packet, and the packets that answer it in one write.
+type Step = (u8, Vec<Packet>);
+
+const DISCONNECT: Step = (0xE0, Vec::new());
+
+fn new_session() -> Step {
+    (CONNECT, vec![connack(false, ReasonCode::Success)])
+}
+
+fn subscribed() -> Step {
+    (SUBSCRIBE, vec![suback(ReasonCode::Success)])
+}
+
+fn connack(session_present: bool, reason: ReasonCode) -> Packet {
+    Packet::ConnAck(Box::new(ConnAck::new(session_present, reason)))
+}
+
+fn session_present() -> Packet {
+    connack(true, ReasonCode::Success)
+}
+
+fn suback(granted: ReasonCode) -> Packet {
+    Packet::SubAck(SubAck::new(PacketId::new(1).expect("not zero"), vec![granted]))
+}
+
+fn acknowledgement(packet_id: u16, reason: ReasonCode) -> Acknowledgement {
+    Acknowledgement::new(PacketId::new(packet_id).expect("not zero"), reason)
+}
+
+fn puback() -> Packet {
+    Packet::PubAck(acknowledgement(FIRST_MESSAGE_ID, ReasonCode::Success))
+}
+
+fn pubrel(packet_id: u16) -> Packet {
+    Packet::PubRel(acknowledgement(packet_id, ReasonCode::Success))
+}
+
+fn publish(message: Message) -> Packet {
+    Packet::Publish(message.build())
+}
+
+fn shutdown() -> Packet {
+    Packet::Disconnect(Disconnect::new(ReasonCode::ServerShuttingDown))
+}
 
 struct ScriptedBroker(TcpListener);
 
@@ -85,8 +127,13 @@ impl ScriptedBroker {
         Ok((Self(listener), client))
     }
 
-    /// Accepts a connection and follows the steps. Packets must be shorter than 128 bytes.
+    /// Serves one connection in MQTT 5.0.
     fn serve(&self, steps: &[Step]) -> Result<TcpStream> {
+        self.serve_in(ProtocolVersion::V5, steps)
+    }
+
+    /// Accepts a connection and follows the steps. Packets must be shorter than 128 bytes.
+    fn serve_in(&self, version: ProtocolVersion, steps: &[Step]) -> Result<TcpStream> {
         let deadline = Instant::now() + LIMIT;
         let mut stream = loop {
             if let Ok((stream, _)) = self.0.accept() {
@@ -101,7 +148,11 @@ impl ScriptedBroker {
             stream.read_exact(&mut header)?;
             assert_eq!(header[0], *expected, "{steps:02x?}");
             stream.read_exact(&mut vec![0; header[1].into()])?;
-            stream.write_all(answer)?;
+            let mut bytes = Vec::new();
+            for packet in answer {
+                bytes.extend_from_slice(&encoded(packet, version)?);
+            }
+            stream.write_all(&bytes)?;
         }
         Ok(stream)
     }
@@ -110,35 +161,37 @@ impl ScriptedBroker {
 #[test]
 fn publisher_resumes_qos_2_at_the_step_where_it_stopped() -> Result<()> {
     let (broker, mut client) = ScriptedBroker::with_client("pub -n -q 2 -x 60")?;
-    broker.serve(&[NEW, (PUBLISH_2, &[])])?;
-    broker.serve(&[RESUMED, (PUBLISH_2 | DUP, &[PUBREC, 2, 0, 3]), (PUBREL, &[])])?;
-    broker.serve(&[RESUMED, (PUBREL, &[PUBCOMP, 3, 0, 3, 0x92]), DISCONNECT])?;
+    broker.serve(&[new_session(), (PUBLISH_2, vec![])])?;
+    let resumed = || (CONNECT, vec![session_present()]);
+    let pubrec = Packet::PubRec(acknowledgement(FIRST_MESSAGE_ID, ReasonCode::Success));
+    broker.serve(&[resumed(), (PUBLISH_2 | DUP, vec![pubrec]), (PUBREL, vec![])])?;
+    let not_found = acknowledgement(FIRST_MESSAGE_ID, ReasonCode::PacketIdentifierNotFound);
+    broker.serve(&[resumed(), (PUBREL, vec![Packet::PubComp(not_found)]), DISCONNECT])?;
     client.exits(0, "").map(drop)
 }
 
 #[test]
 fn publisher_without_its_session_resends_only_qos_1() -> Result<()> {
     let (broker, mut client) = ScriptedBroker::with_client("pub -n -q 1")?;
-    broker.serve(&[NEW, (PUBLISH_1, &[])])?;
-    broker.serve(&[NEW, (PUBLISH_1 | DUP, PUBACK), DISCONNECT])?;
+    broker.serve(&[new_session(), (PUBLISH_1, vec![])])?;
+    broker.serve(&[new_session(), (PUBLISH_1 | DUP, vec![puback()]), DISCONNECT])?;
     client.exits(0, "")?;
     let (broker, mut client) = ScriptedBroker::with_client("pub -n -q 2")?;
-    broker.serve(&[NEW, (PUBLISH_2, &[])])?;
-    broker.serve(&[NEW, DISCONNECT])?;
+    broker.serve(&[new_session(), (PUBLISH_2, vec![])])?;
+    broker.serve(&[new_session(), DISCONNECT])?;
     client.exits(1, "message 1 may be lost").map(drop)
 }
 
 #[test]
 fn subscriber_prints_a_repeated_qos_2_message_once() -> Result<()> {
     let (broker, mut client) = ScriptedBroker::with_client("sub -q 2 -x 60 -C 2")?;
-    let suback_and_x = b"\x90\x04\0\x01\0\x02\x34\x07\0\x01a\0\x09\0x";
-    let connack_and_x = b"\x20\x03\x01\0\0\x3c\x07\0\x01a\0\x09\0x";
-    let y = b"\x30\x05\0\x01a\0y";
-    broker.serve(&[NEW, (SUBSCRIBE, suback_and_x), (PUBREC, &[])])?;
+    let x = Message::new("a", "x").qos(2).packet_id(9);
+    let suback_and_x = vec![suback(ReasonCode::GrantedQoS2), publish(x.clone())];
+    broker.serve(&[new_session(), (SUBSCRIBE, suback_and_x), (PUBREC, vec![])])?;
     broker.serve(&[
-        (CONNECT, connack_and_x),
-        (PUBREC, &[PUBREL, 2, 0, 9]),
-        (PUBCOMP, y),
+        (CONNECT, vec![session_present(), publish(x.dup())]),
+        (PUBREC, vec![pubrel(9)]),
+        (PUBCOMP, vec![publish(Message::new("a", "y"))]),
         DISCONNECT,
     ])?;
     assert_eq!(client.exits(0, "")?, "x\ny\n");
@@ -148,48 +201,64 @@ fn subscriber_prints_a_repeated_qos_2_message_once() -> Result<()> {
 #[test]
 fn subscriber_leaves_a_silent_broker_and_subscribes_again() -> Result<()> {
     let (broker, mut client) = ScriptedBroker::with_client("sub -k 1 --timeout 3")?;
-    let _silent = broker.serve(&[NEW, SUBSCRIBED, (PINGREQ, &[])])?;
-    broker.serve(&[NEW, SUBSCRIBED])?;
+    let _silent = broker.serve(&[new_session(), subscribed(), (PINGREQ, vec![])])?;
+    broker.serve(&[new_session(), subscribed()])?;
     client.reports("messages in between were missed")
 }
 
 #[test]
 fn publisher_gives_up_after_the_time_to_reconnect() -> Result<()> {
     let (broker, mut client) = ScriptedBroker::with_client("pub -n -q 1 --reconnect-for 0.2")?;
-    broker.serve(&[NEW, (PUBLISH_1, &[])])?;
+    broker.serve(&[new_session(), (PUBLISH_1, vec![])])?;
     client.exits(1, "0 of 1\nflotilla: gave up").map(drop)
 }
 
 #[test]
 fn mqtt_3_1_1_is_the_fallback_unless_an_option_needs_5() -> Result<()> {
-    let unknown_version: Step = (CONNECT, &[0x20, 2, 0, 1]);
+    let refusal = connack(false, ReasonCode::UnsupportedProtocolVersion);
+    let unknown_version = [(CONNECT, vec![refusal])];
     let (broker, mut client) = ScriptedBroker::with_client("pub -n -q 1")?;
-    broker.serve(&[unknown_version])?;
-    broker.serve(&[(CONNECT, &[0x20, 2, 0, 0]), (PUBLISH_1, PUBACK), DISCONNECT])?;
+    broker.serve_in(ProtocolVersion::V3_1_1, &unknown_version)?;
+    broker.serve_in(
+        ProtocolVersion::V3_1_1,
+        &[new_session(), (PUBLISH_1, vec![puback()]), DISCONNECT],
+    )?;
     client.exits(0, "")?;
     let (broker, mut client) = ScriptedBroker::with_client("pub -n -D publish content-type x")?;
-    broker.serve(&[unknown_version])?;
+    broker.serve_in(ProtocolVersion::V3_1_1, &unknown_version)?;
     client.exits(1, "does not support this MQTT version").map(drop)
 }
 
 /// SUBACK, the message `x`, and DISCONNECT with "server shutting down", in one write.
-const X_AND_SHUTDOWN: Step = (SUBSCRIBE, b"\x90\x04\0\x01\0\0\x30\x05\0\x01a\0x\xe0\x01\x8b");
+fn x_and_shutdown() -> Step {
+    let x = publish(Message::new("a", "x"));
+    (SUBSCRIBE, vec![suback(ReasonCode::Success), x, shutdown()])
+}
 
 #[test]
 fn last_packet_finishes_the_command_even_if_the_connection_ends() -> Result<()> {
-    let qos_2_x = b"\x90\x04\0\x01\0\x02\x34\x07\0\x01a\0\x09\0x";
+    let x = publish(Message::new("a", "x").qos(2).packet_id(9));
+    let qos_2_x = vec![suback(ReasonCode::GrantedQoS2), x];
     let cases: [(&str, &[Step], &str); 5] = [
-        ("sub -C 1", &[NEW, X_AND_SHUTDOWN], "x\n"),
-        ("sub -C 1 --reconnect-for 0", &[NEW, X_AND_SHUTDOWN], "x\n"),
-        ("sub -C 1 -q 2", &[NEW, (SUBSCRIBE, qos_2_x)], "x\n"),
+        ("sub -C 1", &[new_session(), x_and_shutdown()], "x\n"),
+        (
+            "sub -C 1 --reconnect-for 0",
+            &[new_session(), x_and_shutdown()],
+            "x\n",
+        ),
+        ("sub -C 1 -q 2", &[new_session(), (SUBSCRIBE, qos_2_x)], "x\n"),
         (
             "pub -n -q 1",
-            &[NEW, (PUBLISH_1, b"\x40\x02\0\x03\xe0\x01\x8b")],
+            &[new_session(), (PUBLISH_1, vec![puback(), shutdown()])],
             "",
         ),
         (
             "pub -n",
-            &[NEW, (PUBLISH_0, &[]), (PINGREQ, b"\xd0\0\xe0\x01\x8b")],
+            &[
+                new_session(),
+                (PUBLISH_0, vec![]),
+                (PINGREQ, vec![Packet::PingResp, shutdown()]),
+            ],
             "",
         ),
     ];
@@ -204,7 +273,7 @@ fn last_packet_finishes_the_command_even_if_the_connection_ends() -> Result<()> 
 #[test]
 fn subscriber_prints_received_messages_during_an_outage() -> Result<()> {
     let (broker, mut client) = ScriptedBroker::with_client("sub")?;
-    broker.serve(&[NEW, X_AND_SHUTDOWN])?;
+    broker.serve(&[new_session(), x_and_shutdown()])?;
     client.reports("reconnecting")?;
     client.prints("x\n")
 }
@@ -212,9 +281,10 @@ fn subscriber_prints_received_messages_during_an_outage() -> Result<()> {
 #[test]
 fn refused_publisher_gives_up_despite_redeliveries() -> Result<()> {
     let (broker, mut client) = ScriptedBroker::with_client("pub -n -V 311 -c -i id -q 1")?;
-    let connack_publish_and_pubrel = b"\x20\x02\x01\0\x3a\x06\0\x01a\0\x09x\x62\x02\0\x08";
+    let redelivery = publish(Message::new("a", "x").qos(1).packet_id(9).dup());
     for dup in [0, DUP, DUP, DUP, DUP] {
-        broker.serve(&[(CONNECT, connack_publish_and_pubrel), (PUBLISH_1 | dup, &[])])?;
+        let resumed = (CONNECT, vec![session_present(), redelivery.clone(), pubrel(8)]);
+        broker.serve_in(ProtocolVersion::V3_1_1, &[resumed, (PUBLISH_1 | dup, vec![])])?;
     }
     client.exits(1, "5 times in a row").map(drop)
 }

@@ -154,31 +154,21 @@ async fn mqtt_3_15_1_1_the_flags_of_auth_are_checked() -> Result<()> {
 /// connection is closed.
 #[tokio::test]
 async fn mqtt_4_12_0_1_an_unknown_method_is_refused() -> Result<()> {
-    let method = [&[0x15][..], &string("no such method")].concat();
-    expect_refused(
-        &connect_frame(b"auth", 2, &method, &[]),
-        ReasonCode::BadAuthenticationMethod,
-    )
-    .await
-    .map(|_| ())
+    let options = ConnectOptions::v5("auth").authentication_method("no such method");
+    expect_refused(&options.encode(), ReasonCode::BadAuthenticationMethod)
+        .await
+        .map(|_| ())
 }
 
 /// A server that rejects the authentication closes the connection.
 #[tokio::test]
 async fn mqtt_4_12_0_4_a_rejected_authentication_ends_the_connection() -> Result<()> {
-    let properties = [
-        &[0x15][..],
-        &string("PLAIN"),
-        &[0x16],
-        &string(b"\0user\0password"),
-    ]
-    .concat();
-    expect_refused(
-        &connect_frame(b"auth", 2, &properties, &[]),
-        ReasonCode::BadAuthenticationMethod,
-    )
-    .await
-    .map(|_| ())
+    let options = ConnectOptions::v5("auth")
+        .authentication_method("PLAIN")
+        .authentication_data(b"\0user\0password");
+    expect_refused(&options.encode(), ReasonCode::BadAuthenticationMethod)
+        .await
+        .map(|_| ())
 }
 
 /// If the CONNECT names no authentication method, the server sends no AUTH, and no method in the
@@ -200,10 +190,13 @@ async fn mqtt_4_12_0_6_no_auth_without_a_method() -> Result<()> {
 /// protocol error.
 #[tokio::test]
 async fn mqtt_4_12_0_7_auth_without_a_method_is_a_protocol_error() -> Result<()> {
-    let properties = [&[0x15][..], &string("method")].concat();
-    for code in [0x18, 0x19] {
-        let body = [&[code, properties.len() as u8][..], &properties].concat();
-        expect_fatal(&frame(0xf0, body), ReasonCode::ProtocolError).await?;
+    for reason_code in [ReasonCode::ContinueAuthentication, ReasonCode::ReAuthenticate] {
+        let auth = Auth {
+            reason_code,
+            method: Some("method".into()),
+            ..Auth::default()
+        };
+        expect_fatal(&encode_v5(&Packet::Auth(auth)), ReasonCode::ProtocolError).await?;
     }
     Ok(())
 }
@@ -212,13 +205,13 @@ async fn mqtt_4_12_0_7_auth_without_a_method_is_a_protocol_error() -> Result<()>
 #[tokio::test]
 async fn mqtt_4_12_1_2_a_failed_re_authentication_ends_the_connection() -> Result<()> {
     let mut client = client("again").await?;
-    let properties = [&[0x15][..], &string("method"), &[0x16], &string("data")].concat();
-    client
-        .send_raw(&frame(
-            0xf0,
-            [&[0x19, properties.len() as u8][..], &properties].concat(),
-        ))
-        .await?;
+    let again = Auth {
+        reason_code: ReasonCode::ReAuthenticate,
+        method: Some("method".into()),
+        data: Some("data".into()),
+        ..Auth::default()
+    };
+    client.send(&Packet::Auth(again)).await?;
     let answer = client.receive_packet().await?;
     let Packet::Disconnect(disconnect) = answer else {
         anyhow::bail!("{answer:?}")

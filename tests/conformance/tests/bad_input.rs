@@ -13,7 +13,7 @@ use crate::common::*;
 async fn a_packet_cut_short_waits_and_then_ends_with_its_connection() -> Result<()> {
     let topic = unique("cut");
     let mut watcher = subscriber(&topic, 0).await?;
-    let whole = publish_frame(0, topic.as_bytes(), None, &[], b"payload");
+    let whole = Message::new(&topic, "payload").encode_v5();
     for length in 1..whole.len() {
         let mut client = client("cut").await?;
         client.send_raw(&whole[..length]).await?;
@@ -135,9 +135,12 @@ async fn a_client_that_sends_one_byte_at_a_time_is_served() -> Result<()> {
     let topic = unique("slow");
     let mut client = opened().await?;
     let bytes = [
-        connect_frame(topic.as_bytes(), 2, &[], &[]),
+        ConnectOptions::v5(&topic).encode(),
         subscribe_frame(1, &[], topic.as_bytes(), 1),
-        publish_frame(2, topic.as_bytes(), Some(2), &[], b"byte by byte"),
+        Message::new(&topic, "byte by byte")
+            .qos(1)
+            .packet_id(2)
+            .encode_v5(),
     ]
     .concat();
     for byte in bytes {
@@ -157,7 +160,7 @@ async fn a_client_that_sends_one_byte_at_a_time_is_served() -> Result<()> {
 #[tokio::test]
 async fn half_a_connect_and_silence_end_at_the_connect_timeout() -> Result<()> {
     let broker = with_limits("connect_timeout = \"500ms\"")?;
-    let connect = connect_frame(b"half", 2, &[], &[]);
+    let connect = ConnectOptions::v5("half").encode();
     for length in [0, 1, 5, connect.len() - 1] {
         let start = tokio::time::Instant::now();
         let mut client = Client::open(broker.mqtt_addr()).await?;
@@ -329,7 +332,7 @@ fn resident_bytes(broker: &Broker) -> Result<u64> {
 #[tokio::test]
 async fn millions_of_tiny_packets_are_answered_in_order() -> Result<()> {
     let mut client = client("tiny").await?;
-    let pings = [0xc0, 0].repeat(10_000);
+    let pings = encode_v5(&Packet::PingReq).repeat(10_000);
     for _ in 0..5 {
         client.send_raw(&pings).await?;
         for _ in 0..10_000 {
@@ -374,7 +377,7 @@ async fn plain_bytes_and_silence_on_a_tls_listener_do_not_affect_others() -> Res
     let _silent = Client::open(broker.mqtts_addr()).await?;
     for address in [broker.mqtts_addr(), broker.wss_addr()] {
         let mut client = tokio::net::TcpStream::connect(address).await?;
-        tokio::io::AsyncWriteExt::write_all(&mut client, &connect_frame(b"plain", 2, &[], &[])).await?;
+        tokio::io::AsyncWriteExt::write_all(&mut client, &ConnectOptions::v5("plain").encode()).await?;
         let mut answer = Vec::new();
         let read = tokio::io::AsyncReadExt::read_to_end(&mut client, &mut answer);
         // A TLS alert or a reset is fine; a CONNACK is not.

@@ -21,7 +21,7 @@ async fn a_client_that_keeps_writing_gets_the_disconnect_reason() -> Result<()> 
         let mut client = client("busy").await?;
         // A second CONNECT is a protocol error. The client goes on sending without waiting for the
         // answer.
-        let mut bytes = connect_frame(b"again", 2, &[], &[]);
+        let mut bytes = ConnectOptions::v5("again").encode();
         while bytes.len() < STILL_TO_COME {
             bytes.extend_from_slice(&publish);
         }
@@ -41,7 +41,7 @@ async fn a_client_that_does_not_wait_for_connack_gets_the_refusal() -> Result<()
     let mut client = opened().await?;
     client.speak(ProtocolVersion::V3_1_1);
     // An empty client id together with a session that is to be kept is an error.
-    let mut bytes = connect_frame_of(b"MQTT", 4, b"", 0, &[], &[]);
+    let mut bytes = ConnectOptions::v311("").resume().encode();
     while bytes.len() < STILL_TO_COME {
         bytes.extend_from_slice(&publish);
     }
@@ -70,7 +70,7 @@ async fn a_disconnect_counts_although_the_client_closes_with_unread_messages() -
         hasty.subscribe(&topic, 0).await?;
         device.send_raw(&flood).await?;
         hasty.expect_publish().await?;
-        hasty.send_raw(&[0xe0, 0]).await?;
+        hasty.send_disconnect().await?;
         drop(hasty);
         device.ping().await?;
     }

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Broker, Client, Cluster, ClusterOptions, ConnectOptions, Message};
-use mqtt_codec::{ConnAck, Packet, Publish, ReasonCode};
+use harness::{Broker, Client, Cluster, ClusterOptions, ConnectOptions, Message, encoded};
+use mqtt_codec::{ConnAck, Packet, ProtocolVersion, Publish, ReasonCode};
 use serde_json::Value;
 
 /// Time after which a message that must not arrive would have arrived.
@@ -183,6 +183,12 @@ pub(crate) fn frame(first: u8, body: impl AsRef<[u8]>) -> Vec<u8> {
     }
     packet.extend_from_slice(body);
     packet
+}
+
+/// Encodes a well-formed version 5 packet with the codec.
+pub(crate) fn encode_v5(packet: &Packet) -> Vec<u8> {
+    let bytes = encoded(packet, ProtocolVersion::V5);
+    bytes.expect("a well-formed packet").to_vec()
 }
 
 /// Encodes a version 5 CONNECT from its flags, its property bytes, and the payload after the client

@@ -18,7 +18,7 @@ async fn mqtt_3_2_0_1_connack_comes_before_everything_else() -> Result<()> {
     publish(Message::new(&topic, "waiting").qos(1)).await?;
     let mut client = opened().await?;
     client.send_connect(ConnectOptions::v5(&id).persistent()).await?;
-    client.send_raw(&[0xc0, 0]).await?;
+    client.send(&Packet::PingReq).await?;
     let first = client.receive_packet().await?;
     ensure!(matches!(first, Packet::ConnAck(_)), "{first:?}");
     // MQTT orders only the CONNACK. A node without a replica of the session answers the ping while
@@ -36,7 +36,7 @@ async fn mqtt_3_2_0_1_connack_comes_before_everything_else() -> Result<()> {
 #[tokio::test]
 async fn mqtt_3_2_0_2_there_is_one_connack_only() -> Result<()> {
     let mut client = client("one").await?;
-    client.send_raw(&connect_frame(b"again", 2, &[], &[])).await?;
+    client.send_connect(ConnectOptions::v5("again")).await?;
     // `expect_disconnect` fails on a CONNACK.
     client
         .expect_disconnect(ReasonCode::ProtocolError)
@@ -96,12 +96,10 @@ async fn mqtt_3_2_2_6_session_present_is_zero_in_a_refusal() -> Result<()> {
         .disconnect()
         .await?;
     // `expect_refused` checks the flag. Here the session exists and clean start is 0.
-    let method = [&[0x15][..], &string("no such method")].concat();
-    expect_refused(
-        &connect_frame(id.as_bytes(), 0, &method, &[]),
-        ReasonCode::BadAuthenticationMethod,
-    )
-    .await?;
+    let options = ConnectOptions::v5(&id)
+        .resume()
+        .authentication_method("no such method");
+    expect_refused(&options.encode(), ReasonCode::BadAuthenticationMethod).await?;
     let client = connected(ConnectOptions::v5(&id).persistent()).await?;
     ensure!(
         client.connack().session_present,
@@ -253,11 +251,11 @@ async fn mqtt_3_2_2_20_user_properties_do_not_make_connack_too_large() -> Result
 /// The CONNACK that refuses an unknown authentication method, for a client with this maximum packet
 /// size.
 async fn refusal_with_maximum(bytes: u8) -> Result<bytes::Bytes> {
-    let properties = [&[0x27, 0, 0, 0, bytes, 0x15][..], &string("no such method")].concat();
+    let options = ConnectOptions::v5("small")
+        .maximum_packet_size(u32::from(bytes))
+        .authentication_method("no such method");
     let mut client = opened().await?;
-    client
-        .send_raw(&connect_frame(b"small", 2, &properties, &[]))
-        .await?;
+    client.send_connect(options).await?;
     let frame = client.receive_frame().await?.expect("a CONNACK");
     ensure!(frame[0] == 0x20 && frame[3] == 0x8c, "{frame:?}");
     client.expect_closed().await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::{Client, ConnectOptions, Message};
-use mqtt_codec::{Packet, ReasonCode};
+use mqtt_codec::{Disconnect, Packet, ReasonCode};
 use tokio::time::Instant;
 
 use crate::common::*;
@@ -13,10 +13,10 @@ use crate::common::*;
 #[tokio::test]
 async fn mqtt_3_1_0_1_the_first_packet_is_connect() -> Result<()> {
     for packet in [
-        vec![0xc0, 0],
-        publish_frame(0, b"a", None, &[], b"x"),
+        encode_v5(&Packet::PingReq),
+        Message::new("a", "x").encode_v5(),
         subscribe_frame(1, &[], b"a", 0),
-        vec![0xe0, 0],
+        encode_v5(&Packet::Disconnect(Disconnect::new(ReasonCode::Success))),
         frame(0xf0, [0x18, 0]),
     ] {
         expect_hung_up(&packet).await?;
@@ -27,7 +27,7 @@ async fn mqtt_3_1_0_1_the_first_packet_is_connect() -> Result<()> {
 /// A second CONNECT on a connection is a protocol error and ends it.
 #[tokio::test]
 async fn mqtt_3_1_0_2_a_second_connect_is_a_protocol_error() -> Result<()> {
-    expect_fatal(&connect_frame(b"second", 2, &[], &[]), ReasonCode::ProtocolError).await
+    expect_fatal(&ConnectOptions::v5("second").encode(), ReasonCode::ProtocolError).await
 }
 
 /// The protocol name is `MQTT`. A server that refuses another name closes the connection.
@@ -366,12 +366,11 @@ async fn mqtt_3_1_2_24_packets_do_not_exceed_the_clients_maximum_size() -> Resul
     ensure!(frame.len() == 100, "{} bytes", frame.len());
 
     // CONNACK omits its optional properties.
-    for size in [5, 8, 15, 20] {
+    for size in [5_u8, 8, 15, 20] {
         let mut client = opened().await?;
-        let properties = [&[0x19, 1, 0x27, 0, 0, 0][..], &[size]].concat();
-        client
-            .send_raw(&connect_frame(unique("size").as_bytes(), 2, &properties, &[]))
-            .await?;
+        let mut options = ConnectOptions::v5(unique("size")).maximum_packet_size(u32::from(size));
+        options.connect.properties.request_response_information = Some(true);
+        client.send_connect(options).await?;
         let connack = client.receive_frame().await?.expect("a CONNACK");
         ensure!(
             connack[3] == 0 && connack.len() <= size.into(),
@@ -543,10 +542,10 @@ async fn packets_sent_directly_after_connect_are_processed() -> Result<()> {
     let mut client = Client::open(address()).await?;
     let topic = unique("pipelined");
     let bytes = [
-        connect_frame(topic.as_bytes(), 2, &[], &[]),
+        ConnectOptions::v5(&topic).encode(),
         subscribe_frame(1, &[], topic.as_bytes(), 0),
-        publish_frame(0, topic.as_bytes(), None, &[], b"at once"),
-        vec![0xc0, 0],
+        Message::new(&topic, "at once").encode_v5(),
+        encode_v5(&Packet::PingReq),
     ]
     .concat();
     client.send_raw(&bytes).await?;

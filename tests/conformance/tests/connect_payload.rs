@@ -282,7 +282,7 @@ async fn mqtt_3_1_4_6_nothing_behind_a_refused_connect_is_processed() -> Result<
     let mut watcher = subscriber(&topic, 0).await?;
     let bytes = [
         connect_frame(b"refused", 3, &[], &[]),
-        publish_frame(0, topic.as_bytes(), None, &[], b"x"),
+        Message::new(&topic, "x").encode_v5(),
     ]
     .concat();
     expect_refused(&bytes, ReasonCode::MalformedPacket).await?;

@@ -22,8 +22,8 @@ async fn mqtt_3_12_4_1_pingreq_is_answered_by_pingresp() -> Result<()> {
 #[tokio::test]
 async fn mqtt_3_14_0_1_no_disconnect_before_connack() -> Result<()> {
     for bytes in [
-        vec![0xc0, 0],
-        publish_frame(0, b"a", None, &[], b"x"),
+        encode_v5(&Packet::PingReq),
+        Message::new("a", "x").encode_v5(),
         connect_frame(b"x", 3, &[], &[]),
         frame(0x10, [0, 4, b'M']),
     ] {
@@ -107,8 +107,8 @@ async fn mqtt_3_14_4_1_nothing_follows_a_disconnect() -> Result<()> {
     // The packets behind the invalid one are not answered.
     let bytes = [
         publish_frame(6, b"a", Some(1), &[], b"x"),
-        vec![0xc0, 0],
-        vec![0xc0, 0],
+        encode_v5(&Packet::PingReq),
+        encode_v5(&Packet::PingReq),
     ]
     .concat();
     client.send_raw(&bytes).await?;
@@ -127,7 +127,7 @@ async fn mqtt_3_14_4_2_disconnect_is_followed_by_the_end_of_the_connection() -> 
         client.expect_disconnect(reason).await?;
     }
     let mut client = client("end").await?;
-    client.send_raw(&[0xe0, 0]).await?;
+    client.send_disconnect().await?;
     client.expect_closed().await
 }
 
@@ -232,7 +232,7 @@ fn invalid_packets() -> Vec<(Vec<u8>, ReasonCode)> {
             publish_frame(6, b"a", Some(1), &[], b"x"),
             ReasonCode::MalformedPacket,
         ),
-        (connect_frame(b"again", 2, &[], &[]), ReasonCode::ProtocolError),
+        (ConnectOptions::v5("again").encode(), ReasonCode::ProtocolError),
         (
             publish_frame(0, b"a/#", None, &[], b"x"),
             ReasonCode::TopicNameInvalid,

@@ -196,7 +196,7 @@ async fn send_backlog(client: &mut Client, qos: u8, count: u16) -> Result<()> {
     let topic = unique("backlog");
     let mut bytes = Vec::new();
     for id in 1..=count {
-        bytes.extend(publish_frame(qos << 1, topic.as_bytes(), Some(id), &[], b"x"));
+        bytes.extend(Message::new(&topic, "x").qos(qos).packet_id(id).encode_v5());
     }
     client.send_raw(&bytes).await?;
     let ids = || (1..=count).filter_map(PacketId::new);

@@ -138,9 +138,7 @@ async fn mqtt_3_3_2_7_aliases_do_not_outlive_the_connection() -> Result<()> {
         .await?;
     drop(first);
     let mut second = connected(ConnectOptions::v5(&id).persistent()).await?;
-    second
-        .send_raw(&publish_frame(0, b"", None, &[0x23, 0, 1], b"x"))
-        .await?;
+    second.send_publish(Message::by_alias(1, "x")).await?;
     second
         .expect_disconnect(ReasonCode::ProtocolError)
         .await
@@ -229,13 +227,7 @@ async fn mqtt_3_3_2_12_every_alias_up_to_the_maximum_is_accepted() -> Result<()>
             .publish(Message::new(&name, "sets").qos(1).topic_alias(alias))
             .await?;
         client
-            .send_raw(&publish_frame(
-                2,
-                b"",
-                Some(500),
-                &[0x23, (alias >> 8) as u8, alias as u8],
-                b"uses",
-            ))
+            .send_publish(Message::by_alias(alias, "uses").qos(1).packet_id(500))
             .await?;
         client
             .expect_puback(mqtt_codec::PacketId::new(500).unwrap())
@@ -254,9 +246,7 @@ async fn mqtt_3_3_2_12_every_alias_up_to_the_maximum_is_accepted() -> Result<()>
         )
         .await?;
     expect_text(&mut watcher, "moves").await?;
-    client
-        .send_raw(&publish_frame(0, b"", None, &[0x23, 0, 1], b"moved"))
-        .await?;
+    client.send_publish(Message::by_alias(1, "moved")).await?;
     let received = expect_text(&mut watcher, "moved").await?;
     ensure!(
         received.publication.topic().as_str() == format!("{topic}/other"),
@@ -420,11 +410,7 @@ async fn an_empty_topic_without_alias_is_a_protocol_error() -> Result<()> {
 
 #[tokio::test]
 async fn an_alias_never_set_is_a_protocol_error() -> Result<()> {
-    expect_fatal(
-        &publish_frame(0, b"", None, &[0x23, 0, 1], b"x"),
-        ReasonCode::ProtocolError,
-    )
-    .await
+    expect_fatal(&Message::by_alias(1, "x").encode_v5(), ReasonCode::ProtocolError).await
 }
 
 /// Publishes a message and returns the PUBLISH frame that a subscriber gets.

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use harness::{Client, ConnectOptions, Message};
-use mqtt_codec::ReasonCode;
+use mqtt_codec::{Packet, ReasonCode};
 
 use crate::common::*;
 
@@ -64,8 +64,8 @@ async fn mqtt_4_7_2_1_leading_wildcards_do_not_match_dollar_topics() -> Result<(
         }
     }
     wild.expect_no_publish(MOMENT).await?;
-    everything.send_raw(&[0xc0, 0]).await?;
-    while let mqtt_codec::Packet::Publish(publish) = everything.receive_packet().await? {
+    everything.send(&Packet::PingReq).await?;
+    while let Packet::Publish(publish) = everything.receive_packet().await? {
         ensure!(
             !publish.publication.topic().as_str().starts_with('$'),
             "{publish:?}"

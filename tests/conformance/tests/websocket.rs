@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use harness::{ConnectOptions, Message};
+use mqtt_codec::Packet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -22,7 +24,7 @@ const PONG: u8 = 0xA;
 #[tokio::test]
 async fn mqtt_6_0_0_1_text_frames_end_the_connection() -> Result<()> {
     let mut socket = WebSocket::connected().await?;
-    socket.send(TEXT, true, &[0xc0, 0]).await?;
+    socket.send(TEXT, true, &encode_v5(&Packet::PingReq)).await?;
     socket.expect_end().await?;
     ensure_serving().await
 }
@@ -78,7 +80,7 @@ async fn half_an_upgrade_and_nonsense_hurt_nobody() -> Result<()> {
     stream.write_all(b"GET /mqtt HTTP/1.1\r\nUpgrade: webso").await?;
     let mut nonsense = TcpStream::connect(ws_address()).await?;
     nonsense
-        .write_all(&connect_frame(b"not http", 2, &[], &[]))
+        .write_all(&ConnectOptions::v5("not http").encode())
         .await?;
     nonsense.shutdown().await?;
     let mut answer = Vec::new();
@@ -92,11 +94,11 @@ async fn a_message_may_join_packets_beyond_the_largest_packet() -> Result<()> {
     let broker = with_config("[limits]\npacket_size_max = \"1KiB\"\npacket_size_before_connect = \"1KiB\"")?;
     let (mut socket, _) = WebSocket::upgraded_at(broker.ws_addr(), "mqtt").await?;
     socket
-        .send(BINARY, true, &connect_frame(b"joiner", 2, &[], &[]))
+        .send(BINARY, true, &ConnectOptions::v5("joiner").encode())
         .await?;
     let connack = socket.receive_bytes(2).await?;
     socket.receive_bytes(connack[1].into()).await?;
-    let publish = publish_frame(0, b"t", None, &[], &[b'x'; 90]);
+    let publish = Message::new("t", [b'x'; 90]).encode_v5();
     let packets = publish.repeat(3000);
     // The packets arrive in one frame, and then in one message of many fragments with a ping
     // between them.
@@ -106,7 +108,9 @@ async fn a_message_may_join_packets_beyond_the_largest_packet() -> Result<()> {
         socket.send(CONTINUATION, false, piece).await?;
     }
     socket.send(PING, true, b"there?").await?;
-    socket.send(CONTINUATION, true, &[0xc0, 0]).await?;
+    socket
+        .send(CONTINUATION, true, &encode_v5(&Packet::PingReq))
+        .await?;
     let pong = socket.receive_frame().await?;
     ensure!(pong == Some((PONG, b"there?".to_vec())), "{pong:02x?}");
     ensure!(socket.receive_bytes(2).await? == [0xd0, 0]);
@@ -116,7 +120,7 @@ async fn a_message_may_join_packets_beyond_the_largest_packet() -> Result<()> {
     };
     harness::wait_for(counted, Duration::from_secs(10)).await?;
     // The limit for an MQTT packet still holds.
-    let long = publish_frame(0, b"t", None, &[], &[b'x'; 2000]);
+    let long = Message::new("t", [b'x'; 2000]).encode_v5();
     socket.send(BINARY, true, &long).await?;
     socket.expect_end().await
 }
@@ -151,7 +155,7 @@ impl WebSocket {
         let (mut socket, head) = WebSocket::upgraded("mqtt").await?;
         ensure!(head.starts_with("HTTP/1.1 101"), "{head}");
         socket
-            .send(BINARY, true, &connect_frame(unique("ws").as_bytes(), 2, &[], &[]))
+            .send(BINARY, true, &ConnectOptions::v5(unique("ws")).encode())
             .await?;
         let connack = socket.receive_bytes(2).await?;
         ensure!(connack[0] == 0x20, "{connack:02x?}");

@@ -44,7 +44,7 @@ async fn any_other_failing_disconnect_publishes_the_will() -> Result<()> {
 async fn a_protocol_error_publishes_the_will() -> Result<()> {
     for bytes in [
         publish_frame(6, b"a", Some(1), &[], b"x"),
-        connect_frame(b"again", 2, &[], &[]),
+        ConnectOptions::v5("again").encode(),
     ] {
         let (mut client, mut watcher, _) = with_will(|options| options).await?;
         client.send_raw(&bytes).await?;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use harness::wait_for;
+use harness::{ConnectOptions, encoded, wait_for};
+use mqtt_codec::{Packet, ProtocolVersion};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -14,25 +15,8 @@ const CONNACK_OF_3: [u8; 4] = [0x20, 2, 0, 0];
 /// Connects with MQTT 3.1.1, a clean session and no keep alive.
 async fn connected(scene: &Scene, client_id: &str) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(scene.broker.mqtt_addr()).await?;
-    let length = u8::try_from(client_id.len())?;
-    let head = [
-        0x10,
-        12 + length,
-        0,
-        4,
-        b'M',
-        b'Q',
-        b'T',
-        b'T',
-        4,
-        2,
-        0,
-        0,
-        0,
-        length,
-    ];
     stream
-        .write_all(&[&head[..], client_id.as_bytes()].concat())
+        .write_all(&ConnectOptions::v311(client_id).encode())
         .await?;
     let mut connack = [0; 4];
     stream.read_exact(&mut connack).await?;
@@ -51,8 +35,8 @@ async fn a_flood_of_pings_is_answered_without_delaying_others() -> Result<()> {
         let stream = connected(&scene, &format!("flood-{number}")).await?;
         tasks.push(tokio::spawn(async move {
             let (mut reading, mut writing) = stream.into_split();
+            let pings = encoded(&Packet::PingReq, ProtocolVersion::V3_1_1)?.repeat(10_000);
             let flood = tokio::spawn(async move {
-                let pings = [0xc0, 0].repeat(10_000);
                 for _ in 0..PINGS / 10_000 {
                     writing.write_all(&pings).await?;
                 }
@@ -76,7 +60,7 @@ async fn a_flood_of_pings_is_answered_without_delaying_others() -> Result<()> {
 async fn the_broker_stops_reading_from_a_client_that_reads_no_answers() -> Result<()> {
     let mut scene = Scene::begin("").await?;
     let mut deaf = connected(&scene, "deaf").await?;
-    let pings = [0xc0, 0].repeat(32 * 1024);
+    let pings = encoded(&Packet::PingReq, ProtocolVersion::V3_1_1)?.repeat(32 * 1024);
     // This is more than fits into the buffers of both sides and of the broker.
     let mut sent = 0_usize;
     let flood = async {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
+use harness::ConnectOptions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -11,8 +12,6 @@ use crate::support::{CLOSED_TIMEOUT, Scene, all_closed};
 const LIMITS: &str = "[limits]\nconnect_timeout = \"2s\"\n";
 const REQUEST: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n";
-/// CONNECT of MQTT 5.0 with client id `ws` and clean start.
-const CONNECT: &[u8] = b"\x10\x0f\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x02ws";
 
 /// Encodes a frame with an empty mask.
 fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
@@ -60,7 +59,8 @@ async fn empty_websocket_frames_do_not_extend_the_connect_timeout() -> Result<()
     pour(&mut streams[0], &frame(0x82, b"").repeat(1000), 200).await;
     pour(&mut streams[1], &frame(0x02, b""), 1).await;
     pour(&mut streams[1], &frame(0x00, b"").repeat(1000), 200).await;
-    for byte in &CONNECT[..CONNECT.len() - 1] {
+    let connect = ConnectOptions::v5("ws").encode();
+    for byte in &connect[..connect.len() - 1] {
         pour(&mut streams[2], &frame(0x82, &[*byte]), 1).await;
     }
     scene.serve_on().await?;
@@ -101,7 +101,9 @@ async fn unread_websocket_pongs_are_not_accumulated() -> Result<()> {
     let mut streams = Vec::new();
     for _ in 0..4 {
         let mut stream = upgraded(&scene).await?;
-        stream.write_all(&frame(0x82, CONNECT)).await?;
+        stream
+            .write_all(&frame(0x82, &ConnectOptions::v5("ws").encode()))
+            .await?;
         let pings = frame(0x89, &[7; 125]).repeat(500);
         let pouring = pour(&mut stream, &pings, 2_000);
         // When the broker stops reading, this client stops writing.

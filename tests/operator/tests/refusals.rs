@@ -5,8 +5,9 @@ use std::net::{SocketAddr, TcpStream};
 use anyhow::{Context, Result, ensure};
 use futures_util::SinkExt;
 use harness::{
-    Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, LIMIT, Message, wait_for,
+    Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, LIMIT, Message, encoded, wait_for,
 };
+use mqtt_codec::{Packet, ProtocolVersion};
 use serde_json::Value;
 use tokio_tungstenite::tungstenite::ClientRequestBuilder;
 
@@ -52,7 +53,10 @@ fn upgrade_request(path: &str, header: &str) -> Vec<u8> {
     request.into_bytes()
 }
 
-const CONNECT: &[u8] = b"\x10\x0d\0\x04MQTT\x04\x02\0\x3c\0\x01c";
+fn connect_bytes() -> Vec<u8> {
+    ConnectOptions::v311("c").keep_alive(60).encode()
+}
+
 const LISTENERS: &str = "
 [[listeners]]
 name = 'web'
@@ -72,8 +76,9 @@ async fn wrong_ports_and_handshakes_are_listed_but_health_checks_are_not() -> Re
     for listener in ["mqtt", "mqtts", "ws", "wss", "proxied"] {
         drop(TcpStream::connect(broker.address(listener))?);
     }
+    let ping = encoded(&Packet::PingReq, ProtocolVersion::V3_1_1)?;
     let cases: [(&str, &[u8], &str, &str); 13] = [
-        ("mqtts", CONNECT, "plaintext", "switch TLS on"),
+        ("mqtts", &connect_bytes(), "plaintext", "switch TLS on"),
         ("wss", &upgrade_request("/", ""), "plaintext", "wss://"),
         ("mqtt", b"\x16\x03\x01\x02\0", "tls", "listener without TLS"),
         (
@@ -82,7 +87,7 @@ async fn wrong_ports_and_handshakes_are_listed_but_health_checks_are_not() -> Re
             "websocket",
             "without WebSocket",
         ),
-        ("ws", CONNECT, "websocket", "plain MQTT"),
+        ("ws", &connect_bytes(), "websocket", "plain MQTT"),
         ("ws", b"GET / HTTP/1.1\r\n\r\n", "websocket", "Upgrade headers"),
         ("ws", &upgrade_request("/", ""), "websocket", "subprotocol"),
         (
@@ -97,9 +102,9 @@ async fn wrong_ports_and_handshakes_are_listed_but_health_checks_are_not() -> Re
             "websocket",
             "path /mqtt",
         ),
-        ("proxied", CONNECT, "proxy", "header is missing"),
+        ("proxied", &connect_bytes(), "proxy", "header is missing"),
         ("mqtt", b"PROXY UNKNOWN\r\n", "proxy", "proxy_trusted"),
-        ("mqtt", b"\xc0\0", "protocol", "CONNECT"),
+        ("mqtt", &ping[..], "protocol", "CONNECT"),
         (
             "mqtt",
             b"\x10\xff\xff\x7f",
@@ -233,7 +238,7 @@ async fn limits_are_listed_with_their_keys() -> Result<()> {
         client.send_publish(Message::new("a", "x").qos(1)).await?;
     }
     expect(&api, "limit", &["queues.messages_max"]).await?;
-    let _second = send(broker.mqtt_addr(), CONNECT).await?;
+    let _second = send(broker.mqtt_addr(), &connect_bytes()).await?;
     expect(&api, "limit", &["limits.connections_max"]).await?;
     client.send_publish(Message::new("a", [0; 2000])).await?;
     expect(
@@ -293,7 +298,7 @@ async fn connections_that_the_node_closes_are_listed() -> Result<()> {
     let (broker, api) = broker("limits.connect_timeout = '2s'")?;
     let connect =
         |id, keep_alive| Client::connect(broker.mqtt_addr(), ConnectOptions::v5(id).keep_alive(keep_alive));
-    let _slow = send(broker.mqtt_addr(), &CONNECT[..5]).await?;
+    let _slow = send(broker.mqtt_addr(), &connect_bytes()[..5]).await?;
     let _open = [
         connect("sleepy", 1).await?,
         connect("twin", 0).await?,
@@ -330,6 +335,6 @@ async fn a_node_that_waits_for_its_cluster_lists_its_refusals() -> Result<()> {
     cluster.launch(0)?;
     let api = Api::at(cluster.admin_addr(0));
     wait_for(async || api.get("/api/v1/node").is_ok(), LIMIT).await?;
-    let _client = send(cluster.mqtt_addr(0), CONNECT).await?;
+    let _client = send(cluster.mqtt_addr(0), &connect_bytes()).await?;
     expect(&api, "unavailable", &["not ready", "cluster status"]).await
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Broker, Client, ConnectOptions, is_audited, wait_for};
+use harness::{Broker, Client, ConnectOptions, Message, is_audited, wait_for};
 use mqtt_codec::ReasonCode;
 use serde_json::json;
 
@@ -148,7 +148,8 @@ async fn changed_limits_apply_to_new_clients_and_changed_rates_to_all() -> Resul
     ensure!(first.connack().properties.maximum_packet_size == Some(16 << 20));
     ensure!(first.subscribe("b", 0).await? == ReasonCode::QuotaExceeded);
     // More than one second's quota in a single write, so that it arrives at once.
-    first.send_raw(&[0x30, 5, 0, 1, b'c', 0, b'x'].repeat(60)).await?;
+    let burst = Message::new("c", "x").encode_v5().repeat(60);
+    first.send_raw(&burst).await?;
     first.ping().await?;
     ensure!(broker.metric("flotilla_rate_limited_total{kind=\"messages\"}")? >= 1.0);
 

@@ -130,9 +130,7 @@ async fn a_trace_shows_every_packet_of_a_client_without_payloads_and_secrets() -
         .publish(Message::new("a/1", PAYLOAD).qos(1).topic_alias(1))
         .await?;
     truck.receive().await?;
-    // A PUBLISH without a topic that uses the topic alias of the previous one.
-    let head = [0x30, 6 + PAYLOAD.len() as u8, 0, 0, 3, 0x23, 0, 1];
-    truck.send_raw(&[&head[..], PAYLOAD.as_bytes()].concat()).await?;
+    truck.publish(Message::by_alias(1, PAYLOAD)).await?;
     truck.receive().await?;
     truck.publish(Message::new("a/secret", PAYLOAD).qos(1)).await?;
     other.publish(Message::new("b/1", PAYLOAD)).await?;

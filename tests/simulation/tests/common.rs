@@ -10,8 +10,6 @@ use simulator::{Options, connect};
 pub(crate) const START: Duration = Duration::from_secs(60);
 /// After a pause of this length, a client's message may wait for rounds.
 pub(crate) const REPORT_PAUSE: Duration = Duration::from_millis(100);
-/// A DISCONNECT packet, for a client that must not wait for the end of its connection.
-pub(crate) const DISCONNECT: [u8; 2] = [0xe0, 0];
 
 /// Options without fault injection. Each test has its own range of seeds.
 pub(crate) fn sound(seed: u64, of_test: u64) -> Options {

@@ -103,7 +103,7 @@ fn bursts_of_rivals_arrive_after_their_disconnects() {
             let gateways = (1..=3).map(async |node| {
                 let (mut gateway, _) = connect(node, ConnectOptions::v5(format!("gateway {node}"))).await?;
                 publish(&mut gateway, &[(0, true), (0, false)]).await?;
-                gateway.send_raw(&[0xE0, 0]).await?;
+                gateway.send_disconnect().await?;
                 anyhow::Ok(gateway)
             });
             for _gateway in &futures_util::future::try_join_all(gateways).await? {

@@ -8,7 +8,7 @@ use harness::{ConnectOptions, Message};
 use simulator::{Fault, Options, World, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::sleep;
 
-use crate::common::{DISCONNECT, START, sound};
+use crate::common::{START, sound};
 
 /// Time for the device's packets to reach its node.
 const ARRIVAL: Duration = Duration::from_millis(100);
@@ -32,7 +32,7 @@ async fn return_during_a_stall(world: Arc<World>) -> Result<()> {
     set_sync_time(&world, Some(stall));
     previous.send_publish(status("retained").retain()).await?;
     previous.send_publish(status("plain")).await?;
-    previous.send_raw(&DISCONNECT).await?;
+    previous.send_disconnect().await?;
     sleep(ARRIVAL).await;
     let recover = async {
         sleep(stall).await;

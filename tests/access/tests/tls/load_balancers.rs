@@ -140,10 +140,11 @@ async fn websocket(stream: &mut impl Transport, forwarded_for: Option<&str>) -> 
         while !response.ends_with(b"\r\n\r\n") {
             response.push(stream.read_u8().await?);
         }
+        let connect = ConnectOptions::v311("").keep_alive(60).encode();
         // A binary frame whose mask is 0.
-        stream
-            .write_all(b"\x82\x8e\0\0\0\0\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0")
-            .await?;
+        let mut frame = vec![0x82, 0x80 | u8::try_from(connect.len())?, 0, 0, 0, 0];
+        frame.extend(connect);
+        stream.write_all(&frame).await?;
         let mut connack = [0; 6];
         stream.read_exact(&mut connack).await?;
         ensure!(connack[2] == 0x20, "{connack:?}");

@@ -9,7 +9,7 @@ use simulator::{World, connect_at_last, for_seeds_up_to, run};
 use tokio::time::sleep;
 
 use super::{steady, three};
-use crate::common::{DISCONNECT, REPORT_PAUSE};
+use crate::common::REPORT_PAUSE;
 
 /// Long enough for the node to read each packet on its own.
 const GAP: Duration = Duration::from_millis(2);
@@ -28,7 +28,7 @@ async fn leave_and_return(world: Arc<World>) -> Result<()> {
             device.send_publish(status(text)).await?;
             sleep(GAP).await;
         }
-        device.send_raw(&DISCONNECT).await?;
+        device.send_disconnect().await?;
         device = connect_at_last(1, options.clone()).await?;
         for text in texts {
             let got = watcher.receive().await?.publication;

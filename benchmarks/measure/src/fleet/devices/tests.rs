@@ -1,12 +1,20 @@
 //! Tests of one device against scripted answers, right and wrong.
 
-use mqtt_codec::{DecodeLimits, Decoder, ProtocolVersion};
+use mqtt_codec::{Acknowledgement, ConnAck, DecodeLimits, Decoder, PacketId, ProtocolVersion, SubAck};
 
 use super::*;
 
-const NEW_SESSION: [u8; 5] = [0x20, 3, 0, 0, 0];
-const SESSION_PRESENT: [u8; 5] = [0x20, 3, 1, 0, 0];
-const SUBACK: [u8; 7] = [0x90, 5, 0, 1, 0, 1, 1];
+const NEW_SESSION: bool = false;
+const SESSION_PRESENT: bool = true;
+
+fn encoded(packet: &Packet) -> Bytes {
+    harness::encoded(packet, ProtocolVersion::V5).unwrap()
+}
+
+fn connack(session_present: bool) -> Bytes {
+    let connack = ConnAck::new(session_present, ReasonCode::Success);
+    encoded(&Packet::ConnAck(Box::new(connack)))
+}
 
 fn connecting() -> Devices {
     let mut devices = Devices::new(1, 1);
@@ -19,8 +27,13 @@ fn connecting() -> Devices {
 
 fn online() -> Devices {
     let mut devices = connecting();
-    assert_eq!(answer(&mut devices, &NEW_SESSION), "subscribe, status/device-0");
-    answer(&mut devices, &SUBACK);
+    assert_eq!(
+        answer(&mut devices, &connack(NEW_SESSION)),
+        "subscribe, status/device-0"
+    );
+    let granted = vec![ReasonCode::GrantedQoS1; 2];
+    let suback = SubAck::new(PacketId::new(SUBSCRIBE_ID).unwrap(), granted);
+    answer(&mut devices, &encoded(&Packet::SubAck(suback)));
     assert_eq!(devices.online, 0);
     answer(&mut devices, &packets::puback(STATUS_ID));
     assert_eq!(devices.online, 1);
@@ -74,7 +87,7 @@ fn a_returning_device_repeats_its_report_and_does_not_subscribe() {
     receive(&mut devices, FrameKind::Close, &[]);
     assert_eq!(sent_after(&mut devices, 1000), "close, connect");
     assert_eq!(
-        answer(&mut devices, &SESSION_PRESENT),
+        answer(&mut devices, &connack(SESSION_PRESENT)),
         "status/device-0, duplicate"
     );
     assert_eq!(devices.left_in_round(), 1);
@@ -88,7 +101,10 @@ fn a_closed_connection_and_a_lost_session_are_failures() {
     let mut devices = online();
     receive(&mut devices, FrameKind::Close, &[]);
     sent_after(&mut devices, 1000);
-    assert_eq!(answer(&mut devices, &NEW_SESSION), "subscribe, status/device-0");
+    assert_eq!(
+        answer(&mut devices, &connack(NEW_SESSION)),
+        "subscribe, status/device-0"
+    );
     assert_eq!(devices.incidents.failures().len(), 2);
 }
 
@@ -106,7 +122,8 @@ fn a_refused_report_is_repeated_and_a_silent_device_pings() {
     let mut devices = online();
     devices.begin_round();
     sent_after(&mut devices, 0);
-    answer(&mut devices, &[0x40, 3, 0, 3, 0x97]);
+    let refusal = Acknowledgement::new(PacketId::new(REPORT_ID).unwrap(), ReasonCode::QuotaExceeded);
+    answer(&mut devices, &encoded(&Packet::PubAck(refusal)));
     assert_eq!(devices.acknowledged_reports(), [0]);
     assert_eq!(sent_after(&mut devices, RETRY_MS), "reports/device-0");
     assert_eq!(sent_after(&mut devices, KEEP_ALIVE_MS), "pingreq");
