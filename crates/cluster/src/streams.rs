@@ -1,5 +1,12 @@
-//! Streams and the backlogs of groups: their definitions, requests to their partitions, and the
-//! lending of a group's messages to its members.
+//! Streams and worker groups: their definitions, their limits, and access to their messages.
+//!
+//! A *stream* stores the messages that match its filters. It is divided into *partitions*, each in
+//! one shard (a Raft group). A *group* is a stream whose messages are work to be done: the backlog
+//! of a shared subscription or of an integration. A partition *lends* each message to one member of
+//! the group, until a member has *finished* it. `docs/internals/streams.md` has the design.
+//!
+//! The meta group, the Raft group for cluster-wide state, stores the definitions. Look-ups read
+//! this node's copy of them, which may lag behind.
 
 mod borrower;
 mod budget;
@@ -9,10 +16,11 @@ mod drops;
 mod election;
 mod facts;
 mod growth;
-mod kept;
 mod ledger;
 mod lender;
+mod lender_registry;
 mod limits;
+mod page_cache;
 mod predecessors;
 mod reads;
 mod records;
@@ -61,7 +69,7 @@ pub struct Streams {
     meta: Arc<MetaGroup>,
     shards: Arc<Shards>,
     routes: Arc<Routes>,
-    lenders: lender::Lenders,
+    lenders: lender_registry::Lenders,
     elections: election::Elections,
     samples: facts::Samples,
     names: drops::StreamNames,
@@ -79,14 +87,14 @@ impl Streams {
             meta: meta.clone(),
             shards: shards.clone(),
             routes: routes.clone(),
-            lenders: lender::Lenders::default(),
+            lenders: lender_registry::Lenders::default(),
             elections: election::Elections::default(),
             samples: facts::Samples::default(),
             names: drops::StreamNames::default(),
         }
     }
 
-    /// Whether this node decides for the cluster which groups begin and end.
+    /// Whether this node, as the meta group's leader, opens, ends, grows and trims streams.
     pub fn are_managed_here(&self) -> bool {
         self.meta.group.leads() && self.local.is_ready() && !self.local.lease.is_growing()
     }
@@ -117,18 +125,18 @@ impl Streams {
             .read(|state| state.streams().integrations().next().is_some())
     }
 
-    /// The declared streams and groups that store the messages of a topic. A change counts in
-    /// [`Routes::changes`].
+    /// The streams and groups that an operator has declared, and that store the messages of a
+    /// topic. [`Routes::changes`] increases when the result may have changed.
     pub fn declared_for(&self, topic: &str) -> Vec<Arc<Stream>> {
         self.meta.read(|state| state.streams().declared_for(topic))
     }
 
-    /// A number that grows after each change of this node's copy.
+    /// A number that grows after each change of this node's copy of the definitions.
     pub fn generation(&self) -> u64 {
         self.meta.group.machine.streams_generation.load(Ordering::Acquire)
     }
 
-    /// Returns when the generation is another than this one.
+    /// Waits until [`Self::generation`] differs from `generation`.
     pub async fn changed(&self, generation: u64) {
         let changed = self.meta.group.machine.streams_changed.notified();
         if self.generation() == generation {

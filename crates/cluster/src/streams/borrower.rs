@@ -1,5 +1,14 @@
-//! The borrower's side of lending: one member's requests to one partition, and the commits of the
-//! messages that it has finished. Connections and integrations decide when to ask and to commit.
+//! One member's requests to one partition of a group, and the commits of the messages that it is
+//! done with. Connections and integrations decide when to ask and to commit.
+//!
+//! The partition's leader *lends* messages. Each request lists all offsets that the member *holds*,
+//! and the leader lends an unfinished message again once it is missing from that list. So a message
+//! that has *ended* (as finished, expired or a dead letter) stays held until that is committed.
+//!
+//! For example, an answer brings 7 and 8, and the caller calls `finish(7)` and `release(8)`. The
+//! next request lists only 7, so 8 is lent again. After a successful `commit`, 7 is dropped too.
+//!
+//! A *reader* of a plain stream uses the same type, but only reads pages and commits nothing.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +31,7 @@ use crate::time::RoundRole;
 
 /// Pause after a request without an answer.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Most bytes of dead letters in one commit, before its last one.
+/// A commit takes dead letters until they reach this size.
 const LETTERS_BYTES_MAX: usize = 512 << 10;
 /// Most messages that are read at once to find those of dead letters.
 const READ_MAX: u64 = 1024;
@@ -33,12 +42,13 @@ pub struct BorrowedPartition {
     stream: u64,
     shard: ShardId,
     rewinds: u64,
-    /// Offsets whose end is not committed.
+    /// The offsets that the member has received, and has neither released nor committed.
     held: Offsets,
     /// The part of `held` that waits for the next commit.
     ended: Ended,
     /// Dead letters by offset, whose messages have to be read again first.
     failed: BTreeMap<u64, DeadLetter>,
+    /// The read that fetches the messages for `failed`.
     read: Option<OpenRead>,
     request: Option<OpenRequest>,
     commit: Option<OpenCommit>,
@@ -50,7 +60,7 @@ pub struct Lent {
     pub page: Records,
     /// The most messages that the request has asked for.
     pub credit: u32,
-    /// An operator has moved the position. All earlier loans are void.
+    /// Whether an operator has moved the group's position, which voids all earlier loans.
     pub is_rewound: bool,
 }
 
@@ -104,12 +114,13 @@ impl BorrowedPartition {
         self.rewinds
     }
 
-    /// The lowest offset whose end is not committed.
+    /// The lowest offset that the member holds.
     pub fn first_held(&self) -> Option<u64> {
         self.held.first()
     }
 
-    /// Whether a request is due. An open one with far less credit would starve the member.
+    /// Whether a request for `credit` messages is due: none is open, or the open one asks for so
+    /// few that it would starve the member.
     pub fn needs_request(&self, credit: u32) -> bool {
         self.request.as_ref().is_none_or(|open| credit > 4 * open.credit)
     }
@@ -135,12 +146,12 @@ impl BorrowedPartition {
         self.request = Some(OpenRequest { credit, answer });
     }
 
-    /// Gives up the open request. The next one returns the loans of its answer.
+    /// Gives up the open request. Messages in its answer are never held, so they are lent again.
     pub fn cancel_request(&mut self) {
         self.request = None;
     }
 
-    /// Ready when the open request has ended, with `None` if it has failed. Pending without one.
+    /// Polls the open request, and yields `None` if it has failed. Stays pending if none is open.
     pub fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Option<Lent>> {
         let Some(request) = &mut self.request else {
             return Poll::Pending;
@@ -185,7 +196,8 @@ impl BorrowedPartition {
         self.ended.letters.push((letter, record));
     }
 
-    /// Makes a dead letter of a message that the member no longer has. `poll_failed` reads it.
+    /// Makes a dead letter of a message whose body the member has dropped. `poll_failed` rereads
+    /// it.
     pub fn fail(&mut self, letter: DeadLetter) {
         self.failed.insert(letter.offset, letter);
     }
@@ -195,10 +207,10 @@ impl BorrowedPartition {
         self.failed.len() + self.ended.letters.len()
     }
 
-    /// Reads the messages of dead letters, up to a full commit. Ready when a read has ended,
-    /// with its success. Pending if there is nothing to read.
+    /// Rereads the messages passed to `fail`, until they fill a commit. Yields whether a read has
+    /// succeeded. Stays pending if there is nothing to read.
     pub fn poll_failed(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        if self.read.is_none() && !self.failed.is_empty() && self.ended.full_entry().is_none() {
+        if self.read.is_none() && !self.failed.is_empty() && self.ended.letters_filling_entry().is_none() {
             self.read = self.read_failed();
         }
         let Some(open) = &mut self.read else {
@@ -217,7 +229,7 @@ impl BorrowedPartition {
                 self.dead_letter(letter, record);
             }
         }
-        // The others are no longer stored.
+        // A message that the read has covered but not returned is no longer stored.
         let read_to = if page.end > from {
             page.next.max(from)
         } else {
@@ -285,7 +297,7 @@ impl BorrowedPartition {
 
     fn propose(&mut self, attempts: Vec<Attempt>, role: RoundRole) {
         let ended = self.ended.take_entry();
-        let mut commands = Streams::bury_commands(self.stream, self.rewinds, &ended.letters);
+        let mut commands = Streams::dead_letter_commands(self.stream, self.rewinds, &ended.letters);
         let settle = Settle {
             finished: ended.finished.encode(),
             expired: ended.expired.encode(),
@@ -304,8 +316,8 @@ impl BorrowedPartition {
         self.commit = Some(OpenCommit { ended, has_succeeded });
     }
 
-    /// Ready when the open commit has ended, with its success. Pending without one. The messages of
-    /// a failed commit wait for the next.
+    /// Polls the open commit, and yields whether it has succeeded. Stays pending if none is open.
+    /// The messages of a failed commit wait for the next one.
     pub fn poll_commit(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         let Some(commit) = &mut self.commit else {
             return Poll::Pending;
@@ -384,8 +396,8 @@ impl Ended {
         self.letters.extend(other.letters);
     }
 
-    /// The number of dead letters that fill a log entry. `None`: it has room for more.
-    fn full_entry(&self) -> Option<usize> {
+    /// The number of dead letters that fill a log entry, or `None` if all of them leave room.
+    fn letters_filling_entry(&self) -> Option<usize> {
         let mut bytes = 0;
         let last = self.letters.iter().position(|(letter, record)| {
             bytes += letter.encoded_len() + record.encoded_len();
@@ -399,7 +411,7 @@ impl Ended {
         // A requeue keeps this order.
         self.letters.sort_by_key(|(letter, _)| letter.offset);
         let mut entry = std::mem::take(self);
-        if let Some(count) = entry.full_entry() {
+        if let Some(count) = entry.letters_filling_entry() {
             self.letters = entry.letters.split_off(count);
         }
         entry

@@ -1,5 +1,5 @@
-//! Divides disk space among partitions. The largest tenants lose first, among a tenant's streams
-//! the largest, and among a stream's partitions the largest.
+//! Divides disk space by max-min fairness: among tenants, then among a tenant's streams, then among
+//! a stream's partitions. With a budget of 80, streams of 90 and 10 bytes may keep 70 and 10.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,8 @@ pub(super) fn divide(usage: &mut [Usage<'_>], budget: u64) -> Limits {
     limits
 }
 
-/// The holders that exceed an equal share, and that share. Smaller ones leave their rest to them.
+/// The holders (tenants, streams or partitions) that exceed an equal share, each with that share.
+/// The space that smaller holders leave unused raises the share.
 fn above_their_share<'a, 'b>(
     holders: impl Iterator<Item = &'a [Usage<'b>]>,
     mut budget: u64,

@@ -1,4 +1,8 @@
 //! Creates, changes and deletes streams, and changes their messages on behalf of an operator.
+//!
+//! A *group* is a stream that is the backlog of a shared subscription or an integration.
+//! Definitions change through the meta group's log, and messages through the log of their
+//! partition's shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,29 +41,25 @@ impl Streams {
         }
         declare.may_grow = self.meta.uses_protocol(protocol::GROWING_STREAMS);
         if let Some((known, wanted)) = self.find(name).zip(declare.partitions) {
-            check_growth(
-                known.shards.len() as u32,
-                wanted,
-                self.shards.count().into(),
-                declare.may_grow,
-            )
-            .map_err(|problem| StreamError::Conflict(format!("{name:?}: {problem}")))?;
+            let present = known.shards.len() as u32;
+            check_growth(present, wanted, self.shards.count().into(), declare.may_grow)
+                .map_err(|problem| StreamError::Conflict(format!("{name:?}: {problem}")))?;
         }
         self.change(name, Change::Declare(declare)).await?;
         self.await_growth(name).await;
         self.sync_shards_of(name).await
     }
 
-    /// Whether it is a group whose strategy keeps each topic in order, which needs the topic in one
-    /// partition. A group that exists with another key keeps that.
+    /// Whether a group is partitioned by topic unless declared otherwise. Hashing by topic keeps a
+    /// topic in order only within one partition. An existing group keeps its key.
     fn defaults_to_topic_key(&self, name: &str) -> bool {
         name.starts_with("$share/")
             && self.local.observer.stream_policy().strategy == ShareStrategy::HashTopic
             && self.find(name).is_none_or(|known| known.is_keyed_by_topic)
     }
 
-    /// Gives a shared subscription a stream, unless it has one. `None`: the cluster or the tenant
-    /// has no room for it.
+    /// Gives a shared subscription a stream, unless it has one. Returns `None` if the cluster or
+    /// the tenant has reached its limit of groups.
     ///
     /// # Errors
     /// The change was not confirmed.
@@ -86,7 +86,7 @@ impl Streams {
     /// Deletes a stream or a group with its messages.
     ///
     /// # Errors
-    /// It is unknown, or the change was not confirmed.
+    /// The name is unknown, or the change was not confirmed.
     pub async fn delete(&self, name: &str) -> Result<(), StreamError> {
         self.close(&*self.find(name).ok_or(StreamError::NotFound)?).await
     }
@@ -94,7 +94,7 @@ impl Streams {
     /// Deletes a stream, unless it has changed or got a member since it was read.
     ///
     /// # Errors
-    /// It has changed, or the change was not confirmed.
+    /// The stream has changed, or the deletion was not confirmed.
     pub async fn close(&self, stream: &Stream) -> Result<(), StreamError> {
         let delete = DeleteStream {
             version: stream.version,
@@ -109,7 +109,7 @@ impl Streams {
     /// Makes a group's stored messages unfinished from a time on, and the earlier ones finished.
     ///
     /// # Errors
-    /// It is no group, or the change was not confirmed.
+    /// No group has this name, or the change was not confirmed.
     pub async fn rewind(&self, name: &str, to_ms: u64) -> Result<(), StreamError> {
         let rewinds = self.find(name).ok_or(StreamError::NotFound)?.rewinds + 1;
         self.change(name, Change::Rewind(RewindGroup { to_ms, rewinds }))
@@ -120,7 +120,7 @@ impl Streams {
     /// Changes the replicated state of an integration.
     ///
     /// # Errors
-    /// It is unknown, or the change was not confirmed.
+    /// The integration is unknown, or the change was not confirmed.
     pub async fn change_integration(
         &self,
         name: &str,
@@ -130,7 +130,7 @@ impl Streams {
         self.change(name, Change::Integration(change)).await
     }
 
-    /// Whether an integration's backlog has the other key.
+    /// Whether an integration's backlog is partitioned by another key than `by_topic` asks for.
     pub fn may_rekey(&self, name: &str, by_topic: bool) -> bool {
         self.find(name)
             .is_some_and(|stream| stream.is_keyed_by_topic != by_topic)
@@ -147,15 +147,12 @@ impl Streams {
         }
         let all = self.status().await;
         let status = all.iter().find(|status| status.stream.name == name);
-        let is_caught_up = status
-            .ok_or(StreamError::NotFound)?
-            .partitions
-            .iter()
-            .all(|facts| {
-                facts
-                    .as_ref()
-                    .is_some_and(|facts| facts.backlog == 0 || facts.oldest_ms > finished_until_ms)
-            });
+        let partitions = &status.ok_or(StreamError::NotFound)?.partitions;
+        let is_caught_up = partitions.iter().all(|facts| {
+            facts
+                .as_ref()
+                .is_some_and(|facts| facts.backlog == 0 || facts.oldest_ms > finished_until_ms)
+        });
         if !is_caught_up {
             return Ok(());
         }
@@ -176,11 +173,8 @@ impl Streams {
             Action::Append(append).command(stream.id, 0, Some(record_body(record)))
         };
         let count = records.len() as u64;
-        if self
-            .append(stream, 0, records.into_iter().map(command).collect())
-            .await?
-            == count
-        {
+        let commands = records.into_iter().map(command).collect();
+        if self.append(stream, 0, commands).await? == count {
             Ok(())
         } else {
             Err(StreamError::Conflict(
@@ -189,7 +183,7 @@ impl Streams {
         }
     }
 
-    /// Moves an unfinished message to the dead letters. False: it is finished already.
+    /// Moves an unfinished message to the dead letters. Returns false if it is finished already.
     ///
     /// # Errors
     /// The partition is unknown, or its shard is not available.
@@ -202,11 +196,9 @@ impl Streams {
         let Some(record) = self.unfinished(stream, partition, letter.offset).await? else {
             return Ok(false);
         };
-        let commands = Self::bury_commands(stream.id, stream.rewinds, &[(letter, record)]);
-        let responses = self
-            .shards
-            .request_batch(shard_of(stream, partition)?, commands)
-            .await?;
+        let commands = Self::dead_letter_commands(stream.id, stream.rewinds, &[(letter, record)]);
+        let shard = shard_of(stream, partition)?;
+        let responses = self.shards.request_batch(shard, commands).await?;
         Ok(!responses
             .iter()
             .any(|one| matches!(one.response, Some(Response::Rejected(_)))))
@@ -236,6 +228,8 @@ impl Streams {
             .await
     }
 
+    /// Commits commands in a partition's shard. Returns the number of messages that they have
+    /// affected.
     pub(super) async fn append(
         &self,
         stream: &Stream,
@@ -270,19 +264,18 @@ impl Streams {
                 change: Some(change),
             });
             let (index, response) = self.meta.propose(command, COMMIT_TIMEOUT).await?;
+            if response.accepted {
+                let barrier = &self.routes.barrier;
+                return Ok(barrier.wait(&self.meta, &self.local.links, index).await?);
+            }
             match response.reason.as_str() {
-                _ if response.accepted => Ok(self
-                    .routes
-                    .barrier
-                    .wait(&self.meta, &self.local.links, index)
-                    .await?),
                 NO_SUCH_STREAM => Err(StreamError::NotFound),
                 reason => Err(StreamError::Conflict(format!("{name:?}: {reason}"))),
             }
         })
     }
 
-    /// Returns when the shards of a stream follow its settings.
+    /// Commits a stream's present definition in each of its shards, and returns the stream.
     pub(super) async fn sync_shards_of(&self, name: &str) -> Result<Arc<Stream>, StreamError> {
         let stream = self.find(name).ok_or(StreamError::NotFound)?;
         for partition in 0..stream.shards.len() {

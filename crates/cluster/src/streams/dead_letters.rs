@@ -1,4 +1,7 @@
-//! The commands that make dead letters, and that requeue or discard them one log entry at a time.
+//! Makes, requeues and discards *dead letters*: messages that a group has set aside as failed.
+//!
+//! A partition numbers its dead letters separately from its offsets. A requeue appends them to the
+//! same partition's backlog. Many dead letters are removed in steps, one log entry at a time.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,12 +25,12 @@ const ORDER_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A requeue or discard in one partition, and its progress.
 #[derive(Debug)]
 pub struct Removal {
-    /// The selected numbers, in ascending order. Empty: all.
+    /// The numbers of the selected dead letters, in ascending order. An empty list selects all.
     pub numbers: Vec<u64>,
     /// Whether the dead letters are deleted. Otherwise they are appended to the backlog.
     pub discards: bool,
-    /// The numbers that are not handled yet. The first step ends them at the last dead letter, so
-    /// a message that fails again stays one.
+    /// The range of numbers that is not handled yet. The first step caps it at the last existing
+    /// dead letter, so a message that fails again is not requeued in a loop.
     pub left: Range<u64>,
 }
 
@@ -72,7 +75,7 @@ impl Streams {
                 .filter(|number| removal.selects(*number))
                 .collect();
             let count = self
-                .append(stream, partition, vec![take(stream.id, &numbers, None)])
+                .append(stream, partition, vec![take_command(stream.id, &numbers, None)])
                 .await?;
             removal.advance(end);
             return Ok(count);
@@ -81,7 +84,8 @@ impl Streams {
         for letter in page.records {
             if removal.selects(letter.offset) {
                 let mut record = letter.record.unwrap_or_default();
-                // A rewind skips messages by this time. The arrival keeps the first one.
+                // Rewinds go by the time of storing, so renew it. `arrival` keeps the original
+                // time.
                 self.shards.stamp(&mut record);
                 letters.push((letter.offset, record));
             }
@@ -89,20 +93,20 @@ impl Streams {
         let mut commands = Vec::new();
         for (numbers, records) in in_blocks(&letters, |_| 0) {
             let body = block_body(records, Vec::new());
-            commands.push(take(stream.id, &Offsets::from_iter(numbers), Some(body)));
+            commands.push(take_command(stream.id, &Offsets::from_iter(numbers), Some(body)));
         }
         let count = self.append(stream, partition, commands).await?;
         self.keep_order_of_moved_keys(&stream.name, partition, &letters)
             .await?;
-        // Otherwise some have gone since the read, and the next step reads the others again.
+        // If some dead letters have gone since the read, the next step reads the others again.
         if count == letters.len() as u64 {
             removal.advance(page.next);
         }
         Ok(count)
     }
 
-    /// A dead letter is requeued in its own partition, so that one log entry moves it. If a growth
-    /// has given its key to another partition, that partition has to wait for it.
+    /// Makes newer partitions wait for requeued messages whose keys they have taken over. Such a
+    /// message is requeued in its old partition, because one log entry can then move it atomically.
     async fn keep_order_of_moved_keys(
         self: &Arc<Self>,
         name: &str,
@@ -118,10 +122,10 @@ impl Streams {
         if !has_successors || !requeued.iter().any(has_moved) {
             return Ok(());
         }
-        let held = retry(ORDER_TIMEOUT, ORDER_RETRY_DELAY, || {
-            self.hold_successors(name, partition)
+        let recorded = retry(ORDER_TIMEOUT, ORDER_RETRY_DELAY, || {
+            self.record_requeue_end(name, partition)
         });
-        held.await.map_err(|_| {
+        recorded.await.map_err(|_| {
             StreamError::Conflict(format!(
                 "{name:?}: the cluster did not confirm the order of the requeued messages: \
                  wait until they are finished, then requeue the rest"
@@ -130,7 +134,7 @@ impl Streams {
     }
 
     /// The commands that make dead letters of these messages.
-    pub(super) fn bury_commands(
+    pub(super) fn dead_letter_commands(
         stream: u64,
         rewinds: u64,
         letters: &[(DeadLetter, StreamRecord)],
@@ -145,12 +149,13 @@ impl Streams {
     }
 }
 
-fn take(stream: u64, numbers: &Offsets, body: Option<Publication>) -> ShardCommand {
+/// The command that removes dead letters, and appends the messages in `body` to the backlog.
+fn take_command(stream: u64, numbers: &Offsets, body: Option<Publication>) -> ShardCommand {
     let numbers = numbers.encode();
     Action::TakeDeadLetters(TakeDeadLetters { numbers }).command(stream, 0, body)
 }
 
-/// Divides records, each with a detail of this size, into blocks.
+/// Divides (detail, record) pairs into storage blocks. `size` gives the stored bytes of a detail.
 fn in_blocks<T: Clone>(
     letters: &[(T, StreamRecord)],
     size: impl Fn(&T) -> usize,
@@ -158,8 +163,8 @@ fn in_blocks<T: Clone>(
     let mut blocks = Vec::new();
     let mut start = 0;
     let mut bytes = 0;
-    for (place, (detail, record)) in letters.iter().enumerate() {
-        let end = place + 1;
+    for (index, (detail, record)) in letters.iter().enumerate() {
+        let end = index + 1;
         bytes += (size(detail) + record.encoded_len()) as u64;
         if bytes >= Block::BYTES || (end - start) as u64 == Block::MESSAGES || end == letters.len() {
             blocks.push(letters[start..end].iter().cloned().unzip());

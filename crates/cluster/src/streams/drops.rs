@@ -17,7 +17,7 @@ use crate::shard::Shards;
 /// The log gets at most so many lines in this time. Further drops are added up for a later line.
 const LINES_MAX: usize = 20;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Sums that wait for their line. Beyond that, drops are only counted.
+/// The most entries in `Drops::unlogged`. Further drops appear only in the metric.
 const UNLOGGED_MAX: usize = 10_000;
 /// A deleted stream's name is kept this long, since its shards drop its messages afterwards.
 const NAME_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,6 +46,7 @@ impl StreamNames {
 pub(super) struct Drops {
     /// The streams by id, and the time at which each was last seen.
     streams: BTreeMap<u64, (Arc<Stream>, Instant)>,
+    /// The number of dropped messages, by stream name and reason.
     unlogged: BTreeMap<(String, StreamDrop), u64>,
     /// The lines of the last `LOG_INTERVAL`, and their times.
     logged: BTreeMap<(String, StreamDrop), Instant>,

@@ -1,8 +1,13 @@
-//! Chooses the node that runs an integration. The leader of its first partition decides, from the
-//! reports of the nodes that have it in their configuration. Nothing of this is replicated: a new
-//! leader keeps the node that says it is running.
+//! Chooses the *runner* of an integration: the one node that sends its backlog to the external
+//! system.
 //!
-//! Two nodes may both run for a moment. The lender gives messages to only one of them.
+//! Each node that has the integration in its configuration reports regularly, as a *candidate*, to
+//! the leader of the backlog's first partition. For example, nodes 1, 2 and 3 report, and 2 runs.
+//! If 2 stops, leaves or falls silent, the candidate with the next higher id, 3, takes over.
+//!
+//! Nothing of this is replicated. A new leader keeps the node that says it is running, and chooses
+//! another only after all nodes have reported or `CANDIDATE_TIMEOUT` is over. Two nodes may both
+//! run for a moment, but a partition gives messages to only one of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,20 +19,22 @@ use tokio::time::Instant;
 
 use super::Streams;
 
-/// A node that is silent for this long is no candidate. One without an answer stops running.
+/// The time after which a silent node is no candidate, and a runner that gets no answer stops.
 pub const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The elections that this node holds, by stream.
 #[derive(Default)]
 pub(super) struct Elections(Mutex<BTreeMap<u64, Tally>>);
 
+/// The state of one integration's election.
 struct Tally {
     began: Instant,
     /// The last report of each node, and its time.
     candidates: BTreeMap<u64, (Instant, Candidate)>,
     runner: Option<u64>,
-    /// The next runner is the first candidate with a higher id.
-    previous: u64,
+    /// The id of the latest runner. The next one is the first candidate with a higher id.
+    last_runner: u64,
+    /// The runner's last report, which operators and alerts see.
     report: Option<Candidate>,
 }
 
@@ -38,7 +45,7 @@ impl Tally {
             candidates: BTreeMap::new(),
             runner: None,
             // Node ids are random, so this spreads the integrations over the nodes.
-            previous: stream.wrapping_mul(0x9E37_79B9_7F4A_7C15),
+            last_runner: stream.wrapping_mul(0x9E37_79B9_7F4A_7C15),
             report: None,
         }
     }
@@ -60,16 +67,17 @@ impl Tally {
         self.candidates.insert(node, (now, candidate));
         self.runner = self.runner.or(is_running.then_some(node));
         if self.runner.is_none() && is_settled {
-            let later = self.candidates.keys().filter(|node| **node > self.previous);
+            let later = self.candidates.keys().filter(|node| **node > self.last_runner);
             self.runner = later.chain(self.candidates.keys()).next().copied();
         }
-        self.previous = self.runner.unwrap_or(self.previous);
+        self.last_runner = self.runner.unwrap_or(self.last_runner);
         if self.runner == Some(node) {
             self.note_report(node);
         }
     }
 
-    /// A change of the runner must not hide a failure from the alerts.
+    /// Stores the runner's report. An earlier failure carries over, so that a change of the runner
+    /// does not hide it from the alerts.
     fn note_report(&mut self, node: u64) {
         let mut report = self.candidates[&node].1.clone();
         if let Some(before) = self.report.take() {
@@ -89,6 +97,7 @@ impl Tally {
         self.runner.take_if(|node| !self.candidates.contains_key(node));
     }
 
+    /// Whether every candidate has had time to report to this leader.
     fn is_settled(&self, now: Instant) -> bool {
         now >= self.began + CANDIDATE_TIMEOUT
     }

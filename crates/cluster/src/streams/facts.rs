@@ -1,4 +1,5 @@
-//! The figures of streams, for operators and for the disk budget.
+//! Collects the *facts* of streams: the sizes, rates and members of their partitions. Operators see
+//! them, and they decide which streams are trimmed to fit the disk budget.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use crate::base::{Ask, simulation_env};
 
 /// Rates are averaged over the time between the oldest and the newest of so many samples.
 const SAMPLES: usize = 6;
-/// Deleted messages may always keep this part of the disk budget in the files.
-const DEAD_PART: u64 = 16;
+/// Deleted messages may always occupy the disk budget divided by this, before files are compacted.
+const DELETED_BYTES_DIVISOR: u64 = 16;
 
 /// A partition is busy if it gets this many messages a second.
 const BUSY_PER_SECOND: f64 = 250.0;
@@ -26,7 +27,7 @@ const BUSY_PER_SECOND: f64 = 250.0;
 pub struct StreamStatus {
     /// The definition.
     pub stream: Arc<Stream>,
-    /// `None`: the partition's leader has not answered.
+    /// The figures of each partition, or `None` if its leader has not answered.
     pub partitions: Vec<Option<PartitionFacts>>,
 }
 
@@ -38,6 +39,7 @@ type Totals = BTreeMap<(u64, u32), (u64, u64)>;
 pub(super) struct Samples {
     totals: Mutex<VecDeque<(Instant, Totals)>>,
     volume_bytes: AtomicU64,
+    /// The ids of the streams with a partition that reaches `BUSY_PER_SECOND`.
     busy: Mutex<Vec<u64>>,
 }
 
@@ -49,12 +51,10 @@ impl Streams {
         for slot in &self.shards.slots {
             let Some(replica) = slot.replica() else { continue };
             let (mut facts, version): (Vec<_>, _) = replica.machine.read(|state| {
-                (
-                    state.partitions().map(Partition::facts).collect(),
-                    state.streams_version(),
-                )
+                let facts = state.partitions().map(Partition::facts).collect();
+                (facts, state.streams_version())
             });
-            // The partition of a new stream is empty until the shard has its plan.
+            // A partition that the shard has not created yet is reported as empty.
             for stream in streams
                 .iter()
                 .filter(|stream| stream.id > version && stream.shards.contains(&slot.id.into()))
@@ -69,7 +69,7 @@ impl Streams {
             partitions.extend(facts.into_iter().map(|facts| PartitionFacts {
                 shard: slot.id.into(),
                 leads: replica.leads(),
-                members: self.lenders.loans(slot.id, facts.stream),
+                members: self.lenders.member_loans(slot.id, facts.stream),
                 ..facts
             }));
         }
@@ -77,10 +77,8 @@ impl Streams {
         if let Some((at, totals)) = self.samples.totals.lock().front() {
             let seconds = at.elapsed().as_secs_f64().max(1.0);
             for facts in partitions.iter_mut().filter(|facts| facts.leads) {
-                let (appended, finished) = totals
-                    .get(&(facts.stream, facts.shard))
-                    .copied()
-                    .unwrap_or_default();
+                let earlier = totals.get(&(facts.stream, facts.shard));
+                let (appended, finished) = earlier.copied().unwrap_or_default();
                 facts.appended_per_second = facts.appended_total.saturating_sub(appended) as f64 / seconds;
                 facts.finished_per_second = facts.finished_total.saturating_sub(finished) as f64 / seconds;
             }
@@ -100,19 +98,19 @@ impl Streams {
         self.samples.busy.lock().clone()
     }
 
+    /// Adds to each integration's first partition, if it is led here, which node runs the
+    /// integration.
     fn add_elections(&self, streams: &[Arc<Stream>], partitions: &mut [PartitionFacts]) {
         let is_first = |stream: &Stream, facts: &PartitionFacts| {
             facts.leads && (stream.id, stream.shards.first()) == (facts.stream, Some(&facts.shard))
         };
         let integrations = streams.iter().filter(|stream| stream.integration().is_some());
-        let led: Vec<_> = integrations
-            .filter_map(|stream| {
-                Some((
-                    stream,
-                    partitions.iter().position(|facts| is_first(stream, facts))?,
-                ))
-            })
-            .collect();
+        let mut led = Vec::new();
+        for stream in integrations {
+            if let Some(index) = partitions.iter().position(|facts| is_first(stream, facts)) {
+                led.push((stream, index));
+            }
+        }
         let mut elections = self.elections_of(led.iter().map(|(stream, _)| *stream));
         for (stream, index) in led {
             partitions[index].election = elections.remove(&stream.id);
@@ -122,10 +120,8 @@ impl Streams {
     /// All streams and groups, with the figures of their partitions' leaders.
     pub async fn status(&self) -> Vec<StreamStatus> {
         let nodes = self.ask_nodes().await;
-        let led = nodes
-            .into_iter()
-            .flat_map(|node| node.partitions)
-            .filter(|facts| facts.leads);
+        let replicas = nodes.into_iter().flat_map(|node| node.partitions);
+        let led = replicas.filter(|facts| facts.leads);
         let mut led: BTreeMap<_, _> = led.map(|facts| ((facts.stream, facts.shard), facts)).collect();
         let status = |stream: Arc<Stream>| StreamStatus {
             partitions: stream
@@ -146,11 +142,8 @@ impl Streams {
         };
         let ask = |node| peers.ask(node, AskStreams {});
         let answers = join_all(self.meta.live_members().into_iter().map(ask)).await;
-        answers
-            .into_iter()
-            .flatten()
-            .chain([self.local_facts()])
-            .collect()
+        let others = answers.into_iter().flatten();
+        others.chain([self.local_facts()]).collect()
     }
 
     /// Lets deleted messages stay in the files only as far as the disk budget has room for them.
@@ -160,16 +153,15 @@ impl Streams {
             return;
         }
         let used: u64 = facts.partitions.iter().map(|facts| facts.bytes).sum();
-        let room = facts
-            .bytes_max
-            .saturating_sub(used)
-            .max(facts.bytes_max / DEAD_PART);
+        let free = facts.bytes_max.saturating_sub(used);
+        let room = free.max(facts.bytes_max / DELETED_BYTES_DIVISOR);
         let replicas: Vec<_> = self.shards.replicas().collect();
         for replica in &replicas {
             replica.machine.limit_dead_bytes(room / replicas.len() as u64);
         }
     }
 
+    /// Renews `Samples`, and the limit for deleted messages in files. It is called every second.
     pub(super) async fn sample(&self) {
         let facts = self.local_facts();
         self.limit_files(&facts);
@@ -186,10 +178,8 @@ impl Streams {
             }
         }
         let total = |facts: PartitionFacts| {
-            (
-                (facts.stream, facts.shard),
-                (facts.appended_total, facts.finished_total),
-            )
+            let partition = (facts.stream, facts.shard);
+            (partition, (facts.appended_total, facts.finished_total))
         };
         let mut samples = self.samples.totals.lock();
         samples.push_back((Instant::now(), partitions.into_iter().map(total).collect()));

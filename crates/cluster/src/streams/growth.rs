@@ -1,11 +1,20 @@
 //! Brings a stream's new partitions into use while messages flow.
 //!
-//! With more partitions, a key may move: key 6 is in partition 2 of four, and in partition 6 of
-//! eight. The meta group's leader takes the stream through the phases of `Growth`, and a new leader
-//! goes on from the stored one. These invariants hold:
+//! With more partitions, a key (a hash of the publisher or topic) may move: key 6 is in partition 2
+//! of four, and in partition 6 of eight. Its new messages must not overtake the old ones. So the
+//! meta group's leader takes the stream through these phases, and a new leader resumes the stored
+//! one:
 //!
-//! - No node uses the new number while another still uses the old one. All pause in between.
-//! - An outbox sends a repetition to the partition that has the first copy.
+//! 1. `Announced`: the shards create the new partitions.
+//! 2. `Paused`: nodes hold the stream's messages back, and outboxes send nothing.
+//! 3. `Routed`: messages go to all partitions, but the new ones deliver nothing.
+//! 4. `Sealed`: the *ends* (next offsets) of the old partitions are recorded.
+//!
+//! These invariants hold:
+//!
+//! - No node uses the new number of partitions while another still uses the old one.
+//! - An *outbox*, a shard's durable queue of messages for other shards, sends a repetition to the
+//!   partition that has the first copy.
 //! - All messages of a moved key that went to its old partition lie before
 //!   `Growth::end_of_moved_keys`. The module `predecessors` makes the new partition wait for them.
 
@@ -33,23 +42,23 @@ const ROUTING_TIME: Duration = Duration::from_millis(250);
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
 impl Streams {
-    /// Whether any stream is in its pause.
+    /// Whether the growth of any stream is in the phase `Paused`.
     pub fn is_any_switching(&self) -> bool {
         self.meta.read(|state| state.streams().is_any_switching())
     }
 
-    /// Waits until no stream is in its pause. False: one still is.
+    /// Waits until no growth is in the phase `Paused`. Returns false if the wait times out.
     pub async fn await_switches(&self) -> bool {
-        self.await_catalog(|| !self.is_any_switching()).await
+        self.await_definitions(|| !self.is_any_switching()).await
     }
 
     /// Gives a stream's growth some time to end. It goes on by itself after that.
     pub(super) async fn await_growth(&self, name: &str) {
-        self.await_catalog(|| self.find(name).is_none_or(|stream| !stream.is_growing()))
+        self.await_definitions(|| self.find(name).is_none_or(|stream| !stream.is_growing()))
             .await;
     }
 
-    async fn await_catalog(&self, is_reached: impl Fn() -> bool) -> bool {
+    async fn await_definitions(&self, is_reached: impl Fn() -> bool) -> bool {
         let reached = async {
             loop {
                 let generation = self.generation();
@@ -62,7 +71,8 @@ impl Streams {
         is_reached() || Box::pin(timeout(WAIT_MAX, reached)).await.is_ok()
     }
 
-    /// Runs until the node stops.
+    /// Advances unfinished growths whenever this node manages the streams. Runs until the node
+    /// stops.
     pub(crate) async fn run_growth(self: &Arc<Self>) {
         loop {
             let generation = self.generation();
@@ -71,14 +81,14 @@ impl Streams {
                 .iter()
                 .flat_map(|stream| stream.growths.iter().map(move |growth| (stream, growth)));
             let open: Vec<_> = growths
-                .filter(|(stream, growth)| is_open(stream, growth))
+                .filter(|(stream, growth)| has_steps_left(stream, growth))
                 .collect();
             if open.is_empty() {
                 self.changed(generation).await;
                 continue;
             }
             for (stream, growth) in open {
-                // A pause that has been left open stops the outboxes, for which other growths wait.
+                // A paused growth goes first: it stops the outboxes, for which other growths wait.
                 if self.are_managed_here() && (growth.phase() == Phase::Paused || !self.is_any_switching()) {
                     self.advance(stream, growth.clone()).await;
                 }
@@ -87,44 +97,45 @@ impl Streams {
         }
     }
 
-    /// Takes a growth as far as it can go now. `None`: it has to be continued later.
+    /// Takes a growth as far as it can go now. Returns `None` if it stops before a group's last
+    /// step, which records that the old partitions have finished all messages with moved keys.
     async fn advance(self: &Arc<Self>, stream: &Stream, mut growth: Growth) -> Option<()> {
         let all_shards: Vec<u32> = (0..self.shards.count().into()).collect();
         let earlier = &stream.shards[..growth.partitions_before as usize];
         if growth.phase() == Phase::Announced {
             // A pause begins only if all shards and nodes answer, so that it is short.
-            self.ends_in(&all_shards, stream.id).await?;
+            self.ask_ends(&all_shards, stream.id).await?;
             self.sync_shards_of(&stream.name).await.ok()?;
-            self.enter(stream, &mut growth, Phase::Announced).await?;
+            self.commit_phase(stream, &mut growth, Phase::Announced).await?;
         }
         if growth.phase() <= Phase::Paused {
             // A new leader repeats this step, to wait until all nodes have paused.
-            self.enter(stream, &mut growth, Phase::Paused).await?;
-            let Some(ends) = self.ends_in(&all_shards, stream.id).await else {
-                self.enter(stream, &mut growth, Phase::Announced).await;
+            self.commit_phase(stream, &mut growth, Phase::Paused).await?;
+            let Some(ends) = self.ask_ends(&all_shards, stream.id).await else {
+                self.commit_phase(stream, &mut growth, Phase::Announced).await;
                 return None;
             };
             growth.outbox_ends = ends.iter().map(|ends| ends.outbox_end).collect();
             growth.restored_backups = ends.iter().filter_map(|ends| ends.restored_backup).collect();
-            self.enter(stream, &mut growth, Phase::Routed).await?;
+            self.commit_phase(stream, &mut growth, Phase::Routed).await?;
         }
         if growth.phase() == Phase::Routed {
             self.await_earlier_messages(stream, &growth).await?;
-            let present = self.ends_in(earlier, stream.id).await?;
+            let present = self.ask_ends(earlier, stream.id).await?;
             // After a recovery, the growth has ends already, which a partition may no longer reach.
             growth.ends.resize(earlier.len(), u64::MAX);
             for (end, present) in growth.ends.iter_mut().zip(present) {
                 *end = present.end.min(*end);
             }
             fault!(self.faults(), ignores_predecessors => growth.ends.fill(0));
-            self.enter(stream, &mut growth, Phase::Sealed).await?;
+            self.commit_phase(stream, &mut growth, Phase::Sealed).await?;
             tracing::info!(
                 stream = stream.name,
                 partitions = stream.shards.len(),
                 "new partitions are in use"
             );
         }
-        let progress = self.ends_in(earlier, stream.id).await?;
+        let progress = self.ask_ends(earlier, stream.id).await?;
         let is_finished = |(partition, now): (usize, &Records)| {
             let end = growth.end_of_moved_keys(partition);
             now.rewinds == stream.rewinds && end.is_some_and(|end| now.first_unfinished >= end)
@@ -134,26 +145,27 @@ impl Streams {
         }
         // From here on, the new partitions work even if the shards of the earlier ones are lost.
         growth.finished_at_rewinds = Some(stream.rewinds);
-        self.enter(stream, &mut growth, Phase::Sealed).await
+        self.commit_phase(stream, &mut growth, Phase::Sealed).await
     }
 
-    /// Makes the partitions that have taken keys from this one wait for all that it has now.
-    /// `None`: that was not confirmed.
-    pub(super) async fn hold_successors(self: &Arc<Self>, name: &str, partition: usize) -> Option<()> {
+    /// Records a partition's present end in `Growth::requeue_ends`, after dead letters were
+    /// requeued in it. The partitions that took keys from it then wait for these messages too.
+    /// Returns `None` if the change was not confirmed.
+    pub(super) async fn record_requeue_end(self: &Arc<Self>, name: &str, partition: usize) -> Option<()> {
         let stream = self.find(name)?;
         // The first growth after a partition was made applies to all of its successors.
         let is_later = |growth: &&Growth| partition < growth.partitions_before as usize;
         let mut growth = stream.growths.iter().find(is_later)?.clone();
-        let present = self.ends_in(&[stream.shards[partition]], stream.id).await?;
+        let present = self.ask_ends(&[stream.shards[partition]], stream.id).await?;
         growth.requeue_ends.resize(growth.partitions_before as usize, 0);
         growth.requeue_ends[partition] = present.first()?.end;
         growth.finished_at_rewinds = None;
         let phase = growth.phase();
-        self.enter(&stream, &mut growth, phase).await
+        self.commit_phase(&stream, &mut growth, phase).await
     }
 
     /// Commits the next step of a growth, and waits until all serving nodes have applied it.
-    async fn enter(&self, stream: &Stream, growth: &mut Growth, phase: Phase) -> Option<()> {
+    async fn commit_phase(&self, stream: &Stream, growth: &mut Growth, phase: Phase) -> Option<()> {
         growth.set_phase(phase);
         growth.step += 1;
         let advance = AdvanceGrowth {
@@ -171,24 +183,21 @@ impl Streams {
             matches!(progress, OutboxProgress::Passed(_)).then_some(())?;
         }
         for partition in 0..growth.partitions_before as usize {
-            self.shards
-                .flush_all_nodes(stream.shard(partition))
-                .await
-                .then_some(())?;
+            if !self.shards.flush_all_nodes(stream.shard(partition)).await {
+                return None;
+            }
         }
         Some(())
     }
 
-    async fn ends_in(self: &Arc<Self>, shards: &[u32], stream: u64) -> Option<Vec<Records>> {
+    /// Asks shards for the ends of their partition and outbox. Returns `None` unless all answer.
+    async fn ask_ends(self: &Arc<Self>, shards: &[u32], stream: u64) -> Option<Vec<Records>> {
         let mut asking = Vec::new();
         for shard in shards {
             asking.push(self.ask(ShardId::decode(*shard)?, stream, Request::Ends(AskEnds {})));
         }
-        timeout(ENDS_TIMEOUT, join_all(asking))
-            .await
-            .ok()?
-            .into_iter()
-            .collect()
+        let answers = timeout(ENDS_TIMEOUT, join_all(asking)).await.ok()?;
+        answers.into_iter().collect()
     }
 
     /// Answers `AskEnds`. The read index keeps a former leader from giving old ends.
@@ -212,11 +221,12 @@ impl Streams {
 }
 
 /// Whether a growth has steps left. The readers of a stream keep their order by themselves.
-fn is_open(stream: &Stream, growth: &Growth) -> bool {
+fn has_steps_left(stream: &Stream, growth: &Growth) -> bool {
     growth.phase() < Phase::Sealed || stream.is_group() && growth.finished_at_rewinds != Some(stream.rewinds)
 }
 
-/// Explains why the meta group would refuse this number of partitions.
+/// Checks that `wanted` is a multiple of the present number of partitions. This repeats the rule of
+/// `MetaState::grow`, which decides, only to give the operator better advice. Keep the two in step.
 pub(super) fn check_growth(present: u32, wanted: u32, shards: u32, may_grow: bool) -> Result<(), String> {
     let wanted = wanted.min(shards);
     if wanted == present || may_grow && wanted.is_multiple_of(present) {

@@ -1,8 +1,16 @@
-//! The loans of one partition of a group: which member holds which messages, and which it gets
-//! next. Only the leader has it. A new leader rebuilds it from the members' requests.
+//! Decides which member of a worker group gets which messages of one partition. The ledger does no
+//! I/O and is not replicated: a new leader rebuilds it from the members' requests.
 //!
-//! An unfinished message before `read_to` waits, or is in the queue or the loans of one member. The
-//! ledger never ends a message: one that all members have declined waits for a further member.
+//! A request has the member's *credit* (the most messages that it wants) and the offsets that it
+//! holds. For example, `report` notes a credit of two, and `add` enters offsets 0 to 9. `assign`
+//! moves 0 and 1 to the member's *queue*, and `lend` makes them its *loans* when the answer is
+//! sent. If the next request lacks 1, and 1 is not *finished* (acknowledged), it waits again.
+//!
+//! - An unfinished message before `read_to` waits, is deferred, or is in the queue or the loans of
+//!   one member.
+//! - The ledger never finishes a message. A member *declines* those that its access rules or packet
+//!   size forbid. A message that all members have declined waits for a further member.
+//! - With a *keyed* strategy (a hash or `sticky`), a key is assigned to one member at a time.
 
 mod keys;
 mod member;
@@ -16,43 +24,56 @@ use cluster_proto::{Borrow, MemberLoans, StreamRecord};
 use cluster_state::Offsets;
 use cluster_state::placement::rank;
 
-use super::predecessors::HeldKeys;
+use super::predecessors::BlockedKeys;
 use crate::base::ShareStrategy;
 use keys::KeyedMessages;
 use member::Member;
 use roster::Roster;
 
-/// Most entries for waiting messages: one for each with a key, and one for each run of others. It
-/// also bounds the gaps in the partition's finished offsets.
+/// The number of entries at which reading stops. A waiting message with a key takes one entry, and
+/// so does a range of others. This also bounds the gaps in the partition's finished offsets.
 const ENTRIES_MAX: usize = 100_000;
-/// The slowest of this many next members limits the length of a run.
+/// The number of next members in turn among which `assign_in_turn` looks for the slowest.
 const COMPARED_MEMBERS: usize = 16;
 
-/// The client id, the connection's epoch, and the membership on that connection.
-pub(super) type MemberId = (String, u64, u64);
+/// Identifies a member. The order of the fields keeps the members of one client next to each other.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct MemberId {
+    pub(super) client: String,
+    /// Tells the connections of one client apart.
+    epoch: u64,
+    /// Tells the successive subscriptions of one connection apart.
+    membership: u64,
+}
 
 #[derive(Default)]
 pub(super) struct Ledger {
     strategy: ShareStrategy,
     members: BTreeMap<MemberId, Member>,
     roster: Roster,
+    /// The offset up to which the partition's messages were added.
     read_to: u64,
-    /// No member holds a message from this offset on.
+    /// An upper bound of all lent offsets.
     lent_to: u64,
-    /// Waiting messages whose key does not decide. With keys, all members have declined them.
+    /// The waiting messages. With a keyed strategy, these are only the ones that all members have
+    /// declined, and the others are in `keyed`.
     waiting: Offsets,
-    /// Empty unless the strategy has keys.
     keyed: KeyedMessages,
-    held_keys: HeldKeys,
-    /// The messages with these keys, by offset. Each has its held key, and its key for the
-    /// strategy.
+    /// The keys that must not be lent yet, because an older partition has earlier messages with
+    /// them.
+    blocked_keys: BlockedKeys,
+    /// The messages with blocked keys, as offset to (partition key, key for the strategy).
     deferred: BTreeMap<u64, (u32, Option<u32>)>,
-    /// The place of the member that is served next.
+    /// The roster index of the member that is served next.
     turn: usize,
 }
 
 pub(super) fn id_of(request: &Borrow) -> MemberId {
-    (request.client.clone(), request.epoch, request.membership)
+    MemberId {
+        client: request.client.clone(),
+        epoch: request.epoch,
+        membership: request.membership,
+    }
 }
 
 impl Ledger {
@@ -75,16 +96,16 @@ impl Ledger {
 
     /// Whether the ledger has this request of a member, or a later one.
     pub(super) fn has_seen(&self, id: &MemberId, number: u64) -> bool {
-        self.members
-            .get(id)
-            .is_some_and(|member| member.request.number >= number)
+        let member = self.members.get(id);
+        member.is_some_and(|member| member.request.number >= number)
     }
 
-    /// Takes in a member's request.
+    /// Applies a member's request. Loans that it no longer lists wait again, unless they are
+    /// finished.
     pub(super) fn report(&mut self, id: &MemberId, mut request: Borrow, finished: &Offsets) {
         let held = Offsets::decode(&std::mem::take(&mut request.held));
         if !self.members.contains_key(id) {
-            self.admit(id, &held);
+            self.add_member(id, &held);
         }
         let is_keyed = self.is_keyed();
         let Some(member) = self.members.get_mut(id) else {
@@ -92,11 +113,11 @@ impl Ledger {
         };
         let leaves = request.leaves;
         let has_surplus = !is_keyed && member.queue.len() > request.credit.into();
-        let has_changed = member.follow(request, &self.keyed);
-        let over = member.loans.without(&held);
-        let returned = over.without(finished);
-        member.loans.subtract(&over);
-        self.keyed.forget(member, &over.without(&returned));
+        let has_changed = member.apply_request(request, &self.keyed);
+        let ended = member.loans.without(&held);
+        let returned = ended.without(finished);
+        member.loans.subtract(&ended);
+        self.keyed.forget(member, &ended.without(&returned));
         self.roster.update(member);
         self.keyed.note_room(member);
         self.take_back(id, &returned);
@@ -106,15 +127,15 @@ impl Ledger {
             self.members_changed();
         } else if has_surplus || !returned.is_empty() {
             // Returned messages go out before those in the queues.
-            self.empty_queues();
+            self.unassign_queues();
         }
     }
 
     /// Adds a member. It keeps the loans of an earlier leader, unless another member has them now.
-    fn admit(&mut self, id: &MemberId, held: &Offsets) {
-        self.empty_queues();
+    fn add_member(&mut self, id: &MemberId, held: &Offsets) {
+        self.unassign_queues();
         self.read_declined_again();
-        let mut member = Member::new(&id.0);
+        let mut member = Member::new(&id.client);
         let mut claimed = held.clone();
         for other in self.members.values() {
             claimed = claimed.without(&other.loans);
@@ -159,25 +180,27 @@ impl Ledger {
         }
     }
 
+    /// Decides anew which members get messages, and undoes the assignments that are not lent yet.
     fn members_changed(&mut self) {
-        self.empty_queues();
+        self.unassign_queues();
         self.read_declined_again();
         // Members with QoS 0 have no window, so they would take everything from the others.
         let has_window = |member: &Member| !member.request.is_retiring && !member.request.is_qos_0;
         let takes_qos_0 = !self.members.values().any(has_window);
         let mut members = self.members.iter_mut().peekable();
-        let mut follows_twin = false;
+        let mut same_client_before = false;
         while let Some((id, member)) = members.next() {
-            let precedes_twin = members.peek().is_some_and(|(next, _)| next.0 == id.0);
-            member.has_twin = follows_twin || precedes_twin;
+            let same_client_after = members.peek().is_some_and(|(next, _)| next.client == id.client);
+            member.shares_client_id = same_client_before || same_client_after;
             member.is_eligible = has_window(member) || takes_qos_0 && !member.request.is_retiring;
-            follows_twin = precedes_twin;
+            same_client_before = same_client_after;
         }
         self.keyed.offer_all_again(self.members.values_mut());
         self.roster = Roster::of(&mut self.members);
     }
 
-    /// Goes back to the first message that all members have declined, whose key is forgotten.
+    /// Moves `read_to` back to the first message that all members have declined. The keys of such
+    /// messages are not kept, so they have to be read again before another member can get them.
     fn read_declined_again(&mut self) {
         if self.is_keyed()
             && let Some(first) = self.waiting.first()
@@ -189,7 +212,7 @@ impl Ledger {
         }
     }
 
-    fn empty_queues(&mut self) {
+    fn unassign_queues(&mut self) {
         let is_keyed = self.is_keyed();
         for id in self.roster.with_queue() {
             let Some(member) = self.members.get_mut(&id) else {
@@ -208,43 +231,44 @@ impl Ledger {
 
     /// Adds the unfinished messages from `read_to` up to `next`.
     pub(super) fn add<'a>(&mut self, records: impl Iterator<Item = (u64, &'a StreamRecord)>, next: u64) {
-        let mut free = Vec::new();
+        let mut unblocked = Vec::new();
         for (offset, record) in records {
             let key = key_of_record(self.strategy, record);
-            match self.held_keys.key_of(record) {
-                Some(held) => _ = self.deferred.insert(offset, (held, key)),
-                None => free.push((offset, key)),
+            match self.blocked_keys.key_of(record) {
+                Some(partition_key) => _ = self.deferred.insert(offset, (partition_key, key)),
+                None => unblocked.push((offset, key)),
             }
         }
-        self.add_free(free);
+        self.add_unblocked(unblocked);
         self.read_to = next.max(self.read_to);
     }
 
     /// Sets the keys that wait for other partitions, and releases the messages of all others.
-    pub(super) fn hold_keys(&mut self, held: HeldKeys) {
-        let free = self
+    pub(super) fn set_blocked_keys(&mut self, blocked: BlockedKeys) {
+        let unblocked = self
             .deferred
-            .extract_if(.., |_, (key, _)| !held.keys.contains(key));
-        let free = free.map(|(offset, (_, key))| (offset, key)).collect();
-        self.add_free(free);
-        self.held_keys = held;
+            .extract_if(.., |_, (partition_key, _)| !blocked.keys.contains(partition_key));
+        let unblocked = unblocked.map(|(offset, (_, key))| (offset, key)).collect();
+        self.add_unblocked(unblocked);
+        self.blocked_keys = blocked;
     }
 
-    /// The messages that later ones of their key need not wait for: those that all members have
-    /// declined, and the loans if no key is bound to a member.
-    pub(super) fn passable(&self) -> Offsets {
+    /// The messages that later ones with the same key may overtake: those that all members have
+    /// declined and, unless the strategy is keyed, all loans.
+    pub(super) fn overtakable(&self) -> Offsets {
         let declined = self.members.values().map(|member| member.declined.clone());
-        let mut passable = declined.reduce(|all, own| all.common(&own)).unwrap_or_default();
+        let mut overtakable = declined.reduce(|all, own| all.common(&own)).unwrap_or_default();
         if !self.is_keyed() {
-            self.members
-                .values()
-                .for_each(|member| passable.extend(&member.loans));
+            for member in self.members.values() {
+                overtakable.extend(&member.loans);
+            }
         }
-        passable
+        overtakable
     }
 
-    /// Adds messages that may be lent, in the order of their offsets, with their keys.
-    fn add_free(&mut self, messages: Vec<(u64, Option<u32>)>) {
+    /// Adds messages as (offset, key for the strategy), in ascending order. A message that an
+    /// earlier leader has lent stays with its member.
+    fn add_unblocked(&mut self, messages: Vec<(u64, Option<u32>)>) {
         let from = messages.first().map_or(u64::MAX, |(offset, _)| *offset);
         let members = self.members.values_mut().take_while(|_| from < self.lent_to);
         let mut holders: Vec<&mut Member> = members
@@ -282,34 +306,33 @@ impl Ledger {
         }
     }
 
-    /// Gives each member with room an equal run, which keeps the lists short. If all are fast, a
-    /// run is longer than their share, which saves calls. False: none got any.
+    /// Gives each member with room an equal *run* of consecutive messages, which keeps the sets of
+    /// offsets small. Fast members get more than their share, which saves requests. Returns true if
+    /// any member got a message.
     fn assign_in_turn(&mut self) -> bool {
         let count = self.members.len();
         let first = match self.strategy {
             ShareStrategy::Random => rank(0, self.read_to as u32) as usize % count,
             _ => self.turn % count,
         };
-        let hungry = self.roster.count_with_room();
-        let share = self.waiting.len().div_ceil(hungry.max(1) as u64);
+        let members_with_room = self.roster.count_with_room();
+        let share = self.waiting.len().div_ceil(members_with_room.max(1) as u64);
         let next = self.roster.with_room_from(first).take(COMPARED_MEMBERS);
         let slowest = next
-            .map(|place| self.members[self.roster.id(place)].request.run)
+            .map(|index| self.members[self.roster.id(index)].request.run)
             .min();
         let run = share.max(slowest.unwrap_or(0).into());
         let mut any = false;
         let mut from = first;
-        for _ in 0..hungry {
-            let Some(place) = self
-                .roster
-                .with_room_from(from)
-                .next()
-                .filter(|_| !self.waiting.is_empty())
-            else {
+        for _ in 0..members_with_room {
+            if self.waiting.is_empty() {
+                break;
+            }
+            let Some(index) = self.roster.with_room_from(from).next() else {
                 break;
             };
-            from = place + 1;
-            if let Some(member) = self.members.get_mut(self.roster.id(place))
+            from = index + 1;
+            if let Some(member) = self.members.get_mut(self.roster.id(index))
                 && member.take_from(&mut self.waiting, run)
             {
                 self.roster.update(member);
@@ -333,7 +356,7 @@ impl Ledger {
         })
     }
 
-    /// Takes messages out of a member's queue: those that it gets, and those that nobody gets.
+    /// Moves `lent` from a member's queue to its loans, and drops `gone` (finished or expired).
     pub(super) fn lend(&mut self, id: &MemberId, lent: &Offsets, gone: &Offsets) {
         let Some(member) = self.members.get_mut(id) else {
             return;
@@ -348,14 +371,14 @@ impl Ledger {
         self.lent_to = self.lent_to.max(lent.end());
     }
 
-    /// Frees the entries of finished messages, and describes the members.
-    pub(super) fn tidy_up(&mut self, finished: &Offsets) -> Vec<MemberLoans> {
+    /// Frees the entries of finished messages, and returns each member's counts for operators.
+    pub(super) fn compact_and_count_loans(&mut self, finished: &Offsets) -> Vec<MemberLoans> {
         self.waiting.remove(0..finished.next_missing(0));
         let mut loans = Vec::with_capacity(self.members.len());
         for (id, member) in &mut self.members {
             member.join_declined(finished);
             loans.push(MemberLoans {
-                client: id.0.clone(),
+                client: id.client.clone(),
                 unfinished: member.loans.without(finished).len(),
                 declined: member.declined_count,
             });

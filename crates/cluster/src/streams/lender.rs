@@ -1,12 +1,26 @@
-//! The task that lends the messages of one partition to the members of its group. It runs on the
-//! shard's leader while members ask.
+//! The task that lends the messages of one partition to the members of its worker group.
+//!
+//! Each message should be with one member at a time, without a log entry for each delivery. So the
+//! shard's leader keeps its *loans* only in memory, in a [`Ledger`]. Each member long-polls with
+//! its *credit* (the most messages that it wants) and all offsets that it holds. Members commit
+//! *finished* (acknowledged) messages to the partition themselves.
+//!
+//! For example, a member is lent 7 and 8, and its next request holds neither. The partition has 7
+//! as finished, so only 8 is lent again. A lost answer needs no other repair.
+//!
+//! - A new lender lends nothing until the connected members have reported the loans of the previous
+//!   leader, or until `REPORT_TIMEOUT` is over.
+//! - A partition that was added later took its keys from older ones, its *predecessors*. A key is
+//!   *blocked* while they have earlier messages with it. Nothing is lent until these keys are
+//!   known.
+//! - A *rewind*, with which an operator moves the group's position, voids all loans.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    Borrow, MemberLoans, NodeId, OffsetRecord, Records, SequenceRange, Settle, ShardId, Stream, StreamRecord,
+    Borrow, NodeId, OffsetRecord, Records, SequenceRange, Settle, ShardId, Stream, StreamRecord,
     partition_command::Action,
 };
 use cluster_state::placement::key_of;
@@ -20,9 +34,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use transport::FULL_LINE_WAIT_MAX;
 
-use super::kept::Kept;
 use super::ledger::{Ledger, MemberId, id_of};
-use super::predecessors::HeldKeys;
+use super::lender_registry::LenderFacts;
+use super::page_cache::PageCache;
+use super::predecessors::BlockedKeys;
 use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
 use super::{Streams, reads};
 use crate::base::fault;
@@ -31,153 +46,80 @@ use crate::shard::Shard;
 use crate::time::Clock;
 
 /// A member that is silent for this long loses its loans.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time for which a new leader waits for the connected members to state their loans.
-const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FACTS_INTERVAL: Duration = Duration::from_millis(250);
-/// The shortest time between two looks at all members, for their timeouts.
+/// The shortest time between two checks of all members for timeouts.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
-/// A member returns what it cannot send soon, and a silent one loses its loans. So a loan of this
-/// age has reached its client.
-const SENT_AFTER: Duration = MEMBER_TIMEOUT.saturating_add(Duration::from_millis(500));
-const REQUESTS_MAX: usize = 4096;
 /// Pages that are read before further requests are taken.
 const PAGES_PER_PASS: usize = 8;
-/// Messages that are kept after they were read, for lending them or lending them again.
-const KEPT_BYTES_MAX: usize = 2 << 20;
+/// The size to which the page cache shrinks before each read.
+const CACHE_BYTES_MAX: usize = 2 << 20;
 
-type Request = (Borrow, oneshot::Sender<Records>);
-
-/// The part of a lender's state that other tasks read. It is renewed every `FACTS_INTERVAL`.
-#[derive(Default)]
-struct LenderFacts {
-    loans: Vec<MemberLoans>,
-    /// The messages that were passable at each renewal within `SENT_AFTER`, and at the one before.
-    /// It is empty unless the group has grown.
-    passable: VecDeque<(Instant, Offsets)>,
-}
-
-/// The running lenders of this node, by shard and stream.
-#[derive(Default)]
-pub(super) struct Lenders(Mutex<BTreeMap<(ShardId, u64), Handle>>);
-
-struct Handle {
-    requests: mpsc::Sender<Request>,
-    facts: Arc<Mutex<LenderFacts>>,
-}
-
-impl Lenders {
-    /// The members that ask a partition, with the number of their unfinished messages.
-    pub(super) fn loans(&self, shard: ShardId, stream: u64) -> Vec<MemberLoans> {
-        self.read(shard, stream, |facts| facts.loans.clone())
-    }
-
-    /// The unfinished messages that a new partition need not wait for.
-    pub(super) fn passable(&self, shard: ShardId, stream: u64) -> Offsets {
-        self.read(shard, stream, |facts| {
-            let Some(((first, oldest), (last, _))) = facts.passable.front().zip(facts.passable.back()) else {
-                return Offsets::default();
-            };
-            if *last < *first + SENT_AFTER {
-                return Offsets::default();
-            }
-            facts
-                .passable
-                .iter()
-                .fold(oldest.clone(), |all, (_, one)| all.common(one))
-        })
-    }
-
-    fn read<T: Default>(&self, shard: ShardId, stream: u64, look: impl FnOnce(&LenderFacts) -> T) -> T {
-        let lenders = self.0.lock();
-        let running = lenders
-            .get(&(shard, stream))
-            .filter(|handle| !handle.requests.is_closed());
-        running.map_or_else(T::default, |handle| look(&handle.facts.lock()))
-    }
-}
-
-impl Streams {
-    /// Passes a member's request to the partition's lender. The answer fails if that ends or is
-    /// busy.
-    pub(super) fn lend(
-        self: &Arc<Self>,
-        shard: ShardId,
-        stream: u64,
-        group: Arc<RaftGroup<Shard>>,
-        borrow: Borrow,
-    ) -> oneshot::Receiver<Records> {
-        let (reply, answer) = oneshot::channel();
-        let mut lenders = self.lenders.0.lock();
-        if lenders
-            .get(&(shard, stream))
-            .is_none_or(|handle| handle.requests.is_closed())
-        {
-            lenders.retain(|_, handle| !handle.requests.is_closed());
-            let (requests, received) = mpsc::channel(REQUESTS_MAX);
-            let lender = Lender::new(self.clone(), shard, stream, group);
-            let facts = lender.facts.clone();
-            lenders.insert((shard, stream), Handle { requests, facts });
-            let stop = self.local.lifecycle.stop.clone();
-            tokio::spawn(stop.run_until_cancelled_owned(lender.run(received)));
-        }
-        let _ = lenders[&(shard, stream)].requests.try_send((borrow, reply));
-        answer
-    }
+pub(super) struct LoanRequest {
+    pub(super) borrow: Borrow,
+    pub(super) reply: oneshot::Sender<Records>,
 }
 
 /// A member's last request.
-struct Poll {
+struct LastRequest {
     node: NodeId,
     at: Instant,
-    /// `None`: it is answered.
+    /// The channel for the answer, until the request is answered.
     reply: Option<oneshot::Sender<Records>>,
 }
 
-struct Lender {
+pub(super) struct Lender {
     streams: Arc<Streams>,
     shard: ShardId,
     stream: u64,
-    group: Arc<RaftGroup<Shard>>,
+    replica: Arc<RaftGroup<Shard>>,
     ledger: Ledger,
+    /// The partition's number of rewinds for which the ledger is valid.
     rewinds: u64,
-    polls: BTreeMap<MemberId, Poll>,
-    kept: Kept,
-    /// Connected members that may have loans of an earlier leader, and the end of the wait for
-    /// them.
-    awaited: (BTreeSet<String>, Instant),
-    settled: Settled,
-    facts: Arc<Mutex<LenderFacts>>,
-    /// The ledger has been told which keys wait for the partition's predecessors.
-    knows_held_keys: bool,
-    /// The wait for a change of these keys. `None`: there are no predecessors.
-    next_held_keys: Option<AbortOnDropHandle<HeldKeys>>,
-    /// The stream's definition, and the generation of the catalog in which it was looked up.
+    last_requests: BTreeMap<MemberId, LastRequest>,
+    cache: PageCache,
+    /// The client ids of connected members that have not sent this lender a request yet. They may
+    /// hold loans of the previous leader, so lending waits for them until `report_deadline`.
+    unreported_clients: BTreeSet<String>,
+    report_deadline: Instant,
+    undeliverable: Undeliverable,
+    pub(super) facts: Arc<Mutex<LenderFacts>>,
+    /// Whether the ledger's blocked keys are valid. Lending pauses while they are not.
+    knows_blocked_keys: bool,
+    /// The task that returns the blocked keys when they change, if the partition has predecessors.
+    next_blocked_keys: Option<AbortOnDropHandle<BlockedKeys>>,
     definition: Option<Arc<Stream>>,
-    catalog_generation: Option<u64>,
+    /// The value of `Streams::generation` at which `definition` was looked up.
+    definition_generation: Option<u64>,
 }
 
 /// Messages that no member gets, and that the partition has not been told of yet.
 #[derive(Default)]
-struct Settled {
-    /// Skipped after a rewind.
+struct Undeliverable {
+    /// Messages from before the time to which the group was rewound.
     skipped: Offsets,
     expired: Offsets,
 }
 
 impl Lender {
-    fn new(streams: Arc<Streams>, shard: ShardId, stream: u64, group: Arc<RaftGroup<Shard>>) -> Self {
-        let has_backlog = group.machine.read(|state| {
-            state
-                .partition(stream)
-                .is_some_and(|partition| partition.facts().backlog > 0)
+    pub(super) fn new(
+        streams: Arc<Streams>,
+        shard: ShardId,
+        stream: u64,
+        replica: Arc<RaftGroup<Shard>>,
+    ) -> Self {
+        let has_backlog = replica.machine.read(|state| {
+            let partition = state.partition(stream);
+            partition.is_some_and(|partition| partition.facts().backlog > 0)
         });
-        let awaited = streams.meta.read(|state| {
-            let definition = state
-                .streams()
-                .iter()
-                .find(|known| known.id == stream && has_backlog)?;
+        let unreported_clients = streams.meta.read(|state| {
+            if !has_backlog {
+                return None;
+            }
+            let definition = state.streams().iter().find(|known| known.id == stream)?;
             let members = state
                 .share_members_after(&definition.name, "")
                 .take_while(|(name, _)| *name == definition.name);
@@ -191,69 +133,71 @@ impl Lender {
             streams,
             shard,
             stream,
-            group,
+            replica,
             rewinds: 0,
-            polls: BTreeMap::new(),
-            kept: Kept::default(),
-            awaited: (awaited.unwrap_or_default(), Instant::now() + COLLECT_TIMEOUT),
-            settled: Settled::default(),
+            last_requests: BTreeMap::new(),
+            cache: PageCache::default(),
+            unreported_clients: unreported_clients.unwrap_or_default(),
+            report_deadline: Instant::now() + REPORT_TIMEOUT,
+            undeliverable: Undeliverable::default(),
             facts: Arc::default(),
-            knows_held_keys: false,
-            next_held_keys: None,
+            knows_blocked_keys: false,
+            next_blocked_keys: None,
             definition: None,
-            catalog_generation: None,
+            definition_generation: None,
         }
     }
 
-    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
-        let signal = self.group.machine.partition_signal(self.stream);
+    /// Serves requests until no member is left, or until this node no longer leads the shard.
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<LoanRequest>) {
+        let signal = self.replica.machine.partition_signal(self.stream);
         let mut next = requests.recv().await;
         let mut facts_at = Instant::now();
         let mut due = None;
-        self.follow_catalog();
-        self.hold_keys(None);
-        while self.group.leads() {
+        self.follow_definition();
+        self.set_blocked_keys(None);
+        while self.replica.leads() {
             let changed = signal.notified();
             self.follow_rewind();
-            self.follow_catalog();
-            if let Some(held) = self.next_held_keys.as_mut().and_then(FutureExt::now_or_never) {
-                self.hold_keys(held.ok());
+            self.follow_definition();
+            if let Some(blocked) = self.next_blocked_keys.as_mut().and_then(FutureExt::now_or_never) {
+                self.set_blocked_keys(blocked.ok());
             }
             while let Some(request) = next.take().or_else(|| requests.try_recv().ok()) {
-                self.take(request);
+                self.accept_request(request);
             }
             let now = Instant::now();
-            if due.is_none_or(|due| now >= due) || self.polls.is_empty() {
-                // A request that arrives meanwhile ends after this look.
-                due = self
-                    .expire()
-                    .map(|due| due.clamp(now + EXPIRY_INTERVAL, now + POLL_TIMEOUT));
+            if due.is_none_or(|due| now >= due) || self.last_requests.is_empty() {
+                // The upper bound covers the timeouts of requests that arrive before the next
+                // check.
+                let next_timeout = self.check_timeouts();
+                due = next_timeout.map(|due| due.clamp(now + EXPIRY_INTERVAL, now + POLL_TIMEOUT));
             }
-            let pass = self.pass().await;
-            self.propose_settled();
+            let has_more = self.serve_requests().await;
+            self.propose_undeliverable();
             if Instant::now() >= facts_at {
-                self.tidy_up();
+                self.update_facts();
                 facts_at = Instant::now() + FACTS_INTERVAL;
             }
             let Some(due) = due else {
-                // No request is lost: its sender holds the lock, and then starts another lender.
-                let _starting = self.streams.lenders.0.lock();
-                if requests.is_empty() {
-                    return requests.close();
+                if self.streams.lenders.close_if_empty(&mut requests) {
+                    return;
                 }
                 continue;
             };
-            match pass {
+            match has_more {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => tokio::select! {
                     biased;
                     request = requests.recv() => next = request,
-                    Some(held) = OptionFuture::from(self.next_held_keys.as_mut()) => self.hold_keys(held.ok()),
+                    Some(blocked) = OptionFuture::from(self.next_blocked_keys.as_mut()) => {
+                        self.set_blocked_keys(blocked.ok());
+                    }
                     () = changed => {}
                     () = sleep_until(due) => {}
                 },
                 Err(error) => {
-                    reads::report(&error, self.stream);
+                    reads::log_failure(&error, self.stream);
                     sleep(READ_RETRY_DELAY).await;
                 }
             }
@@ -261,61 +205,63 @@ impl Lender {
     }
 
     fn read<T: Default>(&self, look: impl FnOnce(&Partition) -> T) -> T {
-        self.group
+        self.replica
             .machine
             .read(|state| state.partition(self.stream).map(look))
             .unwrap_or_default()
     }
 
-    /// Takes in the keys that wait for predecessors, and asks again. `None`: they are not known.
-    fn hold_keys(&mut self, held: Option<HeldKeys>) {
+    /// Passes the blocked keys to the ledger, and starts the wait for their next change. With
+    /// `None`, a partition that has predecessors lends nothing until they have answered again.
+    fn set_blocked_keys(&mut self, blocked: Option<BlockedKeys>) {
         let streams = Arc::clone(&self.streams);
         let has_predecessors = streams.has_predecessors(self.shard, self.stream, self.rewinds);
-        self.knows_held_keys = held.is_some() || !has_predecessors;
+        self.knows_blocked_keys = blocked.is_some() || !has_predecessors;
         if !has_predecessors {
-            self.ledger.hold_keys(HeldKeys::default());
-        } else if let Some(held) = &held {
-            self.ledger.hold_keys(held.clone());
+            self.ledger.set_blocked_keys(BlockedKeys::default());
+        } else if let Some(blocked) = &blocked {
+            self.ledger.set_blocked_keys(blocked.clone());
         }
-        self.next_held_keys = has_predecessors.then(|| {
-            let next = streams.next_held_keys(self.shard, self.stream, self.rewinds, held);
+        self.next_blocked_keys = has_predecessors.then(|| {
+            let next = streams.next_blocked_keys(self.shard, self.stream, self.rewinds, blocked);
             AbortOnDropHandle::new(tokio::spawn(next))
         });
     }
 
-    /// Asks the predecessors again if dead letters were requeued in one of them.
-    fn follow_catalog(&mut self) {
+    /// Updates `definition`. The blocked keys become unknown if the predecessors or their ends have
+    /// changed, as after a requeue of dead letters in one of them.
+    fn follow_definition(&mut self) {
         let generation = self.streams.generation();
-        if self.catalog_generation.replace(generation) == Some(generation) {
+        if self.definition_generation.replace(generation) == Some(generation) {
             return;
         }
         let Some((stream, partition)) = self.streams.partition_in(self.shard, self.stream) else {
             return;
         };
         let known = self.definition.replace(Arc::clone(&stream));
-        if known.is_none_or(|known| {
-            known
-                .predecessors_of(partition)
-                .ne(stream.predecessors_of(partition))
-        }) {
-            self.hold_keys(None);
+        let predecessors = stream.predecessors_of(partition);
+        if known.is_none_or(|known| known.predecessors_of(partition).ne(predecessors)) {
+            self.set_blocked_keys(None);
         }
     }
 
-    /// Starts again after a rewind. The members ask again at once.
+    /// Forgets all loans if the group was rewound. Empty answers make the members ask again at
+    /// once.
     fn follow_rewind(&mut self) {
         let rewinds = self.read(|partition| partition.plan().rewinds);
         if std::mem::replace(&mut self.rewinds, rewinds) != rewinds {
             self.ledger = Ledger::new(self.streams.local.observer.stream_policy().strategy);
-            self.facts.lock().passable.clear();
-            self.hold_keys(None);
-            for reply in self.polls.values_mut().filter_map(|poll| poll.reply.take()) {
+            self.facts.lock().overtakable.clear();
+            self.set_blocked_keys(None);
+            let requests = self.last_requests.values_mut();
+            for reply in requests.filter_map(|last| last.reply.take()) {
                 answer(reply, Vec::new(), rewinds);
             }
         }
     }
 
-    fn take(&mut self, (mut borrow, reply): Request) {
+    /// Enters a request in the ledger. The member's previous request gets an empty answer.
+    fn accept_request(&mut self, LoanRequest { mut borrow, reply }: LoanRequest) {
         let id = id_of(&borrow);
         if self.ledger.has_seen(&id, borrow.number) {
             return answer(reply, Vec::new(), self.rewinds);
@@ -323,10 +269,10 @@ impl Lender {
         if borrow.rewinds != self.rewinds {
             borrow.held.clear();
         }
-        self.awaited.0.remove(&borrow.client);
+        self.unreported_clients.remove(&borrow.client);
         let node = NodeId(borrow.node);
         let leaves = borrow.leaves;
-        self.group.machine.read(|state| {
+        self.replica.machine.read(|state| {
             let mut partition = state.partition(self.stream);
             fault!(self.streams.faults(), forgets_loans => partition = None);
             let all = || {
@@ -340,115 +286,111 @@ impl Lender {
                 None => self.ledger.report(&id, borrow, &all()),
             }
         });
-        let mut poll = Poll {
-            node,
-            at: Instant::now(),
-            reply: Some(reply),
-        };
-        let earlier = self.polls.remove(&id).and_then(|earlier| earlier.reply);
-        for reply in earlier.into_iter().chain(poll.reply.take_if(|_| leaves)) {
-            answer(reply, Vec::new(), self.rewinds);
+        let at = Instant::now();
+        if let Some(earlier) = self.last_requests.remove(&id).and_then(|earlier| earlier.reply) {
+            answer(earlier, Vec::new(), self.rewinds);
         }
-        if !leaves {
-            self.polls.insert(id, poll);
+        if leaves {
+            answer(reply, Vec::new(), self.rewinds);
+        } else {
+            let reply = Some(reply);
+            self.last_requests.insert(id, LastRequest { node, at, reply });
         }
     }
 
     /// Ends requests that have waited long enough, and removes silent members. Returns the next
     /// time at which something ends, or `None` if there are no members.
-    fn expire(&mut self) -> Option<Instant> {
+    fn check_timeouts(&mut self) -> Option<Instant> {
         let now = Instant::now();
-        if now >= self.awaited.1 {
-            self.awaited.0.clear();
+        if now >= self.report_deadline {
+            self.unreported_clients.clear();
         }
-        let is_silent = |poll: &Poll| {
-            // A member asks again only when its last answer has arrived.
+        let is_silent = |last: &LastRequest| {
+            // A member asks again only after its last answer, which a congested link may delay.
             let is_on_the_way =
-                || now < poll.at + FULL_LINE_WAIT_MAX && self.streams.local.links.is_excused(poll.node);
-            now >= poll.at + MEMBER_TIMEOUT && !is_on_the_way()
+                || now < last.at + FULL_LINE_WAIT_MAX && self.streams.local.links.is_excused(last.node);
+            now >= last.at + MEMBER_TIMEOUT && !is_on_the_way()
         };
-        for (id, _) in self.polls.extract_if(.., |_, poll| is_silent(poll)) {
+        for (id, _) in self.last_requests.extract_if(.., |_, last| is_silent(last)) {
             self.ledger.remove(&id);
         }
-        for poll in self
-            .polls
-            .values_mut()
-            .filter(|poll| now >= poll.at + POLL_TIMEOUT)
-        {
-            poll.reply
-                .take()
-                .into_iter()
-                .for_each(|reply| answer(reply, Vec::new(), self.rewinds));
+        for last in self.last_requests.values_mut() {
+            if now >= last.at + POLL_TIMEOUT
+                && let Some(reply) = last.reply.take()
+            {
+                answer(reply, Vec::new(), self.rewinds);
+            }
         }
-        let due = |poll: &Poll| {
-            if poll.reply.is_some() {
-                poll.at + POLL_TIMEOUT
-            } else if now < poll.at + MEMBER_TIMEOUT {
-                poll.at + MEMBER_TIMEOUT
+        let due = |last: &LastRequest| {
+            if last.reply.is_some() {
+                last.at + POLL_TIMEOUT
+            } else if now < last.at + MEMBER_TIMEOUT {
+                last.at + MEMBER_TIMEOUT
             } else {
                 now + POLL_TIMEOUT
             }
         };
-        let due = self.polls.values().map(due).min()?;
-        Some(if self.awaited.0.is_empty() {
-            due
-        } else {
-            due.min(self.awaited.1)
-        })
+        let due = self.last_requests.values().map(due).min()?;
+        if self.unreported_clients.is_empty() {
+            return Some(due);
+        }
+        Some(due.min(self.report_deadline))
     }
 
-    /// Reads as far as members have room, and answers them. True: there is more to do.
-    async fn pass(&mut self) -> Result<bool, StorageError> {
-        if !self.awaited.0.is_empty() || !self.knows_held_keys {
+    /// Reads as many messages as the members have room for, and answers their requests. Returns
+    /// true if there is more to do at once.
+    async fn serve_requests(&mut self) -> Result<bool, StorageError> {
+        if !self.unreported_clients.is_empty() || !self.knows_blocked_keys {
             return Ok(false);
         }
         let mut pages = 0;
         loop {
             self.ledger.assign();
-            if pages == PAGES_PER_PASS || !self.ledger.wants_more() || !self.read_on().await? {
+            if pages == PAGES_PER_PASS || !self.ledger.wants_more() || !self.read_next_page().await? {
                 break;
             }
             pages += 1;
         }
         let mut has_more = pages == PAGES_PER_PASS;
         for id in self.ledger.with_queue() {
-            if self.polls.get(&id).is_none_or(|poll| poll.reply.is_none()) {
+            let last = self.last_requests.get(&id);
+            if last.is_none_or(|last| last.reply.is_none()) {
                 continue;
             }
             let offsets = self.ledger.lendable(&id);
             if offsets.is_empty() {
                 continue;
             }
-            let (records, gone) = self.gather(&offsets, key_of(&id.0)).await?;
+            let (records, gone) = self.collect_records(&offsets, key_of(&id.client)).await?;
             self.ledger
                 .lend(&id, &records.iter().map(|lent| lent.offset).collect(), &gone);
-            match self
-                .polls
-                .get_mut(&id)
-                .and_then(|poll| poll.reply.take_if(|_| !records.is_empty()))
+            if !records.is_empty()
+                && let Some(reply) = self.last_requests.get_mut(&id).and_then(|last| last.reply.take())
             {
-                Some(reply) => answer(reply, records, self.rewinds),
-                None => has_more = true,
+                answer(reply, records, self.rewinds);
+            } else {
+                has_more = true;
             }
         }
         Ok(has_more)
     }
 
-    /// Adds the next page to the ledger. False: the partition has no further messages.
-    async fn read_on(&mut self) -> Result<bool, StorageError> {
+    /// Adds the next page to the ledger. Returns false if there is no further message, or if the
+    /// blocked keys have become unknown.
+    async fn read_next_page(&mut self) -> Result<bool, StorageError> {
         let read_to = self.ledger.read_to();
         let (from, end) =
             self.read(|partition| (partition.finished().next_missing(read_to), partition.end()));
         if from >= end {
             return Ok(false);
         }
-        let page = self.load(from).await?;
+        let page = self.load_page(from).await?;
         // The page may be younger than a requeue in a predecessor, whose keys are not known yet.
-        self.follow_catalog();
-        if !self.knows_held_keys {
+        self.follow_definition();
+        if !self.knows_blocked_keys {
             return Ok(false);
         }
-        self.group.machine.read(|state| {
+        self.replica.machine.read(|state| {
             let Some(partition) = state.partition(self.stream) else {
                 return;
             };
@@ -458,27 +400,29 @@ impl Lender {
                     continue;
                 }
                 if partition.skips(*offset, record.stored_at_ms) {
-                    self.settled.skipped.add(*offset);
+                    self.undeliverable.skipped.add(*offset);
                 } else {
                     unfinished.push((*offset, record));
                 }
             }
             self.ledger.add(unfinished.into_iter(), page.next.max(from));
         });
-        self.kept.insert(page.records);
+        self.cache.insert(page.records);
         Ok(true)
     }
 
-    /// Reads the page that begins at an offset, and makes room for keeping it.
-    async fn load(&mut self, from: u64) -> Result<reads::Page, StorageError> {
+    /// Makes room in the cache, and reads the page that begins at an offset.
+    async fn load_page(&mut self, from: u64) -> Result<reads::Page, StorageError> {
         // The read may wait for memory, so it must not hold much itself.
-        let is_short = self.streams.shards.context.bodies.pool().is_exhausted();
-        self.kept.shrink_to(if is_short { 0 } else { KEPT_BYTES_MAX });
-        reads::page(&self.group.machine, self.stream, from).await
+        let is_short_of_memory = self.streams.shards.context.bodies.pool().is_exhausted();
+        self.cache
+            .shrink_to(if is_short_of_memory { 0 } else { CACHE_BYTES_MAX });
+        reads::page(&self.replica.machine, self.stream, from).await
     }
 
-    /// The first of these messages, for a member. Also returns those that nobody gets any more.
-    async fn gather(
+    /// Returns the records at these offsets, as far as they fit one answer. The second value has
+    /// the offsets that turned out to be finished or expired.
+    async fn collect_records(
         &mut self,
         offsets: &[u64],
         member_key: u32,
@@ -486,11 +430,11 @@ impl Lender {
         let mut found = Vec::with_capacity(offsets.len());
         let mut bytes = 0;
         for offset in offsets {
-            let mut record = self.kept.get(*offset).cloned();
+            let mut record = self.cache.get(*offset).cloned();
             if record.is_none() && self.read(|partition| !partition.finished().contains(*offset)) {
-                let page = self.load(*offset).await?;
-                self.kept.insert(page.records);
-                record = self.kept.get(*offset).cloned();
+                let page = self.load_page(*offset).await?;
+                self.cache.insert(page.records);
+                record = self.cache.get(*offset).cloned();
             }
             bytes += record.as_ref().map_or(0, |record| record.publication.len());
             found.push((*offset, record));
@@ -501,29 +445,32 @@ impl Lender {
         let mut records = Vec::with_capacity(found.len());
         let mut gone = Offsets::default();
         let now_ms = self.streams.local.clock.now_ms();
-        self.group.machine.read(|state| {
+        self.replica.machine.read(|state| {
             for (offset, record) in found {
                 let partition = state
                     .partition(self.stream)
                     .filter(|partition| !partition.finished().contains(offset));
                 match (partition, record) {
                     (None, _) => gone.add(offset),
-                    // This message's block was replaced during the read. Later messages wait for it.
+                    // The block was replaced during the read. Later messages wait for this one.
                     (_, None) => break,
                     (_, Some(record)) if (1..=now_ms).contains(&record.expires_at_ms) => {
-                        self.settled.expired.add(offset);
+                        self.undeliverable.expired.add(offset);
                         gone.add(offset);
                     }
-                    (Some(partition), record) => records.push(lent(partition, offset, record, member_key)),
+                    (Some(partition), record) => {
+                        records.push(lent_record(partition, offset, record, member_key));
+                    }
                 }
             }
         });
         Ok((records, gone))
     }
 
-    /// If the command is lost, the next lender finds the same messages.
-    fn propose_settled(&mut self) {
-        let Settled { skipped, expired } = std::mem::take(&mut self.settled);
+    /// Tells the partition of skipped and expired messages. The command is not repeated: if it is
+    /// lost, the next lender finds the same messages.
+    fn propose_undeliverable(&mut self) {
+        let Undeliverable { skipped, expired } = std::mem::take(&mut self.undeliverable);
         if !skipped.is_empty() || !expired.is_empty() {
             let settle = Settle {
                 finished: skipped.encode(),
@@ -531,40 +478,35 @@ impl Lender {
                 ..Settle::default()
             };
             let command = Action::Settle(settle).command(self.stream, self.rewinds, None);
-            self.streams
-                .shards
-                .propose_soon(self.shard, command, Duration::ZERO);
+            let shards = &self.streams.shards;
+            shards.propose_soon(self.shard, command, Duration::ZERO);
         }
     }
 
-    /// Frees finished messages, and counts the unfinished ones of each member.
-    fn tidy_up(&mut self) {
-        self.group.machine.read(|state| {
+    /// Updates the facts that other tasks read, and frees the memory of finished messages.
+    fn update_facts(&mut self) {
+        self.replica.machine.read(|state| {
             if let Some(partition) = state.partition(self.stream) {
-                self.facts.lock().loans = self.ledger.tidy_up(partition.finished());
-                self.kept.forget(partition.finished());
+                self.facts.lock().member_loans = self.ledger.compact_and_count_loans(partition.finished());
+                self.cache.remove_finished(partition.finished());
             }
         });
-        // An integration keeps each key in order until its target has confirmed it.
-        if self
-            .definition
-            .as_ref()
-            .is_some_and(|stream| stream.is_shared() && !stream.growths.is_empty())
-        {
-            let mut facts = self.facts.lock();
-            while facts
-                .passable
-                .get(1)
-                .is_some_and(|(at, _)| at.elapsed() >= SENT_AFTER)
-            {
-                facts.passable.pop_front();
-            }
-            facts.passable.push_back((Instant::now(), self.ledger.passable()));
+        // Integrations allow no overtaking: they keep a key's order until the target has confirmed.
+        let definition = self.definition.as_ref();
+        if definition.is_some_and(|stream| stream.is_shared() && !stream.growths.is_empty()) {
+            self.facts
+                .lock()
+                .add_overtakable_sample(self.ledger.overtakable());
         }
     }
 }
 
-fn lent(partition: &Partition, offset: u64, record: Option<StreamRecord>, member_key: u32) -> OffsetRecord {
+fn lent_record(
+    partition: &Partition,
+    offset: u64,
+    record: Option<StreamRecord>,
+    member_key: u32,
+) -> OffsetRecord {
     let attempt = partition.attempt(offset);
     OffsetRecord {
         offset,
@@ -575,7 +517,8 @@ fn lent(partition: &Partition, offset: u64, record: Option<StreamRecord>, member
     }
 }
 
-/// The member may no longer wait. Its next request then returns the messages.
+/// Answers a request. If the member has stopped waiting, its next request lacks these offsets, and
+/// they are lent again.
 fn answer(reply: oneshot::Sender<Records>, records: Vec<OffsetRecord>, rewinds: u64) {
     let _ = reply.send(Records {
         records,

@@ -1,5 +1,13 @@
-//! Decides which partitions have to shrink or to refuse messages: by their stream's own limit, by
-//! their share of each node's disk budget, and at the ceiling above that budget.
+//! Decides which partitions have to shrink or to refuse messages. Disks differ between nodes, so
+//! replicas cannot decide this while they apply. One node computes `Trim` commands for all of them.
+//!
+//! Three limits apply: a stream's own `bytes_max`, its fair share of each node's disk budget, and
+//! the *ceiling*. The ceiling matters only if full groups refuse new messages instead of dropping
+//! old ones. For example, one group fills a budget of 100 GB and keeps all of it, while a second
+//! may still grow to its share of 50 GB. At 125 GB, the node is at its ceiling. From then on, a
+//! group that falls behind may not grow beyond the backlog that it had at that moment.
+//!
+//! A refusal lapses by itself, unless the next check renews it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,21 +19,21 @@ use crate::base::{FaultInjection, fault};
 
 /// A full group refuses messages for this long after it was last found full.
 const REFUSAL_MS: u64 = 2500;
-/// While full groups keep their messages, others grow to their share. The ceiling is this part
-/// above the budget.
-const OVERDRAFT_PART: u64 = 4;
+/// The ceiling exceeds the budget by the budget divided by this.
+const CEILING_DIVISOR: u64 = 4;
 /// A group keeps up if its unfinished messages are younger than this.
 const KEEPING_UP_MS: u64 = 3000;
-/// Small backlogs may take this part of the budget together, even at the ceiling. So a few long
-/// jobs do not make a group refuse.
-const SMALL_BACKLOGS_PART: u64 = 16;
+/// Small backlogs may together take the budget divided by this, even at the ceiling. So a few long
+/// jobs do not make a group refuse messages.
+const SMALL_BACKLOGS_DIVISOR: u64 = 16;
 
 /// A partition's stream and shard.
 type PartitionId = (u64, u32);
 /// Gives the bytes of a partition that count against a limit.
 type SizeOf<'a> = &'a dyn Fn(&PartitionFacts) -> u64;
 
-/// The backlogs and dead letters that partitions had when one of their nodes reached its ceiling.
+/// Each partition's numbers of (unfinished messages, dead letters) at the moment when one of its
+/// nodes reached the ceiling.
 #[derive(Default)]
 pub(super) struct Ceiling {
     backlogs: BTreeMap<PartitionId, (u64, u64)>,
@@ -36,9 +44,9 @@ pub(super) struct Sizes<'a> {
     pub(super) streams: BTreeMap<u64, &'a Stream>,
     pub(super) nodes: &'a [NodeStreams],
     pub(super) has_tenants: bool,
-    /// A full group refuses new messages. Otherwise it drops the oldest.
+    /// Whether a full group refuses new messages. Otherwise it drops the oldest.
     pub(super) refuses: bool,
-    /// The cluster uses `protocol::BACKLOG_ROOM`.
+    /// Whether all nodes can drop an integration's dead letters to leave room for its backlog.
     pub(super) has_backlog_room: bool,
     pub(super) now_ms: u64,
     pub(super) faults: FaultInjection,
@@ -56,14 +64,14 @@ impl Sizes<'_> {
         let led: BTreeMap<_, _> = led.map(|facts| (id_of(facts), facts)).collect();
         let mut limits = vec![(SizeLimit::Stream, self.own_limits(&led, &|facts| facts.bytes))];
         let mut at_ceiling = BTreeMap::new();
-        // 0: the node has not measured its volume yet.
+        // A node reports a budget of 0 until it has measured its volume.
         for node in self.nodes.iter().filter(|node| node.bytes_max > 0) {
             let shares = self.shares(node);
             if self.refuses
-                && self.kept_bytes(node, &shares) > node.bytes_max + node.bytes_max / OVERDRAFT_PART
+                && self.kept_bytes(node, &shares) > node.bytes_max + node.bytes_max / CEILING_DIVISOR
             {
                 let groups = self.groups_on(node);
-                let small_bytes = node.bytes_max / SMALL_BACKLOGS_PART / groups.len().max(1) as u64;
+                let small_bytes = node.bytes_max / SMALL_BACKLOGS_DIVISOR / groups.len().max(1) as u64;
                 at_ceiling.extend(groups.into_iter().map(|id| (id, small_bytes)));
             }
             limits.push((SizeLimit::Disk, shares));
@@ -73,10 +81,8 @@ impl Sizes<'_> {
         ceiling.backlogs.retain(|id, _| at_ceiling.contains_key(id));
         for (id, small_bytes) in at_ceiling {
             let Some(facts) = led.get(&id) else { continue };
-            let (backlog_max, letters_max) = *ceiling
-                .backlogs
-                .entry(id)
-                .or_insert((facts.backlog, facts.dead_letters));
+            let present = (facts.backlog, facts.dead_letters);
+            let (backlog_max, letters_max) = *ceiling.backlogs.entry(id).or_insert(present);
             let keeps_up =
                 facts.oldest_ms + KEEPING_UP_MS > self.now_ms || facts.backlog_bytes() <= small_bytes;
             let letters_grow = facts.bytes_of(facts.dead_letters.saturating_sub(letters_max)) > small_bytes;
@@ -98,17 +104,16 @@ impl Sizes<'_> {
         trims
     }
 
-    /// Whether a partition drops new dead letters rather than let them make it refuse messages.
-    /// Otherwise one broken device could cost all others their way to a healthy target.
+    /// Whether a full partition drops new dead letters instead of refusing new messages. Otherwise
+    /// the dead letters of one broken device could shut all devices out of an integration.
     fn drops_dead_letters(&self, (stream, _): PartitionId) -> bool {
-        let is_integration = self
-            .streams
-            .get(&stream)
-            .is_some_and(|stream| stream.integration().is_some());
+        let stream = self.streams.get(&stream);
+        let is_integration = stream.is_some_and(|stream| stream.integration().is_some());
         self.refuses && self.has_backlog_room && is_integration
     }
 
-    /// Those of these partitions whose dead letters take over half of the room that they can get.
+    /// The partitions of integrations whose dead letters take over half of the available room. They
+    /// are found by checking twice the size of their dead letters against the limits.
     fn full_of_dead_letters(&self, led: &BTreeMap<PartitionId, &PartitionFacts>) -> BTreeSet<PartitionId> {
         if !self.refuses {
             return BTreeSet::new();
@@ -124,10 +129,8 @@ impl Sizes<'_> {
         for node in self.nodes.iter().filter(|node| node.bytes_max > 0) {
             limits.extend(self.divide(node.partitions.iter(), &size, node.bytes_max));
         }
-        limits
-            .into_keys()
-            .filter(|id| self.drops_dead_letters(*id))
-            .collect()
+        let too_large = limits.into_keys();
+        too_large.filter(|id| self.drops_dead_letters(*id)).collect()
     }
 
     /// The limits that bring partitions of these sizes within a budget.
@@ -245,7 +248,7 @@ mod tests {
                 ..PartitionFacts::default()
             };
             let nodes = [NodeStreams {
-                bytes_max: 1000 * SMALL_BACKLOGS_PART,
+                bytes_max: 1000 * SMALL_BACKLOGS_DIVISOR,
                 partitions: vec![facts],
             }];
             let sizes = Sizes {

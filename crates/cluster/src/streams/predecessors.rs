@@ -1,9 +1,13 @@
-//! Keeps a key's messages in order after it has moved to a new partition of its group.
+//! Keeps a key's messages in order after the key has moved to a new partition of its group.
 //!
-//! The new partition asks its *predecessors* for the keys of their *open* messages from before the
-//! growth, and lends nothing with these keys. A message is open until it is finished, or until
-//! later ones could pass it within one partition, too. So a worker that hangs, or a message that
-//! keeps failing, holds up no more than it did before.
+//! For example, a group grows from four partitions to eight, and key 6 moves from partition 2 to 6.
+//! Partition 2, the *predecessor*, may still have earlier messages with that key. So partition 6
+//! keeps asking it for the keys of its *open* messages, and *blocks* them: no member gets a message
+//! with such a key.
+//!
+//! A message is open until it is finished, or until later ones could overtake it within a single
+//! partition, too. So a worker that hangs holds up no more than it did before the growth. An answer
+//! counts only for the same number of *rewinds*, since a rewind makes finished messages open again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,13 +30,13 @@ const PAUSE_FACTOR: u32 = 4;
 
 /// The keys whose messages a partition must not lend yet.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct HeldKeys {
+pub(super) struct BlockedKeys {
     pub(super) keys: BTreeSet<u32>,
     pub(super) is_keyed_by_topic: bool,
 }
 
-impl HeldKeys {
-    /// The key of a message that has to wait.
+impl BlockedKeys {
+    /// Returns the message's key if that key is blocked.
     pub(super) fn key_of(&self, record: &StreamRecord) -> Option<u32> {
         Some(record.partition_key(self.is_keyed_by_topic)).filter(|key| self.keys.contains(key))
     }
@@ -56,30 +60,35 @@ impl Streams {
         })
     }
 
-    /// Waits until other keys than `known` are held, or until the predecessors are finished.
-    pub(super) async fn next_held_keys(
+    /// Returns the blocked keys once they differ from `known`, or none once no predecessor is left.
+    pub(super) async fn next_blocked_keys(
         self: Arc<Self>,
         shard: ShardId,
         id: u64,
         rewinds: u64,
-        known: Option<HeldKeys>,
-    ) -> HeldKeys {
+        known: Option<BlockedKeys>,
+    ) -> BlockedKeys {
         while self.has_predecessors(shard, id, rewinds) {
             let began = Instant::now();
-            let held = self.held_keys(shard, id, rewinds).await;
+            let blocked = self.ask_predecessors(shard, id, rewinds).await;
             // Only the first answer is urgent, because nothing is lent without it.
-            if known.is_some() || held.is_none() {
+            if known.is_some() || blocked.is_none() {
                 sleep(PAUSE_MIN + began.elapsed() * PAUSE_FACTOR).await;
             }
-            if let Some(held) = held.filter(|held| Some(held) != known.as_ref()) {
-                return held;
+            if let Some(blocked) = blocked.filter(|blocked| Some(blocked) != known.as_ref()) {
+                return blocked;
             }
         }
-        HeldKeys::default()
+        BlockedKeys::default()
     }
 
-    /// `None`: they are not known now.
-    async fn held_keys(self: &Arc<Self>, shard: ShardId, id: u64, rewinds: u64) -> Option<HeldKeys> {
+    /// Asks all predecessors for their open keys. Returns `None` if any of them cannot tell now.
+    async fn ask_predecessors(
+        self: &Arc<Self>,
+        shard: ShardId,
+        id: u64,
+        rewinds: u64,
+    ) -> Option<BlockedKeys> {
         let (stream, partition) = self
             .partition_in(shard, id)
             .filter(|(stream, _)| stream.rewinds == rewinds)?;
@@ -102,28 +111,27 @@ impl Streams {
                 read.from = answer.next;
             }
         }
-        Some(HeldKeys {
+        Some(BlockedKeys {
             keys,
             is_keyed_by_topic,
         })
     }
 }
 
-/// Answers as a predecessor. `passable` are the unfinished messages that are not open.
+/// Answers `ReadOpenKeys` as a predecessor. The `overtakable` messages do not count as open. If too
+/// many are open, `next` does not advance, and the asking partition keeps waiting.
 pub(super) async fn open_keys(
     group: Arc<RaftGroup<Shard>>,
     stream: u64,
     read: ReadOpenKeys,
-    passable: Offsets,
+    overtakable: Offsets,
 ) -> Option<Records> {
     let mut asked = Offsets::default();
     asked.insert(read.from..read.end);
     let (open, rewinds) = group.machine.read(|state| {
         let partition = state.partition(stream)?;
-        Some((
-            asked.without(partition.finished()).without(&passable),
-            partition.plan().rewinds,
-        ))
+        let open = asked.without(partition.finished()).without(&overtakable);
+        Some((open, partition.plan().rewinds))
     })?;
     let mut answer = Records {
         next: read.from,
@@ -140,7 +148,7 @@ pub(super) async fn open_keys(
             break;
         };
         let page = reads::page(&group.machine, stream, run.start).await;
-        let page = page.inspect_err(|error| reads::report(error, stream)).ok()?;
+        let page = page.inspect_err(|error| reads::log_failure(error, stream)).ok()?;
         let records = page.records.iter().filter(|(offset, _)| open.contains(*offset));
         keys.extend(records.map(|(_, record)| record.partition_key(read.is_keyed_by_topic)));
         answer.next = page.next;

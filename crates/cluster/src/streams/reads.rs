@@ -1,4 +1,7 @@
-//! Reads of a partition's messages and dead letters, on its leader.
+//! Reads a partition's messages and dead letters, on its leader.
+//!
+//! Messages are stored in *blocks* of consecutive offsets, and a *page* is a few blocks. The shard
+//! may join small blocks while they are read. The read then ends early, and the caller repeats it.
 
 use std::sync::Arc;
 
@@ -24,7 +27,7 @@ const BLOCK_BYTES_MIN: usize = 2048;
 #[derive(Default)]
 pub(super) struct Page {
     pub(super) records: Vec<(u64, StreamRecord)>,
-    /// The offset at which to continue. It stays if the blocks were replaced during the read.
+    /// The offset at which to continue. It does not advance past a block that was replaced.
     pub(super) next: u64,
     /// The end of the partition.
     pub(super) end: u64,
@@ -81,10 +84,12 @@ async fn page_for(shard: &Arc<Shard>, stream: u64, read: ReadRecords) -> Result<
     Ok(page)
 }
 
-pub(super) fn report(error: &StorageError, stream: u64) {
+pub(super) fn log_failure(error: &StorageError, stream: u64) {
     tracing::error!(%error, stream, "reading a stream failed: its delivery is paused, and the read is repeated");
 }
 
+/// Answers `ReadRecords`, or returns `None` if the read fails. With `waits`, a read at the end of
+/// the partition first waits up to `POLL_TIMEOUT` for messages.
 pub(super) async fn records(
     group: Arc<RaftGroup<Shard>>,
     stream: u64,
@@ -100,7 +105,7 @@ pub(super) async fn records(
     let mut from = read.from;
     fault!(faults, skips_blocks => from = from.max(1));
     let page = page_for(shard, stream, ReadRecords { from, ..read }).await;
-    let page = page.inspect_err(|error| report(error, stream)).ok()?;
+    let page = page.inspect_err(|error| log_failure(error, stream)).ok()?;
     let mut answer = Records {
         next: page.next,
         end: page.end,
@@ -128,7 +133,8 @@ pub(super) async fn records(
     Some(answer)
 }
 
-/// Reads dead letters, each with its arrival. Without a count, it only finds the first number.
+/// Reads dead letters, which have their own numbers. Each gets an `Arrival` with its original
+/// offset and date. With a `count_max` of 0, the answer has only the first number and the end.
 pub(super) async fn dead_letters(
     group: Arc<RaftGroup<Shard>>,
     stream: u64,
@@ -160,12 +166,14 @@ pub(super) async fn dead_letters(
         let reserved = if bytes == 0 { block.bytes } else { 0 };
         let bodies = shard.read_blocks(vec![(block.message, reserved)]).await;
         // The request is repeated if the block was replaced during the read.
-        let body = bodies.inspect_err(|error| report(error, stream)).ok()?.pop()?;
+        let body = bodies
+            .inspect_err(|error| log_failure(error, stream))
+            .ok()?
+            .pop()?;
         bytes += BLOCK_BYTES_MIN.max(block.bytes as usize);
-        let letters = body
-            .records
-            .into_iter()
-            .zip(body.failures.into_iter().chain(single));
+        // A block of one dead letter may have its failure in the state instead of in the body.
+        let failures = body.failures.into_iter().chain(single);
+        let letters = body.records.into_iter().zip(failures);
         let mut wanted = (block.first..)
             .zip(letters)
             .filter(|(number, _)| numbers.contains(*number));

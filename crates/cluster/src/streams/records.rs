@@ -19,8 +19,8 @@ pub fn record_of(publication: &Publication, stored_at_ms: u64) -> StreamRecord {
     }
 }
 
-/// The `Arrival::origin` of a partition: 32 bits of a hash, and four for its number. `stream` is
-/// the cluster's id and the stream's id, joined by a slash.
+/// The number that identifies a partition in `Arrival::origin`: 32 bits of a hash of `stream`, and
+/// four for the partition. `stream` is the cluster's id and the stream's id, joined by a slash.
 pub fn partition_origin(stream: &str, partition: usize) -> u64 {
     let hash = digest(&SHA256, stream.as_bytes());
     let bytes = hash.as_ref()[4..8].iter();
@@ -34,9 +34,9 @@ pub fn record_body(record: StreamRecord) -> Publication {
     body
 }
 
-/// Adds a record to such a body.
+/// Appends a record to a command's body, whose payload is an encoded `StreamBlock`.
 pub fn add_record(body: &mut Publication, record: &StreamRecord) {
-    /// The number of `StreamBlock.records`.
+    /// The Protobuf field number of `StreamBlock.records`.
     const RECORDS: u32 = 1;
     let mut block = Vec::from(std::mem::take(&mut body.payload));
     block.reserve(prost::encoding::message::encoded_len(RECORDS, record));

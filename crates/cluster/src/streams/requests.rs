@@ -1,4 +1,5 @@
-//! Requests to the leader of a partition, on this node or another.
+//! Sends requests to the leader of a stream's partition, on this node or another, and dispatches
+//! them there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +27,8 @@ pub(super) fn shard_of(stream: &Stream, partition: usize) -> Result<ShardId, Str
 }
 
 impl Streams {
-    /// Sends one request to a partition's leader. `None`: it has failed, and may be repeated after
-    /// a pause.
+    /// Sends one request to a partition's leader. Returns `None` if the request has failed. It may
+    /// then be repeated after a pause.
     pub async fn ask(self: &Arc<Self>, shard: ShardId, stream: u64, request: Request) -> Option<Records> {
         let slot = self.shards.slot(shard)?;
         let request = PartitionRequest {
@@ -41,11 +42,9 @@ impl Streams {
         let mut answer = self.local.links.ask_leader(slot.as_ref(), request).await.ok()?;
         let records = answer.records.iter_mut().filter_map(|lent| lent.record.as_mut());
         for record in records {
-            record.publication = self
-                .shards
-                .context
-                .bodies
-                .count(std::mem::take(&mut record.publication));
+            let body = std::mem::take(&mut record.publication);
+            // A body from another node takes memory here, so it counts against this node's limit.
+            record.publication = self.shards.context.bodies.count(body);
         }
         Some(answer)
     }
@@ -60,10 +59,11 @@ impl Streams {
         partition: usize,
         read: ReadRecords,
     ) -> Result<Records, StreamError> {
-        self.insist(stream, partition, Request::Read(read)).await
+        self.ask_with_retries(stream, partition, Request::Read(read))
+            .await
     }
 
-    /// Reads one message of a group. `None`: it is finished, or no longer stored.
+    /// Reads one message of a group. Returns `None` if it is finished, or no longer stored.
     ///
     /// # Errors
     /// The partition is unknown, or its shard is not available.
@@ -81,7 +81,7 @@ impl Streams {
         let shard = shard_of(stream, partition)?;
         let attempt = || async move {
             let page = self.ask(shard, stream.id, Request::Read(read)).await?;
-            // Otherwise the message's block was replaced during the read.
+            // A read makes no progress if the message's block is replaced meanwhile: retry it.
             (page.next > offset || page.end <= offset).then_some(page)
         };
         let found = retry(READ_TIMEOUT, PAUSE, attempt).await?.records.pop();
@@ -99,23 +99,23 @@ impl Streams {
         partition: usize,
         read: ReadDeadLetters,
     ) -> Result<Records, StreamError> {
-        self.insist(stream, partition, Request::DeadLetters(read)).await
+        self.ask_with_retries(stream, partition, Request::DeadLetters(read))
+            .await
     }
 
-    async fn insist(
+    async fn ask_with_retries(
         self: &Arc<Self>,
         stream: &Stream,
         partition: usize,
         request: Request,
     ) -> Result<Records, StreamError> {
         let shard = shard_of(stream, partition)?;
-        Ok(retry(READ_TIMEOUT, PAUSE, || {
-            self.ask(shard, stream.id, request.clone())
-        })
-        .await?)
+        let attempt = || self.ask(shard, stream.id, request.clone());
+        Ok(retry(READ_TIMEOUT, PAUSE, attempt).await?)
     }
 
-    /// Answers as a partition's leader. A member's request has its place in line on return.
+    /// Answers as a partition's leader. A `Borrow` is queued before this function returns, so a
+    /// member's requests keep their order however the futures are polled.
     pub(crate) fn answer(
         self: &Arc<Self>,
         request: PartitionRequest,
@@ -143,7 +143,8 @@ impl Streams {
             }
             Some(Request::Ends(_)) => Arc::clone(self).ends_here(slot.id, stream).boxed(),
             Some(Request::OpenKeys(read)) => {
-                predecessors::open_keys(group, stream, read, self.lenders.passable(slot.id, stream)).boxed()
+                predecessors::open_keys(group, stream, read, self.lenders.overtakable(slot.id, stream))
+                    .boxed()
             }
             None => std::future::ready(None).boxed(),
         };

@@ -31,11 +31,8 @@ impl Streams {
             let generation = self.generation();
             let streams = self.all();
             drops.report(&streams, &self.shards, &self.names);
-            let commands = self
-                .shards
-                .slots
-                .iter()
-                .filter_map(|slot| Some((slot.id, self.due(slot, &streams)?)));
+            let slots = self.shards.slots.iter();
+            let commands = slots.filter_map(|slot| Some((slot.id, self.due_commands(slot, &streams)?)));
             self.propose_all(commands).await;
             tokio::select! {
                 biased;
@@ -48,12 +45,13 @@ impl Streams {
         }
     }
 
-    /// Commands that fail are proposed again in the next pass.
+    /// Proposes commands to their shards, and ignores failures: the next pass proposes them again.
     async fn propose_all(&self, batches: impl Iterator<Item = (ShardId, Vec<ShardCommand>)>) {
         let requests = batches.map(|(shard, commands)| self.shards.request_batch(shard, commands));
         let _ = timeout(INTERVAL, join_all(requests)).await;
     }
 
+    /// The settings of all partitions that a shard should have, by this node's definitions.
     fn plans(&self, shard: ShardId) -> SyncPartitions {
         self.meta.read(|state| {
             let streams = state
@@ -83,7 +81,7 @@ impl Streams {
     }
 
     /// The commands that a shard needs, if this node leads it.
-    fn due(&self, slot: &Slot, streams: &[Arc<Stream>]) -> Option<Vec<ShardCommand>> {
+    fn due_commands(&self, slot: &Slot, streams: &[Arc<Stream>]) -> Option<Vec<ShardCommand>> {
         if !self.local.clock.is_known() {
             return None;
         }
@@ -93,17 +91,13 @@ impl Streams {
         group.machine.read(|state| {
             for stream in streams.iter().filter(|stream| stream.keep_for_ms > 0) {
                 let before_ms = now_ms.saturating_sub(stream.keep_for_ms);
-                if state
-                    .partition(stream.id)
-                    .is_some_and(|partition| partition.has_expired(before_ms))
-                {
-                    commands.push(
-                        Action::Trim(Trim {
-                            before_ms,
-                            ..Trim::default()
-                        })
-                        .command(stream.id, 0, None),
-                    );
+                let partition = state.partition(stream.id);
+                if partition.is_some_and(|partition| partition.has_expired(before_ms)) {
+                    let trim = Trim {
+                        before_ms,
+                        ..Trim::default()
+                    };
+                    commands.push(Action::Trim(trim).command(stream.id, 0, None));
                 }
             }
         });
@@ -144,13 +138,11 @@ impl Streams {
             now_ms: self.local.clock.now_ms(),
             faults: self.faults(),
         };
-        let commands = sizes
-            .trims(ceiling)
-            .into_iter()
-            .filter_map(|((stream, shard), trim)| {
-                let command = Action::Trim(trim).command(stream, 0, None);
-                Some((ShardId::decode(shard)?, vec![command]))
-            });
+        let trims = sizes.trims(ceiling);
+        let commands = trims.into_iter().filter_map(|((stream, shard), trim)| {
+            let command = Action::Trim(trim).command(stream, 0, None);
+            Some((ShardId::decode(shard)?, vec![command]))
+        });
         self.propose_all(commands).await;
     }
 }

@@ -1,5 +1,13 @@
-//! Messages whose key decides their member. Only the first waiting message of each key is looked
-//! at, so the cost of a message does not depend on the number behind it.
+//! Assigns messages to the members of a group by *key*: a hash of the topic or the publisher, or
+//! one constant for the strategy `sticky`.
+//!
+//! A busy member must not hold up the keys of others, and its backlog must not be scanned again and
+//! again. So only the first waiting message of each key is *offered* to the key's member. A member
+//! with room takes its lowest offer into its queue, and is then offered that key's next message.
+//!
+//! A key is assigned to one member at a time, which keeps its order. For example, member A holds
+//! message 3 when B joins and wins that key. Message 9 with the same key waits until A has finished
+//! or returned 3. A message that a member *declines* (may not receive) goes to a substitute.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,23 +23,24 @@ use crate::base::ShareStrategy;
 
 #[derive(Default)]
 pub(super) struct KeyedMessages {
-    /// The key of each message that waits here, or that a member has.
+    /// The key of each waiting or assigned message, by offset.
     keys: BTreeMap<u64, u32>,
     /// The key and offset of each waiting message.
     waiting: BTreeSet<(u32, u64)>,
     /// Keys whose first waiting message has to be offered to a member.
-    changed: BTreeSet<u32>,
+    keys_to_offer: BTreeSet<u32>,
     /// The number of messages with each key in the queues and loans of all members.
-    held: KeyCounts,
-    /// The places of the members that may have both offers and room.
-    takers: BTreeSet<usize>,
-    /// The members that get new messages. The list is made again after they have changed.
+    assigned: KeyCounts,
+    /// The roster indexes of the members that may have both offers and room.
+    ready_members: BTreeSet<usize>,
+    /// The members that may get new messages. `assign` rebuilds the list after members have
+    /// changed.
     candidates: Vec<Candidate>,
 }
 
 /// The few bytes of a member that decide which keys it gets, so that many are compared quickly.
 struct Candidate {
-    place: usize,
+    index: usize,
     hash: u32,
     since_ms: u64,
 }
@@ -39,7 +48,7 @@ struct Candidate {
 impl Candidate {
     fn of(member: &Member) -> Self {
         Self {
-            place: member.in_roster.place,
+            index: member.in_roster.index,
             hash: member.hash,
             since_ms: member.request.since_ms,
         }
@@ -51,18 +60,18 @@ impl Candidate {
             ShareStrategy::Sticky => u64::MAX - self.since_ms,
             _ => rank(self.hash, key),
         };
-        (by_strategy, Reverse(self.place))
+        (by_strategy, Reverse(self.index))
     }
 }
 
 /// The keys of one member.
 #[derive(Default)]
 pub(super) struct MemberKeys {
-    /// The number of messages with each key in its queue and loans.
-    held: KeyCounts,
-    /// Keys of messages that it has declined. Other members are asked first for these.
+    /// The number of messages with each key in the member's queue and loans.
+    assigned: KeyCounts,
+    /// The keys of messages that the member has declined. Other members are preferred for these.
     declined: HashSet<u32>,
-    /// Keys by their first waiting message. An offer is checked again when it is taken.
+    /// The offered messages, as offset to key. An offer may be stale, so it is checked when taken.
     offers: BTreeMap<u64, u32>,
 }
 
@@ -101,9 +110,10 @@ impl KeyedMessages {
         self.waiting.len()
     }
 
+    /// Lists a member for the next `assign` if it has offers and room.
     pub(super) fn note_room(&mut self, member: &Member) {
-        if takes_offer(member) {
-            self.takers.insert(member.in_roster.place);
+        if has_offer_and_room(member) {
+            self.ready_members.insert(member.in_roster.index);
         }
     }
 
@@ -115,14 +125,14 @@ impl KeyedMessages {
     pub(super) fn add_waiting(&mut self, offset: u64, key: u32) {
         self.keys.insert(offset, key);
         self.waiting.insert((key, offset));
-        self.changed.insert(key);
+        self.keys_to_offer.insert(key);
     }
 
-    /// Adds a message that was lent before it was read.
+    /// Adds a message that an earlier leader has lent to `holder`.
     pub(super) fn add_lent(&mut self, offset: u64, key: u32, holder: &mut Member) {
         if self.keys.insert(offset, key).is_none() {
-            holder.keys.held.add(key);
-            self.held.add(key);
+            holder.keys.assigned.add(key);
+            self.assigned.add(key);
         }
     }
 
@@ -130,18 +140,18 @@ impl KeyedMessages {
     pub(super) fn claim(&mut self, member: &mut Member, offsets: &Offsets) {
         for (offset, key) in offsets.ranges().flat_map(|range| self.keys.range(range)) {
             self.waiting.remove(&(*key, *offset));
-            member.keys.held.add(*key);
-            self.held.add(*key);
+            member.keys.assigned.add(*key);
+            self.assigned.add(*key);
         }
     }
 
     /// Lets messages of a member wait again.
     pub(super) fn take_back(&mut self, member: &mut Member, offsets: &Offsets) {
         for (offset, key) in offsets.ranges().flat_map(|range| self.keys.range(range)) {
-            member.keys.held.remove(*key);
-            self.held.remove(*key);
+            member.keys.assigned.remove(*key);
+            self.assigned.remove(*key);
             self.waiting.insert((*key, *offset));
-            self.changed.insert(*key);
+            self.keys_to_offer.insert(*key);
         }
     }
 
@@ -149,10 +159,10 @@ impl KeyedMessages {
     pub(super) fn forget(&mut self, member: &mut Member, offsets: &Offsets) {
         for range in offsets.ranges() {
             for (_, key) in self.keys.extract_if(range, |_, _| true) {
-                self.held.remove(key);
-                member.keys.held.remove(key);
-                if member.keys.held.get(key) == 0 {
-                    self.changed.insert(key);
+                self.assigned.remove(key);
+                member.keys.assigned.remove(key);
+                if member.keys.assigned.get(key) == 0 {
+                    self.keys_to_offer.insert(key);
                 }
             }
         }
@@ -175,11 +185,11 @@ impl KeyedMessages {
         for member in members {
             member.keys.offers.clear();
         }
-        self.takers.clear();
+        self.ready_members.clear();
         self.candidates.clear();
         let mut next = self.waiting.first();
         while let Some((key, _)) = next {
-            self.changed.insert(*key);
+            self.keys_to_offer.insert(*key);
             next = self.waiting.range((*key, u64::MAX)..).next();
         }
     }
@@ -197,24 +207,24 @@ impl KeyedMessages {
         }
         let mut declined = Offsets::default();
         loop {
-            while let Some(key) = self.changed.pop_first() {
-                if let Some((offset, place)) = self.choose(key, strategy, members, roster, &mut declined)
-                    && let Some(member) = members.get_mut(roster.id(place))
+            while let Some(key) = self.keys_to_offer.pop_first() {
+                if let Some((offset, index)) = self.choose(key, strategy, members, roster, &mut declined)
+                    && let Some(member) = members.get_mut(roster.id(index))
                 {
                     member.keys.offers.insert(offset, key);
                     self.note_room(member);
                 }
             }
-            let Some(place) = self.takers.pop_first() else {
+            let Some(index) = self.ready_members.pop_first() else {
                 return declined;
             };
-            while let Some(member) = members.get_mut(roster.id(place))
+            while let Some(member) = members.get_mut(roster.id(index))
                 && member.room() > 0
                 && let Some((offset, key)) = member.keys.offers.pop_first()
             {
-                if self.choose(key, strategy, members, roster, &mut declined) != Some((offset, place)) {
-                    self.changed.insert(key);
-                } else if let Some(member) = members.get_mut(roster.id(place)) {
+                if self.choose(key, strategy, members, roster, &mut declined) != Some((offset, index)) {
+                    self.keys_to_offer.insert(key);
+                } else if let Some(member) = members.get_mut(roster.id(index)) {
                     self.put_in_queue(member, offset, key);
                     roster.update(member);
                 }
@@ -225,15 +235,16 @@ impl KeyedMessages {
     fn put_in_queue(&mut self, member: &mut Member, offset: u64, key: u32) {
         self.waiting.remove(&(key, offset));
         member.queue.add(offset);
-        member.keys.held.add(key);
-        self.held.add(key);
+        member.keys.assigned.add(key);
+        self.assigned.add(key);
         if let Some(next) = self.first_waiting(key) {
             member.keys.offers.insert(next, key);
         }
     }
 
-    /// The next message of a key, and the place of its member. `None` while another member has
-    /// messages with the key. Messages before it that all have declined move to `declined`.
+    /// Returns the offset of a key's next message, and the index of the member for it. Returns
+    /// `None` if no message waits, or while another member has messages with the key. Messages that
+    /// all members have declined are skipped, and move to `declined`.
     fn choose(
         &mut self,
         key: u32,
@@ -248,15 +259,15 @@ impl KeyedMessages {
                 .candidates
                 .iter()
                 .max_by_key(|candidate| candidate.priority(key, strategy));
-            let mut best = favourite.map(|candidate| &members[roster.id(candidate.place)]);
+            let mut best = favourite.map(|candidate| &members[roster.id(candidate.index)]);
             if best
                 .is_some_and(|member| member.declined.contains(offset) || member.keys.declined.contains(&key))
             {
                 best = substitute(members, offset, key, strategy);
             }
             if let Some(best) = best {
-                let is_held_by_others = self.held.get(key) > best.keys.held.get(key);
-                return (!is_held_by_others).then_some((offset, best.in_roster.place));
+                let is_held_by_others = self.assigned.get(key) > best.keys.assigned.get(key);
+                return (!is_held_by_others).then_some((offset, best.in_roster.index));
             }
             self.waiting.remove(&(key, offset));
             self.keys.remove(&offset);
@@ -265,7 +276,7 @@ impl KeyedMessages {
     }
 }
 
-fn takes_offer(member: &Member) -> bool {
+fn has_offer_and_room(member: &Member) -> bool {
     member.room() > 0 && !member.keys.offers.is_empty()
 }
 

@@ -1,4 +1,9 @@
-//! One member in the ledger: its room, the messages that it has, and those that it has declined.
+//! One member of a worker group, as the leader of a partition sees it.
+//!
+//! A waiting message is first assigned to the member's `queue`, and becomes one of its `loans` when
+//! it is sent in an answer. For example, a member that asks for ten messages (its *credit*) and has
+//! four in its queue has *room* for six. A member *declines* a loan that its access rules or packet
+//! size forbid, and is not offered that message again until its rules change.
 
 use std::ops::Range;
 
@@ -11,23 +16,25 @@ use super::roster::RosterEntry;
 
 #[derive(Default)]
 pub(super) struct Member {
-    /// The member's last request. `credit` is counted down.
+    /// The member's last request, with `credit` reduced by the messages that were lent since.
     pub(super) request: Borrow,
-    /// The hash of its client id.
+    /// The hash of the client id, for assigning keys to members.
     pub(super) hash: u32,
-    /// Messages that it gets next.
     pub(super) queue: Offsets,
-    /// Messages that it holds. An earlier leader may have lent some beyond the ledger's `read_to`.
+    /// The messages that the member holds. Loans of an earlier leader may lie beyond the offset up
+    /// to which this leader has read the partition.
     pub(super) loans: Offsets,
-    /// Messages that it is not offered again. Finished ones between them are included.
+    /// The declined messages, and the finished ones that `join_declined` has added.
     pub(super) declined: Offsets,
     pub(super) declined_count: u64,
     pub(super) keys: MemberKeys,
     pub(super) in_roster: RosterEntry,
-    /// It gets new messages.
+    /// Whether the member may get new messages. It may not after unsubscribing, or with QoS 0
+    /// beside members with a higher QoS.
     pub(super) is_eligible: bool,
-    /// The same client has another membership, whose loans have to come back first.
-    pub(super) has_twin: bool,
+    /// Whether another member has the same client id, as after a reconnect. Neither gets messages
+    /// until one has left, so that new messages do not overtake the old connection's loans.
+    pub(super) shares_client_id: bool,
 }
 
 impl Member {
@@ -38,9 +45,10 @@ impl Member {
         }
     }
 
-    /// Takes in a request, while the loans are still those before it. True: the member now wants
-    /// other messages than before.
-    pub(super) fn follow(&mut self, mut request: Borrow, keyed: &KeyedMessages) -> bool {
+    /// Stores a request. Call it before `loans` is updated, since only a loan can be declined.
+    /// Returns true if the member's rules or role have changed, so that messages have to be
+    /// assigned anew.
+    pub(super) fn apply_request(&mut self, mut request: Borrow, keyed: &KeyedMessages) -> bool {
         let has_new_rules = request.rules_version != self.request.rules_version;
         if has_new_rules {
             self.declined = Offsets::default();
@@ -60,15 +68,14 @@ impl Member {
         has_new_rules || has_new_role
     }
 
-    /// The number of messages that may be added to its queue.
     pub(super) fn room(&self) -> u64 {
-        if self.has_twin || !self.is_eligible {
+        if self.shares_client_id || !self.is_eligible {
             return 0;
         }
         u64::from(self.request.credit).saturating_sub(self.queue.len())
     }
 
-    /// Moves up to `count` waiting messages to its queue. False: it has declined all of them.
+    /// Moves up to `count` waiting messages to the queue. Returns true if any was moved.
     pub(super) fn take_from(&mut self, waiting: &mut Offsets, count: u64) -> bool {
         let wanted = count.min(self.room());
         let mut left = wanted;
@@ -83,7 +90,7 @@ impl Member {
         left < wanted
     }
 
-    /// The first run of waiting messages, from an offset on, that it has not declined.
+    /// The first range of waiting messages, from an offset on, that the member has not declined.
     fn next_run(&self, waiting: &Offsets, mut from: u64) -> Option<Range<u64>> {
         loop {
             let run = waiting.range_from(from)?;

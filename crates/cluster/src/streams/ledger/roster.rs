@@ -1,25 +1,23 @@
-//! Finds the members of a ledger that need attention, so that a request costs the same in a group
-//! of any size.
+//! Indexes the members of a group that have room for messages, and those with a queue of assigned
+//! but unsent messages. So a request costs the same in a group of any size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MemberId;
 use super::member::Member;
 
-/// A member's *place* is its position in the order of the ids.
+/// A member's *index* is its position in `ids`. The roster is rebuilt when the members change.
 #[derive(Default)]
 pub(super) struct Roster {
     ids: Vec<MemberId>,
-    /// The places of the members that can take further messages.
     with_room: BTreeSet<usize>,
-    /// The places of the members whose queue has messages.
     with_queue: BTreeSet<usize>,
 }
 
-/// A member's place, and the lists of the roster that contain it.
+/// A member's index, and the sets of the roster that contain it.
 #[derive(Default)]
 pub(super) struct RosterEntry {
-    pub(super) place: usize,
+    pub(super) index: usize,
     has_room: bool,
     has_queue: bool,
 }
@@ -30,9 +28,9 @@ impl Roster {
             ids: members.keys().cloned().collect(),
             ..Self::default()
         };
-        for (place, member) in members.values_mut().enumerate() {
+        for (index, member) in members.values_mut().enumerate() {
             member.in_roster = RosterEntry {
-                place,
+                index,
                 ..RosterEntry::default()
             };
             roster.update(member);
@@ -45,38 +43,34 @@ impl Roster {
         let has_room = member.room() > 0;
         let has_queue = !member.queue.is_empty();
         let entry = &mut member.in_roster;
-        for (places, was_listed, is_listed) in [
+        for (indexes, was_listed, is_listed) in [
             (&mut self.with_room, &mut entry.has_room, has_room),
             (&mut self.with_queue, &mut entry.has_queue, has_queue),
         ] {
             match (std::mem::replace(was_listed, is_listed), is_listed) {
-                (false, true) => _ = places.insert(entry.place),
-                (true, false) => _ = places.remove(&entry.place),
+                (false, true) => _ = indexes.insert(entry.index),
+                (true, false) => _ = indexes.remove(&entry.index),
                 _ => {}
             }
         }
     }
 
-    pub(super) fn id(&self, place: usize) -> &MemberId {
-        &self.ids[place]
+    pub(super) fn id(&self, index: usize) -> &MemberId {
+        &self.ids[index]
     }
 
     pub(super) fn count_with_room(&self) -> usize {
         self.with_room.len()
     }
 
-    /// The places of the members with room, in a circle that begins at `first`.
+    /// The indexes of the members with room, beginning at `first` and wrapping around.
     pub(super) fn with_room_from(&self, first: usize) -> impl Iterator<Item = usize> {
-        self.with_room
-            .range(first..)
-            .chain(self.with_room.range(..first))
-            .copied()
+        let before = self.with_room.range(..first);
+        self.with_room.range(first..).chain(before).copied()
     }
 
     pub(super) fn with_queue(&self) -> Vec<MemberId> {
-        self.with_queue
-            .iter()
-            .map(|place| self.id(*place).clone())
-            .collect()
+        let indexes = self.with_queue.iter();
+        indexes.map(|index| self.id(*index).clone()).collect()
     }
 }

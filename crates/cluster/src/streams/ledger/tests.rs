@@ -172,12 +172,13 @@ impl Model {
         }
         let lent = take(&mut self.ledger, &id);
         self.held.entry(member).or_default().extend(lent);
-        self.ledger.tidy_up(&self.finished);
+        self.ledger.compact_and_count_loans(&self.finished);
     }
 
     fn leave(&mut self, member: u64) {
         self.held.remove(&member);
-        self.ledger.remove(&(member.to_string(), 0, 0));
+        self.ledger
+            .remove(&id_of(&request(&member.to_string(), 0, 0, &[])));
     }
 
     /// Each unfinished message has at most one holder. With keys, it also holds all earlier
@@ -262,16 +263,16 @@ fn more_declined_messages_than_the_ledger_has_entries_hold_up_no_others() {
 fn a_held_key_waits_alone_and_then_comes_in_order() {
     for strategy in [ShareStrategy::RoundRobin, ShareStrategy::HashTopic] {
         let mut ledger = Ledger::new(strategy);
-        ledger.hold_keys(HeldKeys {
+        ledger.set_blocked_keys(BlockedKeys {
             keys: [0].into(),
             is_keyed_by_topic: true,
         });
         let id = report(&mut ledger, request("a", 1, 100, &[]), &[]);
         add(&mut ledger, 0..4, 2);
         assert_eq!(take(&mut ledger, &id), [1, 3]);
-        ledger.hold_keys(HeldKeys::default());
+        ledger.set_blocked_keys(BlockedKeys::default());
         add(&mut ledger, 4..6, 2);
         assert_eq!(take(&mut ledger, &id), [0, 2, 4, 5]);
-        assert_eq!(ledger.passable().len(), if ledger.is_keyed() { 0 } else { 6 });
+        assert_eq!(ledger.overtakable().len(), if ledger.is_keyed() { 0 } else { 6 });
     }
 }

@@ -1,4 +1,5 @@
-//! The messages that a lender has read, until they are finished or newer ones need the memory.
+//! A cache of the messages that were read from one partition of a group. It saves a second read
+//! when a message is handed to a member, or comes back and goes to another one.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ type Page = Vec<(u64, StreamRecord)>;
 
 /// Pages by their first offset.
 #[derive(Default)]
-pub(super) struct Kept {
+pub(super) struct PageCache {
     pages: BTreeMap<u64, Page>,
     bytes: usize,
 }
@@ -21,7 +22,7 @@ fn size(page: &Page) -> usize {
         .sum()
 }
 
-impl Kept {
+impl PageCache {
     pub(super) fn insert(&mut self, page: Page) {
         if let Some((first, _)) = page.first() {
             self.bytes += size(&page);
@@ -31,11 +32,11 @@ impl Kept {
 
     pub(super) fn get(&self, offset: u64) -> Option<&StreamRecord> {
         let (_, page) = self.pages.range(..=offset).next_back()?;
-        let place = page.binary_search_by_key(&offset, |(offset, _)| *offset);
-        Some(&page[place.ok()?].1)
+        let index = page.binary_search_by_key(&offset, |(offset, _)| *offset);
+        Some(&page[index.ok()?].1)
     }
 
-    /// Forgets the oldest pages until the rest has this size.
+    /// Removes the pages with the lowest offsets until the rest has at most this size.
     pub(super) fn shrink_to(&mut self, bytes: usize) {
         while self.bytes > bytes
             && let Some((_, page)) = self.pages.pop_first()
@@ -44,15 +45,14 @@ impl Kept {
         }
     }
 
-    pub(super) fn forget(&mut self, finished: &Offsets) {
+    /// Removes the pages in which the group has finished every message.
+    pub(super) fn remove_finished(&mut self, finished: &Offsets) {
         let is_finished = |first: &u64, page: &mut Page| {
             page.last()
                 .is_none_or(|(last, _)| finished.next_missing(*first) > *last)
         };
-        self.bytes -= self
-            .pages
-            .extract_if(.., is_finished)
-            .map(|(_, page)| size(&page))
-            .sum::<usize>();
+        for (_, page) in self.pages.extract_if(.., is_finished) {
+            self.bytes -= size(&page);
+        }
     }
 }
