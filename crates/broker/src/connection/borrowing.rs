@@ -1,5 +1,15 @@
-//! Messages from streams. A connection borrows them from the partitions of its groups as its client
-//! has room, and reads those of `$stream` subscriptions in the same way.
+//! Delivers the messages of worker groups and streams to one connection.
+//!
+//! A group's backlog stays in its partitions, so that no message is stuck with a slow or absent
+//! worker. A connection *borrows* messages as its client has room. For example, a client with a
+//! window of 20 subscribes to `$share/g/jobs`. Its connection asks for 20 messages, and each PUBACK
+//! *finishes* one of these *loans*. If the connection ends, the rest goes to other members.
+//!
+//! Each such subscription is a *membership*. The membership of a `$stream` subscription is a
+//! *reader*: it fetches in the same way, but only advances its own position.
+//!
+//! Loans share the client's window with the session's own queue. Messages that the session had
+//! queued before go first.
 
 mod joining;
 mod membership;
@@ -27,30 +37,31 @@ use crate::routing::mailbox::DeliveryOptions;
 use membership::Membership;
 use suspicion::Suspicion;
 use transfer::Transfer;
-use turns::Pause;
+use turns::SendPause;
 
 /// The memberships of one connection. Dropping it returns their messages.
 pub(super) struct Borrowing {
     borrower: Arc<Borrower>,
-    /// Ordered by their next turns.
+    /// The memberships, in the order in which they get their turns to send.
     memberships: Vec<Membership>,
-    /// The number of the session's next own delivery at the last turn of a membership.
-    own_sequence: u64,
-    pause: Option<Pause>,
+    /// The session's next sequence number when a membership last sent. If the session has moved on
+    /// since, its own queue has had a turn.
+    sequence_at_last_turn: u64,
+    pause: Option<SendPause>,
     /// Unacknowledged messages, with the id of their membership.
     in_flight: HashMap<PacketId, (u64, Loan)>,
     suspicion: Suspicion,
     /// QoS 2 messages on their way to the session, the oldest first.
     transfers: Vec<Transfer>,
-    /// Messages of the session's queue before this number go first.
+    /// The sequence number up to which the session's queue has to be sent before any loan.
     queue_end: u64,
-    /// The wait for a change of the streams. `None`: the memberships have to look them up.
-    catalog: Option<BoxFuture<'static, ()>>,
-    /// The connection has broken, which counts against its unacknowledged messages.
+    /// The wait for a change of the streams' definitions. `None` makes the next poll look them up.
+    definitions_changed: Option<BoxFuture<'static, ()>>,
+    /// Whether the connection has broken. Each unacknowledged message then counts one more failure.
     pub(super) has_failed: bool,
 }
 
-/// The connection, as its requests name it.
+/// The identity of the connection in its requests to partitions.
 struct Borrower {
     node: Arc<Node>,
     client: ByteString,
@@ -61,16 +72,18 @@ struct Borrower {
 
 /// A message that a connection holds.
 struct Loan {
-    /// The id of the stream, the position of the partition in it, and the partition's rewinds.
     stream: u64,
     partition: usize,
+    /// The number of times that the group had been rewound. A further rewind voids the loan.
     rewinds: u64,
     offset: u64,
+    /// The number of connections that have broken while this message was in flight.
     failures: u32,
+    /// Whether this client was sent the message before, so that it gets the DUP flag.
     is_repeated: bool,
-    /// It is a suspect, and was the only message in flight for a while.
-    was_alone: bool,
-    /// Emptied once it is sent.
+    /// Whether the message was sent alone, to test if it makes the client crash.
+    was_sent_alone: bool,
+    /// The message. It is emptied once it is sent, to free its memory.
     record: StreamRecord,
 }
 
@@ -81,7 +94,6 @@ struct Crash {
 }
 
 impl Borrowing {
-    /// `queue_end`: messages of the session's queue before this number go first.
     pub(super) fn new(handle: &SessionHandle, queue_end: u64) -> Box<Self> {
         let borrower = Borrower {
             node: Arc::clone(&handle.node),
@@ -93,22 +105,22 @@ impl Borrowing {
         Box::new(Self {
             borrower: Arc::new(borrower),
             memberships: Vec::new(),
-            own_sequence: queue_end,
+            sequence_at_last_turn: queue_end,
             pause: None,
             in_flight: HashMap::default(),
             suspicion: Suspicion::default(),
             transfers: Vec::new(),
             queue_end,
-            catalog: None,
+            definitions_changed: None,
             has_failed: false,
         })
     }
 
     /// Adds a subscription that may get messages from a stream, or changes its options.
     pub(super) fn add(&mut self, subscription: &Subscription, grant: Arc<DeliveryOptions>) {
-        self.catalog = None;
+        self.definitions_changed = None;
         match self
-            .named(&subscription.name)
+            .latest_named(&subscription.name)
             .filter(|known| known.reader.is_none() || !known.is_retiring)
         {
             Some(known) => {
@@ -124,35 +136,34 @@ impl Borrowing {
 
     /// Continues a stored subscription that reads a stream.
     pub(super) fn read_from(&mut self, position: StreamPosition) {
-        let membership = self.named(&position.subscription);
+        let membership = self.latest_named(&position.subscription);
         if let Some(start) = membership.and_then(|membership| membership.reader.as_ref()) {
             let _ = start.set(position);
         }
     }
 
-    fn named(&mut self, name: &str) -> Option<&mut Membership> {
-        let named = self
-            .memberships
-            .iter_mut()
-            .filter(|membership| membership.name == name);
-        named.max_by_key(|membership| membership.id)
+    /// The latest membership with this name. An earlier one may still be retiring.
+    fn latest_named(&mut self, name: &str) -> Option<&mut Membership> {
+        let matching = self.memberships.iter_mut().filter(|one| one.name == name);
+        matching.max_by_key(|membership| membership.id)
     }
 
     /// Ends a membership, once its client has finished what it was sent. [MQTT-3.10.4-3]
     pub(super) fn retire(&mut self, name: &str) {
-        if let Some(membership) = self.named(name) {
+        if let Some(membership) = self.latest_named(name) {
             membership.retire();
         }
     }
 
-    /// Asks again for declined messages, because the client's rules have changed.
+    /// Asks again for messages that the client was not allowed, because its access rules have
+    /// changed.
     pub(super) fn forget_declined(&mut self) {
         self.memberships.iter_mut().for_each(Membership::forget_declined);
     }
 
     /// Makes new readers find their streams, once their starts are set.
     pub(super) fn look_up_streams(&mut self) {
-        self.catalog = None;
+        self.definitions_changed = None;
     }
 
     /// Number of unacknowledged messages.

@@ -1,4 +1,8 @@
-//! The steps of a SUBSCRIBE that concern streams: a group gets its backlog, and a reader its start.
+//! The steps of a SUBSCRIBE that concern streams. They end before the SUBACK, so that the client
+//! misses no message that is published after it.
+//!
+//! A persistent subscriber of `$share/g/jobs` makes sure that its group has a backlog. A subscriber
+//! of `$stream/NAME` becomes a *reader* of that stream, and gets its starting position.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,7 +14,7 @@ use mqtt_session::{Delivery, StreamChoice, Subscription};
 use mqtt_topic::{StreamFilter, SubscriptionFilter, TopicFilter, TopicName};
 
 use super::offset::parse_offset;
-use super::partition::track;
+use super::partition::store_position_command;
 use super::{Borrower, Borrowing};
 use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
@@ -22,15 +26,17 @@ use crate::routing::backlog::opening;
 pub(in crate::connection) struct Joining(Arc<Borrower>, Step);
 
 enum Step {
+    /// Gives the group with this name a backlog, unless it has one.
     Open(String, OpenGroup),
-    /// The group had ended before this member came, so its messages are deleted. (4.8.2)
+    /// Deletes the backlog of a group whose last member had left before this one came. (MQTT 4.8.2)
     Close(Arc<StreamDefinition>),
-    /// Sets a reader's start. True: it begins with the next message.
+    /// Stores a reader's starting position in the cell. If the flag is set, the reader wants only
+    /// new messages, so the position first gets the present ends of the partitions.
     Start(Arc<OnceLock<StreamPosition>>, StreamPosition, bool),
 }
 
-/// Turns a subscription into a reader, if it names a stream that exists. Its filter becomes the one
-/// that access rules are asked about. A reader stays one.
+/// Turns a subscription into a reader, if it names a stream that exists or that the session already
+/// reads. Its filter is replaced by the topic filter that the access rules have to allow.
 pub(in crate::connection) fn choose_stream(
     client: &Client,
     subscriptions: &Subscriptions,
@@ -43,12 +49,8 @@ pub(in crate::connection) fn choose_stream(
     let StreamFilter { name, filter, .. } = named;
     let space = client.access.tenant.as_ref().map(|tenant| &tenant.space);
     let name = space.map_or_else(|| name.to_owned(), |space| space.to_global_text(name));
-    let stream = client
-        .node
-        .cluster
-        .streams()
-        .find(&name)
-        .filter(|stream| !stream.is_group());
+    let streams = client.node.cluster.streams();
+    let stream = streams.find(&name).filter(|stream| !stream.is_group());
     if stream.is_none() && !subscriptions.reads_stream(&client.access.in_cluster_view(&subscription.name)) {
         return Ok(());
     }
@@ -57,12 +59,12 @@ pub(in crate::connection) fn choose_stream(
         client.record_refused("subscribe", &subscription.name, code, cause);
         code
     })?;
-    let only = stream
+    let sole_filter = stream
         .as_ref()
         .and_then(|stream| stream.filters.first().filter(|_| stream.filters.len() == 1));
-    let only =
-        only.and_then(|only| space.map_or(Some(only.as_str()), |space| space.to_local_topic_text(only)));
-    let checked = TopicFilter::parse(filter.or(only).unwrap_or("#").into())
+    let sole_filter = sole_filter
+        .and_then(|text| space.map_or(Some(text.as_str()), |space| space.to_local_topic_text(text)));
+    let checked = TopicFilter::parse(filter.or(sole_filter).unwrap_or("#").into())
         .map_err(|_| ReasonCode::TopicFilterInvalid)?;
     subscription.stream = Some(Box::new(StreamChoice {
         name,
@@ -75,7 +77,8 @@ pub(in crate::connection) fn choose_stream(
     Ok(())
 }
 
-/// The time at which a new reader starts. A start in its filter precedes the property `offset`.
+/// The time at which a new reader starts, or `None` for the next message. A start in the filter
+/// overrides `offset`, the value of the user property `stream-offset`.
 fn start_of(named: StreamFilter<'_>, offset: Option<&str>) -> Result<Option<u64>, Cause> {
     if named.start.is_some() && named.filter.is_none() {
         let reason = "no topic filter follows the name of the stream";
@@ -93,8 +96,9 @@ fn start_of(named: StreamFilter<'_>, offset: Option<&str>) -> Result<Option<u64>
     })
 }
 
-/// Gives a message the topic that a reader's subscription asks for. `None`: that is too long.
-pub(super) fn as_read_by(client: &Client, subscription: &str, delivery: Delivery) -> Option<Delivery> {
+/// Prefixes a message's topic if the reader's subscription asks for that. Returns `None` if the
+/// topic becomes too long.
+pub(super) fn with_reader_topic(client: &Client, subscription: &str, delivery: Delivery) -> Option<Delivery> {
     let subscription = match &client.access.tenant {
         Some(tenant) => tenant.space.to_local_topic_text(subscription)?,
         None => subscription,
@@ -111,7 +115,8 @@ pub(super) fn as_read_by(client: &Client, subscription: &str, delivery: Delivery
 }
 
 impl Borrowing {
-    /// The work for a subscription that was just entered. `is_new`: the session did not have it.
+    /// The work, if any, for a subscription that was just added. `is_new` is false if it replaces
+    /// one.
     pub(in crate::connection) fn joining(
         &mut self,
         handle: &SessionHandle,
@@ -120,25 +125,18 @@ impl Borrowing {
     ) -> Option<Joining> {
         let name = &subscription.name;
         let dispatcher = &handle.node.dispatcher;
-        if subscription.stream.is_none() {
-            subscription.filter.share()?;
+        if subscription.stream.is_none() && subscription.filter.share().is_none() {
+            return None;
         }
         // The version is read before the members: one that joins later changes it.
-        let stream = handle
-            .node
-            .cluster
-            .streams()
-            .find(name)
-            .filter(|stream| !stream.is_declared);
+        let stream = handle.node.cluster.streams().find(name);
+        let stream = stream.filter(|stream| !stream.is_declared);
         let abandoned = stream.filter(|_| is_new && !handle.has_other_member(name, false));
         let is_persistent = handle.persistent && subscription.options.qos > QoS::AtMostOnce;
         let step = match &subscription.stream {
             Some(stream) => {
-                let start = self
-                    .named(name)?
-                    .reader
-                    .clone()
-                    .filter(|start| start.get().is_none())?;
+                let start = self.latest_named(name)?.reader.clone();
+                let start = start.filter(|start| start.get().is_none())?;
                 Step::Start(start, position_of(subscription, stream), stream.from_ms.is_none())
             }
             None if is_persistent && dispatcher.share_policy.prefer_connected => Step::Open(
@@ -163,7 +161,7 @@ fn position_of(subscription: &Subscription, stream: &StreamChoice) -> StreamPosi
     }
 }
 
-/// Does the work of new subscriptions. Their members are announced already.
+/// Does the work of new subscriptions. The cluster must already know them as members of groups.
 pub(in crate::connection) async fn join(joinings: Vec<Joining>) -> Result<(), ProposeError> {
     match try_join_all(joinings.into_iter().map(Joining::run)).await {
         Ok(_) => Ok(()),
@@ -185,19 +183,19 @@ impl Joining {
                 result => result,
             },
             Step::Start(start, mut position, is_latest) => {
-                if let Some(stream) = streams.find(&position.stream_name).filter(|_| is_latest) {
+                if is_latest && let Some(stream) = streams.find(&position.stream_name) {
                     let end = ReadRecords {
                         from: u64::MAX,
                         ..ReadRecords::default()
                     };
                     let ends =
-                        try_join_all((0..stream.shards.len()).map(|place| streams.read(&stream, place, end)))
+                        try_join_all((0..stream.shards.len()).map(|index| streams.read(&stream, index, end)))
                             .await?;
-                    (position.stream, position.offsets) =
-                        (stream.id, ends.iter().map(|answer| answer.end).collect());
+                    position.stream = stream.id;
+                    position.offsets = ends.iter().map(|answer| answer.end).collect();
                 }
                 if borrower.is_persistent {
-                    let (shard, command) = track(&borrower, position.clone());
+                    let (shard, command) = store_position_command(&borrower, position.clone());
                     cluster.shards().request(shard, command).await?;
                 }
                 let _ = start.set(position);

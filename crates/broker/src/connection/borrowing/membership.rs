@@ -1,5 +1,16 @@
-//! One subscription of a connection that gets its messages from a stream: a member of a group, or a
-//! reader. It divides the client's room among the partitions.
+//! One subscription that gets its messages from a stream's partitions. A *member* of a worker group
+//! borrows messages as *loans*, and commits which are finished. A *reader* only keeps a position.
+//!
+//! Fetching too few messages leaves the client idle, and fetching too many keeps them from other
+//! members. So the *target* is the room in the client's window plus the messages that it finishes
+//! in `RATE_PERIOD_MS`. For example, with room for 10 and 30 finished, the target is 40. If four
+//! partitions have a backlog, each is asked for 10: the *credit* of that request.
+//!
+//! - A member has a request open at each partition, even without credit, to keep its loans alive.
+//! - A member returns messages that it cannot send within `RETURN_AFTER_MS`. When its turn among
+//!   the connection's subscriptions comes, the others wait briefly while it fetches again.
+//!
+//! `steady` and the deadlines are milliseconds on the node's monotonic clock.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -12,54 +23,60 @@ use mqtt_codec::QoS;
 use mqtt_session::Subscription;
 use mqtt_topic::TopicFilter;
 
-use super::partition::{Outcome, Partition, track};
+use super::partition::{LoanOutcome, Partition, store_position_command};
 use super::{Borrower, Crash, Loan};
 use crate::connection::next_commit_ms;
 use crate::routing::mailbox::DeliveryOptions;
 
-/// A member prefetches as many messages as it has finished in this time.
 const RATE_PERIOD_MS: u64 = 100;
-const WAITING_MAX: usize = 2048;
-const WAITING_BYTES_MAX: usize = 1 << 20;
-/// Messages that a member has not sent in this time go back to its group.
+const UNSENT_MAX: usize = 2048;
+const UNSENT_BYTES_MAX: usize = 1 << 20;
 const RETURN_AFTER_MS: u64 = 250;
 /// The partition that has waited longest is asked this much earlier if room is scarce. Otherwise
 /// the nearest one would always win.
 const HEAD_START_MS: u64 = 30;
 /// The longest time that a membership keeps its turn while it fetches messages.
-const FETCH_MS: u64 = 150;
+const REFETCH_MS: u64 = 150;
 
 pub(super) struct Membership {
     pub(super) id: u64,
     pub(super) name: ByteString,
-    /// The hash of `name`.
-    key: u64,
+    name_hash: u64,
     pub(super) grant: Arc<DeliveryOptions>,
     borrower: Arc<Borrower>,
-    /// Present for a reader. Its start is set before the SUBACK.
+    /// A reader's starting position, which is set before the SUBACK. A member has `None`.
     pub(super) reader: Option<Arc<OnceLock<StreamPosition>>>,
-    /// Selects among the stream's messages.
+    /// The filter of a reader that wants only some of the stream's topics.
     pub(super) filter: Option<TopicFilter>,
+    /// Whether the client has unsubscribed, and only finishes the messages that it was sent.
     pub(super) is_retiring: bool,
     pub(super) stream: Option<Arc<Stream>>,
     partitions: Vec<Partition>,
     /// Messages that are not sent yet, with the time of their arrival.
-    waiting: VecDeque<(u64, Loan)>,
-    waiting_bytes: usize,
+    unsent: VecDeque<(u64, Loan)>,
+    unsent_bytes: usize,
     finish_rate: FinishRate,
     commit_at: Option<u64>,
-    /// The end of the head start, while there is room, and whether it is over.
-    head_start: Option<(u64, bool)>,
-    requests: u64,
+    /// The period in which only one of the partitions with a backlog is asked: see `HEAD_START_MS`.
+    head_start: Option<HeadStart>,
+    request_count: u64,
+    /// A counter whose increase tells the partitions to offer declined messages again.
     rules_version: u64,
-    /// It has declined a message under these rules.
+    /// Whether the client's rules or packet size have forbidden a message at this `rules_version`.
     has_declined: bool,
-    /// The first message is held back beside suspects, and does not go back to the group.
+    /// Whether the first unsent message waits because a message that may crash the client is being
+    /// isolated. That first message is not returned to the group.
     pub(super) is_held_back: bool,
-    /// Messages have gone back for lack of room, so the group probably has some.
-    has_returned: bool,
-    /// The end of its turn, while it fetches such messages.
+    /// Whether messages were returned for lack of room, so that the group probably has some.
+    needs_refetch: bool,
+    /// The time until which other subscriptions wait for that refetch.
     turn_ends_at: Option<u64>,
+}
+
+#[derive(Clone, Copy)]
+struct HeadStart {
+    ends_at: u64,
+    is_over: bool,
 }
 
 /// The numbers of messages that were finished in the present and in the previous period.
@@ -94,7 +111,7 @@ impl Membership {
         Self {
             id: borrower.node.next_connection(),
             name: subscription.name.clone(),
-            key: cluster::key_of(&subscription.name).into(),
+            name_hash: cluster::key_of(&subscription.name).into(),
             grant,
             borrower: Arc::clone(borrower),
             reader: stream.map(|_| Arc::default()),
@@ -104,16 +121,16 @@ impl Membership {
             is_retiring: false,
             stream: None,
             partitions: Vec::new(),
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
+            unsent: VecDeque::new(),
+            unsent_bytes: 0,
             finish_rate: FinishRate::default(),
             commit_at: None,
             head_start: None,
-            requests: 0,
+            request_count: 0,
             rules_version: 0,
             has_declined: false,
             is_held_back: false,
-            has_returned: false,
+            needs_refetch: false,
             turn_ends_at: None,
         }
     }
@@ -122,33 +139,35 @@ impl Membership {
         self.reader.as_ref()?.get()
     }
 
-    /// Turns to the stream that has its name now.
-    pub(super) fn follow_catalog(&mut self) {
+    /// Looks the stream up again. Adds new partitions, and starts afresh if the stream was
+    /// replaced.
+    pub(super) fn follow_definitions(&mut self) {
         let name = self.start().map_or(&*self.name, |start| &start.stream_name);
         let stream = self.borrower.node.cluster.streams().find(name);
         let id = |stream: &Option<Arc<Stream>>| stream.as_ref().map(|stream| stream.id);
         if id(&stream) != id(&self.stream) {
-            self.return_waiting(0);
+            self.return_unsent(0);
             self.partitions.clear();
             self.commit_at = None;
             self.head_start = None;
-            self.stop_fetching();
+            self.end_refetch();
         }
         if let Some(stream) = &stream {
-            self.partitions.extend(self.further_partitions(stream));
+            self.partitions.extend(self.missing_partitions(stream));
         }
         self.stream = stream;
     }
 
-    /// The stream's partitions that it lacks. A reader continues at its stored offsets.
-    fn further_partitions(&self, stream: &Stream) -> Vec<Partition> {
+    /// The stream's partitions that are not in `partitions` yet. A reader resumes its stored
+    /// offsets.
+    fn missing_partitions(&self, stream: &Stream) -> Vec<Partition> {
         let offsets = match self.start() {
             Some(start) if start.stream == stream.id => &start.offsets[..],
             _ => &[],
         };
-        let partition = |place| {
-            let next = offsets.get(place).copied().unwrap_or(0);
-            Partition::new(&self.borrower, stream, place, next)
+        let partition = |index| {
+            let next = offsets.get(index).copied().unwrap_or(0);
+            Partition::new(&self.borrower, stream, index, next)
         };
         (self.partitions.len()..stream.shards.len())
             .map(partition)
@@ -157,10 +176,10 @@ impl Membership {
 
     pub(super) fn retire(&mut self) {
         self.is_retiring = true;
-        self.return_waiting(0);
-        self.stop_fetching();
+        self.return_unsent(0);
+        self.end_refetch();
         for partition in &mut self.partitions {
-            partition.loans.cancel_request();
+            partition.borrowed.cancel_request();
         }
     }
 
@@ -173,7 +192,7 @@ impl Membership {
         self.rules_version += 1;
         for partition in &mut self.partitions {
             partition.declined.clear();
-            partition.loans.cancel_request();
+            partition.borrowed.cancel_request();
         }
     }
 
@@ -183,74 +202,79 @@ impl Membership {
 
     /// The number that a message's packet id follows from. It is the same on every connection,
     /// also after the stream has grown, without anything being stored for that. [MQTT-4.4.0-1]
-    pub(super) fn number_of(&self, loan: &Loan) -> u64 {
+    pub(super) fn packet_id_seed(&self, loan: &Loan) -> u64 {
         let mut growths = self.stream.iter().flat_map(|stream| &stream.growths);
-        let later = growths.find(|growth| {
-            growth
-                .ends
-                .get(loan.partition)
-                .map_or(growth.ends.is_empty(), |end| loan.offset < *end)
+        // The first growth after the message was stored has the number of partitions at that time.
+        let later = growths.find(|growth| match growth.ends.get(loan.partition) {
+            Some(end) => loan.offset < *end,
+            None => growth.ends.is_empty(),
         });
         let partitions = later.map_or(self.partitions.len() as u64, |growth| {
             growth.partitions_before.into()
         });
-        self.key + loan.offset * partitions + loan.partition as u64
+        self.name_hash + loan.offset * partitions + loan.partition as u64
     }
 
     pub(super) fn peek(&self) -> Option<&Loan> {
-        self.waiting.front().map(|(_, loan)| loan)
+        self.unsent.front().map(|(_, loan)| loan)
     }
 
     pub(super) fn wants_turn(&self) -> bool {
-        !self.waiting.is_empty() || self.has_returned
+        !self.unsent.is_empty() || self.needs_refetch
     }
 
-    /// Whether the others wait while it fetches messages again. Call it when its turn has come.
+    /// Returns true if the other subscriptions have to wait while this one refetches. Call it when
+    /// this membership's turn has come: the first call starts the time limit.
     pub(super) fn keeps_turn(&mut self, steady: u64) -> bool {
-        let is_fetching = self.waiting.is_empty() && self.has_returned;
+        let is_fetching = self.unsent.is_empty() && self.needs_refetch;
         if is_fetching {
-            self.turn_ends_at.get_or_insert(steady + FETCH_MS);
+            self.turn_ends_at.get_or_insert(steady + REFETCH_MS);
         }
         is_fetching
     }
 
-    fn stop_fetching(&mut self) {
-        self.has_returned = false;
+    fn end_refetch(&mut self) {
+        self.needs_refetch = false;
         self.turn_ends_at = None;
     }
 
     pub(super) fn pop(&mut self) -> Option<Loan> {
-        let (_, loan) = self.waiting.pop_front()?;
+        let (_, loan) = self.unsent.pop_front()?;
         self.is_held_back = false;
-        self.waiting_bytes -= loan.record.publication.len();
-        self.partitions[loan.partition].served = self.requests;
+        self.unsent_bytes -= loan.record.publication.len();
+        self.partitions[loan.partition].last_served = self.request_count;
         Some(loan)
     }
 
-    /// Returns the waiting messages but the first `kept` ones.
-    fn return_waiting(&mut self, kept: usize) {
+    /// Gives the unsent messages back to their partitions, except for the first `kept` ones.
+    fn return_unsent(&mut self, kept: usize) {
         self.is_held_back &= kept > 0;
-        for (_, loan) in self.waiting.split_off(kept) {
-            self.waiting_bytes -= loan.record.publication.len();
-            self.end(&loan, Outcome::Returned);
+        for (_, loan) in self.unsent.split_off(kept) {
+            self.unsent_bytes -= loan.record.publication.len();
+            self.end(&loan, LoanOutcome::Returned);
         }
     }
 
-    /// The time at which the waiting messages go back.
+    /// The time at which a member gives its unsent messages back.
     fn returns_at(&self) -> Option<u64> {
-        let oldest = self.waiting.get(self.is_held_back.into());
-        oldest
-            .filter(|_| self.reader.is_none())
-            .map(|(at, _)| at + RETURN_AFTER_MS)
+        if self.reader.is_some() {
+            return None;
+        }
+        let (arrived_at, _) = self.unsent.get(self.is_held_back.into())?;
+        Some(arrived_at + RETURN_AFTER_MS)
     }
 
     /// Records what has become of a message.
-    pub(super) fn end(&mut self, loan: &Loan, outcome: Outcome) {
-        self.finish_rate.present += usize::from(outcome != Outcome::Returned);
-        self.has_declined |= outcome == Outcome::Declined;
+    pub(super) fn end(&mut self, loan: &Loan, outcome: LoanOutcome) {
+        self.finish_rate.present += usize::from(outcome != LoanOutcome::Returned);
+        self.has_declined |= outcome == LoanOutcome::Declined;
         if let Some(partition) = lender_of(&mut self.partitions, loan) {
-            let is_skipped = self.reader.is_some() && outcome != Outcome::Returned;
-            partition.end(loan.offset, if is_skipped { Outcome::Finished } else { outcome });
+            // A reader moves past a message that it cannot send: no other member would take it.
+            if self.reader.is_some() && outcome != LoanOutcome::Returned {
+                partition.end(loan.offset, LoanOutcome::Finished);
+            } else {
+                partition.end(loan.offset, outcome);
+            }
         }
     }
 
@@ -258,7 +282,7 @@ impl Membership {
     /// [MQTT-4.8.2-6]
     pub(super) fn refuse(&mut self, loan: &Loan, answer: String) {
         if self.reader.is_some() {
-            return self.end(loan, Outcome::Finished);
+            return self.end(loan, LoanOutcome::Finished);
         }
         self.finish_rate.present += 1;
         if let Some(partition) = lender_of(&mut self.partitions, loan) {
@@ -267,145 +291,135 @@ impl Membership {
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
-        let head_start = self
-            .head_start
-            .filter(|(_, is_over)| !is_over)
-            .map(|(ends_at, _)| ends_at);
+        let running = self.head_start.filter(|head_start| !head_start.is_over);
+        let head_start = running.map(|head_start| head_start.ends_at);
         [self.returns_at(), self.commit_at, head_start, self.turn_ends_at]
             .into_iter()
             .flatten()
             .min()
     }
 
-    /// Takes in the answers of the partitions, and asks them again. `room`: the messages that the
-    /// client can be sent now. `has_rivals`: other subscriptions may take that room first. True:
-    /// messages have arrived.
+    /// Takes in the answers of the partitions, and asks them again. Returns true if messages have
+    /// arrived. The client can be sent `room` messages now, but with `has_rivals`, other
+    /// subscriptions may take that room first.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, room: usize, has_rivals: bool, steady: u64) -> bool {
         self.finish_rate.advance_to(steady / RATE_PERIOD_MS);
         if self.returns_at().is_some_and(|at| at <= steady) {
-            self.return_waiting(self.is_held_back.into());
-            self.has_returned = true;
+            self.return_unsent(self.is_held_back.into());
+            self.needs_refetch = true;
         }
         if self.turn_ends_at.is_some_and(|at| at <= steady) {
-            self.stop_fetching();
+            self.end_refetch();
             // The others may send now.
             cx.waker().wake_by_ref();
         }
-        // A membership needs one message to get into the line.
-        let least = usize::from(has_rivals && !self.has_returned);
+        // Even without room, a membership needs one message to compete for a turn.
+        let target_min = usize::from(has_rivals && !self.needs_refetch);
         let target = if self.is_retiring {
             0
         } else {
-            (room + self.finish_rate.present.max(self.finish_rate.previous)).clamp(least, WAITING_MAX)
+            (room + self.finish_rate.present.max(self.finish_rate.previous)).clamp(target_min, UNSENT_MAX)
         };
         self.commit(cx, steady);
-        let before = self.waiting.len();
-        for place in 0..self.partitions.len() {
-            self.ask(place, target, steady);
-            while let Some(loans) = self.partitions[place].poll_answer(cx) {
+        let before = self.unsent.len();
+        for index in 0..self.partitions.len() {
+            self.ask(index, target, steady);
+            while let Some(loans) = self.partitions[index].poll_answer(cx) {
                 self.accept(loans, target, steady);
-                self.ask(place, target, steady);
+                self.ask(index, target, steady);
             }
         }
-        self.waiting.len() > before
+        self.unsent.len() > before
     }
 
     /// Keeps loans up to twice the target, and returns the rest. Several partitions may answer at
     /// once.
     fn accept(&mut self, loans: Vec<Loan>, target: usize, steady: u64) {
         for loan in loans {
-            if self.reader.is_none() && self.waiting.len() >= 2 * target {
-                self.end(&loan, Outcome::Returned);
+            if self.reader.is_none() && self.unsent.len() >= 2 * target {
+                self.end(&loan, LoanOutcome::Returned);
                 continue;
             }
-            self.waiting_bytes += loan.record.publication.len();
-            self.waiting.push_back((steady, loan));
+            self.unsent_bytes += loan.record.publication.len();
+            self.unsent.push_back((steady, loan));
             self.head_start = None;
-            self.stop_fetching();
+            self.end_refetch();
         }
     }
 
     /// The number of messages to ask a partition for.
-    fn credit(&mut self, place: usize, target: usize, steady: u64) -> u32 {
-        if 2 * self.waiting.len() > target || self.waiting_bytes >= WAITING_BYTES_MAX || target == 0 {
+    fn credit(&mut self, index: usize, target: usize, steady: u64) -> u32 {
+        if 2 * self.unsent.len() > target || self.unsent_bytes >= UNSENT_BYTES_MAX || target == 0 {
             self.head_start = None;
             return 0;
         }
-        if self.partitions[place].is_behind_with_dead_letters() || self.reads_predecessors_of(place) {
+        if self.partitions[index].is_behind_with_dead_letters() || self.reads_predecessors_of(index) {
             return 0;
         }
-        let wanted = target - self.waiting.len();
-        let busy = || {
-            self.partitions
-                .iter()
-                .enumerate()
-                .filter(|(_, partition)| partition.is_busy)
+        let wanted = target - self.unsent.len();
+        let with_backlog = || {
+            let partitions = self.partitions.iter().enumerate();
+            partitions.filter(|(_, partition)| partition.has_backlog)
         };
-        let count = busy().count();
+        let count = with_backlog().count();
         if wanted >= count || self.reader.is_some() {
             self.head_start = None;
             return wanted.div_ceil(count.max(1)) as u32;
         }
-        let (ends_at, is_over) = self.head_start.get_or_insert((steady + HEAD_START_MS, false));
-        *is_over = steady >= *ends_at;
-        let next = busy()
-            .min_by_key(|(_, partition)| partition.served)
+        let ends_at = self.head_start.map_or(steady + HEAD_START_MS, |it| it.ends_at);
+        let is_over = steady >= ends_at;
+        self.head_start = Some(HeadStart { ends_at, is_over });
+        let next = with_backlog()
+            .min_by_key(|(_, partition)| partition.last_served)
             .map(|(next, _)| next);
-        u32::from(*is_over || next == Some(place) || !self.partitions[place].is_busy)
+        u32::from(is_over || next == Some(index) || !self.partitions[index].has_backlog)
     }
 
-    /// Whether a reader has yet to get earlier messages with the keys of a partition.
-    fn reads_predecessors_of(&self, place: usize) -> bool {
-        let is_behind =
-            |(earlier, end): (usize, Option<u64>)| end.is_none_or(|end| self.partitions[earlier].next < end);
-        self.reader.is_some()
-            && self
-                .stream
-                .as_ref()
-                .is_some_and(|stream| stream.predecessors_of(place).any(is_behind))
+    /// Whether a reader has to wait with a partition that was added later, because it has not read
+    /// the earlier messages with the same keys from the older partitions.
+    fn reads_predecessors_of(&self, index: usize) -> bool {
+        let is_behind = |(earlier, end): (usize, Option<u64>)| {
+            end.is_none_or(|end| self.partitions[earlier].next_offset < end)
+        };
+        let stream = self.stream.as_ref();
+        self.reader.is_some() && stream.is_some_and(|stream| stream.predecessors_of(index).any(is_behind))
     }
 
-    fn ask(&mut self, place: usize, target: usize, steady: u64) {
-        let credit = self.credit(place, target, steady);
+    fn ask(&mut self, index: usize, target: usize, steady: u64) {
+        let credit = self.credit(index, target, steady);
         // A member always has a request open, which keeps its loans alive.
-        if !self.partitions[place].loans.needs_request(credit) || self.reader.is_some() && credit == 0 {
+        if !self.partitions[index].borrowed.needs_request(credit) || self.reader.is_some() && credit == 0 {
             return;
         }
         if let Some(start) = self.start() {
             let read = ReadRecords {
-                from: self.partitions[place].next,
+                from: self.partitions[index].next_offset,
                 from_ms: start.from_ms,
                 count_max: credit,
                 waits: true,
             };
-            self.partitions[place].loans.request_page(read);
+            self.partitions[index].borrowed.request_page(read);
         } else {
-            let member = self.borrow(place, credit);
-            self.partitions[place].loans.request_loans(member);
+            let member = self.next_request(index, credit);
+            self.partitions[index].borrowed.request_loans(member);
         }
     }
 
-    fn borrow(&mut self, place: usize, credit: u32) -> Borrow {
-        let Borrower {
-            client,
-            epoch,
-            since_ms,
-            ..
-        } = &*self.borrower;
-        self.requests += 1;
+    fn next_request(&mut self, index: usize, credit: u32) -> Borrow {
+        self.request_count += 1;
         Borrow {
-            client: client.to_string(),
-            epoch: *epoch,
+            client: self.borrower.client.to_string(),
+            epoch: self.borrower.epoch,
             membership: self.id,
-            number: self.requests,
+            number: self.request_count,
             credit,
             run: (self.finish_rate.previous as u64 * cluster::ROUND.as_millis() as u64 / RATE_PERIOD_MS)
                 as u32,
             is_qos_0: self.grant.qos == QoS::AtMostOnce,
             is_retiring: self.is_retiring,
-            since_ms: *since_ms,
+            since_ms: self.borrower.since_ms,
             rules_version: self.rules_version,
-            declined: std::mem::take(&mut self.partitions[place].declined),
+            declined: std::mem::take(&mut self.partitions[index].declined),
             ..Borrow::default()
         }
     }
@@ -415,16 +429,12 @@ impl Membership {
         for partition in &mut self.partitions {
             partition.poll_commit(cx);
         }
-        if !self
-            .partitions
-            .iter()
-            .any(|partition| partition.loans.may_commit())
-        {
+        if !self.partitions.iter().any(|one| one.borrowed.may_commit()) {
             self.commit_at = None;
             return;
         }
         // Dead letters hold memory, so they do not wait for the next period.
-        let has_letters = self.partitions.iter().any(|one| one.loans.has_dead_letters());
+        let has_letters = self.partitions.iter().any(|one| one.borrowed.has_dead_letters());
         if steady < *self.commit_at.get_or_insert(next_commit_ms(steady)) && !has_letters {
             return;
         }
@@ -433,8 +443,8 @@ impl Membership {
             return self.store_position();
         }
         for partition in &mut self.partitions {
-            if partition.loans.may_commit() {
-                partition.loans.commit();
+            if partition.borrowed.may_commit() {
+                partition.borrowed.commit();
                 partition.poll_commit(cx);
             }
         }
@@ -442,24 +452,23 @@ impl Membership {
 
     fn store_position(&mut self) {
         let offsets = self.partitions.iter_mut().map(Partition::take_position).collect();
-        let current = self
-            .start()
-            .zip(self.stream.as_ref())
-            .filter(|_| self.borrower.is_persistent && !self.is_retiring);
-        if let Some((start, stream)) = current {
+        if self.borrower.is_persistent
+            && !self.is_retiring
+            && let Some((start, stream)) = self.start().zip(self.stream.as_ref())
+        {
             let position = StreamPosition {
                 stream: stream.id,
                 offsets,
                 qos: self.grant.qos as u32,
                 ..start.clone()
             };
-            let (shard, command) = track(&self.borrower, position);
+            let (shard, command) = store_position_command(&self.borrower, position);
             let shards = self.borrower.node.cluster.shards();
             shards.propose_soon_as(shard, command, cluster::RoundRole::Joins);
         }
     }
 
-    /// Commits what is finished, and gives the rest back. `sent`: the unacknowledged messages.
+    /// Commits the finished messages, and gives the rest back. `sent` has the unacknowledged ones.
     pub(super) fn leave(mut self, mut sent: Vec<Loan>, crash: Option<Crash>) {
         if self.reader.is_some() {
             return self.store_position();
@@ -468,7 +477,7 @@ impl Membership {
             return;
         };
         let last: Vec<Borrow> = (0..self.partitions.len())
-            .map(|place| self.borrow(place, 0))
+            .map(|index| self.next_request(index, 0))
             .collect();
         let leaving = self.partitions.into_iter().zip(last).map(|(partition, last)| {
             let sent: Vec<Loan> = sent.extract_if(.., |loan| partition.has_lent(loan)).collect();

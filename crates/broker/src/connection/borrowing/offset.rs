@@ -1,4 +1,5 @@
-//! The start of a reader, as the client writes it in `stream-offset` or in its filter.
+//! Parses the time from which a client wants to read a stream. The client writes it in the user
+//! property `stream-offset`, or as START in the filter `$stream@START/NAME/FILTER`.
 
 use std::ops::Range;
 
@@ -12,7 +13,8 @@ const MICROSECONDS: Range<u128> = 10_u128.pow(14)..10_u128.pow(16);
 const ADVICE: &str =
     "use earliest, latest, a time such as 2026-03-01T08:00:00Z, or microseconds since the Unix epoch";
 
-/// The time in milliseconds. `None`: the next message. The error is advice for the client's author.
+/// Returns milliseconds since the Unix epoch, or `None` to start with the next message. The error
+/// is advice for the client's author.
 pub(super) fn parse_offset(text: &str) -> Result<Option<u64>, &'static str> {
     match text {
         "latest" => return Ok(None),

@@ -1,4 +1,9 @@
-//! One partition of a membership: turns its answers into loans, and their outcomes into commits.
+//! One partition of a stream, as one subscription of a connection sees it.
+//!
+//! The partition's leader answers requests with *loans*: messages that this member of the group
+//! holds for now. The outcome of a loan is either committed (finished, expired, dead letter), or
+//! the loan is left out of the next request, which gives it back. Cancelling the open request makes
+//! the caller send that next one at once. A *reader* of a plain stream only keeps a position.
 
 use std::task::{Context, Poll};
 
@@ -18,32 +23,37 @@ const OPEN_DEAD_LETTERS_MAX: usize = 1024;
 
 /// The end of a loan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Outcome {
+pub(super) enum LoanOutcome {
     Finished,
     Expired,
-    /// The client's rules or packet size forbid it.
+    /// The client's access rules or packet size forbid the message. It waits for another member.
     Declined,
-    /// The partition has given it to the session, so it knows that it is finished.
+    /// The partition has moved the QoS 2 message to the session, and has finished it in that step.
     Transferred,
-    /// It was not sent.
+    /// The message was not sent, and may be lent to any member again.
     Returned,
 }
 
 pub(super) struct Partition {
-    pub(super) loans: BorrowedPartition,
-    place: usize,
+    pub(super) borrowed: BorrowedPartition,
+    index: usize,
     /// Declined offsets, for the next request.
     pub(super) declined: Vec<u64>,
     /// The offset at which a reader continues.
-    pub(super) next: u64,
-    /// The last answer with credit has used it up.
-    pub(super) is_busy: bool,
-    /// The number of the membership's last request when a message of this partition was taken.
-    pub(super) served: u64,
+    pub(super) next_offset: u64,
+    /// Whether the partition probably has more messages, because it last sent as many as were asked
+    /// for. The client's room is divided among such partitions.
+    pub(super) has_backlog: bool,
+    /// The subscription's count of requests when a message of this partition was last sent. If room
+    /// is scarce, the partition with the lowest value is asked first.
+    pub(super) last_served: u64,
 }
 
 /// The command that stores a reader's position, and its shard.
-pub(super) fn track(borrower: &Borrower, position: StreamPosition) -> (ShardId, ShardCommand) {
+pub(super) fn store_position_command(
+    borrower: &Borrower,
+    position: StreamPosition,
+) -> (ShardId, ShardCommand) {
     let track = TrackStream {
         client: borrower.client.to_string(),
         epoch: borrower.epoch,
@@ -54,89 +64,91 @@ pub(super) fn track(borrower: &Borrower, position: StreamPosition) -> (ShardId, 
 }
 
 impl Partition {
-    pub(super) fn new(borrower: &Borrower, stream: &Stream, place: usize, next: u64) -> Self {
+    pub(super) fn new(borrower: &Borrower, stream: &Stream, index: usize, next_offset: u64) -> Self {
         Self {
-            loans: BorrowedPartition::new(borrower.node.cluster.streams(), stream, place),
-            place,
+            borrowed: BorrowedPartition::new(borrower.node.cluster.streams(), stream, index),
+            index,
             declined: Vec::new(),
-            next,
-            is_busy: false,
-            served: 0,
+            next_offset,
+            has_backlog: false,
+            last_served: 0,
         }
     }
 
     pub(super) fn has_lent(&self, loan: &Loan) -> bool {
-        loan.stream == self.loans.stream()
-            && loan.partition == self.place
-            && loan.rewinds == self.loans.rewinds()
+        loan.stream == self.borrowed.stream()
+            && loan.partition == self.index
+            && loan.rewinds == self.borrowed.rewinds()
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.loans.first_held().is_none()
+        self.borrowed.first_held().is_none()
     }
 
     pub(super) fn is_behind_with_dead_letters(&self) -> bool {
-        self.loans.open_dead_letters() >= OPEN_DEAD_LETTERS_MAX
+        self.borrowed.open_dead_letters() >= OPEN_DEAD_LETTERS_MAX
     }
 
-    pub(super) fn end(&mut self, offset: u64, outcome: Outcome) {
+    pub(super) fn end(&mut self, offset: u64, outcome: LoanOutcome) {
         match outcome {
-            Outcome::Finished => self.loans.finish(offset),
-            Outcome::Expired => self.loans.expire(offset),
-            Outcome::Transferred => self.loans.release(offset),
-            Outcome::Declined => {
+            LoanOutcome::Finished => self.borrowed.finish(offset),
+            LoanOutcome::Expired => self.borrowed.expire(offset),
+            LoanOutcome::Transferred => self.borrowed.release(offset),
+            LoanOutcome::Declined => {
                 self.declined.push(offset);
                 self.give_back(offset);
             }
-            Outcome::Returned => self.give_back(offset),
+            LoanOutcome::Returned => self.give_back(offset),
         }
     }
 
     /// Ends a loan, and has a new request report that at once.
     fn give_back(&mut self, offset: u64) {
-        self.loans.release(offset);
-        self.loans.cancel_request();
+        self.borrowed.release(offset);
+        self.borrowed.cancel_request();
     }
 
-    /// The messages of an answer, if the open request has ended.
+    /// Returns the loans of the open request once it has ended. The list is empty if it has failed.
     pub(super) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Option<Vec<Loan>> {
-        let lent = match self.loans.poll_answer(cx) {
+        let lent = match self.borrowed.poll_answer(cx) {
             Poll::Pending => return None,
             Poll::Ready(None) => return Some(Vec::new()),
             Poll::Ready(Some(lent)) => lent,
         };
-        self.next = lent.page.next;
+        self.next_offset = lent.page.next;
         if lent.credit > 0 {
-            self.is_busy = lent.page.records.len() >= lent.credit as usize;
+            self.has_backlog = lent.page.records.len() >= lent.credit as usize;
         }
         let loans = lent.page.records.into_iter().map(|lent| Loan {
-            stream: self.loans.stream(),
-            partition: self.place,
-            rewinds: self.loans.rewinds(),
+            stream: self.borrowed.stream(),
+            partition: self.index,
+            rewinds: self.borrowed.rewinds(),
             offset: lent.offset,
             failures: lent.failures,
             is_repeated: lent.is_repeated,
-            was_alone: false,
+            was_sent_alone: false,
             record: lent.record.unwrap_or_default(),
         });
         Some(loans.collect())
     }
 
     pub(super) fn poll_commit(&mut self, cx: &mut Context<'_>) {
-        // Other members may wait for its keys.
-        if self.loans.poll_commit(cx).is_ready() && self.is_idle() {
-            self.loans.cancel_request();
+        // Report at once that nothing is held: other members may wait for messages of the same
+        // keys.
+        if self.borrowed.poll_commit(cx).is_ready() && self.is_idle() {
+            self.borrowed.cancel_request();
         }
-        while self.loans.poll_failed(cx).is_ready() {}
+        while self.borrowed.poll_failed(cx).is_ready() {}
     }
 
-    /// A reader's first unfinished offset.
+    /// Forgets a reader's finished messages, and returns its first unfinished offset.
     pub(super) fn take_position(&mut self) -> u64 {
-        self.loans.release_finished();
-        self.loans.first_held().unwrap_or(self.next)
+        self.borrowed.release_finished();
+        self.borrowed.first_held().unwrap_or(self.next_offset)
     }
 
-    /// Proposes the member's last commands now, and then tells the leader that it has left.
+    /// Proposes the member's last commit now. The returned future tells the leader that it has
+    /// left. After a crash, each unacknowledged message in `sent` counts one more failure.
     pub(super) fn leave(
         mut self,
         borrower: &Borrower,
@@ -147,7 +159,7 @@ impl Partition {
     ) -> impl Future<Output = ()> + use<> {
         let mut attempts = Vec::new();
         for loan in sent {
-            let is_to_blame = crash.is_some_and(|crash| crash.had_one_message || loan.was_alone);
+            let is_to_blame = crash.is_some_and(|crash| crash.had_one_message || loan.was_sent_alone);
             if is_to_blame && is_last_delivery(loan.failures, deliveries_max) {
                 self.dead_letter(borrower, &loan, String::new());
             }
@@ -157,18 +169,19 @@ impl Partition {
                 member_key: cluster::key_of(&borrower.client),
             });
         }
-        self.loans.commit_last(attempts);
-        self.loans.leave(last, LEAVE_ATTEMPTS)
+        self.borrowed.commit_last(attempts);
+        self.borrowed.leave(last, LEAVE_ATTEMPTS)
     }
 
-    /// `answer`: the PUBACK with which the client has refused the message. Empty after a crash.
+    /// Sets a message aside as failed. `answer` describes the PUBACK with which the client has
+    /// refused it, and is empty after a crash.
     pub(super) fn dead_letter(&mut self, borrower: &Borrower, loan: &Loan, answer: String) {
         let client_id = &*borrower.client;
         let deliveries = loan.failures + 1;
         if let Some(suppressed) = borrower.node.audit.dead_letters.line() {
             warn!(
                 ?client_id,
-                partition = self.place,
+                partition = self.index,
                 offset = loan.offset,
                 deliveries,
                 ?answer,
@@ -176,7 +189,7 @@ impl Partition {
                 "a message has failed, and becomes a dead letter: see `flotilla ctl shares`"
             );
         }
-        self.loans.fail(DeadLetter {
+        self.borrowed.fail(DeadLetter {
             offset: loan.offset,
             deliveries,
             member: client_id.to_owned(),

@@ -1,4 +1,9 @@
 //! Sends borrowed messages to the client, and takes in its acknowledgements.
+//!
+//! A *membership* is a subscription to a worker group or, as a *reader*, to a stream. Each message
+//! that it has fetched is a *loan*. A loan is finished by its PUBACK, or with QoS 0 by being sent.
+//! A message that this client may not receive is *declined*: a group keeps it for other members,
+//! and a reader skips it. QoS 2 messages are transferred to the session instead of being sent here.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -10,9 +15,9 @@ use mqtt_session::{Delivery, DeliveryOutcome};
 use tracing::error;
 
 use super::membership::Membership;
-use super::partition::Outcome;
+use super::partition::LoanOutcome;
 use super::suspicion::SendMode;
-use super::turns::Pause;
+use super::turns::SendPause;
 use super::{Borrowing, Loan};
 use crate::connection::client::Failure;
 use crate::connection::{Client, Delivering, End};
@@ -30,14 +35,14 @@ impl Borrowing {
             };
             self.suspicion.acknowledged(loan.failures);
             if !puback.reason_code.is_error() {
-                self.end(id, &loan, Outcome::Finished);
+                self.end(id, &loan, LoanOutcome::Finished);
             } else if let Some(membership) = self.membership(id) {
                 membership.refuse(&loan, refusal_text(&puback));
             }
         }
     }
 
-    pub(super) fn end(&mut self, id: u64, loan: &Loan, outcome: Outcome) {
+    pub(super) fn end(&mut self, id: u64, loan: &Loan, outcome: LoanOutcome) {
         if let Some(membership) = self.membership(id) {
             membership.end(loan, outcome);
         }
@@ -47,49 +52,52 @@ impl Borrowing {
         self.memberships.iter_mut().find(|membership| membership.id == id)
     }
 
-    pub(super) fn follow_catalog(&mut self, cx: &mut Context<'_>) {
+    /// Makes the memberships look up their streams again if any definition has changed.
+    pub(super) fn follow_definitions(&mut self, cx: &mut Context<'_>) {
         let streams = self.borrower.node.cluster.streams();
         while self
-            .catalog
+            .definitions_changed
             .as_mut()
             .is_none_or(|changed| changed.poll_unpin(cx).is_ready())
         {
             let streams = Arc::clone(streams);
             let generation = streams.generation();
-            self.catalog = Some(async move { streams.changed(generation).await }.boxed());
-            self.memberships.iter_mut().for_each(Membership::follow_catalog);
+            self.definitions_changed = Some(async move { streams.changed(generation).await }.boxed());
+            self.memberships
+                .iter_mut()
+                .for_each(Membership::follow_definitions);
         }
     }
 
-    /// Sends waiting messages of a membership. False: it has none that may be sent now.
+    /// Sends up to `count_max` messages of a membership. Returns false if none may be sent now.
     pub(super) fn send_loans(
         &mut self,
         client: &mut Client,
         delivering: &mut Delivering,
-        place: usize,
+        index: usize,
         count_max: usize,
     ) -> Result<bool, End> {
         let mut count = 0;
-        while count < count_max && self.takes_loans(client, delivering) {
-            let membership = &mut self.memberships[place];
+        while count < count_max && self.may_send_loan(client, delivering) {
+            let membership = &mut self.memberships[index];
             let Some(next) = membership.peek() else { break };
             let in_flight = self.in_flight.len();
             let window = in_flight + client.session.lend_quota();
-            let admission = self
+            let send_mode = self
                 .suspicion
-                .admit(next.failures, in_flight, window, client.steady);
-            if admission == SendMode::Later {
+                .send_mode(next.failures, in_flight, window, client.steady);
+            if send_mode == SendMode::Later {
                 membership.is_held_back = true;
-                self.pause = Some(Pause::Suspect);
+                self.pause = Some(SendPause::Suspect);
                 break;
             }
             count += 1;
             let stored = decode(&next.record)?;
             if stored.qos.min(membership.grant.qos as u32) == 2 {
-                self.begin_transfer(client, place, count_max)?;
+                self.begin_transfer(client, index, count_max)?;
             } else if let Some(mut loan) = membership.pop() {
-                loan.was_alone = admission == SendMode::Alone;
-                self.send_loan(client, delivering, place, loan, &stored);
+                loan.was_sent_alone = send_mode == SendMode::Alone;
+                self.send_loan(client, delivering, index, loan, &stored);
             }
         }
         Ok(count > 0)
@@ -100,21 +108,22 @@ impl Borrowing {
         &mut self,
         client: &mut Client,
         delivering: &mut Delivering,
-        place: usize,
+        index: usize,
         mut loan: Loan,
         stored: &Publication,
     ) {
-        let membership = &mut self.memberships[place];
+        let membership = &mut self.memberships[index];
         let Some(delivery) = delivery_of(client, membership, stored) else {
-            return membership.end(&loan, Outcome::Declined);
+            return membership.end(&loan, LoanOutcome::Declined);
         };
-        let number = membership.number_of(&loan);
+        let number = membership.packet_id_seed(&loan);
         let packet_id = (delivery.qos > QoS::AtMostOnce).then(|| client.session.packet_id_for_lent(number));
         let now = client.now_for(delivery.expires_at);
         let outcome = client
             .session
             .send_lent(&delivery, packet_id, loan.is_repeated, now, &mut client.out);
-        // A group's partition counts its drops, and a message that is too large waits.
+        // Only a reader counts drops here. A group's partition counts expired messages itself, and
+        // keeps an oversized one for other members.
         if outcome == DeliveryOutcome::Sent || membership.reader.is_some() {
             let payload = delivery.publication.payload_len();
             let size = delivery.publication.size();
@@ -128,20 +137,17 @@ impl Borrowing {
                 self.suspicion.sent(loan.failures);
                 self.in_flight.insert(packet_id, (membership.id, loan));
             }
-            (DeliveryOutcome::Sent, None) => membership.end(&loan, Outcome::Finished),
-            (DeliveryOutcome::Expired, _) => membership.end(&loan, Outcome::Expired),
-            _ => membership.end(&loan, Outcome::Declined),
+            (DeliveryOutcome::Sent, None) => membership.end(&loan, LoanOutcome::Finished),
+            (DeliveryOutcome::Expired, _) => membership.end(&loan, LoanOutcome::Expired),
+            _ => membership.end(&loan, LoanOutcome::Declined),
         }
     }
 }
 
 /// The text of a dead letter's answer, such as `PUBACK 0x99 PayloadFormatInvalid: not a number`.
 fn refusal_text(puback: &Acknowledgement) -> String {
-    let mut text = format!(
-        "PUBACK 0x{:02X} {:?}",
-        puback.reason_code.code(),
-        puback.reason_code
-    );
+    let reason_code = &puback.reason_code;
+    let mut text = format!("PUBACK 0x{:02X} {reason_code:?}", reason_code.code());
     if let Some(reason) = &puback.reason_string {
         text.push_str(": ");
         text.extend(reason.chars().take(REASON_CHARS_MAX));
@@ -149,7 +155,7 @@ fn refusal_text(puback: &Acknowledgement) -> String {
     text
 }
 
-/// A stored message as the client gets it. `None`: it is not for this client.
+/// A stored message as the client gets it, or `None` if the message is not for this client.
 pub(super) fn delivery_of(
     client: &Client,
     membership: &Membership,
@@ -157,18 +163,14 @@ pub(super) fn delivery_of(
 ) -> Option<Delivery> {
     let message = from_stored(stored)?;
     let grant = &membership.grant;
-    let is_selected = membership
-        .filter
-        .as_ref()
-        .is_none_or(|filter| filter.matches(message.publication.topic()));
+    let filter = membership.filter.as_ref();
+    let is_selected = filter.is_none_or(|filter| filter.matches(message.publication.topic()));
     if !is_selected || grant.no_local && *client.id() == stored.publisher {
         return None;
     }
-    // QoS 1 limits a hung member to its window. This departs from MQTT-3.8.4-8.
-    let raises_qos_0 = membership
-        .stream
-        .as_ref()
-        .is_some_and(|stream| stream.raises_qos_0);
+    // Raising QoS 0 to 1 limits a hung member to its window. This departs from MQTT-3.8.4-8.
+    let stream = membership.stream.as_ref();
+    let raises_qos_0 = stream.is_some_and(|stream| stream.raises_qos_0);
     let lowest = if raises_qos_0 {
         QoS::AtLeastOnce
     } else {
@@ -184,7 +186,7 @@ pub(super) fn delivery_of(
     });
     let delivery = delivery.filter(|delivery| client.may_receive(delivery))?;
     match membership.reader {
-        Some(_) => super::joining::as_read_by(client, &membership.name, delivery),
+        Some(_) => super::joining::with_reader_topic(client, &membership.name, delivery),
         None => Some(delivery),
     }
 }

@@ -1,23 +1,26 @@
-//! Finds the message that makes a worker crash, without slowing one that has crashed for another
-//! reason. A message that was in flight at two failures is a suspect.
+//! Finds the message that makes a worker crash, without slowing a worker that has crashed for
+//! another reason. A message counts a *failure* whenever a connection breaks while it is in flight.
+//! From two failures on, it is a *suspect*.
 //!
-//! A connection gets its first suspect alone. If that succeeds, suspects fill the window again. Each
-//! further failure of a message quarters the window in which it is sent, until it is alone. Only a
-//! message that was sent alone becomes a dead letter.
+//! A connection gets its first suspect alone. Once the client has acknowledged one, suspects fill
+//! the window again, but each further failure quarters it. With a window of 64, a message with
+//! three failures is one of 16 in flight, with four failures one of 4, and with five it is alone.
+//!
+//! A crash makes a dead letter only of a message that was alone in flight.
 
 use std::collections::BTreeMap;
 
 const SUSPECT_FAILURES: u32 = 2;
-/// The longest wait for room under these limits. A worker may have a long job, or wait for a full
-/// batch.
+/// The longest wait for room in a narrowed window, after which the limit is lifted. A worker may
+/// have a long job, or may acknowledge only full batches.
 const PATIENCE_MS: u64 = 5000;
 
 /// The state of one connection.
 #[derive(Default)]
 pub(super) struct Suspicion {
-    /// The client has acknowledged a suspect.
+    /// Whether the client has acknowledged a suspect.
     has_succeeded: bool,
-    /// Messages with at most this many failures are not limited, because a wait was in vain.
+    /// The number of failures up to which the window is not narrowed, because a wait has timed out.
     excused_failures: u32,
     /// The number of suspects in flight, by their failures.
     in_flight: BTreeMap<u32, usize>,
@@ -29,7 +32,8 @@ pub(super) struct Suspicion {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SendMode {
     Later,
-    /// It gets the blame if the connection fails before its acknowledgement.
+    /// The message is the only one in flight. It is blamed if the connection breaks before its
+    /// PUBACK.
     Alone,
     Together,
 }
@@ -41,7 +45,13 @@ pub(super) fn is_last_delivery(earlier_failures: u32, deliveries_max: u32) -> bo
 
 impl Suspicion {
     /// Decides whether a message with so many failures may join those in flight.
-    pub(super) fn admit(&mut self, failures: u32, in_flight: usize, window: usize, steady: u64) -> SendMode {
+    pub(super) fn send_mode(
+        &mut self,
+        failures: u32,
+        in_flight: usize,
+        window: usize,
+        steady: u64,
+    ) -> SendMode {
         let worst_in_flight = self.in_flight.keys().next_back().copied().unwrap_or(0);
         let worst = failures.max(worst_in_flight);
         let limit = self.limit(worst, window);
@@ -59,7 +69,7 @@ impl Suspicion {
         }
     }
 
-    /// The most messages in flight with one that has failed so often.
+    /// The most messages in flight while one of them has failed so often, or `None` for no limit.
     fn limit(&self, failures: u32, window: usize) -> Option<usize> {
         if failures < SUSPECT_FAILURES || failures <= self.excused_failures {
             return None;
@@ -109,7 +119,7 @@ mod tests {
     /// Sends messages with so many failures until one is held back or the window is full.
     fn fill(suspicion: &mut Suspicion, failures: u32, steady: u64) -> usize {
         let mut count = 0;
-        while count < WINDOW && suspicion.admit(failures, count, WINDOW, steady) != SendMode::Later {
+        while count < WINDOW && suspicion.send_mode(failures, count, WINDOW, steady) != SendMode::Later {
             suspicion.sent(failures);
             count += 1;
         }
@@ -122,7 +132,7 @@ mod tests {
         for (failures, window) in [(2, WINDOW), (3, 16), (4, 4), (5, 1), (1000, 1)] {
             let mut suspicion = Suspicion::default();
             assert_eq!(fill(&mut suspicion, failures, 0), 1);
-            assert_eq!(suspicion.admit(0, 1, WINDOW, 0), SendMode::Later);
+            assert_eq!(suspicion.send_mode(0, 1, WINDOW, 0), SendMode::Later);
             suspicion.acknowledged(failures);
             assert_eq!(fill(&mut suspicion, failures, 0), window, "{failures} failures");
         }
@@ -133,7 +143,7 @@ mod tests {
         for failures in [2, 19] {
             let mut suspicion = Suspicion::default();
             let end = 100 + PATIENCE_MS;
-            assert_eq!(suspicion.admit(failures, 0, WINDOW, 100), SendMode::Alone);
+            assert_eq!(suspicion.send_mode(failures, 0, WINDOW, 100), SendMode::Alone);
             suspicion.sent(failures);
             for (failures, steady, expected) in [
                 (failures, 100, SendMode::Later),
@@ -142,7 +152,7 @@ mod tests {
                 (failures, end, SendMode::Together),
                 (failures + 1, end, SendMode::Later),
             ] {
-                assert_eq!(suspicion.admit(failures, 1, WINDOW, steady), expected);
+                assert_eq!(suspicion.send_mode(failures, 1, WINDOW, steady), expected);
             }
         }
     }

@@ -1,5 +1,12 @@
-//! QoS 2 messages of a group. One entry of the partition gives such a message to this member for
-//! good. A persistent session then gets it through the outbox, like any other QoS 2 message.
+//! Moves the QoS 2 messages of a worker group into the session of one member.
+//!
+//! A group only *lends* its messages, and gives them to another member if a connection breaks. With
+//! QoS 2, that would deliver a message twice. So before it is sent, an entry in the partition's log
+//! *transfers* it to this member for good. For example, if two members hold offset 7 after a change
+//! of leader, only the first transfer *wins*, and the other member sends nothing.
+//!
+//! A persistent session gets the message in its queue, through the outbox of the partition's shard.
+//! A session in memory gets it directly. A connection commits one transfer at a time.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +20,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use mqtt_session::Delivery;
 
-use super::partition::Outcome;
+use super::partition::LoanOutcome;
 use super::sending::{decode, delivery_of};
 use super::{Borrower, Borrowing, Loan};
 use crate::connection::{Client, Delivering, End};
@@ -22,19 +29,23 @@ use crate::observe::drops::Loss;
 /// Time that an ending connection waits for a transfer, so that it can pass its messages on.
 const END_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Whether this member has got each message, and the end of its queue after that.
-type Transferred = Result<(Vec<bool>, u64), ProposeError>;
+struct Transferred {
+    /// For each message, whether the partition has given it to this member.
+    is_won: Vec<bool>,
+    /// The end of a persistent session's queue after the transfer, or 0 if it is unknown.
+    queue_end: u64,
+}
 
 /// Messages that are transferred together. The member holds their loans until its client has
-/// finished them, so that their keys do not move earlier.
+/// finished them, so that no other member gets later messages with the same keys before that.
 pub(super) struct Transfer {
     membership: u64,
     loans: Vec<Loan>,
     /// The messages, for a session in memory.
     deliveries: Vec<Delivery>,
-    /// `None`: it is committed.
-    commit: Option<BoxFuture<'static, Transferred>>,
-    /// The session's deliveries with these numbers include the messages.
+    /// The commit, while it is in progress.
+    commit: Option<BoxFuture<'static, Result<Transferred, ProposeError>>>,
+    /// A range of the session's sequence numbers that includes these messages.
     sequences: Range<u64>,
 }
 
@@ -45,38 +56,36 @@ impl Borrowing {
             .is_some_and(|transfer| transfer.commit.is_some())
     }
 
-    /// Transfers the leading QoS 2 messages of a membership, as far as window and line have room.
+    /// Transfers the leading QoS 2 messages of a subscription, as far as the client's window and
+    /// its network link have room.
     pub(super) fn begin_transfer(
         &mut self,
         client: &Client,
-        place: usize,
+        index: usize,
         count_max: usize,
     ) -> Result<(), End> {
-        let membership = &mut self.memberships[place];
-        let (mut loans, mut deliveries, mut commands) = (Vec::new(), Vec::new(), Vec::new());
+        let membership = &mut self.memberships[index];
+        let mut loans = Vec::new();
+        let mut deliveries = Vec::new();
+        let mut commands = Vec::new();
         let name: Arc<str> = (*membership.name).into();
         let persistent = client.session.is_durable();
         let mut bytes = 0;
-        // A persistent session's messages wait for the line in its queue.
+        // A slow link does not limit a persistent session, whose messages can wait in its queue.
         while loans.len() < count_max.min(client.session.lend_quota())
             && (persistent || bytes < client.line_room as usize)
             && let Some(next) = membership.peek()
         {
             let stored = decode(&next.record)?;
             bytes += stored.topic.len() + stored.payload.len();
-            let shard = membership
-                .stream
-                .as_ref()
-                .map(|stream| stream.shard(next.partition));
-            let Some((shard, loan)) = shard
-                .filter(|_| stored.qos == 2)
-                .and_then(|shard| Some((shard, membership.pop()?)))
-            else {
-                break;
+            let shard = match &membership.stream {
+                Some(stream) if stored.qos == 2 => stream.shard(next.partition),
+                _ => break,
             };
+            let Some(loan) = membership.pop() else { break };
             let delivery = delivery_of(client, membership, &stored);
             let Some(delivery) = delivery.filter(|delivery| client.session.accepts_size(delivery)) else {
-                membership.end(&loan, Outcome::Declined);
+                membership.end(&loan, LoanOutcome::Declined);
                 continue;
             };
             let transfer = proto::Transfer {
@@ -85,10 +94,9 @@ impl Borrowing {
                 client: client.id().to_string(),
                 shard: persistent.then_some(client.handle.shard.into()),
             };
-            commands.push((
-                shard,
-                Action::Transfer(transfer).command(loan.stream, loan.rewinds, persistent.then_some(stored)),
-            ));
+            let body = persistent.then_some(stored);
+            let command = Action::Transfer(transfer).command(loan.stream, loan.rewinds, body);
+            commands.push((shard, command));
             deliveries.extend((!persistent).then(|| Delivery {
                 share: Some(Arc::clone(&name)),
                 ..delivery
@@ -108,7 +116,8 @@ impl Borrowing {
         Ok(())
     }
 
-    /// Continues the transfers. True: one was committed.
+    /// Delivers committed transfers, and ends the loans of finished ones. Returns true if a commit
+    /// has ended.
     pub(super) fn poll_transfers(
         &mut self,
         client: &mut Client,
@@ -120,7 +129,7 @@ impl Borrowing {
             && let Some(Poll::Ready(result)) = transfer.commit.as_mut().map(|commit| commit.poll_unpin(cx))
         {
             transfer.commit = None;
-            let (is_won, queue_end) = result.map_err(|_| End::Unavailable)?;
+            let Transferred { is_won, queue_end } = result.map_err(|_| End::Unavailable)?;
             let won = transfer.take_won(&is_won);
             for delivery in client.in_cluster_view(won) {
                 delivering.deliver(client, delivery);
@@ -137,10 +146,9 @@ impl Borrowing {
             is_sent && transfer.commit.is_none() && !client.session.has_in_flight(transfer.sequences.clone())
         };
         for transfer in self.transfers.extract_if(.., is_finished).collect::<Vec<_>>() {
-            transfer
-                .loans
-                .iter()
-                .for_each(|loan| self.end(transfer.membership, loan, Outcome::Transferred));
+            for loan in &transfer.loans {
+                self.end(transfer.membership, loan, LoanOutcome::Transferred);
+            }
         }
         Ok(any)
     }
@@ -154,7 +162,7 @@ impl Borrowing {
             return Vec::new();
         };
         match tokio::time::timeout(END_TIMEOUT, commit).await {
-            Ok(Ok((is_won, _))) => transfer.take_won(&is_won),
+            Ok(Ok(Transferred { is_won, .. })) => transfer.take_won(&is_won),
             _ => {
                 let Borrower { node, client, .. } = &*self.borrower;
                 let count = transfer.deliveries.len() as u64;
@@ -174,44 +182,45 @@ impl Transfer {
     }
 }
 
-async fn commit(borrower: Arc<Borrower>, commands: Vec<(ShardId, ShardCommand)>) -> Transferred {
+async fn commit(
+    borrower: Arc<Borrower>,
+    commands: Vec<(ShardId, ShardCommand)>,
+) -> Result<Transferred, ProposeError> {
     let cluster = &borrower.node.cluster;
     let mut is_won = vec![false; commands.len()];
     fault!(cluster.faults(), transfers_twice => is_won.fill(true));
     let mut batches: BTreeMap<ShardId, (Vec<usize>, Vec<ShardCommand>)> = BTreeMap::new();
-    for (place, (shard, command)) in commands.into_iter().enumerate() {
-        let batch = batches.entry(shard).or_default();
-        batch.0.push(place);
-        batch.1.push(command);
+    for (index, (shard, command)) in commands.into_iter().enumerate() {
+        let (indexes, batch) = batches.entry(shard).or_default();
+        indexes.push(index);
+        batch.push(command);
     }
-    let transfers = batches.into_iter().map(|(shard, (places, commands))| async move {
-        let mut won = Vec::new();
-        let mut last = 0;
-        for (place, response) in places
-            .into_iter()
-            .zip(cluster.shards().request_batch(shard, commands).await?)
-        {
-            if let Some(Response::Done(done)) = response.response {
-                won.push(place);
-                last = last.max(done.outbox_number);
-            }
-        }
-        // If the outbox is late, the messages still reach the session.
-        if last > 0 {
-            cluster.shards().outbox_delivered(shard, last).await;
-        }
-        Ok::<_, ProposeError>(won)
-    });
-    try_join_all(transfers)
-        .await?
+    let transfers = batches
         .into_iter()
-        .flatten()
-        .for_each(|place| is_won[place] = true);
+        .map(|(shard, (indexes, commands))| async move {
+            let mut won = Vec::new();
+            let mut last = 0;
+            let responses = cluster.shards().request_batch(shard, commands).await?;
+            for (index, response) in indexes.into_iter().zip(responses) {
+                if let Some(Response::Done(done)) = response.response {
+                    won.push(index);
+                    last = last.max(done.outbox_number);
+                }
+            }
+            // If the outbox is late, the messages still reach the session.
+            if last > 0 {
+                cluster.shards().outbox_delivered(shard, last).await;
+            }
+            Ok::<_, ProposeError>(won)
+        });
+    for index in try_join_all(transfers).await?.into_iter().flatten() {
+        is_won[index] = true;
+    }
     let queue_end = if borrower.is_persistent {
         let end = cluster.shards().queue_end(&borrower.client, None).await;
         end.unwrap_or(0)
     } else {
         0
     };
-    Ok((is_won, queue_end))
+    Ok(Transferred { is_won, queue_end })
 }
