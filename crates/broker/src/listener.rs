@@ -236,7 +236,7 @@ async fn pace(node: &Node) {
 
 /// Sets the socket options that accepted connections inherit.
 fn configure(socket: &TcpListener, listener: &Listener) {
-    unsent::set_limit(socket, unsent::LIMIT_MIN);
+    sockets::limit_unsent(socket, unsent::LIMIT_MIN);
     reset::set(socket, reset::applies_to(listener));
     let probing = TcpProbes::of_listener(listener).apply(socket);
     if let Err(error) = SockRef::from(socket).set_tcp_nodelay(true).and(probing) {

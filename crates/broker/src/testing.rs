@@ -79,7 +79,7 @@ pub(crate) fn subscribe(
             persistent,
         };
         node.dispatcher.router.subscribe(filter_part, subscriber);
-        node.cluster.routes().want(filter, false);
+        node.cluster.routes().add_subscriber(filter, false);
     }
     mailbox
 }

@@ -166,7 +166,7 @@ fn routes_of_a_node_that_is_down_are_hidden_at_once_and_removed_in_steps() {
     assert!(meta.destinations("t/7").is_empty());
     let whole = meta.state.digest();
     let mut pieces = 1;
-    while meta.state.remove_gone(PIECE, &mut Vec::new()) {
+    while meta.state.remove_hidden(PIECE, &mut Vec::new()) {
         pieces += 1;
     }
     assert!(
@@ -188,7 +188,7 @@ fn a_restarted_node_keeps_new_routes_while_old_ones_are_removed() {
     meta.apply(routes_by(1, 2, vec![change("b", To::Node(1), true)]));
     meta.apply(join(1, 3));
     meta.apply(routes_by(1, 3, vec![change("c", To::Node(1), true)]));
-    while meta.state.remove_gone(1, &mut Vec::new()) {}
+    while meta.state.remove_hidden(1, &mut Vec::new()) {}
     assert_eq!(meta.destinations("c"), [node(1)]);
     assert!(meta.destinations("a").is_empty() && meta.destinations("b").is_empty());
     assert!(meta.state.routes_to(RouteTarget::Node(1), "").eq(["c"]));
@@ -421,7 +421,7 @@ proptest! {
             prop_assert_eq!(meta.apply(command.clone()), steady.apply(command));
             prop_assert_eq!(&meta.effects, &steady.effects);
             // Replicas remove hidden routes at different times.
-            steady.state.remove_gone(removed, &mut Vec::new());
+            steady.state.remove_hidden(removed, &mut Vec::new());
             if checkpoint {
                 meta.restart();
             }

@@ -198,7 +198,7 @@ fn members_of_a_node_that_is_down_are_hidden_at_once_and_reported_in_steps() {
     let whole = meta.state.digest();
     let mut effects = Vec::new();
     let mut pieces = 1;
-    while meta.state.remove_gone(500, &mut effects) {
+    while meta.state.remove_hidden(500, &mut effects) {
         pieces += 1;
         assert!(effects.len() <= pieces * 500);
     }

@@ -6,9 +6,9 @@ use crate::common::{Shard, message, persistent, subscription};
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{Acknowledge, Connect};
-use cluster_state::{Slice, Surplus};
+use cluster_state::{WorkLimit, Surplus};
 
-const SLICE: Slice = Slice {
+const SLICE: WorkLimit = WorkLimit {
     sessions: 2,
     deliveries: 20,
 };

@@ -88,8 +88,8 @@ async fn a_session_moves_between_nodes_with_its_queue() {
 async fn messages_are_forwarded_to_nodes_with_subscribers() {
     let nodes = Fleet::new(3).form().await;
     let [one, two, three] = [&nodes[0], &nodes[1], &nodes[2]];
-    one.cluster.routes().want("a/+", false);
-    one.cluster.routes().want("b", true);
+    one.cluster.routes().add_subscriber("a/+", false);
+    one.cluster.routes().add_subscriber("b", true);
     one.cluster.routes().announced(&[], None).await.unwrap();
 
     for (topic, qos_0_only) in [("a/x", false), ("b", true)] {
@@ -121,7 +121,7 @@ async fn messages_are_forwarded_to_nodes_with_subscribers() {
     let expected: Vec<String> = (0..100).map(|number| number.to_string()).collect();
     assert_eq!(arrived, expected);
 
-    one.cluster.routes().unwant("a/+", false);
+    one.cluster.routes().remove_subscriber("a/+", false);
     wait_for("the route is removed", || {
         destinations(&two.cluster, "a/x").0.is_empty()
     })
@@ -315,7 +315,7 @@ async fn growing_from_one_node_to_three_keeps_all_data() {
     assert!(first.cluster.is_ready() && first.cluster.is_alone());
     let session = connect(&first.cluster, "early-bird").await;
     subscribe(&first.cluster, "early-bird", Epoch(session.epoch), "news").await;
-    first.cluster.routes().want("live/#", false);
+    first.cluster.routes().add_subscriber("live/#", false);
 
     let joining = Fleet {
         seeds: vec![address(1)],

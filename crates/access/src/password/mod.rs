@@ -14,6 +14,6 @@ pub use file::{
 };
 pub use hash::{ArgonCost, PasswordHash};
 pub use memory::release_idle_memory;
-pub use renewal::{HashUpgrade, with_renewals};
+pub use renewal::{HashUpgrade, with_upgrades};
 pub use salted::SaltedHash;
 pub use verified::VerifiedPasswords;

@@ -18,7 +18,7 @@ pub struct HashUpgrade {
 
 /// Replaces the old hashes in the text of a password file. Also returns the renewals that were
 /// applied: a line may have changed since it was read.
-pub fn with_renewals<'a>(text: &str, renewals: &'a [HashUpgrade]) -> (String, Vec<&'a HashUpgrade>) {
+pub fn with_upgrades<'a>(text: &str, renewals: &'a [HashUpgrade]) -> (String, Vec<&'a HashUpgrade>) {
     let by_user: HashMap<&str, &HashUpgrade> = renewals
         .iter()
         .map(|renewal| (renewal.user.as_str(), renewal))
@@ -80,11 +80,11 @@ mod tests {
                     "\u{feff} anna :\t{anna} {end}bob:{other}{end}annabel:{old}{end}#dora:{old}{end}last:{old}"
                 )
             };
-            let (changed, found) = with_renewals(&text(old), &renewals);
+            let (changed, found) = with_upgrades(&text(old), &renewals);
             assert_eq!(changed, text(&new));
             let found: Vec<_> = found.iter().map(|renewal| renewal.user.as_str()).collect();
             assert_eq!(found, ["anna"], "the hash of bob has changed meanwhile");
-            assert!(with_renewals(&changed, &renewals).1.is_empty());
+            assert!(with_upgrades(&changed, &renewals).1.is_empty());
         }
     }
 }

@@ -15,14 +15,14 @@ use super::Secret;
 
 /// The kind of a question: the permission that is asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wish {
+pub(crate) enum QuestionKind {
     Login,
     Superuser,
     Publish,
     Subscribe,
 }
 
-impl Wish {
+impl QuestionKind {
     pub(crate) fn is_about_topic(self) -> bool {
         matches!(self, Self::Publish | Self::Subscribe)
     }
@@ -31,7 +31,7 @@ impl Wish {
 /// All that the login service may be told about a client and its wish.
 #[derive(Clone, Debug)]
 pub struct Question {
-    pub(crate) wish: Wish,
+    pub(crate) wish: QuestionKind,
     pub(crate) priority: Priority,
     /// The client. Its user name is not verified yet if the question is about a login.
     pub(crate) principal: Principal,
@@ -71,7 +71,7 @@ impl TopicAnswer {
 }
 
 impl Question {
-    pub(crate) fn new(wish: Wish, principal: Principal, port: u16, priority: Priority) -> Self {
+    pub(crate) fn new(wish: QuestionKind, principal: Principal, port: u16, priority: Priority) -> Self {
         Self {
             wish,
             priority,
@@ -203,7 +203,7 @@ impl Placeholder for Field {
 
 impl Field {
     /// Fails if questions about this wish have no such part.
-    pub(crate) fn check_for(&self, wish: Wish) -> Result<(), String> {
+    pub(crate) fn check_for(&self, wish: QuestionKind) -> Result<(), String> {
         let is_login = !wish.is_about_topic();
         let place = match self {
             Self::Password | Self::CleanStart if !is_login => "logins",
@@ -235,9 +235,9 @@ impl Values<Field> for Question {
         let certificate = principal.certificate.as_deref();
         let literal = |value: &dyn ToString| Value::Json(value.to_string().into());
         let (action, hook) = match self.wish {
-            Wish::Login | Wish::Superuser => ("connect", "auth_on_register"),
-            Wish::Publish => ("publish", "auth_on_publish"),
-            Wish::Subscribe => ("subscribe", "auth_on_subscribe"),
+            QuestionKind::Login | QuestionKind::Superuser => ("connect", "auth_on_register"),
+            QuestionKind::Publish => ("publish", "auth_on_publish"),
+            QuestionKind::Subscribe => ("subscribe", "auth_on_subscribe"),
         };
         Ok(match field {
             Field::Client => Value::borrowed(Some(&principal.client_id)),
@@ -257,9 +257,9 @@ impl Values<Field> for Question {
             Field::CleanStart => literal(&self.clean_start),
             Field::Tenant => Value::borrowed(principal.tenant.as_deref()),
             Field::Claim(name) => Value::owned(principal.claims.get(name).map(|values| values.join(","))),
-            Field::Access => literal(&if self.wish == Wish::Subscribe { 1 } else { 2 }),
+            Field::Access => literal(&if self.wish == QuestionKind::Subscribe { 1 } else { 2 }),
             Field::Acc if self.is_read => literal(&1),
-            Field::Acc => literal(&if self.wish == Wish::Subscribe { 4 } else { 2 }),
+            Field::Acc => literal(&if self.wish == QuestionKind::Subscribe { 4 } else { 2 }),
             Field::Topic => Value::borrowed(Some(&self.topic)),
             Field::Qos => literal(&self.qos),
             Field::Retain => literal(&self.retain),

@@ -11,7 +11,7 @@ use mqtt_topic::SubscriptionFilter;
 use tokio::time::{Instant, sleep_until};
 
 use crate::auth::client_access::ClientAccess;
-use crate::auth::question::{Question, TopicAnswer, Wish};
+use crate::auth::question::{Question, TopicAnswer, QuestionKind};
 use crate::net::Origin;
 use crate::node::Node;
 
@@ -26,7 +26,7 @@ const DOUBT_MIN: Duration = Duration::from_secs(5);
 /// A filter without the tenant's prefix, and its QoS.
 pub(super) type Wanted = (SubscriptionFilter, u8);
 
-fn question_of(wish: Wish, access: &ClientAccess, origin: &Origin, priority: Priority) -> Question {
+fn question_of(wish: QuestionKind, access: &ClientAccess, origin: &Origin, priority: Priority) -> Question {
     Question {
         may_be_superuser: access.admission.may_be_superuser,
         ..Question::new(
@@ -51,7 +51,7 @@ pub(super) fn question_about_message(
         qos: qos as u8,
         retain,
         payload: publication.payload(),
-        ..question_of(Wish::Publish, access, origin, priority)
+        ..question_of(QuestionKind::Publish, access, origin, priority)
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn about_filters(
 ) -> BoxFuture<'static, Option<Vec<(Wanted, bool)>>> {
     let authenticator = Arc::clone(&node.authenticator);
     let sends_share = node.config.auth.http.share_in_topic;
-    let mut question = question_of(Wish::Subscribe, access, origin, priority);
+    let mut question = question_of(QuestionKind::Subscribe, access, origin, priority);
     Box::pin(async move {
         let mut decided = Vec::new();
         // Only a new client's first question has low priority. If all of them had, a client with

@@ -401,7 +401,7 @@ impl<S: Stream> Connection<S> {
         let may_move = has_left && !self.client.node.cluster.is_alone();
         let committed = may_move.then(|| self.attachment.end_committed());
         let node = &self.client.node;
-        node.farewells.fetch_add(1, Relaxed);
+        node.closing_connections.fetch_add(1, Relaxed);
         // Frees the client id before the last packet is written.
         drop(self.attachment);
         hand_over(node, shared_messages);
@@ -411,7 +411,7 @@ impl<S: Stream> Connection<S> {
         }
         let farewell = write_rest(self.socket.stream(), &mut self.client.out, committed);
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
-        node.farewells.fetch_sub(1, Relaxed);
+        node.closing_connections.fetch_sub(1, Relaxed);
     }
 
     /// Takes the undelivered messages of shared subscriptions, which go to other members. Messages

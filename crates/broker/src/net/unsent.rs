@@ -5,7 +5,6 @@
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 
-pub(crate) use sockets::limit_unsent as set_limit;
 
 /// The lowest limit, which sockets inherit from their listener.
 pub(crate) const LIMIT_MIN: u32 = 4 << 10;
@@ -43,7 +42,7 @@ mod tests {
         let (stream, _) = listener.accept().await.unwrap();
 
         let one_of_many = fcntl_dupfd_cloexec(&stream, FIRST_CROWDED).unwrap();
-        set_limit(&stream, limit_for(&one_of_many, u32::MAX));
+        sockets::limit_unsent(&stream, limit_for(&one_of_many, u32::MAX));
 
         stream.writable().await.unwrap();
         let taken = stream.try_write(&vec![0; 1 << 20]).unwrap();

@@ -85,7 +85,7 @@ pub(crate) struct Node {
     pub(crate) auto_subscriptions: Vec<AutoSubscription>,
     /// The number of closed connections whose last packets are still being written, or whose
     /// messages are still on their way to other members.
-    pub(crate) farewells: AtomicUsize,
+    pub(crate) closing_connections: AtomicUsize,
     /// Cancelled when the node stops.
     pub(crate) stopping: CancellationToken,
     /// Start of the steady clock for rates and timeouts.
@@ -145,7 +145,7 @@ impl Node {
             sys: SysTopics::default(),
             wall_offset: WallOffset::default(),
             drain: Drain::default(),
-            farewells: AtomicUsize::new(0),
+            closing_connections: AtomicUsize::new(0),
             stopping: CancellationToken::new(),
             started: Instant::now(),
             next_connection: AtomicU64::new(1),
@@ -219,10 +219,10 @@ impl Node {
             return;
         };
         let node = Arc::clone(self);
-        node.farewells.fetch_add(1, Ordering::Relaxed);
+        node.closing_connections.fetch_add(1, Ordering::Relaxed);
         runtime.spawn(async move {
             work.await;
-            node.farewells.fetch_sub(1, Ordering::Relaxed);
+            node.closing_connections.fetch_sub(1, Ordering::Relaxed);
         });
     }
 

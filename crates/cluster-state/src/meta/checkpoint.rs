@@ -25,7 +25,7 @@ const SHARE: u8 = b'g';
 
 impl MetaState {
     /// Takes a part of the changes since the last checkpoint, with at most `max` of the records
-    /// that `unsaved` counts. No part is the last one before `remove_gone` has removed everything
+    /// that `unsaved` counts. No part is the last one before `remove_hidden` has removed everything
     /// that belongs to nodes that are down.
     pub fn take_dirty_part(&mut self, max: usize) -> DirtyPart {
         let mut changes = Changes::new();

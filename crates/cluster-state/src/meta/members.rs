@@ -179,6 +179,6 @@ impl MetaState {
         self.shares.forget_node(node);
         // Publishers stop selecting these members once the effects arrive. The first step covers
         // most clusters completely.
-        self.shares.remove_gone(MEMBERS_PER_BATCH, effects);
+        self.shares.remove_hidden(MEMBERS_PER_BATCH, effects);
     }
 }

@@ -2,7 +2,7 @@
 //! persistent sessions.
 //!
 //! A node that goes down may have hundreds of thousands of routes, too many to remove in one log
-//! entry. So `forget_node` only hides them, and `remove_gone` deletes them in steps. Each replica
+//! entry. So `forget_node` only hides them, and `remove_hidden` deletes them in steps. Each replica
 //! does that at its own pace, so look-ups and checkpoints must skip hidden ("gone") routes.
 //!
 //! A counter tells old routes from new ones. If a node is forgotten as removal 5, its routes with
@@ -241,7 +241,7 @@ impl Routes {
         }
     }
 
-    /// Hides all routes of a node. `remove_gone` removes them from the tree.
+    /// Hides all routes of a node. `remove_hidden` removes them from the tree.
     pub(crate) fn forget_node(&mut self, node: u64) {
         let Some(filters) = self.by_target.remove(&RouteTarget::Node(node)) else {
             return;
@@ -253,7 +253,7 @@ impl Routes {
     }
 
     /// Removes up to `max` hidden routes from the tree.
-    pub(crate) fn remove_gone(&mut self, max: usize) {
+    pub(crate) fn remove_hidden(&mut self, max: usize) {
         let mut seen = 0;
         while seen < max
             && let Some((node, filters)) = self.to_remove.last_mut()
@@ -349,13 +349,13 @@ impl MetaState {
 
     /// Removes hidden routes and members of shared subscriptions of nodes that are down, checking
     /// up to `max` of each. Effects report the changed members. Returns whether there are more.
-    pub fn remove_gone(&mut self, max: usize, effects: &mut Vec<MetaEffect>) -> bool {
-        self.routes.remove_gone(max);
-        self.shares.remove_gone(max, effects);
+    pub fn remove_hidden(&mut self, max: usize, effects: &mut Vec<MetaEffect>) -> bool {
+        self.routes.remove_hidden(max);
+        self.shares.remove_hidden(max, effects);
         self.has_gone()
     }
 
-    /// Whether `remove_gone` has work left.
+    /// Whether `remove_hidden` has work left.
     pub fn has_gone(&self) -> bool {
         self.routes.has_gone() || self.shares.has_gone()
     }

@@ -126,7 +126,7 @@ impl Shares {
         }
     }
 
-    /// Disconnects all members from a node. `remove_gone` reports the changes.
+    /// Disconnects all members from a node. `remove_hidden` reports the changes.
     pub(super) fn forget_node(&mut self, node: u64) {
         if !self.members.is_empty() {
             self.removals += 1;
@@ -140,7 +140,7 @@ impl Shares {
     }
 
     /// Checks up to `max` members, and updates those that were connected to a node that is down.
-    pub(super) fn remove_gone(&mut self, max: usize, effects: &mut Vec<MetaEffect>) {
+    pub(super) fn remove_hidden(&mut self, max: usize, effects: &mut Vec<MetaEffect>) {
         let Some((node, after)) = self.searches.pop() else {
             return;
         };

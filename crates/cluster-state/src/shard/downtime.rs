@@ -19,7 +19,7 @@ impl ShardState {
 
     /// Postpones the expiry of sessions by the part of a downtime that is new. Call it before the
     /// commands of the entry.
-    pub fn allow_for(&mut self, downtime: Downtime) {
+    pub fn credit_downtime(&mut self, downtime: Downtime) {
         let from_ms = downtime.from_ms.max(self.downtime_until_ms);
         if downtime.until_ms <= from_ms {
             return;

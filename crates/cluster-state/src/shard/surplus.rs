@@ -21,7 +21,7 @@ const DIGEST_BYTES: u64 = 200;
 
 /// Limits on the work of one call.
 #[derive(Clone, Copy, Debug)]
-pub struct Slice {
+pub struct WorkLimit {
     /// Most sessions to check.
     pub sessions: usize,
     /// Most deliveries to drop. One log entry drops them all, and other commands wait for it.
@@ -50,7 +50,7 @@ impl ShardState {
 
     /// Adds the queue lengths of the next disconnected clients. Returns the client after which to
     /// continue, if there are more.
-    pub fn queue_lengths(&self, behind: &str, slice: Slice, lengths: &mut Vec<u64>) -> Option<Arc<str>> {
+    pub fn queue_lengths(&self, behind: &str, slice: WorkLimit, lengths: &mut Vec<u64>) -> Option<Arc<str>> {
         let mut sessions = self.sessions.after(behind);
         let mut last = None;
         for (client, _, session) in sessions.by_ref().take(slice.sessions) {
@@ -65,7 +65,7 @@ impl ShardState {
     /// Finds deliveries beyond `length` in the queues of the next disconnected clients. The
     /// session's limits decide whether the oldest or the newest messages are dropped, as for a full
     /// queue. Messages that may have been sent are kept.
-    pub fn surplus(&self, behind: &str, length: u64, slice: Slice) -> Surplus {
+    pub fn surplus(&self, behind: &str, length: u64, slice: WorkLimit) -> Surplus {
         let mut found = Surplus::default();
         let mut left = slice.deliveries;
         let mut sessions = self.sessions.after(behind);

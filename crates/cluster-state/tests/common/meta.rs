@@ -88,7 +88,7 @@ impl Meta {
 
     /// Writes a part of a checkpoint. Returns whether the checkpoint is complete.
     pub(crate) fn save_part(&mut self, max: usize) -> bool {
-        self.state.remove_gone(max, &mut Vec::new());
+        self.state.remove_hidden(max, &mut Vec::new());
         let part = self.state.take_dirty_part(max);
         assert!(part.changes.len() <= max.saturating_add(MEMBERS_AND_SHARDS_MAX));
         for (key, value) in part.changes {

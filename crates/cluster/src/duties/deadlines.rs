@@ -43,7 +43,7 @@ impl ShardDuties<'_> {
         if due.is_none_or(|due| due > now_ms) {
             return false;
         }
-        let work_max = SESSIONS_PER_BATCH * (1 + slot.pieces.load(Relaxed) / TICKS_PER_SIZE_STEP);
+        let work_max = SESSIONS_PER_BATCH * (1 + slot.partial_ticks.load(Relaxed) / TICKS_PER_SIZE_STEP);
         let release_max = self.sessions.release_max(0);
         let (until_ms, is_partial) = group.machine.read(|state| {
             let until_ms = state.tick_until(now_ms, work_max);
@@ -53,7 +53,7 @@ impl ShardDuties<'_> {
         });
         let tick = command(Command::Tick(Tick { release_max }));
         if !is_partial {
-            slot.pieces.store(0, Relaxed);
+            slot.partial_ticks.store(0, Relaxed);
             if group.machine.tick_due(now_ms) {
                 // If the tick is refused, the next pass proposes it again.
                 slot.proposer.propose(vec![tick], Box::new(|_| ()));
@@ -68,7 +68,7 @@ impl ShardDuties<'_> {
         }
         // A separate entry, because all commands of an entry are applied at the same time.
         if let Some(piece) = slot.try_catch_up_permit() {
-            slot.pieces.fetch_add(1, Relaxed);
+            slot.partial_ticks.fetch_add(1, Relaxed);
             let entry = ShardEntry {
                 commands: vec![tick],
                 ..ShardEntry::default()

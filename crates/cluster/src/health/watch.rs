@@ -118,7 +118,7 @@ impl HealthWatch {
         let indexes = voters.map(|replica| {
             let applied = replica.machine.applied_index();
             // The replica has applied all that it has, and a full line delays further entries.
-            let waits_for_line = replica
+            let is_link_saturated = replica
                 .leader()
                 .is_some_and(|leader| health.local.links.is_excused(leader))
                 && replica
@@ -126,21 +126,21 @@ impl HealthWatch {
                     .state()
                     .last
                     .is_some_and(|last| last.index <= applied.0);
-            (replica.id, replica.committed_index(), applied, waits_for_line)
+            (replica.id, replica.committed_index(), applied, is_link_saturated)
         });
         let committed_meta = health.committed_meta().unwrap_or_default();
         let meta = (META_GROUP, committed_meta, health.meta.applied_index(), false);
         // A node may wait long until it is added to its groups. That must not make it sick later.
         let is_catching_up = health.is_catching_up();
         let mut before = std::mem::take(&mut self.replicas);
-        for (group, committed, applied, waits_for_line) in indexes.chain([meta]) {
+        for (group, committed, applied, is_link_saturated) in indexes.chain([meta]) {
             let mut lag = before.remove(&group).unwrap_or_default();
-            if is_catching_up || waits_for_line && lag.current_wait() < THIN_LINE_AFTER {
+            if is_catching_up || is_link_saturated && lag.current_wait() < THIN_LINE_AFTER {
                 lag.observe_expected(committed.0, applied.0, limit);
             } else {
                 lag.observe(committed.0, applied.0, limit);
             }
-            if waits_for_line {
+            if is_link_saturated {
                 lag.note_progress();
             }
             self.replicas.insert(group, lag);

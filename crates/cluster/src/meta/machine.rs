@@ -149,20 +149,20 @@ impl Meta {
     pub(crate) async fn run_removals(&self) {
         loop {
             self.has_gone.notified().await;
-            while self.remove_gone() {
+            while self.remove_hidden() {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    fn remove_gone(&self) -> bool {
+    fn remove_hidden(&self) -> bool {
         let _in_order = self.observer_order.lock();
         let mut effects = Vec::new();
         let any_left = self
             .memory
             .write()
             .state
-            .remove_gone(ROUTES_PER_BATCH, &mut effects);
+            .remove_hidden(ROUTES_PER_BATCH, &mut effects);
         self.apply_effects(effects);
         any_left
     }
@@ -171,7 +171,7 @@ impl Meta {
     /// taken in parts, between which entries may be applied; their changes are in a later part.
     fn take_dirty(&self) -> (Changes, proto::Applied) {
         take_in_parts(|records_max| {
-            while self.remove_gone() {}
+            while self.remove_hidden() {}
             let mut memory = self.memory.write();
             let part = memory.state.take_dirty_part(records_max);
             (part.changes, part.is_last.then(|| memory.applied.clone()))
@@ -383,7 +383,7 @@ impl Machine for Meta {
         replace_records(&mut store, snapshot)?;
         self.kv.checkpoint()?;
         // Finish pending removals first: the observer has not been told of them yet.
-        while self.remove_gone() {}
+        while self.remove_hidden() {}
         let in_order = self.observer_order.lock();
         let before = self.read(members_of_shares);
         let memory = AppliedState::new(restore(&store)?, applied.clone(), self.node);

@@ -207,14 +207,14 @@ async fn assemble(
     let incarnation = Incarnation(files.identity.incarnation);
     let shard_context = ShardContext {
         node_id,
-        born: incarnation,
+        first_incarnation: incarnation,
         bodies: Arc::new(Bodies::new(config.queue_memory_bytes, config.memory.clone())),
         observer: observer.clone(),
         route_changes: Arc::default(),
         has_filters: (0..config.shards).map(|_| false.into()).collect(),
         kv: files.kv,
         segments: files.segments,
-        far: late.clone(),
+        remote_owners: late.clone(),
         long_work: LongWork::new(),
         runtime: tokio::runtime::Handle::current(),
         faults: config.faults,

@@ -65,7 +65,7 @@ pub(crate) trait Target: Send + Sync + 'static {
     ) -> impl Future<Output = ()> + Send;
 
     /// Returns true if the shard works, but a saturated network link delays its entries.
-    fn waits_for_line(&self) -> bool;
+    fn is_link_saturated(&self) -> bool;
 }
 
 /// An entry for the leader of a shard.
@@ -162,7 +162,7 @@ impl Queue {
         if oldest.deadline <= now
             && now < oldest.made_at + FULL_LINE_WAIT_MAX
             && !self.stopping
-            && target.waits_for_line()
+            && target.is_link_saturated()
         {
             oldest.deadline = now + DISK_CALL;
         }

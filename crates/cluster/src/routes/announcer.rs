@@ -7,7 +7,7 @@
 //! common *pattern*, such as `devices/17/command`, is *keyed*: its route goes to a few *holder*
 //! nodes.
 //!
-//! This module does no I/O. For a SUBSCRIBE, `want` marks the filter as changed. A task takes a
+//! This module does no I/O. For a SUBSCRIBE, `add_subscriber` marks the filter as changed. A task takes a
 //! batch with `next`, sends it, and reports `committed` or `failed`. The SUBACK waits in
 //! `announced`.
 
@@ -236,7 +236,7 @@ impl Announcer {
     }
 
     /// Adds a connected subscriber of a filter. `durable` says that its session is persistent.
-    pub(crate) fn want(&self, filter: &str, durable: bool) {
+    pub(crate) fn add_subscriber(&self, filter: &str, durable: bool) {
         self.count(filter, |wanted| {
             if durable {
                 wanted.durable += 1
@@ -246,8 +246,8 @@ impl Announcer {
         });
     }
 
-    /// Removes a subscriber that `want` added.
-    pub(crate) fn unwant(&self, filter: &str, durable: bool) {
+    /// Removes a subscriber that `add_subscriber` added.
+    pub(crate) fn remove_subscriber(&self, filter: &str, durable: bool) {
         self.count(filter, |wanted| {
             if durable {
                 wanted.durable = wanted.durable.saturating_sub(1)

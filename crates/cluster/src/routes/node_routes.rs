@@ -25,16 +25,16 @@ const ANNOUNCER_PAUSE_MAX: Duration = Duration::from_secs(1);
 impl Routes {
     /// Counts another connected subscriber of a filter on this node. `durable` says that a shard
     /// keeps its session.
-    pub fn want(&self, filter: &str, durable: bool) {
-        self.announcer.want(filter, durable);
+    pub fn add_subscriber(&self, filter: &str, durable: bool) {
+        self.announcer.add_subscriber(filter, durable);
     }
 
-    /// Reverts one `want`.
-    pub fn unwant(&self, filter: &str, durable: bool) {
-        self.announcer.unwant(filter, durable);
+    /// Reverts one `add_subscriber`.
+    pub fn remove_subscriber(&self, filter: &str, durable: bool) {
+        self.announcer.remove_subscriber(filter, durable);
     }
 
-    /// Removes a route without the usual delay, if `unwant` has removed its last subscriber.
+    /// Removes a route without the usual delay, if `remove_subscriber` has removed its last subscriber.
     pub fn end_lingering(&self, filter: &str) {
         self.announcer.end_lingering(filter);
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cluster_proto::{ShardCommand, shard_command::Command, shard_response::Response};
-use cluster_state::{DropReason, DropReceiver, Slice, Surplus};
+use cluster_state::{DropReason, DropReceiver, WorkLimit, Surplus};
 use tokio::sync::oneshot;
 
 use super::Shards;
@@ -17,7 +17,7 @@ use crate::base::Observer;
 use crate::raft::RaftGroup;
 
 /// Sessions and deliveries handled at once. The shard may apply other entries between two slices.
-const SLICE: Slice = Slice {
+const SLICE: WorkLimit = WorkLimit {
     sessions: 1000,
     deliveries: 10_000,
 };

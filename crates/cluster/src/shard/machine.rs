@@ -66,7 +66,7 @@ type Wakers = HashMap<Arc<str>, (Epoch, Arc<dyn SessionWaker>)>;
 pub(crate) struct ShardContext {
     pub(crate) node_id: NodeId,
     /// The incarnation with which this process started. Connections of earlier ones are gone.
-    pub(crate) born: Incarnation,
+    pub(crate) first_incarnation: Incarnation,
     pub(crate) bodies: Arc<Bodies>,
     pub(crate) observer: Arc<dyn Observer>,
     /// Counts changes of routes to shards.
@@ -76,7 +76,7 @@ pub(crate) struct ShardContext {
     pub(crate) kv: SharedKv,
     pub(crate) segments: SegmentDir,
     /// Receives notices for sessions that are connected to nodes without a replica.
-    pub(crate) far: Arc<dyn RemoteOwners>,
+    pub(crate) remote_owners: Arc<dyn RemoteOwners>,
     pub(crate) long_work: Arc<LongWork>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) faults: FaultInjection,
@@ -215,7 +215,7 @@ impl Shard {
     /// replace nothing that a restart would keep. A restart ends all connections anyway.
     /// An entry with only unacknowledged retained messages has no clients.
     pub(crate) fn is_transient(&self, clients: &[String]) -> bool {
-        if !self.node.far.is_alone() {
+        if !self.node.remote_owners.is_alone() {
             return false;
         }
         fault!(self.node.faults, syncs_no_clean_start => return true);
@@ -470,7 +470,7 @@ impl Shard {
         self.node.route_changes.note(filter);
         if !added
             && self.leads()
-            && !self.node.far.is_alone()
+            && !self.node.remote_owners.is_alone()
             && self.read(|state| state.has_no_use_for(filter))
         {
             let mut ended = self.ended_routes.lock();
@@ -499,8 +499,8 @@ impl Shard {
         }
         // Ask the group itself: `self.leads` is set slightly after the election, and no other node
         // sends these notices.
-        if !sessions.is_empty() && self.node.far.leads(self.id) {
-            self.node.far.queues_grew(self.id, sessions);
+        if !sessions.is_empty() && self.node.remote_owners.leads(self.id) {
+            self.node.remote_owners.queues_grew(self.id, sessions);
         }
     }
 
@@ -512,7 +512,7 @@ impl Shard {
                 node,
                 incarnation,
                 epoch,
-            } if NodeId(node) == self.node.node_id && incarnation >= self.node.born.0 => {
+            } if NodeId(node) == self.node.node_id && incarnation >= self.node.first_incarnation.0 => {
                 observer.owner_lost(&client, Epoch(epoch));
             }
             Effect::SessionEnded {
@@ -521,7 +521,7 @@ impl Shard {
                 expiry_s,
                 is_expiry_capped,
             } => {
-                if reason == EndReason::Expired && self.node.far.leads(self.id) {
+                if reason == EndReason::Expired && self.node.remote_owners.leads(self.id) {
                     observer.session_expired(&client, expiry_s, is_expiry_capped);
                 }
                 observer.session_ended(&client, reason.as_str());
@@ -531,7 +531,7 @@ impl Shard {
                 member,
                 added,
                 ..
-            } if self.node.far.is_alone() => {
+            } if self.node.remote_owners.is_alone() => {
                 // Otherwise the meta group notifies all nodes.
                 observer.share_member(&filter, &member, added);
             }
@@ -540,12 +540,12 @@ impl Shard {
                 reason,
                 receiver,
                 count,
-            } if self.node.far.leads(self.id) => observer.dropped(reason.as_str(), &receiver, count),
+            } if self.node.remote_owners.leads(self.id) => observer.dropped(reason.as_str(), &receiver, count),
             Effect::StreamDropped {
                 stream,
                 reason,
                 count,
-            } if self.node.far.leads(self.id) => {
+            } if self.node.remote_owners.leads(self.id) => {
                 *self.stream_drops.lock().entry((stream, reason)).or_default() += count;
             }
             _ => {}
@@ -594,7 +594,7 @@ impl Shard {
     fn apply_commands(&self, entry: Applied, decoded: ShardEntry, bytes: usize) -> Responses {
         let index = entry.log_id.index;
         let mut effects = Vec::new();
-        let is_alone = self.node.far.is_alone();
+        let is_alone = self.node.remote_owners.is_alone();
         let mut responses = Vec::with_capacity(decoded.commands.len());
         let mut memory = self.memory.lock();
         let decoded = self.inject_faults(&memory.state, decoded);
@@ -611,7 +611,7 @@ impl Shard {
             downtime,
         } = decoded;
         if let Some(downtime) = downtime {
-            memory.state.allow_for(downtime);
+            memory.state.credit_downtime(downtime);
         }
         if memory.state.begin_entry(origin.as_ref()) == EntryKind::Gap {
             self.note_applied(entry, &mut memory);

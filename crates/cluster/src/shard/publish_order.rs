@@ -56,7 +56,7 @@ impl ProgressSource for ShardOutbox {
         loop {
             let progress = self.observe_with_retries(passed, wanted).await;
             let is_link_saturated = begun.elapsed() < FULL_LINE_WAIT_MAX
-                && self.slot.waits_for_line(self.local.links.peers.as_ref());
+                && self.slot.is_link_saturated(self.local.links.peers.as_ref());
             if !(is_link_saturated && matches!(progress, OutboxProgress::Stalled)) {
                 return progress;
             }

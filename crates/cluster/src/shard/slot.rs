@@ -41,7 +41,7 @@ pub(crate) struct Slot {
     intake: mpsc::Sender<Arrival>,
     is_catch_up_permit_taken: Arc<AtomicBool>,
     /// Number of ticks proposed for the present backlog of deadlines. Later ticks do more work.
-    pub(crate) pieces: AtomicUsize,
+    pub(crate) partial_ticks: AtomicUsize,
     /// The last term in which this node, as the leader, has notified the owners of all sessions.
     pub(crate) notified_term: AtomicU64,
     /// The highest term in which a leader has notified this node that queues have grown.
@@ -78,7 +78,7 @@ impl Slot {
             candidate_index: AtomicUsize::new(0),
             intake,
             is_catch_up_permit_taken: Arc::default(),
-            pieces: AtomicUsize::new(0),
+            partial_ticks: AtomicUsize::new(0),
             notified_term: AtomicU64::new(0),
             noticed_term: AtomicU64::new(0),
             is_in_round: AtomicBool::new(false),
@@ -171,7 +171,7 @@ impl Slot {
     }
 
     /// Returns true if a saturated network link has lately delayed a replica that is still alive.
-    pub(crate) fn waits_for_line(&self, peers: Option<&Peers>) -> bool {
+    pub(crate) fn is_link_saturated(&self, peers: Option<&Peers>) -> bool {
         peers.is_some_and(|peers| {
             self.others()
                 .into_iter()
@@ -207,8 +207,8 @@ pub(crate) struct ShardTarget {
 }
 
 impl Target for ShardTarget {
-    fn waits_for_line(&self) -> bool {
-        self.slot.waits_for_line(self.peers.as_ref())
+    fn is_link_saturated(&self) -> bool {
+        self.slot.is_link_saturated(self.peers.as_ref())
     }
 
     async fn send(self: Arc<Self>, proposer: Arc<Proposer>, entry: ProposedEntry) {

@@ -1,6 +1,6 @@
 //! Builds the HTTP requests to the login service from the templates in `[auth.http]`.
 //!
-//! Each kind of question (`Wish`) has its own URL. A preset supplies the default bodies that a
+//! Each kind of question (`QuestionKind`) has its own URL. A preset supplies the default bodies that a
 //! service written for another broker expects. For example, `username=${user}` becomes
 //! `username=anna`. A client's values can never change the host, or the depth of the path.
 
@@ -17,7 +17,7 @@ use hyper::{Method, Request, Uri};
 use template::{Body, Part, Template, percent_encoded, unescaped};
 
 use crate::auth::http_client::HttpClient;
-use crate::auth::question::{Field, Question, Wish};
+use crate::auth::question::{Field, Question, QuestionKind};
 
 /// A key of `[auth.http]`, and what is wrong with it.
 type Mistake = (&'static str, String);
@@ -26,7 +26,7 @@ const FORM: &str = "application/x-www-form-urlencoded";
 
 /// The request for one kind of question.
 pub(super) struct Endpoint {
-    pub(super) wish: Wish,
+    pub(super) wish: QuestionKind,
     pub(super) client: HttpClient,
     method: ServiceMethod,
     url: Template<Field>,
@@ -40,10 +40,10 @@ pub(super) struct Endpoint {
 pub(super) fn read_all(settings: &AuthHttp) -> Result<Vec<Endpoint>, Mistake> {
     let mut endpoints: Vec<Endpoint> = Vec::new();
     for (wish, key, url) in [
-        (Wish::Login, "url", &settings.url),
-        (Wish::Superuser, "superuser_url", &settings.superuser_url),
-        (Wish::Publish, "publish_url", &settings.publish_url),
-        (Wish::Subscribe, "subscribe_url", &settings.subscribe_url),
+        (QuestionKind::Login, "url", &settings.url),
+        (QuestionKind::Superuser, "superuser_url", &settings.superuser_url),
+        (QuestionKind::Publish, "publish_url", &settings.publish_url),
+        (QuestionKind::Subscribe, "subscribe_url", &settings.subscribe_url),
     ] {
         let Some(url) = url else { continue };
         let client = match endpoints.first() {
@@ -52,9 +52,9 @@ pub(super) fn read_all(settings: &AuthHttp) -> Result<Vec<Endpoint>, Mistake> {
                 .map_err(|message| ("ca", message))?,
         };
         let (method, body_key, text) = match wish {
-            Wish::Login => (settings.method, "body", &settings.body),
-            Wish::Superuser => (settings.method, "superuser_body", &settings.superuser_body),
-            Wish::Publish | Wish::Subscribe => (settings.topic_method, "topic_body", &settings.topic_body),
+            QuestionKind::Login => (settings.method, "body", &settings.body),
+            QuestionKind::Superuser => (settings.method, "superuser_body", &settings.superuser_body),
+            QuestionKind::Publish | QuestionKind::Subscribe => (settings.topic_method, "topic_body", &settings.topic_body),
         };
         let text = text.as_deref().or(default_body(settings.preset, wish));
         let body = read_body(text, method, wish).map_err(|message| (body_key, message))?;
@@ -71,34 +71,34 @@ pub(super) fn read_all(settings: &AuthHttp) -> Result<Vec<Endpoint>, Mistake> {
     Ok(endpoints)
 }
 
-fn default_body(preset: ServicePreset, wish: Wish) -> Option<&'static str> {
+fn default_body(preset: ServicePreset, wish: QuestionKind) -> Option<&'static str> {
     use ServicePreset::{Emqx4, Emqx5, Flotilla, GoAuth, GoAuthJson, GoAuthText, Vernemq};
     Some(match (preset, wish) {
-        (Flotilla, Wish::Login) => return None,
+        (Flotilla, QuestionKind::Login) => return None,
         (Flotilla, _) => {
             r#"{"client_id":${client},"user":${user},"tenant":${tenant},"address":${address},
                 "action":${action},"topic":${topic},"qos":${qos},"retain":${retain}}"#
         }
-        (Emqx4, Wish::Login) => "clientid=${client}&username=${user}&password=${password}",
-        (Emqx4, Wish::Superuser) => "clientid=${client}&username=${user}",
+        (Emqx4, QuestionKind::Login) => "clientid=${client}&username=${user}&password=${password}",
+        (Emqx4, QuestionKind::Superuser) => "clientid=${client}&username=${user}",
         (Emqx4, _) => {
             "access=${access}&username=${user}&clientid=${client}&ipaddr=${address}&topic=${topic}&mountpoint="
         }
-        (Emqx5 | GoAuth | GoAuthJson | GoAuthText, Wish::Login) => {
+        (Emqx5 | GoAuth | GoAuthJson | GoAuthText, QuestionKind::Login) => {
             r#"{"clientid":"${client}","username":"${user}","password":"${password}"}"#
         }
         (Emqx5, _) => {
             r#"{"clientid":"${client}","username":"${user}","topic":"${topic}","action":"${action}"}"#
         }
-        (GoAuth | GoAuthJson | GoAuthText, Wish::Superuser) => r#"{"username":"${user}"}"#,
+        (GoAuth | GoAuthJson | GoAuthText, QuestionKind::Superuser) => r#"{"username":"${user}"}"#,
         (GoAuth | GoAuthJson | GoAuthText, _) => {
             r#"{"clientid":"${client}","username":"${user}","topic":"${topic}","acc":${acc}}"#
         }
-        (Vernemq, Wish::Publish) => {
+        (Vernemq, QuestionKind::Publish) => {
             r#"{"client_id":${client},"username":${user},"mountpoint":"","properties":{},
                 "topic":${topic},"qos":${qos},"retain":${retain},"payload":${payload_base64}}"#
         }
-        (Vernemq, Wish::Subscribe) => {
+        (Vernemq, QuestionKind::Subscribe) => {
             r#"{"client_id":${client},"username":${user},"mountpoint":"","properties":{},
                 "topics":[{"topic":${topic},"qos":${qos}}]}"#
         }
@@ -110,7 +110,7 @@ fn default_body(preset: ServicePreset, wish: Wish) -> Option<&'static str> {
     })
 }
 
-fn read_body(text: Option<&str>, method: ServiceMethod, wish: Wish) -> Result<Option<Body<Field>>, String> {
+fn read_body(text: Option<&str>, method: ServiceMethod, wish: QuestionKind) -> Result<Option<Body<Field>>, String> {
     let text = text.map(str::trim);
     let body = text.map(Body::<Field>::json_or_form).transpose()?;
     let is_json = body.as_ref().is_none_or(Body::is_json);
@@ -130,7 +130,7 @@ fn read_body(text: Option<&str>, method: ServiceMethod, wish: Wish) -> Result<Op
     Ok(body)
 }
 
-fn read_url(text: &str, wish: Wish) -> Result<Template<Field>, String> {
+fn read_url(text: &str, wish: QuestionKind) -> Result<Template<Field>, String> {
     let url = Template::<Field>::parse(text)?;
     url.fields().try_for_each(|field| field.check_for(wish))?;
     let [one, other] = ["1", "2"].map(|sample| url.with_sample(sample).parse::<Uri>());
@@ -144,7 +144,7 @@ fn read_url(text: &str, wish: Wish) -> Result<Template<Field>, String> {
 
 fn read_headers(
     settings: &AuthHttp,
-    wish: Wish,
+    wish: QuestionKind,
     is_json: bool,
 ) -> Result<Vec<(HeaderName, Template<Field>)>, Mistake> {
     let mut texts = vec![("content-type", if is_json { "application/json" } else { FORM })];
@@ -219,7 +219,7 @@ impl Endpoint {
             .flat_map(Body::fields)
             .chain(self.url.fields())
             .chain(in_headers);
-        self.wish == Wish::Publish && fields.any(|field| *field == Field::PayloadBase64)
+        self.wish == QuestionKind::Publish && fields.any(|field| *field == Field::PayloadBase64)
     }
 
     /// Builds the request for a question. Returns `None` if a value cannot be sent safely, such as

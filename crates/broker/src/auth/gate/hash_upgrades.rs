@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use access::password::{HashUpgrade, PasswordFile, PasswordHash, with_renewals};
+use access::password::{HashUpgrade, PasswordFile, PasswordHash, with_upgrades};
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -176,7 +176,7 @@ impl HashUpgrades {
 /// connected.
 fn upgraded_text(text: &str, batch: &[ReadyUpgrade], successors: &Mutex<HashMap<u64, Option<u64>>>) -> Option<String> {
     let upgrades: Vec<HashUpgrade> = batch.iter().map(|ready| ready.upgrade.clone()).collect();
-    let (text, found) = with_renewals(text, &upgrades);
+    let (text, found) = with_upgrades(text, &upgrades);
     if found.is_empty() {
         return None;
     }

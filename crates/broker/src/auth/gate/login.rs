@@ -22,7 +22,7 @@ use super::login_queue::{Attempt, LoginKeys, Progress};
 use super::policy::{Policy, Tokens};
 use super::sources::Passwords;
 use super::{BackendVerdict, GateState, LoginResult, Refusal, causes};
-use crate::auth::question::{Question, Wish};
+use crate::auth::question::{Question, QuestionKind};
 use crate::auth::{AcceptedLogin, AdmittedBy, Denial, DenialCause, Judgement, Login, Secret};
 
 /// Decision of one authentication method.
@@ -266,7 +266,7 @@ impl GateState {
         login: &Login,
         attempt: &Arc<Attempt>,
     ) -> Result<Decision, Refusal> {
-        let (Some(service), Some(endpoint)) = (&self.service, policy.endpoint(Wish::Login)) else {
+        let (Some(service), Some(endpoint)) = (&self.service, policy.endpoint(QuestionKind::Login)) else {
             return Ok(Decision::NotApplicable);
         };
         let has_credentials = login.username.is_some() || login.password.is_some();
@@ -289,18 +289,18 @@ impl GateState {
         };
         // Boxed, so that other logins do not carry its state.
         let (answer, _) =
-            Box::pin(service.ask(endpoint, question(Wish::Login, attempt.priority), Some(attempt))).await?;
+            Box::pin(service.ask(endpoint, question(QuestionKind::Login, attempt.priority), Some(attempt))).await?;
         Ok(match answer {
             ServiceAnswer::Allow(mut allowed) => {
                 let mut principal = login.principal(allowed.user.or_else(|| login.username.clone()));
                 principal.groups = allowed.groups;
                 principal.claims = allowed.claims;
                 // If `superuser_url` can be asked later, its failure does not refuse the login.
-                let has_superuser_url = self.policy.load().endpoint(Wish::Superuser).is_some();
+                let has_superuser_url = self.policy.load().endpoint(QuestionKind::Superuser).is_some();
                 let is_optional = has_superuser_url && allowed.acl.is_none() && self.only_service_denies(&principal);
                 let about_superuser = Question {
                     is_optional,
-                    ..question(Wish::Superuser, Priority::Begun)
+                    ..question(QuestionKind::Superuser, Priority::Begun)
                 };
                 let is_superuser = Box::pin(self.is_superuser(about_superuser)).await;
                 let may_be_superuser = is_superuser.is_err() && is_optional;

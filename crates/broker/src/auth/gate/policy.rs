@@ -10,7 +10,7 @@ use config::{Access, Auth, Problem};
 
 use super::endpoint::{self, Endpoint};
 use super::key_sets;
-use crate::auth::question::Wish;
+use crate::auth::question::QuestionKind;
 
 pub(super) struct Policy {
     pub(super) passwords: Option<Arc<PasswordFile>>,
@@ -28,7 +28,7 @@ pub(super) struct Tokens {
 
 impl Policy {
     /// The login service's endpoint for this kind of question, if one is configured.
-    pub(super) fn endpoint(&self, wish: Wish) -> Option<&Endpoint> {
+    pub(super) fn endpoint(&self, wish: QuestionKind) -> Option<&Endpoint> {
         self.endpoints.iter().find(|endpoint| endpoint.wish == wish)
     }
 

@@ -25,7 +25,7 @@ use super::endpoint::Endpoint;
 use super::login_queue::{Attempt, Progress};
 use super::outage::Outage;
 use crate::auth::http_client::{HttpClient, HttpError, HttpResponse};
-use crate::auth::question::{Question, Wish};
+use crate::auth::question::{Question, QuestionKind};
 use crate::auth::service_grants::STALE_DIVISOR;
 
 /// Reason why the service gave no answer.
@@ -201,7 +201,7 @@ impl Service {
 
     /// Whether the circuit breaker lets a request pass. Topics have no single trial request after a
     /// pause, since one client needs several answers at once.
-    fn may_ask(&self, wish: Wish) -> bool {
+    fn may_ask(&self, wish: QuestionKind) -> bool {
         let mut breaker = self.breaker.lock();
         if wish.is_about_topic() {
             return !breaker.is_open(self.clock.now_ms());
@@ -293,8 +293,8 @@ impl Service {
 
 /// The answer to a question whose values cannot be put into a request. A login is passed on to the
 /// next method.
-fn answer_without_request(wish: Wish) -> AuthResponse {
-    if wish == Wish::Login {
+fn answer_without_request(wish: QuestionKind) -> AuthResponse {
+    if wish == QuestionKind::Login {
         AuthResponse::Ignore
     } else {
         AuthResponse::Deny

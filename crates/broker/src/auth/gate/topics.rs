@@ -14,14 +14,14 @@ use tracing::warn;
 
 use super::service::ServiceError;
 use super::{BackendVerdict, GateState};
-use crate::auth::question::{Question, TopicAnswer, Wish};
+use crate::auth::question::{Question, TopicAnswer, QuestionKind};
 
 impl GateState {
     /// Returns the service's decision, or `None` if the service has failed.
     pub(super) async fn ask_about_topic(&self, question: Question) -> Option<TopicAnswer> {
         let about_superuser = question.may_be_superuser.then(|| {
             Box::new(Question::new(
-                Wish::Superuser,
+                QuestionKind::Superuser,
                 question.principal.clone(),
                 question.port,
                 question.priority,
@@ -50,7 +50,7 @@ impl GateState {
     /// Asks `superuser_url`, if there is one.
     pub(super) async fn is_superuser(&self, question: Question) -> Result<bool, ServiceError> {
         let policy = self.policy.load_full();
-        let Some(endpoint) = policy.endpoint(Wish::Superuser) else {
+        let Some(endpoint) = policy.endpoint(QuestionKind::Superuser) else {
             return Ok(false);
         };
         let asked = self.superuser_service.ask(endpoint, question, None).await;
@@ -82,7 +82,7 @@ impl GateState {
                 valid_until: Instant::now() + self.auth.http.deny_for.get(),
             });
         }
-        if question.wish != Wish::Subscribe {
+        if question.wish != QuestionKind::Subscribe {
             return self.ask_once(question).await;
         }
         // A service may allow every subscription, and restrict only reading.

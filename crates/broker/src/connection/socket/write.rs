@@ -67,7 +67,7 @@ impl<S: Stream> Socket<S> {
     /// Lets the kernel take about this many bytes before it can send them.
     pub(in crate::connection) fn limit_unsent(&self, bytes: u32) {
         if let Some(tcp) = self.stream.tcp() {
-            unsent::set_limit(tcp, unsent::limit_for(tcp, bytes));
+            sockets::limit_unsent(tcp, unsent::limit_for(tcp, bytes));
         }
     }
 
@@ -109,7 +109,7 @@ impl<S: Stream> Socket<S> {
         self.pace.begin_next(now_ms);
         let limit = unsent::limit_for(tcp, self.pace.portion());
         if limit != old_limit {
-            unsent::set_limit(tcp, limit);
+            sockets::limit_unsent(tcp, limit);
         }
         Poll::Ready(Ok(()))
     }

@@ -1,7 +1,7 @@
 //! Enters a connection's subscriptions into this node's router, and withdraws them, also after the
 //! connection has ended.
 //!
-//! The router matches messages to this node's clients. `want` and `unwant` tell the other nodes
+//! The router matches messages to this node's clients. `add_subscriber` and `remove_subscriber` tell the other nodes
 //! which messages to forward here. A subscription that reads a stream needs neither.
 
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl Subscriptions {
             // It was an ordinary filter while the stream did not exist.
             if let Some(previous) = previous {
                 router.unsubscribe(previous.filter.filter(), handle.mailbox.id);
-                routes.unwant(name, previous.from_shard);
+                routes.remove_subscriber(name, previous.from_shard);
             }
             return;
         }
@@ -84,9 +84,9 @@ impl Subscriptions {
             persistent: handle.persistent,
         };
         router.subscribe(filter.filter(), subscriber);
-        routes.want(name, from_shard);
+        routes.add_subscriber(name, from_shard);
         if let Some(previous) = previous {
-            routes.unwant(name, previous.from_shard);
+            routes.remove_subscriber(name, previous.from_shard);
         }
     }
 
@@ -174,7 +174,7 @@ impl RoutedSubscription {
         }
         if self.filter.share().is_none() {
             router.unsubscribe(filter, handle.mailbox.id);
-            cluster.routes().unwant(name, self.from_shard);
+            cluster.routes().remove_subscriber(name, self.from_shard);
             // A lingering route would count as a receiver, and commands would get no receipt.
             if !self.from_shard && handle.node.dispatcher.tracked.concerns(filter) {
                 cluster.routes().end_lingering(name);

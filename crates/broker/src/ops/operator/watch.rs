@@ -103,7 +103,7 @@ impl Operator {
             persistent: false,
         };
         node.dispatcher.router.subscribe(&filter, subscriber);
-        node.cluster.routes().want(filter.as_str(), false);
+        node.cluster.routes().add_subscriber(filter.as_str(), false);
         let watch = Watch {
             node,
             filter,
@@ -164,6 +164,6 @@ impl Drop for Watch {
             .dispatcher
             .router
             .unsubscribe(&self.filter, self.mailbox.id);
-        self.node.cluster.routes().unwant(self.filter.as_str(), false);
+        self.node.cluster.routes().remove_subscriber(self.filter.as_str(), false);
     }
 }

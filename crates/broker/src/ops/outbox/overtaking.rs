@@ -79,7 +79,7 @@ pub(super) struct Overtaking {
     waiting: HashMap<OrderKey, u64>,
     /// The time at which the first message had to wait.
     waiting_since: Option<Instant>,
-    /// The numbers of the waiting messages.
+    /// The numbers of the waiting messages. A set counts a message once, however often it is held.
     held: Offsets,
     read_to: u64,
     /// The highest number that this or an earlier pass has read.

@@ -7,12 +7,12 @@ fn announcing_after_being_alone_covers_only_present_subscribers() {
     let announcer = Announcer::new(NodeId(1));
     for number in 0..100 {
         let filter = format!("t/{number}");
-        announcer.want(&filter, false);
-        announcer.unwant(&filter, false);
+        announcer.add_subscriber(&filter, false);
+        announcer.remove_subscriber(&filter, false);
         announcer.join_share("$share/g/t", ShareMember::default(), LogIndex(0));
         announcer.leave_share("$share/g/t", "", false, LogIndex(0));
     }
-    announcer.want("stays", false);
+    announcer.add_subscriber("stays", false);
     {
         let state = announcer.state.lock();
         assert!(state.changed.is_empty() && state.lingering.is_empty() && state.shares.is_empty());
@@ -54,7 +54,7 @@ impl Table {
 fn announcer_with(table: &mut Table, filter: &str) -> Announcer {
     let announcer = Announcer::new(NodeId(1));
     announcer.announce_all();
-    announcer.want(filter, false);
+    announcer.add_subscriber(filter, false);
     table.take_all(&announcer);
     announcer
 }
@@ -63,12 +63,12 @@ fn announcer_with(table: &mut Table, filter: &str) -> Announcer {
 async fn subscribing_during_a_removal_announces_the_route_again() {
     let mut table = Table::default();
     let announcer = announcer_with(&mut table, "t");
-    announcer.unwant("t", false);
+    announcer.remove_subscriber("t", false);
     tokio::time::advance(2 * LINGER).await;
     let removal = announcer.next(&Patterns::default()).unwrap();
     assert!(!removal.changes[0].added);
 
-    announcer.want("t", false);
+    announcer.add_subscriber("t", false);
     let index = table.take(&removal);
     announcer.committed(removal, LogIndex(index));
     table.take_all(&announcer);
@@ -80,13 +80,13 @@ async fn subscribing_during_a_removal_announces_the_route_again() {
 async fn a_removal_with_an_unknown_outcome_is_corrected() {
     let mut table = Table::default();
     let announcer = announcer_with(&mut table, "t");
-    announcer.unwant("t", false);
+    announcer.remove_subscriber("t", false);
     tokio::time::advance(2 * LINGER).await;
     let removal = announcer.next(&Patterns::default()).unwrap();
     table.take(&removal);
     announcer.failed(removal);
 
-    announcer.want("t", true);
+    announcer.add_subscriber("t", true);
     table.take_all(&announcer);
 
     assert_eq!(table.0.get("t"), Some(&true));
@@ -98,7 +98,7 @@ fn announcing_everything_checks_filters_in_batches() {
     let announcer = Announcer::new(NodeId(1));
     announcer.announce_all();
     for number in 0..2 * CHECKED_MAX {
-        announcer.want(&format!("t/{number}"), false);
+        announcer.add_subscriber(&format!("t/{number}"), false);
     }
     table.take_all(&announcer);
     assert_eq!(table.0.len(), 2 * CHECKED_MAX);
@@ -123,11 +123,11 @@ async fn routes_of_a_departed_client_are_removed_in_batches() {
     let announcer = announcer_with(&mut table, "stays");
     let filters: Vec<String> = (0..3 * CHANGES_MAX).map(|number| format!("t/{number}")).collect();
     for filter in &filters {
-        announcer.want(filter, false);
+        announcer.add_subscriber(filter, false);
     }
     table.take_all(&announcer);
     for filter in &filters {
-        announcer.unwant(filter, false);
+        announcer.remove_subscriber(filter, false);
     }
     tokio::time::advance(2 * LINGER).await;
     let batch = announcer.next(&Patterns::default()).unwrap();
@@ -142,7 +142,7 @@ async fn routes_of_a_departed_client_are_removed_in_batches() {
 fn routes_are_announced_again_after_the_node_was_declared_down() {
     let mut table = Table::default();
     let announcer = announcer_with(&mut table, "t");
-    announcer.want("late", false);
+    announcer.add_subscriber("late", false);
     let batch = announcer.next(&Patterns::default()).unwrap();
     let index = table.take(&batch);
 

@@ -70,7 +70,7 @@ async fn a_leader_sends_notices_from_its_first_entry_on() {
     let (_files, cluster) = single_shard().await;
     let told = Arc::new(Told::default());
     let node = ShardContext {
-        far: told.clone(),
+        remote_owners: told.clone(),
         ..cluster.shards().context.clone()
     };
     let group = 9;
