@@ -326,7 +326,12 @@ impl Broker {
         self.node.registry.close_all(Close::ShuttingDown);
         let deadline = tokio::time::Instant::now() + STOP_WAIT;
         let has_connections = || {
-            self.node.registry.len() > 0 || self.node.closing_connections.load(std::sync::atomic::Ordering::Relaxed) > 0
+            self.node.registry.len() > 0
+                || self
+                    .node
+                    .closing_connections
+                    .load(std::sync::atomic::Ordering::Relaxed)
+                    > 0
         };
         let mut before = usize::MAX;
         while has_connections() && tokio::time::Instant::now() < deadline {

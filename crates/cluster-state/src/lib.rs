@@ -18,7 +18,7 @@ pub use placement::shard_of;
 pub use shard::{
     ApplyContext, Block, DeadLetters, DropReason, DropReceiver, Effect, EndReason, EntryKind, MessageCopy,
     MessageId, OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks, OwnedSession, Partition, PendingTimer,
-    QueueItem, REFERENCE_BYTES, Receipt, SessionCopy, SessionView, ShardState, WorkLimit, StreamDrop, Surplus,
-    is_other_user, source_number,
+    QueueItem, REFERENCE_BYTES, Receipt, SessionCopy, SessionView, ShardState, StreamDrop, Surplus,
+    WorkLimit, is_other_user, source_number,
 };
 pub use spread::{copies, spread, spread_around};

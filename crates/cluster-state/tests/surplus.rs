@@ -6,7 +6,7 @@ use crate::common::{Shard, message, persistent, subscription};
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{Acknowledge, Connect};
-use cluster_state::{WorkLimit, Surplus};
+use cluster_state::{Surplus, WorkLimit};
 
 const SLICE: WorkLimit = WorkLimit {
     sessions: 2,

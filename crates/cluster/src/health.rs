@@ -107,7 +107,9 @@ impl Health {
         let mut state = self.state.lock();
         let now = Instant::now();
         // A node that has lost its lease while others serve is the sick one.
-        if misses_renewals || state.leader_heard_at.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
+        if misses_renewals
+            || state.leader_heard_at.is_some_and(|heard| now > heard + lease) && !serving.is_empty()
+        {
             let cut_off = finding(self.local.id, Symptom::Unreachable, Restriction::Leadership);
             state.probation.note(cut_off, now);
         }

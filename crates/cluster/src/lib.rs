@@ -62,12 +62,12 @@ pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{
     Done, ForwardedRetained, NamedBody, RetainedBarrier, RetainedRead, RetainedRoom, Shards, TopicClaim,
-    TopicTurn, command, retained_source,
+    TopicTurn, command, order_key, retained_source,
 };
 pub use storage::LAYOUT;
 pub use streams::{
-    BorrowedPartition, CANDIDATE_TIMEOUT, Lent, Removal, StreamError, StreamStatus, Streams, add_record,
-    partition_origin, publication_of, record_body, record_of,
+    BorrowedPartition, CANDIDATE_TIMEOUT, DeadLetterRemoval, Lent, StreamError, StreamStatus, Streams,
+    add_record, partition_origin, publication_of, record_body, record_of,
 };
 pub use ticket_keys::TicketKeys;
 pub use time::{Clock, ClusterClock, LONG_ROUND, ROUND, RoundRole, SinceBoot, SystemClock, next_tick};

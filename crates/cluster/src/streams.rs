@@ -35,7 +35,7 @@ use cluster_state::MetaState;
 use cluster_state::meta::GroupRoom;
 
 pub use borrower::{BorrowedPartition, Lent};
-pub use dead_letters::Removal;
+pub use dead_letters::DeadLetterRemoval;
 pub use election::CANDIDATE_TIMEOUT;
 pub use facts::StreamStatus;
 pub use records::{add_record, partition_origin, publication_of, record_body, record_of};

@@ -72,7 +72,10 @@ impl Batch {
         for (message, outcome) in self.messages.chunks(1).zip(&mut outcomes) {
             for _ in 0..LAST_ATTEMPTS {
                 *outcome = send(message).await.pop().unwrap_or(Outcome::Untried);
-                let may_be_random = matches!(kind_of(outcome), Some(Kind::RetryableError | Kind::RetryableRefusal));
+                let may_be_random = matches!(
+                    kind_of(outcome),
+                    Some(Kind::RetryableError | Kind::RetryableRefusal)
+                );
                 if !may_be_random || kind_of(outcome) == previous {
                     break;
                 }

@@ -54,7 +54,10 @@ pub enum Kind {
 impl Kind {
     /// Returns true if only the results of other messages can tell whether the message is at fault.
     pub(crate) fn is_ambiguous(self) -> bool {
-        matches!(self, Self::RetryableError | Self::LikelyPermanent | Self::RetryableRefusal)
+        matches!(
+            self,
+            Self::RetryableError | Self::LikelyPermanent | Self::RetryableRefusal
+        )
     }
 
     /// Returns true if any other message would fail in the same way.
@@ -100,7 +103,9 @@ impl Failure {
     pub(crate) fn shared_by(mut self, count: usize) -> Self {
         if count > 1 {
             self.kind = match self.kind {
-                Kind::Permanent | Kind::LikelyPermanent | Kind::RetryableRefusal | Kind::RetryableError => Kind::Split,
+                Kind::Permanent | Kind::LikelyPermanent | Kind::RetryableRefusal | Kind::RetryableError => {
+                    Kind::Split
+                }
                 Kind::Busy => Kind::Unavailable,
                 other => other,
             };

@@ -150,7 +150,9 @@ impl Health {
 /// The part of a failure that cannot have a payload in it. A target's answer may repeat one.
 fn for_log(source: Source, failure: &Failure) -> &str {
     match (source, failure.kind) {
-        (Source::Lane(_), Kind::RetryableRefusal | Kind::LikelyPermanent | Kind::Permanent) => "the target refuses a message",
+        (Source::Lane(_), Kind::RetryableRefusal | Kind::LikelyPermanent | Kind::Permanent) => {
+            "the target refuses a message"
+        }
         (Source::Lane(_), _) => failure.summary(),
         _ => &failure.text,
     }

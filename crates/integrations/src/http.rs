@@ -232,7 +232,8 @@ impl Http {
             let kind = result.as_ref().err().map(|failure| failure.kind);
             let outcomes = result.unwrap_or_else(|failure| vec![failure.into(); places.len()]);
             results.extend(places.into_iter().zip(outcomes));
-            if kind.is_some_and(|kind| kind.is_target_wide() || matches!(kind, Kind::Busy | Kind::Throttled)) {
+            if kind.is_some_and(|kind| kind.is_target_wide() || matches!(kind, Kind::Busy | Kind::Throttled))
+            {
                 is_failing.store(true, Relaxed);
             }
             if kind.is_some_and(|kind| kind != Kind::Permanent) || began.elapsed() >= CHAIN_TIME_MAX {
@@ -280,7 +281,8 @@ impl Http {
             .and_then(|value| value.to_str().ok());
         let retry_after = retry_after.and_then(|text| status::retry_after(text, self.clock.wall_ms()));
         // Some services throttle with 403 or 500.
-        let is_throttled = retry_after.is_some() && matches!(kind, Kind::RetryableRefusal | Kind::RetryableError);
+        let is_throttled =
+            retry_after.is_some() && matches!(kind, Kind::RetryableRefusal | Kind::RetryableError);
         let kind = if is_throttled { Kind::Throttled } else { kind };
         Err(Failure {
             retry_after,

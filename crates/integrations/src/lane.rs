@@ -28,7 +28,7 @@ use crate::health::Source;
 use crate::message::{Message, Origin};
 use crate::pace::UNTRIED_DELAY;
 use crate::run::Run;
-use crate::scheduler::{Failures, RetryState, BatchScheduler};
+use crate::scheduler::{BatchScheduler, Failures, RetryState};
 
 /// Time that a stopping lane gives its last commit.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -172,7 +172,10 @@ impl Lane<'_> {
 
     /// The next time at which the lane has to wake up even without an event.
     fn next_due(&self, now: Instant) -> Option<Instant> {
-        let tick = self.scheduler.has_recent_failures().then_some(now + RETRY_INTERVAL);
+        let tick = self
+            .scheduler
+            .has_recent_failures()
+            .then_some(now + RETRY_INTERVAL);
         let ready_at = self.scheduler.ready_at();
         [tick, ready_at, Some(self.resumes_at())]
             .into_iter()
@@ -235,7 +238,8 @@ impl Lane<'_> {
         let definition = &self.run.definition;
         if answer.is_rewound {
             // An operator has moved the stream's position, which voids all earlier loans.
-            self.scheduler = BatchScheduler::new(definition.order_by, definition.has_one_order, Failures::new());
+            self.scheduler =
+                BatchScheduler::new(definition.order_by, definition.has_one_order, Failures::new());
             self.attempts.clear();
             self.skip_check = None;
             self.report_retried();
@@ -291,7 +295,9 @@ impl Lane<'_> {
 
     /// Passes the results of an attempt on to the partition, the metrics and the reported state.
     fn settle(&mut self, attempt: &Attempt) {
-        let settled = self.scheduler.settle(attempt, &mut self.run.history.breaker.lock());
+        let settled = self
+            .scheduler
+            .settle(attempt, &mut self.run.history.breaker.lock());
         let health = &self.run.context.health;
         for offset in &settled.delivered {
             self.partition.finish(*offset);

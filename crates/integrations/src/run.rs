@@ -23,8 +23,8 @@ use crate::lane;
 use crate::message::Message;
 use crate::metrics::Counters;
 use crate::pace::Pace;
-use crate::target::{Context, Target};
 use crate::scheduler::{Breaker, Failures};
+use crate::target::{Context, Target};
 
 /// Time that a stopping run gives its open batches in any case.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);

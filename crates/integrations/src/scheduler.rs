@@ -214,7 +214,8 @@ impl BatchScheduler {
             // After n halvings, a message shares a batch only with keys that have the same n lowest
             // bits. This isolates a message that gets its whole batch throttled.
             let common_bits = (entry.key ^ key).trailing_zeros();
-            let joins = |other: &RetryState| other.due <= now && common_bits >= retry.halvings.max(other.halvings);
+            let joins =
+                |other: &RetryState| other.due <= now && common_bits >= retry.halvings.max(other.halvings);
             place >= first && self.retry_of(entry).is_some_and(joins)
         });
         Some(places)

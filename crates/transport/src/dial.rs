@@ -258,7 +258,10 @@ mod tests {
             Ok(2)
         );
         assert_eq!(begun.elapsed(), Duration::ZERO);
-        assert_eq!(first_ok_or_combined_error(pending(), ready(Ok(2)), HEAD_START).await, Ok(2));
+        assert_eq!(
+            first_ok_or_combined_error(pending(), ready(Ok(2)), HEAD_START).await,
+            Ok(2)
+        );
         assert_eq!(begun.elapsed(), HEAD_START);
         let late = async {
             sleep(HEAD_START * 2).await;
@@ -277,7 +280,8 @@ mod tests {
             (not_running(), unreachable(), false),
             (unreachable(), not_running(), false),
         ] {
-            let failed = first_ok_or_combined_error::<()>(ready(Err(one)), ready(Err(other)), HEAD_START).await;
+            let failed =
+                first_ok_or_combined_error::<()>(ready(Err(one)), ready(Err(other)), HEAD_START).await;
             assert_eq!(failed.unwrap_err().is_connection_refused(), is_not_running);
         }
     }

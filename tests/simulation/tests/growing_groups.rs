@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster::Removal;
+use cluster::DeadLetterRemoval;
 use cluster::proto::{DeclareStream, Stream};
 use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message, Packet};
@@ -185,7 +185,7 @@ async fn requeue_all(world: &World) -> Result<u64> {
         let group = streams.find(GROUP).context("the group")?;
         let mut count = 0;
         for partition in 0..group.shards.len() {
-            let mut removal = Removal {
+            let mut removal = DeadLetterRemoval {
                 numbers: Vec::new(),
                 discards: false,
                 left: 0..u64::MAX,

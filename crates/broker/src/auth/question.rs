@@ -257,9 +257,17 @@ impl Values<Field> for Question {
             Field::CleanStart => literal(&self.clean_start),
             Field::Tenant => Value::borrowed(principal.tenant.as_deref()),
             Field::Claim(name) => Value::owned(principal.claims.get(name).map(|values| values.join(","))),
-            Field::Access => literal(&if self.wish == QuestionKind::Subscribe { 1 } else { 2 }),
+            Field::Access => literal(&if self.wish == QuestionKind::Subscribe {
+                1
+            } else {
+                2
+            }),
             Field::Acc if self.is_read => literal(&1),
-            Field::Acc => literal(&if self.wish == QuestionKind::Subscribe { 4 } else { 2 }),
+            Field::Acc => literal(&if self.wish == QuestionKind::Subscribe {
+                4
+            } else {
+                2
+            }),
             Field::Topic => Value::borrowed(Some(&self.topic)),
             Field::Qos => literal(&self.qos),
             Field::Retain => literal(&self.retain),

@@ -11,7 +11,7 @@ use mqtt_topic::SubscriptionFilter;
 use tokio::time::{Instant, sleep_until};
 
 use crate::auth::client_access::ClientAccess;
-use crate::auth::question::{Question, TopicAnswer, QuestionKind};
+use crate::auth::question::{Question, QuestionKind, TopicAnswer};
 use crate::net::Origin;
 use crate::node::Node;
 

@@ -5,7 +5,6 @@
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 
-
 /// The lowest limit, which sockets inherit from their listener.
 pub(crate) const LIMIT_MIN: u32 = 4 << 10;
 /// The highest limit on a node with many sockets. It costs a saturated connection with large

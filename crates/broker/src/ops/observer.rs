@@ -149,9 +149,10 @@ impl Observer for NodeObserver {
 
     fn shares_left_behind(&self, shard: ShardId, down: NodeId) -> Vec<String> {
         match self.node.get().and_then(Weak::upgrade) {
-            Some(node) if node.config.mqtt.shared_prefer_connected => self
-                .router
-                .shares_left_behind(shard, down, node.cluster.node_id()),
+            Some(node) if node.config.mqtt.shared_prefer_connected => {
+                self.router
+                    .shares_left_behind(shard, down, node.cluster.node_id())
+            }
             _ => Vec::new(),
         }
     }

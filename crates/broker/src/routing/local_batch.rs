@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use cluster::Clock;
+use cluster::{Clock, order_key};
 use mqtt_codec::QoS;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::observe::drops::Loss;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::mailbox::{Arrival, Batch, Follows, LiveMessage};
-use crate::routing::position::{Position, key_of};
+use crate::routing::position::Position;
 use crate::routing::router::{Route, Subscriber};
 
 const BATCH_MAX: usize = 512;
@@ -97,7 +97,7 @@ impl LocalBatch {
         self.unmeasured = (self.unmeasured + 1) % LATENCY_SAMPLE_BATCHES;
         let mut batch = Batch::new(messages, is_measured.then(Instant::now));
         batch.follows = self.follows;
-        batch.publisher = key_of(publisher);
+        batch.publisher = order_key(publisher);
         batch.position = self.position;
         let batch = Arc::new(batch);
         for subscriber in &route.subscribers {

@@ -4,10 +4,7 @@
 //! For example, a client publishes A (QoS 1), B (QoS 0) and C (QoS 1). A and B share a position,
 //! and C has the next one. So B belongs after A and before C.
 
-use std::hash::BuildHasher;
-
 use cluster::proto::Publication;
-use foldhash::quality::FixedState;
 
 /// The positions of a client's messages never fall. The default is an unknown position.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -67,9 +64,4 @@ impl Position {
     pub(crate) fn precedes(self, other: Self) -> bool {
         self.is_known() && self < other
     }
-}
-
-/// A hash that stands for a client id or a topic while messages are kept in order.
-pub(crate) fn key_of(name: &str) -> u64 {
-    FixedState::default().hash_one(name)
 }

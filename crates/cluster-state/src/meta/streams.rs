@@ -84,7 +84,7 @@ impl Catalog {
     }
 
     /// Whether any stream holds its new messages back.
-    pub fn is_any_switching(&self) -> bool {
+    pub fn is_any_growth_paused(&self) -> bool {
         !self.switching.is_empty()
     }
 

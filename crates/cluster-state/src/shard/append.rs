@@ -299,11 +299,7 @@ impl ShardState {
         let Some(session) = self.sessions.get(id) else {
             return false;
         };
-        let window = if options.allows_window {
-            session.window
-        } else {
-            0
-        };
+        let window = if options.allows_window { session.window } else { 0 };
         let limits = session.limits_with_window(window);
         loop {
             let Some(session) = self.sessions.get(id) else {

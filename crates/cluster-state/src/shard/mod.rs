@@ -60,7 +60,7 @@ pub use origins::EntryKind;
 pub use outbox::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks};
 pub use partition::{Block, DeadLetters, Partition};
 pub use receipts::Receipt;
-pub use surplus::{REFERENCE_BYTES, WorkLimit, Surplus};
+pub use surplus::{REFERENCE_BYTES, Surplus, WorkLimit};
 pub use timers::PendingTimer;
 pub use view::{OwnedSession, QueueItem, SessionView};
 

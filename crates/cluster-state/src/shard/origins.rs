@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use cluster_proto::{
-    AnswerRecord, Connected, Origin, OriginRecord, ShardResponse, rejected::Reason,
-    shard_command::Command, shard_response::Response,
+    AnswerRecord, Connected, Origin, OriginRecord, ShardResponse, rejected::Reason, shard_command::Command,
+    shard_response::Response,
 };
 
 use super::connect::connected;

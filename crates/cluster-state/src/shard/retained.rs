@@ -137,7 +137,9 @@ impl<'a> Search<'a> {
     fn run(&mut self, filter: &TopicFilter) {
         let stopped = if !filter.has_wildcards() {
             let found = self.topics.get(filter.as_str());
-            found.map_or(ControlFlow::Continue(()), |publication| self.visit_match(publication))
+            found.map_or(ControlFlow::Continue(()), |publication| {
+                self.visit_match(publication)
+            })
         } else if filter.levels() > LEVELS_MAX {
             self.compare_all(filter)
         } else {

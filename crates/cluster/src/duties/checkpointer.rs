@@ -72,7 +72,9 @@ impl Checkpointer<'_> {
             }
             self.raise_layout().await;
             self.meta.group.drop_stale_snapshot();
-            let are_all_due = last_full_pass.elapsed() >= config.checkpoint_interval || self.is_space_due() || wiping.is_due();
+            let are_all_due = last_full_pass.elapsed() >= config.checkpoint_interval
+                || self.is_space_due()
+                || wiping.is_due();
             let progress = self.shards.progress();
             let has_borrowed = self.local.is_alone() && self.local.disk.borrow_reserve().await;
             let mut purged = false;
@@ -83,7 +85,10 @@ impl Checkpointer<'_> {
                     purged |= self.checkpoint_shard(&replica).await;
                 }
             }
-            if are_all_due || pinning_groups.contains(&self.meta.group.id) || self.meta.group.machine.has_much_unsaved() {
+            if are_all_due
+                || pinning_groups.contains(&self.meta.group.id)
+                || self.meta.group.machine.has_much_unsaved()
+            {
                 checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
             }
             if are_all_due {

@@ -57,7 +57,8 @@ impl Lag {
         self.accumulated_delay = if self.is_late() {
             (self.accumulated_delay + WATCH_INTERVAL).min(lasting_from)
         } else {
-            self.accumulated_delay.saturating_sub(WATCH_INTERVAL / DELAY_DECAY)
+            self.accumulated_delay
+                .saturating_sub(WATCH_INTERVAL / DELAY_DECAY)
         };
         self.is_lasting = self.accumulated_delay >= lasting_from;
         // A long delay counts towards the next one for a while. So it stays recent, too: otherwise

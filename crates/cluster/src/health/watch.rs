@@ -159,7 +159,8 @@ impl HealthWatch {
         self.links.retain(|node, _| members.contains(node));
         for node in members.into_iter().filter(|node| *node != own) {
             let link = self.links.entry(node).or_default();
-            link.lag.observe(link.probes_answered + 1, link.probes_answered, limit);
+            link.lag
+                .observe(link.probes_answered + 1, link.probes_answered, limit);
             if !std::mem::replace(&mut link.is_probing, true) {
                 let probe = PeerProbe {
                     peers: peers.clone(),
@@ -177,7 +178,8 @@ impl HealthWatch {
         for (node, link) in &mut self.links {
             if leads {
                 link.renewal_count += renewals.get(node).unwrap_or(&0);
-                link.renewals.observe(link.renewal_count + 1, link.renewal_count, limit);
+                link.renewals
+                    .observe(link.renewal_count + 1, link.renewal_count, limit);
             } else {
                 link.renewals = Lag::default();
                 link.renewal_count = 0;

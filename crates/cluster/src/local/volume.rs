@@ -195,7 +195,10 @@ impl Volume {
         let mut state = self.state.lock();
         state.marks.retain(|node, _| !retired.contains(node));
         let mut must_save = state.is_save_postponed
-            || state.is_waiting && state.waiting_since.is_some_and(|at| at.elapsed() >= SHARING_TIMEOUT);
+            || state.is_waiting
+                && state
+                    .waiting_since
+                    .is_some_and(|at| at.elapsed() >= SHARING_TIMEOUT);
         if state.compared.is_none() && state.progress.replace(progress) != Some(progress) {
             let own = state.marks.get(&self.node).copied().unwrap_or(0);
             let write = self.log.synced_write();

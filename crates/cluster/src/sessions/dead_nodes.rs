@@ -92,7 +92,9 @@ impl Sessions {
         // Looking for these shares goes through all filters on this node, so do it only if
         // necessary.
         let hand_over = if is_last_batch || connections.iter().any(|session| !session.shares.is_empty()) {
-            self.local.observer.shares_left_behind(slot.id, NodeId(ended.node))
+            self.local
+                .observer
+                .shares_left_behind(slot.id, NodeId(ended.node))
         } else {
             Vec::new()
         };

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cluster_proto::{ShardCommand, shard_command::Command, shard_response::Response};
-use cluster_state::{DropReason, DropReceiver, WorkLimit, Surplus};
+use cluster_state::{DropReason, DropReceiver, Surplus, WorkLimit};
 use tokio::sync::oneshot;
 
 use super::Shards;

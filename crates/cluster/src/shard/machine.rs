@@ -540,7 +540,9 @@ impl Shard {
                 reason,
                 receiver,
                 count,
-            } if self.node.remote_owners.leads(self.id) => observer.dropped(reason.as_str(), &receiver, count),
+            } if self.node.remote_owners.leads(self.id) => {
+                observer.dropped(reason.as_str(), &receiver, count)
+            }
             Effect::StreamDropped {
                 stream,
                 reason,

@@ -54,13 +54,14 @@ pub struct TopicTurn {
     keys: Vec<u64>,
 }
 
-fn key_of(topic: &str) -> u64 {
-    FixedState::default().hash_one(topic)
+/// A hash that stands for a client id or a topic while messages are kept in order.
+pub fn order_key(name: &str) -> u64 {
+    FixedState::default().hash_one(name)
 }
 
 impl TopicTurns {
     pub(super) fn enter<'a>(self: &Arc<Self>, topics: impl Iterator<Item = &'a str>) -> TopicTurn {
-        let keys: Vec<u64> = topics.map(key_of).collect();
+        let keys: Vec<u64> = topics.map(order_key).collect();
         let mut state = self.state.lock();
         for key in &keys {
             state.topics.entry(*key).or_default().messages += 1;
@@ -87,7 +88,7 @@ impl TopicTurns {
             return true;
         }
         state.sweep();
-        let keys: Vec<u64> = claim.topics.iter().map(|topic| key_of(topic)).collect();
+        let keys: Vec<u64> = claim.topics.iter().map(|topic| order_key(topic)).collect();
         let mut used = keys.iter().filter_map(|key| state.topics.get(key));
         if used.any(|users| users.messages > 0 || users.owner != claim.owner) {
             return false;
@@ -131,7 +132,10 @@ impl State {
     /// Ends the claims of nodes that have fallen silent.
     fn sweep(&mut self) {
         let now = Instant::now();
-        if self.swept_at.is_some_and(|swept_at| now < swept_at + CLAIM_RENEWAL) {
+        if self
+            .swept_at
+            .is_some_and(|swept_at| now < swept_at + CLAIM_RENEWAL)
+        {
             return;
         }
         self.swept_at = Some(now);

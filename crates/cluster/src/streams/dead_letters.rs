@@ -24,7 +24,7 @@ const ORDER_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A requeue or discard in one partition, and its progress.
 #[derive(Debug)]
-pub struct Removal {
+pub struct DeadLetterRemoval {
     /// The numbers of the selected dead letters, in ascending order. An empty list selects all.
     pub numbers: Vec<u64>,
     /// Whether the dead letters are deleted. Otherwise they are appended to the backlog.
@@ -34,7 +34,7 @@ pub struct Removal {
     pub left: Range<u64>,
 }
 
-impl Removal {
+impl DeadLetterRemoval {
     fn selects(&self, number: u64) -> bool {
         self.left.contains(&number)
             && (self.numbers.is_empty() || self.numbers.binary_search(&number).is_ok())
@@ -60,7 +60,7 @@ impl Streams {
         self: &Arc<Self>,
         stream: &Stream,
         partition: usize,
-        removal: &mut Removal,
+        removal: &mut DeadLetterRemoval,
     ) -> Result<u64, StreamError> {
         removal.advance(removal.left.start);
         let read = ReadDeadLetters {

@@ -43,13 +43,13 @@ const WAIT_MAX: Duration = Duration::from_secs(8);
 
 impl Streams {
     /// Whether the growth of any stream is in the phase `Paused`.
-    pub fn is_any_switching(&self) -> bool {
-        self.meta.read(|state| state.streams().is_any_switching())
+    pub fn is_any_growth_paused(&self) -> bool {
+        self.meta.read(|state| state.streams().is_any_growth_paused())
     }
 
     /// Waits until no growth is in the phase `Paused`. Returns false if the wait times out.
     pub async fn await_switches(&self) -> bool {
-        self.await_definitions(|| !self.is_any_switching()).await
+        self.await_definitions(|| !self.is_any_growth_paused()).await
     }
 
     /// Gives a stream's growth some time to end. It goes on by itself after that.
@@ -89,7 +89,9 @@ impl Streams {
             }
             for (stream, growth) in open {
                 // A paused growth goes first: it stops the outboxes, for which other growths wait.
-                if self.are_managed_here() && (growth.phase() == Phase::Paused || !self.is_any_switching()) {
+                if self.are_managed_here()
+                    && (growth.phase() == Phase::Paused || !self.is_any_growth_paused())
+                {
                     self.advance(stream, growth.clone()).await;
                 }
             }

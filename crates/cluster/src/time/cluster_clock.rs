@@ -456,7 +456,9 @@ impl Deviation {
             return self.logged_at.take().map(|_| ClockChange::IsRight);
         }
         let since = *self.since.get_or_insert_with(Instant::now);
-        let is_new = self.logged_at.is_none_or(|at| at.elapsed() >= LOG_REPEAT_INTERVAL);
+        let is_new = self
+            .logged_at
+            .is_none_or(|at| at.elapsed() >= LOG_REPEAT_INTERVAL);
         if since.elapsed() < SKEW_LOG_DELAY || !is_new {
             return None;
         }

@@ -359,7 +359,9 @@ fn failure_of(disconnect: &Disconnect) -> Failure {
         Success | ServerBusy | ServerShuttingDown | KeepAliveTimeout | AdministrativeAction => {
             (Kind::Unavailable, "")
         }
-        UseAnotherServer | ServerMoved | MaximumConnectTime | ConnectionRateExceeded => (Kind::Unavailable, ""),
+        UseAnotherServer | ServerMoved | MaximumConnectTime | ConnectionRateExceeded => {
+            (Kind::Unavailable, "")
+        }
         _ => (Kind::RetryableError, ""),
     };
     let reason = describe(disconnect.reason_code, disconnect.reason_string.as_deref(), step);

@@ -212,7 +212,11 @@ fn token_of(response: &Response<Vec<u8>>, asked_at: Instant, login: &Login) -> R
     // Some providers report errors with status 200.
     if !status.is_success() || answer["access_token"].is_null() && answer["error"].is_string() {
         let is_passing = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
-        let kind = if is_passing { Kind::Unavailable } else { Kind::Blocked };
+        let kind = if is_passing {
+            Kind::Unavailable
+        } else {
+            Kind::Blocked
+        };
         let mut text = format!("{status} {}", answer["error"].as_str().unwrap_or_default());
         if let Some(description) = answer["error_description"].as_str() {
             text += &format!(": {}", login.hide_in(description));

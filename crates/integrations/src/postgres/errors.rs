@@ -76,7 +76,10 @@ mod tests {
     fn only_a_row_s_own_fault_rejects_it() {
         for (codes, kind) in [
             (&["22P02", "22P05", "23502", "23514"][..], Kind::Permanent),
-            (&["42601", "42501", "54000", "P0001", "U0001"], Kind::LikelyPermanent),
+            (
+                &["42601", "42501", "54000", "P0001", "U0001"],
+                Kind::LikelyPermanent,
+            ),
             (&["XX000"], Kind::RetryableError),
             (&["42P01", "42703", "2200H", "28P01"], Kind::LikelyPermanent),
             (&["57014", "55P03"], Kind::Busy),

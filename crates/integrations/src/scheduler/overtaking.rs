@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Breaker, BatchScheduler};
+use super::{BatchScheduler, Breaker};
 use crate::attempt::Attempt;
 
 /// The pause after a failed probe, as a multiple of its duration. Probes must be rare, because a
@@ -60,6 +60,10 @@ impl BatchScheduler {
             .due_retries(now)
             .filter(|(place, key, retry)| retry.failure.kind.is_ambiguous() && last_of[key] > *place)
             .min_by_key(|(_, _, retry)| retry.overtakings)?;
-        Some(self.select(self.overtaking.probe_size.max(PROBE_SIZE_MIN), |_, entry| entry.key == key))
+        Some(
+            self.select(self.overtaking.probe_size.max(PROBE_SIZE_MIN), |_, entry| {
+                entry.key == key
+            }),
+        )
     }
 }

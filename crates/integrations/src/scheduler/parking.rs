@@ -19,7 +19,7 @@ use cluster::Offsets;
 use foldhash::HashSet;
 use tokio::time::Instant;
 
-use super::{Entry, HeldKeys, BatchScheduler};
+use super::{BatchScheduler, Entry, HeldKeys};
 use crate::failure::Kind;
 
 /// The budget in messages and in bytes. It applies once to stuck messages, and once to the others.
@@ -94,7 +94,8 @@ impl BatchScheduler {
             self.suspects.clear();
         }
         self.park_stuck(now);
-        self.has_quarantined = self.has_quarantined && self.entries.iter().any(|entry| self.is_quarantined(entry));
+        self.has_quarantined =
+            self.has_quarantined && self.entries.iter().any(|entry| self.is_quarantined(entry));
         let present = self.entries.iter().map(|entry| entry.key).collect();
         if self.parking.blocking_keys.is_subset(&present) {
             return Offsets::default();
@@ -109,12 +110,16 @@ impl BatchScheduler {
         let mut parked = HeldKeys::default();
         let mut with_successor = HashSet::default();
         // If the whole target fails, nothing counts as stuck: making room would help no other key.
-        let is_lasting = |(kind, since): (Kind, Instant)| !kind.is_target_wide() && now >= since + STUCK_AFTER;
+        let is_lasting =
+            |(kind, since): (Kind, Instant)| !kind.is_target_wide() && now >= since + STUCK_AFTER;
         self.retain(|scheduler, entry| {
             let retry = scheduler
                 .retry_of(entry)
                 .map(|retry| (retry.failure.kind, retry.since));
-            let streak = scheduler.suspects.get(&entry.key).and_then(|suspect| suspect.streak);
+            let streak = scheduler
+                .suspects
+                .get(&entry.key)
+                .and_then(|suspect| suspect.streak);
             if !stuck.holds(entry) && !retry.or(streak).is_some_and(is_lasting) {
                 return true;
             }

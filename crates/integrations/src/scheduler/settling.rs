@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Breaker, Entry, HeldKeys, EVIDENCE_AGE_MAX, Overtaking, BatchScheduler, TrackState};
+use super::{BatchScheduler, Breaker, EVIDENCE_AGE_MAX, Entry, HeldKeys, Overtaking, TrackState};
 use crate::attempt::{Attempt, Track};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
@@ -57,7 +57,9 @@ impl RetryState {
             _ if attempt.batch.overtakes && attempt.has_passed() => self.strikes = STRIKES_MAX,
             Kind::LikelyPermanent if fails_alone || attempt.has_passed() => self.strikes = STRIKES_MAX,
             _ if !fails_alone => return false,
-            Kind::RetryableRefusal | Kind::RetryableError if self.strikes > 0 || breaker.spend_success() => self.strikes += 1,
+            Kind::RetryableRefusal | Kind::RetryableError if self.strikes > 0 || breaker.spend_success() => {
+                self.strikes += 1
+            }
             Kind::Throttled if breaker.batch_wait(attempt.ended).is_zero() => {
                 self.halvings = u32::BITS.min(self.halvings + 1);
             }

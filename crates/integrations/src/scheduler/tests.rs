@@ -495,7 +495,10 @@ fn throttling_makes_batches_wait_until_it_has_ended() {
 
 #[test]
 fn slow_and_long_runs_of_bad_messages_take_minutes() {
-    for (kind, count, latency) in [(Kind::RetryableError, 7, 1000 * LATENCY), (Kind::LikelyPermanent, 1000, LATENCY)] {
+    for (kind, count, latency) in [
+        (Kind::RetryableError, 7, 1000 * LATENCY),
+        (Kind::LikelyPermanent, 1000, LATENCY),
+    ] {
         let mut rig = one_publisher(count + 1, |offset| offset < count);
         rig.latency = latency;
         rig.run(240, chain(kind));
@@ -536,7 +539,10 @@ fn no_batch_is_sought_apart_without_a_message_for_it() {
     rig.run(1, each(Kind::Permanent));
     rig.publish("b", "bad");
     rig.run(1, each(Kind::RetryableError));
-    assert!(!rig.scheduler.may_send(Track::Quarantine, 1, rig.now, &rig.breaker));
+    assert!(
+        !rig.scheduler
+            .may_send(Track::Quarantine, 1, rig.now, &rig.breaker)
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster::proto::DeclareStream;
-use cluster::{Cluster, Removal};
+use cluster::{Cluster, DeadLetterRemoval};
 use harness::{ConnectOptions, Message, subscription_options};
 use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
 use parking_lot::Mutex;
@@ -62,7 +62,7 @@ fn is_refused(number: u64) -> bool {
 async fn requeue_all(cluster: Cluster, group: String) -> Result<()> {
     let streams = cluster.streams();
     let stream = streams.find(&group).context("the group has no backlog")?;
-    let mut removal = Removal {
+    let mut removal = DeadLetterRemoval {
         numbers: Vec::new(),
         discards: false,
         left: 0..u64::MAX,

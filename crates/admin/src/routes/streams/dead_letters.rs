@@ -8,7 +8,7 @@ use api::encoding::encode;
 use api::{DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView};
 use api::{DeadLetterPartQuery, DeadLettersQuery, OneDeadLetter, Page, limit_of};
 use broker::operator::Operator;
-use cluster::Removal;
+use cluster::DeadLetterRemoval;
 use cluster::proto::{OffsetRecord, Publication, ReadDeadLetters, Stream};
 use tokio::time::Instant;
 use tracing::info;
@@ -139,7 +139,7 @@ async fn take_out(
         } else {
             0..u64::MAX
         };
-        let mut removal = Removal {
+        let mut removal = DeadLetterRemoval {
             numbers,
             discards,
             left,

@@ -54,7 +54,9 @@ pub(super) fn read_all(settings: &AuthHttp) -> Result<Vec<Endpoint>, Mistake> {
         let (method, body_key, text) = match wish {
             QuestionKind::Login => (settings.method, "body", &settings.body),
             QuestionKind::Superuser => (settings.method, "superuser_body", &settings.superuser_body),
-            QuestionKind::Publish | QuestionKind::Subscribe => (settings.topic_method, "topic_body", &settings.topic_body),
+            QuestionKind::Publish | QuestionKind::Subscribe => {
+                (settings.topic_method, "topic_body", &settings.topic_body)
+            }
         };
         let text = text.as_deref().or(default_body(settings.preset, wish));
         let body = read_body(text, method, wish).map_err(|message| (body_key, message))?;
@@ -110,7 +112,11 @@ fn default_body(preset: ServicePreset, wish: QuestionKind) -> Option<&'static st
     })
 }
 
-fn read_body(text: Option<&str>, method: ServiceMethod, wish: QuestionKind) -> Result<Option<Body<Field>>, String> {
+fn read_body(
+    text: Option<&str>,
+    method: ServiceMethod,
+    wish: QuestionKind,
+) -> Result<Option<Body<Field>>, String> {
     let text = text.map(str::trim);
     let body = text.map(Body::<Field>::json_or_form).transpose()?;
     let is_json = body.as_ref().is_none_or(Body::is_json);

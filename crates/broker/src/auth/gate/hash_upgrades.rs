@@ -174,7 +174,11 @@ impl HashUpgrades {
 /// The text with new hashes, or `None` if it has none of the old ones any more. Records the
 /// replaced entries before the new text can be read, so that clients admitted by an old hash stay
 /// connected.
-fn upgraded_text(text: &str, batch: &[ReadyUpgrade], successors: &Mutex<HashMap<u64, Option<u64>>>) -> Option<String> {
+fn upgraded_text(
+    text: &str,
+    batch: &[ReadyUpgrade],
+    successors: &Mutex<HashMap<u64, Option<u64>>>,
+) -> Option<String> {
     let upgrades: Vec<HashUpgrade> = batch.iter().map(|ready| ready.upgrade.clone()).collect();
     let (text, found) = with_upgrades(text, &upgrades);
     if found.is_empty() {

@@ -288,8 +288,12 @@ impl GateState {
             )
         };
         // Boxed, so that other logins do not carry its state.
-        let (answer, _) =
-            Box::pin(service.ask(endpoint, question(QuestionKind::Login, attempt.priority), Some(attempt))).await?;
+        let (answer, _) = Box::pin(service.ask(
+            endpoint,
+            question(QuestionKind::Login, attempt.priority),
+            Some(attempt),
+        ))
+        .await?;
         Ok(match answer {
             ServiceAnswer::Allow(mut allowed) => {
                 let mut principal = login.principal(allowed.user.or_else(|| login.username.clone()));
@@ -297,7 +301,8 @@ impl GateState {
                 principal.claims = allowed.claims;
                 // If `superuser_url` can be asked later, its failure does not refuse the login.
                 let has_superuser_url = self.policy.load().endpoint(QuestionKind::Superuser).is_some();
-                let is_optional = has_superuser_url && allowed.acl.is_none() && self.only_service_denies(&principal);
+                let is_optional =
+                    has_superuser_url && allowed.acl.is_none() && self.only_service_denies(&principal);
                 let about_superuser = Question {
                     is_optional,
                     ..question(QuestionKind::Superuser, Priority::Begun)

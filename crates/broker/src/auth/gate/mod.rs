@@ -390,7 +390,9 @@ impl Authenticator for Gate {
                 .is_closed_by_stored_users(listener.as_deref().unwrap_or_default());
         }
         // A changed password revokes the login. An upgraded hash of the same password does not.
-        let Some(revision) = accepted.password_revision else { return true };
+        let Some(revision) = accepted.password_revision else {
+            return true;
+        };
         let upgrades = self.inner.upgrades.as_ref();
         let after = upgrades.and_then(|upgrades| upgrades.revision_after(revision));
         let current = self.inner.password_revision(user.as_deref().unwrap_or_default());

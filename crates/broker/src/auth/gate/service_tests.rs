@@ -179,7 +179,10 @@ async fn service_is_asked_about_users_not_in_the_password_file() {
         .await
         .unwrap();
     assert_eq!(
-        (accepted_login.by.as_str(), accepted_login.principal.user.as_deref()),
+        (
+            accepted_login.by.as_str(),
+            accepted_login.principal.user.as_deref()
+        ),
         ("http", Some("carl-7"))
     );
     assert_eq!(accepted_login.principal.groups, ["ops"]);
@@ -359,7 +362,10 @@ async fn cached_answers_keep_their_acl_and_end_with_their_expiry() {
     let gate = world.gate();
     for _ in 0..2 {
         let accepted_login = gate.judge(from("10.0.0.1", Some(("carl", "x")))).await.unwrap();
-        assert_eq!((accepted_login.expires_at_ms, server.count()), (Some(1_030_000), 1));
+        assert_eq!(
+            (accepted_login.expires_at_ms, server.count()),
+            (Some(1_030_000), 1)
+        );
         let permissions = gate.permissions(&accepted_login.principal).unwrap();
         let may = |topic: &str| permissions.may_publish(&TopicName::parse(topic.into()).unwrap());
         assert!(may("own/carl") && !may("own/dora"));

@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::service::ServiceError;
 use super::{BackendVerdict, GateState};
-use crate::auth::question::{Question, TopicAnswer, QuestionKind};
+use crate::auth::question::{Question, QuestionKind, TopicAnswer};
 
 impl GateState {
     /// Returns the service's decision, or `None` if the service has failed.

@@ -386,7 +386,9 @@ impl<S: Stream> PendingConnection<'_, S> {
             let claimed = self.request(connect, turn, closed_epoch, refused);
             match claimed.await? {
                 Claimed::Taken(connected) => {
-                    let unkicked = connected.previous.filter(|previous| previous.epoch > kicked_epoch);
+                    let unkicked = connected
+                        .previous
+                        .filter(|previous| previous.epoch > kicked_epoch);
                     if let Some(previous) = unkicked {
                         self.notify_later(connect, previous);
                     }
@@ -408,7 +410,10 @@ impl<S: Stream> PendingConnection<'_, S> {
     async fn close_remote(&mut self, connect: &CheckedConnect, owner: &proto::Owner) -> Result<(), Refusal> {
         let CheckedConnect { client, access, .. } = connect;
         let node = self.node;
-        let kick = node.cluster.sessions().kick(owner, client, self.kicked_by(connect));
+        let kick = node
+            .cluster
+            .sessions()
+            .kick(owner, client, self.kicked_by(connect));
         let previous = self.unless_gone(kick).await?;
         let audit = |address| self.audit_takeover(client, access, address, Some(owner.node_id()));
         match &previous {

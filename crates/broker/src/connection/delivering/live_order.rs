@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use cluster::NodeId;
 use cluster::proto::Publication;
+use cluster::{NodeId, order_key};
 use foldhash::HashMap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -28,7 +28,7 @@ use crate::connection::{Client, OUT_MAX};
 use crate::observe::drops::Loss;
 use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
-use crate::routing::position::{Position, key_of};
+use crate::routing::position::Position;
 
 /// QoS 0 messages that wait for the session's queue.
 #[derive(Default)]
@@ -150,7 +150,7 @@ impl Delivering {
     /// Records a message of a shared subscription. Returns true if it has QoS 0, and has to wait
     /// for one of its topic in a queue in memory. Its publisher is not known here.
     pub(super) fn note_shared(&mut self, client: &Client, delivery: &Delivery) -> bool {
-        let topic_bit = || 1 << (key_of(delivery.publication.topic().as_str()) % u64::from(u64::BITS));
+        let topic_bit = || 1 << (order_key(delivery.publication.topic().as_str()) % u64::from(u64::BITS));
         if client.session.queued().0 == 0
             && let Some(order) = &mut self.work.live_order
             && order.held.is_empty()
@@ -287,7 +287,7 @@ impl Delivering {
         if self.held() == 0 {
             return true;
         }
-        let publisher = key_of(&queued.publisher);
+        let publisher = order_key(&queued.publisher);
         let is_earlier = |held: &Held| held.precedence.position.precedes(Position::of(queued));
         while let Some(order) = &mut self.work.live_order
             && order.first_of(publisher).is_some_and(is_earlier)

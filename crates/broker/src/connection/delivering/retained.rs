@@ -217,7 +217,9 @@ impl Delivering {
     pub(crate) fn note_page(&mut self, parts: &[Part]) {
         for part in parts {
             for topic in part.topics() {
-                self.work.superseded.forget_older(topic, part.cursor.subscribe_number);
+                self.work
+                    .superseded
+                    .forget_older(topic, part.cursor.subscribe_number);
             }
             self.work.superseded.in_queue |= !part.copies.is_empty();
         }
@@ -305,7 +307,12 @@ impl Delivering {
         let Some(cursors) = self.work.cursors.as_mut() else {
             return false;
         };
-        let Some(number) = cursors.by_name.values().next().map(|first| first.subscribe_number) else {
+        let Some(number) = cursors
+            .by_name
+            .values()
+            .next()
+            .map(|first| first.subscribe_number)
+        else {
             self.work.cursors = None;
             return true;
         };
@@ -357,7 +364,8 @@ impl Delivering {
 
     /// Leaves out the parts of subscriptions that were removed or replaced meanwhile.
     fn still_wanted(&self, mut parts: Vec<Part>) -> Vec<Part> {
-        let current = |name: &ByteString| Some(self.work.cursors.as_ref()?.by_name.get(name)?.subscribe_number);
+        let current =
+            |name: &ByteString| Some(self.work.cursors.as_ref()?.by_name.get(name)?.subscribe_number);
         parts.retain(|part| current(&part.cursor.subscription.name) == Some(part.cursor.subscribe_number));
         parts
     }

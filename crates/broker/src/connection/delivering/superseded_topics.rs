@@ -81,7 +81,11 @@ impl SupersededTopics {
 
     /// Forgets a value that was sent before the SUBSCRIBE with this number: its copy is newer.
     pub(super) fn forget_older(&mut self, topic: &str, subscribe_number: u64) {
-        if self.topics.get(topic).is_some_and(|sent| sent.subscribe_number < subscribe_number) {
+        if self
+            .topics
+            .get(topic)
+            .is_some_and(|sent| sent.subscribe_number < subscribe_number)
+        {
             self.topics.remove(topic);
         }
     }

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cluster::proto::{self, ShardResponse, shard_command::Command, shard_response::Response};
-use cluster::{NodeId, ProposeError};
+use cluster::{NodeId, ProposeError, order_key};
 use futures_util::future::join_all;
 use mqtt_codec::{PacketId, QoS};
 use mqtt_topic::TopicName;
@@ -26,7 +26,7 @@ use crate::connection::handle::SessionHandle;
 use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::Event;
 use crate::routing::outbox_dedup::PLACEHOLDER_TOPIC;
-use crate::routing::position::{Position, key_of};
+use crate::routing::position::Position;
 use crate::routing::proposal::is_rejected;
 
 /// Time limit for other nodes to confirm QoS 0 messages. A silent node is declared down earlier.
@@ -66,7 +66,7 @@ struct UnderWay {
 }
 
 fn topic_key(topic: &TopicName) -> u32 {
-    key_of(topic.as_str()) as u32
+    order_key(topic.as_str()) as u32
 }
 
 fn topic_bit(topic: &TopicName) -> u64 {

@@ -164,6 +164,9 @@ impl Drop for Watch {
             .dispatcher
             .router
             .unsubscribe(&self.filter, self.mailbox.id);
-        self.node.cluster.routes().remove_subscriber(self.filter.as_str(), false);
+        self.node
+            .cluster
+            .routes()
+            .remove_subscriber(self.filter.as_str(), false);
     }
 }

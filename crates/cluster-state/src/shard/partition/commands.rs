@@ -11,9 +11,9 @@
 //! These are rejected if the group was rewound since, because the messages are then due again.
 
 use cluster_proto::{
-    AppendRecord, Assignment, DeadLetter, Done, PartitionCommand, PartitionPlan, Publication,
-    RestoreRecord, Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action,
-    rejected::Reason, shard_response::Response,
+    AppendRecord, Assignment, DeadLetter, Done, PartitionCommand, PartitionPlan, Publication, RestoreRecord,
+    Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action, rejected::Reason,
+    shard_response::Response,
 };
 
 use super::{Partition, Partitions, Store};

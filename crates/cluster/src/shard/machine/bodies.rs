@@ -13,7 +13,7 @@ use prost::Message;
 use storage::{GroupLog, SegmentKey, Segments, StorageError};
 
 use super::Shard;
-use super::joined::{Joined, join};
+use super::joined::{UnspilledBlocks, join};
 use super::spilled::Spilled;
 use crate::base::fault;
 
@@ -85,7 +85,7 @@ pub(super) struct BodyReader {
     segments: ArcSwap<Segments>,
     tree: ReadRecord,
     log: GroupLog,
-    pub(super) joined: Joined,
+    pub(super) joined: UnspilledBlocks,
 }
 
 impl BodyReader {
@@ -93,7 +93,7 @@ impl BodyReader {
         Self {
             segments: ArcSwap::from_pointee(spilled.segments.clone()),
             tree: Box::new(spilled.tree.reader()),
-            joined: Joined::restore(&spilled.blocks),
+            joined: UnspilledBlocks::restore(&spilled.blocks),
             log,
         }
     }

@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 
 /// The parts of each block.
 #[derive(Default)]
-pub(super) struct Joined(Mutex<BTreeMap<MessageId, Arc<[MessageId]>>>);
+pub(super) struct UnspilledBlocks(Mutex<BTreeMap<MessageId, Arc<[MessageId]>>>);
 
-impl Joined {
+impl UnspilledBlocks {
     pub(super) fn restore(records: &[UnspilledBlock]) -> Self {
         let block = |record: &UnspilledBlock| {
             let ids = record.indexes.iter().zip(&record.commands);
