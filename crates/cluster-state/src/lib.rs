@@ -1,6 +1,11 @@
 //! Replicated state machines: `shard` holds sessions and retained messages, `meta` holds members
-//! and routes. Commands and timestamps come from the Raft log, so every replica computes the same
-//! state. Message bodies, files and sockets are the caller's business.
+//! and routes (where a filter has subscribers). Commands and timestamps come from the Raft log, so
+//! every replica computes the same state. Message bodies, files and sockets are the caller's
+//! business.
+//!
+//! `access` holds users, access rules and bans. `placement` maps client ids and topics to shards,
+//! and `spread` maps replicas to nodes. `protocol` names the versions of the cluster protocol. A
+//! `Partition` is one shard's part of a *stream*, a stored log of messages, indexed in `Block`s.
 
 pub mod access;
 mod encoding;

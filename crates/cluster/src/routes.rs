@@ -103,7 +103,7 @@ impl Routes {
         self.meta.read(|state| state.patterns().clone())
     }
 
-    /// Counts what may change the result of `destinations`.
+    /// Counts route changes, which invalidate cached results of `destinations`.
     pub fn changes(&self) -> &FilterChanges {
         &self.shards.context.route_changes
     }

@@ -1,12 +1,13 @@
 //! Limits the connections of a listener that have not finished CONNECT.
 //!
 //! Each such connection holds a slot. Sockets that send nothing could occupy all slots, so a
-//! connection that waits for a slot evicts silent ones. For example, a port scanner's socket can be
-//! evicted after 100 ms, and a client in the middle of a TLS handshake after 10 s.
+//! connection that waits for a slot *evicts* (closes) *silent* ones, whose next request is overdue.
+//! For example, a port scanner's socket can be evicted after 100 ms, and a client in the middle of
+//! a TLS handshake after 10 s.
 //!
 //! - A connection is evicted only to make room, and only while the node waits for its bytes.
 //! - Eviction sets a flag and wakes the reader. The read fails only if the kernel has no data.
-//! - A connection that has sent its complete login is never evicted.
+//! - A connection that has sent its complete login (CONNECT and any AUTH) is never evicted.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -31,20 +32,20 @@ use tracing::debug;
 use crate::net::probing::TcpProbes;
 use crate::net::{Stream, arrivals, reset};
 
-/// Silence after which a connection without any data can be replaced. Clients send their first
-/// bytes together with the connection or right after it.
+/// Silence after which a connection without any data can be evicted. Clients send their first bytes
+/// together with the connection or right after it.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(100);
-/// Time after which a connection with an incomplete first request can be replaced.
+/// Time after which a connection with an incomplete first request can be evicted.
 const NEXT_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of replies that restart the silence timer: the handshakes of TLS 1.2, WebSocket and AUTH
-/// need several. The limit keeps a client from extending its time with pings.
+/// need several. The limit keeps a client from extending its time with WebSocket pings.
 const REPLIES_MAX: u8 = 4;
 /// Shortest interval between two searches for silent connections.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 /// Accepted sockets that may wait for a slot. Nothing is read from them, so they take little memory.
 const WAITING_MAX: usize = 16_384;
-/// Time for which a CONNECT that waits for the cluster keeps its slot. Until then it slows the
-/// listener down. Later it must not, since other shards may be able to take clients.
+/// Time for which a CONNECT that waits for the cluster keeps its slot. That slows the listener to
+/// the cluster's pace. The limit keeps one stuck shard from occupying all slots.
 const CLUSTER_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Slowest line to wait for, in bytes per second: a modem with 1,200 baud. Each transferred byte
@@ -56,7 +57,8 @@ const EXTENSION_MAX: u32 = 6;
 /// The unfinished connections of one listener.
 pub(crate) struct Handshakes {
     slots: Queue,
-    /// Places for connections that wait for their first bytes while no slot is free.
+    /// Places for connections that wait for their first bytes while no slot is free. Only
+    /// afterwards do they queue for a slot.
     lobby: Queue,
     next: AtomicU64,
     unfinished: Mutex<BTreeMap<SlotId, Arc<Mutex<HandshakeState>>>>,
@@ -69,14 +71,14 @@ pub(crate) struct Handshakes {
 /// A connection's address, if `limits.connections_per_address_max` is set, and its number.
 type SlotId = (Option<Key>, u64);
 
-/// A slot for an unfinished connection. It is released on drop: when CONNECT is complete or the
+/// A slot for an unfinished connection. It is released on drop: when CONNECT has succeeded or the
 /// connection is closed.
 pub(crate) struct HandshakeSlot {
     handshakes: Arc<Handshakes>,
     id: SlotId,
     state: Arc<Mutex<HandshakeState>>,
     taken: Instant,
-    /// The share of `Handshakes::slots`, which `await_cluster` may give back early.
+    /// The permit from `Handshakes::slots`, which `await_cluster` may give back early.
     turn: Option<Turn>,
 }
 
@@ -92,13 +94,13 @@ struct HandshakeState {
     /// The waker of the pending read. It is set only while the node waits for the client.
     pending_read: Option<Waker>,
     close_if_silent: bool,
-    /// The client has sent all that it has to, so its silence does not count.
+    /// The client has sent its complete login, so its silence does not count.
     is_complete: bool,
     /// Bytes transferred in both directions.
     bytes: u64,
     /// Whether the slot was released.
     is_released: bool,
-    /// Socket options to apply once the handshake is over.
+    /// The TCP keepalive options to apply once the handshake is over.
     probing: Option<TcpProbes>,
 }
 
@@ -114,12 +116,12 @@ impl Handshakes {
         })
     }
 
-    /// Gives a connection time for its first bytes, if no slot is free. Devices that are slow to
-    /// begin would otherwise replace each other.
+    /// Gives a connection time for its first bytes, if no slot is free. A device that is slow to
+    /// begin would otherwise get a slot only to be evicted by the next one.
     pub(crate) async fn await_first_bytes(&self, stream: &TcpStream) {
         let is_full = self.slots.try_turn().is_none();
         if is_full && let Some(_place) = self.lobby.try_turn() {
-            // The first read reports an error again.
+            // If the socket has failed, the first read will notice.
             let _ = timeout(HANDSHAKE_WAIT, stream.peek(&mut [0])).await;
         }
     }
@@ -216,7 +218,7 @@ impl HandshakeSlot {
         }
     }
 
-    /// Records that the client has sent all that it has to. It is not replaced from here on.
+    /// Records that the client has sent its complete login. It is not evicted from here on.
     pub(crate) fn complete(&self) {
         self.state.lock().complete();
     }
@@ -261,7 +263,7 @@ impl HandshakeState {
         }
     }
 
-    /// Time that the client has been silent, if that is long enough to replace it.
+    /// Time that the client has been silent, if that is long enough to evict it.
     fn overdue(&self) -> Option<Duration> {
         let within = if self.replies > 0 {
             PATIENCE
@@ -327,7 +329,8 @@ pub(crate) fn was_evicted(error: &io::Error) -> bool {
 pub(crate) struct HandshakeSocket {
     stream: TcpStream,
     state: Option<Arc<Mutex<HandshakeState>>>,
-    /// The socket is [reset] if it is closed before its first write.
+    /// Whether a close before the first write sends a TCP [reset], which some clients need to
+    /// retry.
     pub(crate) resets: bool,
 }
 
@@ -405,10 +408,12 @@ impl AsyncRead for HandshakeSocket {
     ) -> Poll<io::Result<()>> {
         let known = buffer.filled().len();
         let mut read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        // A closing connection reads for the last time, and must not miss a DISCONNECT.
         if read.is_pending() && arrivals::is_last_read() {
             read = self.read_unreported(buffer);
         }
         if read.is_ready() {
+            // Even a part of a TLS record counts for the keep alive.
             arrivals::note();
         }
         let Some(state) = self.state() else { return read };

@@ -315,7 +315,7 @@ impl Registry {
         described.take(limit).collect()
     }
 
-    /// A page of the clients that are connected from a block of addresses.
+    /// A page of the clients that are connected from a range of IP addresses.
     pub(crate) fn clients_at(&self, query: &ClientsAt) -> Vec<String> {
         let Ok(block) = query.block.parse::<Cidr>() else {
             return Vec::new();

@@ -1,5 +1,5 @@
 //! Deduplication of log entries. A node proposes an entry again if its outcome is unknown. If the
-//! entry was applied before, it changes nothing and gets the same answers.
+//! entry was applied before, it changes nothing and gets equivalent answers.
 //!
 //! An entry's *origin* is its proposing node, a series, and a sequence number that starts at 1. A
 //! node begins a higher series when it restarts or abandons entries.
@@ -20,9 +20,10 @@ use super::{ApplyContext, ShardState, answer};
 /// Number of nodes to remember, far more than a cluster has. The next entry of a forgotten node
 /// would be taken for a gap.
 const NODES_MAX: usize = 512;
-/// The number of nodes to remember before protocol 4. All replicas must forget the same nodes.
+/// The number of nodes to remember before cluster protocol 4 (`allows_many_nodes`). All replicas
+/// must forget the same nodes.
 const FEW_NODES_MAX: usize = 64;
-/// Number of recent entries of a node whose answers are kept. A node never waits for more.
+/// Number of recent entries of a node whose answers are kept. A node never has more in flight.
 const ANSWERED_MAX: u64 = 4;
 
 /// The last entry applied from one node, and recent answers.
@@ -31,7 +32,8 @@ struct NodeProgress {
     node: u64,
     series: u64,
     sequence: u64,
-    /// Answers by sequence and position of the command. Plain successes are omitted.
+    /// Answers by sequence and position of the command. *Plain* successes, whose details need not
+    /// be repeated, are omitted.
     answers: BTreeMap<(u64, u32), ShardResponse>,
 }
 
@@ -136,6 +138,7 @@ impl Origins {
             .is_none_or(|applied| sequence.saturating_add(ANSWERED_MAX) <= applied.sequence)
     }
 
+    /// Keeps the answer to a command of a new entry, in case the entry is repeated.
     pub(super) fn note(&mut self, command: u32, response: &ShardResponse) {
         let (CurrentEntry::New, Some(applied)) = (self.entry, self.nodes.last_mut()) else {
             return;
@@ -249,6 +252,7 @@ impl ShardState {
                 response: Some(Response::Connected(first)),
             }) => self.connected_before(command, first),
             Some(response) => response.clone(),
+            // The counts of receiving sessions and of drops were not kept.
             None if matches!(command, Command::Append(_)) => answer::appended(0, 0),
             // The answer had details, which are no longer known.
             None if self.origins.is_old(sequence) && !has_plain_answer(command) => {

@@ -208,7 +208,7 @@ impl Partition {
         if count == 0 {
             return;
         }
-        // A group counts no finished messages. Before protocol 5, a stream counted nothing.
+        // A group counts no finished messages. Before cluster protocol 5, a stream counted nothing.
         self.dropped_total += match reason {
             StreamDrop::History(limit) if self.plan.is_group || limit == SizeLimit::Unknown => 0,
             _ => count,

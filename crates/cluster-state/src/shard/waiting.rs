@@ -6,9 +6,9 @@
 //! the period ends. Only a delivery with `OutcomeAndWaiting` always gets a receipt of its own.
 //!
 //! A session's `WaitingRecord` has the timing: the deliveries `first..before` are reported at
-//! `due_ms` if they are still queued. Entries before protocol 6 create no such record, so the quiet
-//! period lasts until the client reconnects. All replicas must use the same durations, so these are
-//! part of the protocol.
+//! `due_ms` if they are still queued. Entries before cluster protocol 6 create no such record, so
+//! the quiet period lasts until the client reconnects. All replicas must use the same durations, so
+//! these are part of the protocol.
 
 use std::cmp::Reverse;
 

@@ -151,7 +151,7 @@ pub trait Observer: Send + Sync + 'static {
         let _ = client;
         None
     }
-    /// A page of the clients that are connected from a block of addresses.
+    /// A page of the clients that are connected from a range of IP addresses.
     fn clients_at(&self, query: &ClientsAt) -> Vec<String> {
         let _ = query;
         Vec::new()
@@ -166,7 +166,7 @@ pub trait Observer: Send + Sync + 'static {
         let _ = change;
         None
     }
-    /// Clears the cached answers of the login service.
+    /// Clears the cached decisions of the HTTP login service.
     fn forget_answers(&self) {}
     /// The identity of a client that is connected to this node.
     fn author(&self, client: &str) -> Option<Author> {

@@ -1,9 +1,9 @@
 //! The node's lease, which permits it to serve clients. Cut off from the cluster, a node could not
-//! keep its acknowledgements, and its routes would become outdated.
+//! deliver the messages that it acknowledges, and its routes would become outdated.
 //!
 //! The leader of the meta group grants the lease for a few seconds at a time. The state machine
-//! [`Life`] decides what follows from each answer. This module copies its state into atomics, so
-//! that readers take no lock.
+//! [`Life`] decides what follows from each granted or failed renewal. This module copies its state
+//! into atomics, so that readers take no lock.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::life::{ClusterSize, Life, LifeAction, LifeEvent, Phase};
 use crate::base::times::RENEW_RETRY_DELAY;
 
-/// The end of the lease of a node that needs none.
+/// The value of `end_ns` for a cluster's only member, which needs no lease.
 const NEVER: u64 = u64::MAX;
 
 pub(crate) struct Lease {
@@ -65,7 +65,7 @@ impl Lease {
         self.end_ns.load(Ordering::Acquire) == NEVER || !self.has_lapsed_at(Instant::now())
     }
 
-    /// Whether the lease is over at a time that the caller has read already.
+    /// Whether the lease is over at `now`. Saves reading the clock again.
     pub(crate) fn has_lapsed_at(&self, now: Instant) -> bool {
         let end_ns = self.end_ns.load(Ordering::Acquire);
         end_ns != NEVER && self.elapsed_ns(now) >= end_ns
@@ -81,7 +81,7 @@ impl Lease {
         self.phase.load(Ordering::Acquire) == phase as u8
     }
 
-    /// [`Phase::has_clients`] for the present phase, without taking the lock.
+    /// Whether connections may stay open right now: [`Phase::has_clients`] without the lock.
     pub(crate) fn keeps_clients(&self) -> bool {
         let phase = self.phase.load(Ordering::Acquire);
         phase == Phase::Serving as u8 || phase == Phase::Paused as u8
@@ -96,7 +96,7 @@ impl Lease {
         self.size.load(Ordering::Acquire) == ClusterSize::Alone as u8
     }
 
-    /// Whether the meta group may lack routes that this node's replicas know.
+    /// Whether this node was alone until recently, and has yet to announce its shards' routes.
     pub(crate) fn is_growing(&self) -> bool {
         self.size.load(Ordering::Acquire) == ClusterSize::Growing as u8
     }
@@ -106,7 +106,8 @@ impl Lease {
         self.life.lock().was_admitted
     }
 
-    /// Waits for the end of a pause, which has a time limit. Returns whether the lease is held.
+    /// Waits while the node is *paused*: its lease has lapsed, but its connections stay open for a
+    /// time that [`Life`] limits. Returns whether the lease is held.
     pub(crate) async fn outlast_pause(&self) -> bool {
         while !self.is_held() {
             if !self.keeps_clients() {

@@ -1,11 +1,13 @@
-//! The meta group's state on this node: members, placement of shards, and the routing table. Every
-//! node has a copy and routes by it.
+//! The meta group's state on this node: members, placement of shards, users, access rules, stream
+//! definitions, and the *routes*, which say where a filter has subscribers. Every node has a copy
+//! and routes by it.
 //!
 //! This is the group's Raft state machine. It applies an entry, tells the broker (the *observer*)
 //! of the effects, and only then publishes the entry's index.
 //!
-//! *Keyed* routes are not in this table: they are divided among the nodes by shard. The machine
-//! only tracks since when this node is a holder of each shard's keyed routes.
+//! Routes of per-device filters such as `devices/17/command` are *keyed*, and not in this state.
+//! Each hashes to a shard, whose nodes *hold* it. The machine only tracks this node's *tenures*:
+//! its unbroken periods as a holder. Routes from an earlier tenure may have missed changes.
 
 #[cfg(test)]
 mod tests;
@@ -45,7 +47,7 @@ pub(crate) struct Meta {
     store: Mutex<StateStore>,
     kv: SharedKv,
     observer: Arc<dyn Observer>,
-    /// Counts changes that may affect `destinations`. Shared with the shards.
+    /// Counts route changes, which invalidate cached look-ups. Shared with the shards.
     route_changes: Arc<FilterChanges>,
     /// Index of the last applied entry.
     applied: watch::Sender<u64>,
@@ -59,7 +61,7 @@ pub(crate) struct Meta {
     pub(crate) streams_generation: AtomicU64,
     /// Wakes all its waiters after `streams_generation` has changed.
     pub(crate) streams_changed: Notify,
-    /// Notified when routes of a dead node wait for their removal.
+    /// Notified when routes of a node that is down wait for their removal.
     has_gone: Notify,
     /// Held from a change of the state until the observer has been told, so that it hears of
     /// changes in order.
@@ -144,8 +146,8 @@ impl Meta {
         self.read(MetaState::unsaved) >= UNSAVED_MAX
     }
 
-    /// Removes the routes of dead nodes from the table. They are ignored already. The removal is
-    /// done in pieces, so that routes can be looked up in between.
+    /// Removes the routes of nodes that are down. They are already *hidden* from look-ups. The
+    /// removal is done in pieces, so that routes can be looked up in between.
     pub(crate) async fn run_removals(&self) {
         loop {
             self.has_gone.notified().await;
@@ -155,6 +157,7 @@ impl Meta {
         }
     }
 
+    /// Removes one batch of hidden routes. Returns true if more remain.
     fn remove_hidden(&self) -> bool {
         let _in_order = self.observer_order.lock();
         let mut effects = Vec::new();
@@ -195,7 +198,7 @@ impl Meta {
     }
 
     /// Reads the state together with this node's tenure for a shard. There is none before the state
-    /// has the node's present incarnation.
+    /// has the node's present incarnation, which grows with each start or return.
     pub(crate) fn read_tenure<T>(
         &self,
         shard: ShardId,

@@ -1,4 +1,7 @@
-//! The handle of a running node, through which the broker reaches the layers.
+//! The handle of a running node, through which the broker reaches shards, routes and sessions.
+//!
+//! A node serves clients only while it has a *lease*, a permission that lasts a few seconds. The
+//! *meta group*, the Raft group for cluster-wide state, grants it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,12 +52,12 @@ impl Cluster {
         &self.0.routes
     }
 
-    /// Streams, and the backlogs of shared subscriptions.
+    /// Streams (stored logs of messages), and the backlogs of shared subscriptions.
     pub fn streams(&self) -> &Arc<Streams> {
         &self.0.streams
     }
 
-    /// The owners of sessions.
+    /// Decides which connection owns a client's session.
     pub fn sessions(&self) -> &Sessions {
         &self.0.sessions
     }
@@ -75,7 +78,8 @@ impl Cluster {
         self.0.local.is_ready()
     }
 
-    /// The reason why this node is kept from serving, if there is one.
+    /// A special obstacle to serving, such as a restored data directory, explained for operators.
+    /// `None` does not imply that the node is ready.
     pub fn hold(&self) -> Option<Hold> {
         self.0.membership.hold()
     }
@@ -91,24 +95,25 @@ impl Cluster {
         self.0.local.lease.is_held()
     }
 
-    /// Whether the lease has lapsed, so that nothing may be read from clients.
-    /// `Observer::resumed` or `Observer::fenced` follows.
+    /// Whether the lease has lapsed, so that nothing may be read from clients. The broker is later
+    /// told to continue (`Observer::resumed`) or to close all connections (`Observer::fenced`).
     pub fn has_lapsed_at(&self, now: tokio::time::Instant) -> bool {
         self.0.local.lease.has_lapsed_at(now)
     }
 
-    /// Whether connections stay open while the lease has lapsed.
+    /// Whether connections may stay open right now: the node serves, or is paused and waits for a
+    /// new lease.
     pub fn keeps_clients(&self) -> bool {
         self.0.local.lease.keeps_clients()
     }
 
-    /// Whether this node is its cluster's only member. Then nothing needs to be announced or
-    /// forwarded.
+    /// Whether this node is its cluster's only member. Then it announces no routes and forwards no
+    /// messages.
     pub fn is_alone(&self) -> bool {
         self.0.local.is_alone()
     }
 
-    /// The flags for `fault!`.
+    /// The switches with which tests inject faults through `fault!`.
     #[doc(hidden)]
     #[inline]
     pub fn faults(&self) -> &FaultInjection {
@@ -137,8 +142,8 @@ impl Cluster {
         Some((space.free_bytes, space.total_bytes))
     }
 
-    /// The tenant settings that all nodes use. Returns `None` if the configured ones apply. A
-    /// change increases [`Cluster::access_generation`].
+    /// The tenant settings that all nodes use. Returns `None` if those in this node's configuration
+    /// apply. A change increases [`Cluster::access_generation`].
     pub fn tenants(&self) -> Option<TenantSettings> {
         self.0.meta.read(|state| state.tenants().cloned())
     }
@@ -154,7 +159,8 @@ impl Cluster {
         self.0.meta.read(|state| look(state.access()))
     }
 
-    /// A number that grows after each change of the users, rules and bans on this node.
+    /// A number that grows after each change of the users, access rules, bans or tenants on this
+    /// node.
     pub fn access_generation(&self) -> u64 {
         self.0
             .meta
@@ -169,8 +175,8 @@ impl Cluster {
         self.0.meta.group.machine.access_changed.notified().await;
     }
 
-    /// Completes when the node has to be stopped and started again: to repair its files, or with
-    /// the number of shards of its seeds.
+    /// Completes when the node has to be stopped and started again: to repair its files, to adopt
+    /// the shard count of the cluster that it joins, or to rejoin after it has left.
     pub fn restart_requested(&self) -> impl Future<Output = ()> + use<> {
         self.0.local.lifecycle.restart.clone().cancelled_owned()
     }

@@ -33,7 +33,7 @@ const APPLIED_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct LogStore {
     log: GroupLog,
     pub(super) notices: Arc<CommitNotices>,
-    /// The index of the last entry whose sync must not wait.
+    /// The index of the last entry that followers must sync without waiting for a group commit.
     pub(super) last_outside_round: Arc<AtomicU64>,
 }
 

@@ -2,7 +2,7 @@
 //! be sent reports that the peer is unreachable, and openraft retries it.
 //!
 //! This is also where a replica is kept from campaigning: its vote requests fail as unreachable.
-//! That happens just after a restart, while it has promised its leader to elect no other, and while
+//! There are three cases: it has just restarted; it has promised its leader to elect no other; or
 //! its *volume* (data directory) may have been restored from an older copy.
 
 use std::future::Future;
@@ -53,7 +53,8 @@ pub(crate) struct Network {
     pub(super) notices: Arc<CommitNotices>,
     /// The latest term for which this replica has granted a pre-vote to a node with a lower id.
     pub(super) rival_term: Arc<AtomicU64>,
-    /// The index of the last entry whose sync must not wait.
+    /// The index of the last entry that followers must sync at once. Later entries may wait for a
+    /// *round* (group commit).
     pub(super) last_outside_round: Arc<AtomicU64>,
 }
 
@@ -61,7 +62,7 @@ pub(crate) struct Network {
 pub(crate) struct Replica {
     target: NodeId,
     network: Network,
-    /// The last request, if it was a heartbeat that the replica allows to repeat.
+    /// The last request, if it was a heartbeat that the follower accepts again in short form.
     repeatable: Option<AppendEntries>,
 }
 
@@ -112,8 +113,9 @@ impl Replica {
         }
     }
 
-    /// Fails if the volume may be an older copy. Replication checks this as well as campaigns,
-    /// because a group's only voter leads without asking for votes.
+    /// Fails if the volume may be an older copy, or the target has yet to check that. Replication
+    /// checks this as well as campaigns, because a group's only voter leads without asking for
+    /// votes.
     fn check_volume(&self) -> Result<(), Unreachable<TypeConfig>> {
         if !self.network.volume.may_lead(self.target) {
             return Err(unreachable("this node's volume may be an older copy"));
@@ -206,7 +208,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // A lease begins when its request is made, so the next one is made only after the answer.
+        // No pipelining: the leader's lease counts from a request's creation, so requests must not
+        // queue. `thin_out` drops those that only carry a commit index, if a later one has it too.
         let requests = Arc::clone(&self.network.notices).thin_out(self.target, Box::pin(input));
         stream_append_sequential(self, requests, option)
     }
@@ -216,8 +219,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // The leader has transferred its leadership to this replica: its lease has ended, and this
-        // replica has its log.
+        // A transfer needs no check: the old leader has ended its lease, and this replica has that
+        // leader's log.
         if !request.leadership_transfer {
             self.check_campaign()?;
         }
@@ -241,7 +244,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         let request = PreVote(rpc::vote_request_to_proto(self.network.group, &request));
         let rival_term = self.network.rival_term.load(Ordering::Relaxed);
         let answer = self.ask(request).await?;
-        // Campaigns that cross would split the vote. Yield once in a term: the rival may never win.
+        // Simultaneous campaigns would split the vote, so yield to the lower id. Do so only once in
+        // a term, since the rival may never win.
         if self.network.rival_term.load(Ordering::Relaxed) > rival_term {
             return Err(unreachable("this replica yields to another candidate").into());
         }
@@ -261,6 +265,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         let group = self.network.group;
         let vote = convert::vote_to_proto(&vote);
         let contained = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
+        // This guard keeps the entries after the snapshot from being purged.
         let sending = self.network.kept_log.send(target, contained);
         let send = async move {
             // The meta group's snapshot is small, and must not wait behind the shards.

@@ -1,9 +1,10 @@
 //! Answers requests for the keyed routes that this node holds.
 //!
-//! Filters of a common form (a *pattern*), such as `devices/17/command`, are *keyed*: each hashes
-//! to a shard, and only that shard's nodes hold its routes. A table is valid for one *tenure*: an
-//! unbroken period as holder. If a table may have missed changes, the answer is "unknown", never
-//! "no routes".
+//! A *route* says where a filter has subscribers. Many similar filters, such as
+//! `devices/17/command` and `devices/18/command`, make a *pattern* and are *keyed*: each hashes to
+//! a shard, and only that shard's nodes hold its routes, in one *table* per shard. A table is valid
+//! for one *tenure*: an unbroken period as holder. If a table may have missed changes, the answer
+//! is "unknown" (`FoundRoute::default()`), never "no routes".
 
 use std::sync::Arc;
 
@@ -49,8 +50,8 @@ impl Routes {
         self.shards.shard_of_topic(filter)
     }
 
-    /// Applies changes to the tables that this node holds. Other changes are ignored: if this node
-    /// becomes their holder, it reads all routes anew.
+    /// Applies changes to the tables that this node holds. The other tables ignore them: a new
+    /// holder reads all routes from the nodes (`ReadOwn`) and shards that they lead to.
     pub(super) fn change_tables(&self, batch: &ChangeRoutes) {
         for change in &batch.changes {
             let table = &self.tables[usize::from(self.shard_of_filter(&change.filter))];
@@ -59,8 +60,8 @@ impl Routes {
         }
     }
 
-    /// The routes of a keyed filter, as far as this node holds them. Without a lease it may have
-    /// been declared down, and is then no longer told of changes.
+    /// The routes of a keyed filter, as far as this node holds them. Returns "unknown" without a
+    /// lease, since the node may have been declared down and have missed changes.
     pub(super) fn find_here(&self, filter: &str) -> FoundRoute {
         let shard = self.shard_of_filter(filter);
         let incarnation = self.local.identity.incarnation();
@@ -78,7 +79,8 @@ impl Routes {
         found.unwrap_or_default()
     }
 
-    /// A page of a table. Returns `None` if this node does not hold all of it.
+    /// A page of a table's filters that follow `list.behind` and contain `list.part`. Returns
+    /// `None` if this node does not hold the whole table.
     pub(super) fn list_here(&self, list: &ListRoutes) -> Option<FoundRoutes> {
         let patterns = self.patterns();
         let table = self.tables.get(list.shard as usize)?.read();
@@ -101,7 +103,8 @@ impl Routes {
         Some(FoundRoutes { routes, next })
     }
 
-    /// Number of filters with routes in the meta group, which every node holds.
+    /// Number of filters that are not keyed. Their routes are in the meta group, which every node
+    /// holds.
     pub fn plain_filters(&self) -> usize {
         self.meta.read(MetaState::routed_filters)
     }

@@ -1,8 +1,9 @@
 //! Takeover of a client id from another node. Two nodes must never serve the same client.
 //!
 //! For example, a client of node A reconnects to node B. B sends A a *kick*, a request to close the
-//! old connection, and repeats it until A answers or is declared down. A node may serve only while
-//! it holds a lease from the cluster, so silence alone does not prove that A has stopped.
+//! old connection, and repeats it until A answers or is declared down. Silence proves nothing: A
+//! may be cut off from B and still renew its *lease*, the cluster's permission to serve. If B gives
+//! up waiting, it refuses the CONNECT.
 
 use std::time::Duration;
 
@@ -27,10 +28,10 @@ pub(super) struct Takeovers {
 /// The state of a client's previous connection after a request to close it.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PreviousConnection {
-    /// The connection has ended, and its last commands are committed. The address is empty if there
-    /// was none or it is not known.
+    /// The connection has ended, and its last commands are committed. The string is the client's
+    /// address, or empty if that is unknown or there was no connection.
     Closed(String),
-    /// The node has not answered, and is declared down. The shards end its connections.
+    /// The node has not answered, and is declared down. Shards mark its sessions disconnected.
     NodeDown,
     /// The node cannot be reached from here, but may still serve the client.
     MayBeOpen,
@@ -38,7 +39,8 @@ pub enum PreviousConnection {
 
 impl Sessions {
     /// Closes the client's previous connection on another node. A node that cannot be reached may
-    /// serve the client for as long as it renews its lease, so wait for the end of that.
+    /// serve the client for as long as it renews its lease, so this waits until the node answers or
+    /// is declared down, within a time limit.
     pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
         fault!(self.local.config.faults, no_kicks => return PreviousConnection::Closed(String::new()));
         let Some(peers) = self.local.peers_for(previous.node_id()) else {
@@ -54,7 +56,8 @@ impl Sessions {
     }
 
     /// Waits until another node is declared down. Gives up at the time limit, or if this node loses
-    /// its own lease. The cluster usually declares one end of a broken link down well before that.
+    /// its own lease. The cluster usually declares one of two nodes that cannot reach each other
+    /// down well before the limit.
     async fn await_lease_end(&self, node: NodeId) -> PreviousConnection {
         let begun = Instant::now();
         let limit = takeover_timeout(self.meta.agreed().down_after);
@@ -67,6 +70,7 @@ impl Sessions {
             }
             if begun.elapsed() >= LATE_AFTER {
                 fault!(self.local.config.faults, assumes_lease_ends => return Some(PreviousConnection::NodeDown));
+                // Asks the meta group's leader to declare the node down once its lease is over.
                 self.membership.awaited.lock().insert(node);
             }
             None

@@ -1,4 +1,5 @@
-//! Proposals of commands that name a message by its SHA-256 digest instead of carrying it.
+//! Proposals of commands that name a message (a *body*) by its SHA-256 digest instead of carrying
+//! it.
 //!
 //! For example, a thousand devices subscribe to a retained firmware image. The image should enter
 //! the log of their shard once, not once for each device. So one session sends it to the leader
@@ -26,13 +27,13 @@ use super::reads::PAUSE;
 use super::{Shards, command};
 use crate::base::{Call, ProposeError};
 
-/// Messages up to this size in total are sent without asking whether the shard has them.
+/// Messages up to this size in total go with the first proposal, unless the local replica has them.
 const UNASKED_BYTES_MAX: usize = 4 << 10;
 /// Number of large messages whose digests are remembered.
 const RECENT_MAX: usize = 32;
-/// Number of proposals that may carry different messages at the same time.
+/// Number of locks over which shards and digests are spread.
 const TURNS: usize = 256;
-/// A shard keeps a message for much longer than this after it was sent.
+/// Time for which a message is not sent to the leader again. A shard keeps it much longer.
 const SENT_RECENTLY: Duration = Duration::from_secs(10);
 
 /// A message with its digest.
@@ -43,12 +44,11 @@ pub struct NamedBody {
     publication: Publication,
 }
 
-/// Digests in order, and the time at which their messages were sent.
+/// Sorted digests, and the time at which their messages were sent.
 type Sent = (Vec<Bytes>, Instant);
 
 pub(super) struct NamedBodies {
-    /// The latest large messages with their digests. Hashing one again takes longer than sending
-    /// it.
+    /// The latest large messages with their digests. They are not hashed again for each subscriber.
     recent: Mutex<VecDeque<NamedBody>>,
     /// The locks for sending to a leader, by shard and digest. Each records what was sent last.
     sending: Vec<Turn<Option<Sent>>>,
@@ -171,7 +171,7 @@ impl Shards {
         kept.is_some()
     }
 
-    /// Stores the messages that a shard lacks, for one node after the other.
+    /// Stores the messages that a shard lacks. Handles one request per shard at a time.
     pub(crate) async fn answer_keep_bodies(&self, request: KeepBodies) -> call_response::Body {
         let group = match self.readable_leader(request.shard).await {
             Ok(group) => group,
@@ -185,8 +185,8 @@ impl Shards {
             .machine
             .read(|state| bodies.retain(|body| !state.has_body(&body.digest)));
         if !bodies.is_empty() {
-            // After a failure, the commands that name the messages are rejected, and send them
-            // along.
+            // After a failure, the commands that name the messages are rejected, and are proposed
+            // again with the messages.
             let _ = self
                 .request_batch(
                     shard,

@@ -4,6 +4,11 @@
 //! A message that is published on any node after the SUBACK reaches the subscription. A step that
 //! has to wait, such as for the session's shard (its Raft group), ends with a `Step` that names the
 //! next one. The client's later packets wait meanwhile.
+//!
+//! Shared subscriptions and *readers* of a stream (a stored log) fetch, or *borrow*, their
+//! messages. They *join* their source before the SUBACK. Retained messages are read in pages, with
+//! a `Part` for each filter. From `begin_subscribe` to `take_first_page`, live values are tracked
+//! so that no older retained one follows them. A failed SUBSCRIBE must end that too.
 
 use admission::Priority;
 use cluster::{LogIndex, ProposeError, Unannounced, proto};
@@ -23,7 +28,7 @@ use crate::connection::{Answer, End, FILTERS_PER_BATCH};
 
 /// A SUBSCRIBE whose filters are in the router, and which other nodes may not know yet.
 pub(crate) struct PendingSubscribe {
-    /// The packet id and number of filters of each SUBSCRIBE that is handled in this batch.
+    /// The packet id and number of filters of each SUBSCRIBE that was merged into this one.
     packets: Vec<(PacketId, usize)>,
     entries: Vec<Entry>,
 }
@@ -99,7 +104,7 @@ impl SubscribeHandler<'_> {
         }
     }
 
-    /// Asks the login service about the filters that no rule decides.
+    /// Asks the HTTP login service to authorize the filters that no access rule decides.
     fn ask_service(&mut self, mut request: SubscribeRequest) {
         self.subscriptions.trim_grants(&mut self.client.access);
         let client = &*self.client;
@@ -174,8 +179,8 @@ impl SubscribeHandler<'_> {
         self.check_filters(check);
     }
 
-    /// Checks filters against rules and limits, a slice in each turn. Refused ones are replaced by
-    /// their reason codes.
+    /// Checks filters against rules and limits, yielding after each batch. Refused ones are
+    /// replaced by their reason codes.
     pub(super) fn check_filters(&mut self, mut check: SubscribeCheck) {
         let live = self.client.node.live();
         let limits = &live.limits;
@@ -210,8 +215,8 @@ impl SubscribeHandler<'_> {
         self.store(check.request);
     }
 
-    /// Whether a denied filter ends the connection. Only the client's own do: a configured one
-    /// would lock it out.
+    /// Whether a denied filter ends the connection. A filter that an operator or the configuration
+    /// adds on the client's behalf does not, since that could lock the client out.
     fn ends_connection(&self, request: &SubscribeRequest) -> bool {
         self.client.node.config.auth.deny_action == DenyAction::Disconnect
             && !self.operation.is_on_behalf()
@@ -233,7 +238,8 @@ impl SubscribeHandler<'_> {
         self.wait_for(async move { Step::Subscribe(request, stored.await) });
     }
 
-    /// Continues with a SUBSCRIBE that the session's shard has stored, if it keeps the session.
+    /// Continues a SUBSCRIBE after the write to the session's shard. `stored` is `None` if the
+    /// write has failed, and empty if none was needed.
     pub(super) fn subscribe_stored(&mut self, request: SubscribeRequest, stored: Option<proto::Subscribed>) {
         // Messages that the client published before are not for the new subscriptions.
         self.publishing.flush(&self.client.handle);
@@ -263,7 +269,7 @@ impl SubscribeHandler<'_> {
         self.enter_stored(stored);
     }
 
-    /// Enters subscriptions into the router, a slice in each turn.
+    /// Enters subscriptions into the router, yielding after each batch.
     pub(super) fn enter_stored(&mut self, mut stored: Stored) {
         for entry in stored.requested.by_ref().take(FILTERS_PER_BATCH) {
             let entered = match entry {
@@ -333,7 +339,8 @@ impl SubscribeHandler<'_> {
     }
 
     /// Continues with a SUBSCRIBE that was announced. A persistent session stores its first
-    /// retained messages before the SUBACK, so that they all arrive even if the connection ends.
+    /// retained messages before the SUBACK, with a cursor for the rest, so that they arrive even if
+    /// the connection ends.
     pub(super) fn subscribe_announced(&mut self, mut pending: PendingSubscribe, announced: AnnounceResult) {
         let (mut parts, unreadable) = match announced {
             Ok(announced) => announced,
@@ -390,8 +397,8 @@ impl SubscribeHandler<'_> {
         self.delivering.send_waiting(self.client);
     }
 
-    /// Takes back a subscription that could not be announced to all nodes. The client gets an
-    /// error.
+    /// Fails a filter that could not be announced, or whose retained messages could not be read or
+    /// stored. Its subscription is removed only if it is new.
     fn take_back(&mut self, entry: &mut Entry, error: &ProposeError) {
         let Some(subscription) = entry.subscription.take() else {
             return;

@@ -95,7 +95,7 @@ impl SubscribeHandler<'_> {
         Ok(())
     }
 
-    /// Removes filters of an UNSUBSCRIBE from the router, a slice in each turn.
+    /// Removes filters of an UNSUBSCRIBE from the router, yielding after each batch.
     pub(super) fn forget_next(&mut self, packet: Unsubscribe, mut codes: Vec<ReasonCode>) {
         let next = packet.filters.iter().skip(codes.len()).take(FILTERS_PER_BATCH);
         let forgotten: Vec<ReasonCode> = next.map(|name| self.forget(name)).collect();

@@ -4,8 +4,8 @@
 //! Dead letters are numbered in the order of their failures, and stored in immutable blocks.
 //! Deleting number 3 of a block `0..8` only marks it as `taken`. The block goes when all eight are.
 //!
-//! Commands from before protocol 6 store *single* dead letters. Each is a block that is never
-//! joined with others, with the message's offset as its number.
+//! Commands from before cluster protocol 6 store *single* dead letters. Each is a block that is
+//! never joined with others, with the message's offset as its number.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Rankings of the clients that are furthest behind.
+//! Rankings of the clients that are furthest behind in receiving their messages.
 
 use std::cmp::Reverse;
 
@@ -10,7 +10,8 @@ use super::super::Ops;
 use super::ShardItems;
 
 impl Ops {
-    /// The sessions with the most queued messages, the longest queue first.
+    /// The sessions with the most queued messages, the longest queue first. Covers only the shards
+    /// that answered, and counts them.
     pub async fn longest_queues(&self, limit: usize) -> ShardItems<SessionFacts> {
         let question = Question::LongestQueues(Ranking { limit: limit as u64 });
         let asked = self.shards.slots.iter();
@@ -26,7 +27,7 @@ impl Ops {
         ShardItems { items, shards }
     }
 
-    /// The connections for which the most bytes wait in their nodes' memory, the slowest first.
+    /// The connections for which the most outgoing bytes wait in memory, the largest backlog first.
     /// Also returns the nodes that did not answer.
     pub async fn slowest(&self, limit: usize) -> (Vec<(NodeId, SlowSubscriber)>, Vec<NodeId>) {
         let question = Question::Slowest(Ranking { limit: limit as u64 });

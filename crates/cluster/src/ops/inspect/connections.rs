@@ -1,5 +1,6 @@
-//! State that only the node of a connection has: its address, and the subscriptions that end with
-//! it.
+//! Operators' requests about live connections. A client's address and the subscriptions of a
+//! non-persistent session are not replicated, so the client's node is asked. There, the broker (the
+//! *observer*) answers.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -33,8 +34,8 @@ impl Ops {
         (found, silent)
     }
 
-    /// A page of the clients that are connected from a block of addresses. Also returns the nodes
-    /// that did not answer.
+    /// A page of the clients that are connected from a range of IP addresses. Also returns the
+    /// nodes that did not answer.
     pub async fn clients_at(&self, query: ClientsAt) -> (Vec<String>, Vec<NodeId>) {
         let limit = query.limit as usize;
         let (answers, silent) = self.ask_nodes(&Question::ClientsAt(query)).await;
@@ -45,8 +46,8 @@ impl Ops {
         (clients.into_iter().take(limit).collect(), silent)
     }
 
-    /// Continues a trace on all other live members. The events are `None` for a node that did not
-    /// take part.
+    /// Fetches the new events of a trace (an operator's live capture) from all other live members.
+    /// The events are `None` for a node that did not answer or run the trace.
     pub async fn poll_trace(&self, poll: &PollTrace) -> Vec<(NodeId, Option<TracedEvents>)> {
         let question = Question::Trace(poll.clone());
         let asked = self.meta.live_members().into_iter().map(async |node| {
@@ -56,8 +57,8 @@ impl Ops {
         join_all(asked).await
     }
 
-    /// Changes a subscription of a connected client. Returns the reason code, if the outcome is
-    /// known.
+    /// Subscribes or unsubscribes for a connected client. Returns the MQTT reason code, if the
+    /// outcome is known.
     pub async fn change_subscription(&self, node: NodeId, change: ChangeSubscription) -> Option<u32> {
         self.ask_node(node, &Question::ChangeSubscription(change))
             .await?
@@ -69,8 +70,8 @@ impl Ops {
         tokio::time::timeout(SLOW_REQUEST_TIMEOUT, done).await.ok()?.ok()
     }
 
-    /// Clears the cached answers of the login service on all nodes. Returns those that did not
-    /// answer.
+    /// Clears the cached decisions of the HTTP login service on all nodes. Returns the nodes that
+    /// did not answer.
     pub async fn forget_answers(&self) -> Vec<NodeId> {
         let (_, silent) = self.ask_nodes(&Question::ForgetAnswers(ForgetAnswers {})).await;
         silent

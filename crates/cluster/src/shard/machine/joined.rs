@@ -1,9 +1,10 @@
-//! The blocks of streams that have no body of their own on disk yet.
+//! Tracks the blocks that have no body of their own on disk yet.
 //!
-//! A *block* joins several messages of a stream, its *parts*, under a new id. No log entry has the
-//! block's body, so a read concatenates the payloads of the parts. The parts must stay on disk
-//! until a checkpoint has *spilled* the block, that is, written it as one body. An `UnspilledBlock`
-//! record lists the block's id first, and then the ids of its parts.
+//! A stream is a stored log of messages. To keep its index small, several messages (the *parts*)
+//! are joined into a *block* with a new id. No log entry has the block's body, so a read
+//! concatenates the payloads of the parts. The parts must stay on disk until a checkpoint has
+//! *spilled* the block, that is, written it as one body. An `UnspilledBlock` record lists the
+//! block's id first, and then the ids of its parts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use cluster_proto::raft::UnspilledBlock;
 use cluster_state::MessageId;
 use parking_lot::Mutex;
 
-/// The parts of each block.
+/// The parts of each unspilled block.
 #[derive(Default)]
 pub(super) struct UnspilledBlocks(Mutex<BTreeMap<MessageId, Arc<[MessageId]>>>);
 
@@ -35,7 +36,8 @@ impl UnspilledBlocks {
         self.0.lock().get(&id).cloned()
     }
 
-    /// The records of the blocks among `needed` that follow a log index.
+    /// The records of the blocks after log index `after`, up to which bodies are spilled. Omits
+    /// blocks that are not in `needed`, the sorted ids that the state still refers to.
     pub(super) fn records(&self, needed: &[MessageId], after: u64) -> Vec<UnspilledBlock> {
         let record = |(id, parts): (&MessageId, &Arc<[MessageId]>)| {
             let ids = std::iter::once(id).chain(parts.iter());
@@ -55,7 +57,7 @@ impl UnspilledBlocks {
     }
 }
 
-/// The parts of these blocks that lie at or before a log index.
+/// The parts with a log index of at most `up_to`. They must stay on disk for these blocks.
 pub(super) fn parts_up_to(blocks: &[UnspilledBlock], up_to: u64) -> impl Iterator<Item = MessageId> {
     let ids = blocks
         .iter()
