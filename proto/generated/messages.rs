@@ -282,7 +282,7 @@ pub struct Stream {
     pub growths: ::prost::alloc::vec::Vec<Growth>,
 }
 /// A command of the meta group.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeStream {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -291,7 +291,7 @@ pub struct ChangeStream {
 }
 /// Nested message and enum types in `ChangeStream`.
 pub mod change_stream {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Change {
         #[prost(message, tag = "2")]
         Open(super::OpenGroup),
@@ -688,7 +688,7 @@ pub struct StreamPosition {
 }
 /// A multiplication of a stream's partitions. The keys of a new partition `p` come from the earlier
 /// partition `p % partitions_before`. Since protocol 7.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Growth {
     #[prost(uint32, tag = "1")]
     pub partitions_before: u32,
@@ -701,7 +701,7 @@ pub struct Growth {
     /// For each earlier partition, the offset from which it gets no new message whose key has moved.
     #[prost(uint64, repeated, tag = "4")]
     pub ends: ::prost::alloc::vec::Vec<u64>,
-    /// The group has finished all messages before `ends` and `requeue_ends`, at this number of rewinds.
+    /// The group has finished all messages before `ends` and in `requeued`, at this number of rewinds.
     #[prost(uint64, optional, tag = "5")]
     pub finished_at_rewinds: ::core::option::Option<u64>,
     /// Counts the changes, so that a late `AdvanceGrowth` is refused.
@@ -710,9 +710,9 @@ pub struct Growth {
     /// The backups that were restored into the earlier partitions. A repeated restore goes there, too.
     #[prost(uint64, repeated, tag = "7")]
     pub restored_backups: ::prost::alloc::vec::Vec<u64>,
-    /// For each earlier partition, the offset after the last requeued dead letter whose key has moved.
-    #[prost(uint64, repeated, tag = "8")]
-    pub requeue_ends: ::prost::alloc::vec::Vec<u64>,
+    /// At most one range for each earlier partition.
+    #[prost(message, repeated, tag = "8")]
+    pub requeued: ::prost::alloc::vec::Vec<RequeuedRange>,
 }
 /// Nested message and enum types in `Growth`.
 pub mod growth {
@@ -763,8 +763,18 @@ pub mod growth {
         }
     }
 }
+/// The offsets between which a partition has requeued dead letters whose keys have moved.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequeuedRange {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+}
 /// Replaces the growth that has the same `partitions_before`, and the previous `step`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AdvanceGrowth {
     #[prost(uint64, tag = "1")]
     pub stream: u64,
@@ -1338,8 +1348,8 @@ pub struct RewindSource {
 pub struct Announce {
     #[prost(string, repeated, tag = "1")]
     pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The index of an entry of this shard. Ignored for a filter that was withdrawn by that entry or a
-    /// later one.
+    /// The index of an entry of this shard. The command is ignored if that entry or a later one has
+    /// withdrawn any filter.
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }

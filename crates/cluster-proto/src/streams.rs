@@ -1,8 +1,8 @@
 //! Conveniences for the messages of streams.
 
 use crate::{
-    Growth, PartitionCommand, PartitionFacts, PartitionPlan, Publication, ShardCommand, ShardId, Stream,
-    StreamRecord, growth::Phase, partition_command::Action, shard_command::Command,
+    Growth, PartitionCommand, PartitionFacts, PartitionPlan, Publication, RequeuedRange, ShardCommand,
+    ShardId, Stream, StreamRecord, growth::Phase, partition_command::Action, shard_command::Command,
 };
 
 impl Stream {
@@ -75,7 +75,16 @@ impl Stream {
             .filter(|growth| growth.finished_at_rewinds != Some(self.rewinds));
         open.filter_map(move |growth| {
             let earlier = partition % growth.partitions_before as usize;
-            (earlier != partition).then(|| (earlier, growth.end_of_moved_keys(earlier)))
+            (earlier != partition).then(|| (earlier, growth.ends.get(earlier).copied()))
+        })
+    }
+
+    /// The dead letters that were requeued in the predecessors of this partition.
+    pub fn requeued_before(&self, partition: usize) -> impl Iterator<Item = &RequeuedRange> {
+        self.growths.iter().flat_map(move |growth| {
+            let earlier = partition % growth.partitions_before as usize;
+            let ranges = growth.requeued.iter();
+            ranges.filter(move |range| earlier != partition && range.partition as usize == earlier)
         })
     }
 
@@ -104,16 +113,6 @@ impl StreamRecord {
         } else {
             self.publisher_key
         }
-    }
-}
-
-impl Growth {
-    /// The offset from which an earlier partition has no message whose key belongs to a new one.
-    /// It is unknown until the growth is sealed.
-    pub fn end_of_moved_keys(&self, partition: usize) -> Option<u64> {
-        let sealed = *self.ends.get(partition)?;
-        let requeued = self.requeue_ends.get(partition).copied().unwrap_or(0);
-        Some(sealed.max(requeued))
     }
 }
 

@@ -189,12 +189,14 @@ async fn requeue_all(world: &World) -> Result<u64> {
                 numbers: Vec::new(),
                 discards: false,
                 left: 0..u64::MAX,
+                count: 0,
             };
             while !removal.left.is_empty() {
-                count += streams
+                streams
                     .remove_dead_letters(&group, partition, &mut removal)
                     .await?;
             }
+            count += removal.count;
         }
         Ok(count)
     });

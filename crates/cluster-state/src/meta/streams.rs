@@ -130,7 +130,7 @@ impl Catalog {
         {
             for growth in &mut Arc::make_mut(stream).growths {
                 growth.outbox_ends.clear();
-                growth.requeue_ends.clear();
+                growth.requeued.clear();
                 growth.set_phase(growth.phase().min(Phase::Routed));
             }
             self.changed.insert(stream.name.clone());

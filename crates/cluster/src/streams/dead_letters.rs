@@ -32,6 +32,8 @@ pub struct DeadLetterRemoval {
     /// The range of numbers that is not handled yet. The first step caps it at the last existing
     /// dead letter, so a message that fails again is not requeued in a loop.
     pub left: Range<u64>,
+    /// The number of dead letters that have been requeued or discarded, also by a failed step.
+    pub count: u64,
 }
 
 impl DeadLetterRemoval {
@@ -51,8 +53,7 @@ impl DeadLetterRemoval {
 }
 
 impl Streams {
-    /// Requeues or discards the next dead letters, and returns their count. Repeat it until
-    /// `removal.left` is empty.
+    /// Requeues or discards the next dead letters. Repeat it until `removal.left` is empty.
     ///
     /// # Errors
     /// The partition is unknown, or its shard is not available.
@@ -61,7 +62,7 @@ impl Streams {
         stream: &Stream,
         partition: usize,
         removal: &mut DeadLetterRemoval,
-    ) -> Result<u64, StreamError> {
+    ) -> Result<(), StreamError> {
         removal.advance(removal.left.start);
         let read = ReadDeadLetters {
             from: removal.left.start,
@@ -74,11 +75,11 @@ impl Streams {
             let numbers: Offsets = (page.next..end)
                 .filter(|number| removal.selects(*number))
                 .collect();
-            let count = self
+            removal.count += self
                 .append(stream, partition, vec![take_command(stream.id, &numbers, None)])
                 .await?;
             removal.advance(end);
-            return Ok(count);
+            return Ok(());
         }
         let mut letters = Vec::new();
         for letter in page.records {
@@ -95,14 +96,20 @@ impl Streams {
             let body = block_body(records, Vec::new());
             commands.push(take_command(stream.id, &Offsets::from_iter(numbers), Some(body)));
         }
+        // The messages will lie behind this offset. A lower one only makes the wait cost more.
+        let mut start = 0;
+        if !stream.growths.is_empty() {
+            start = self.ask_end(stream, partition).await.unwrap_or(0);
+        }
         let count = self.append(stream, partition, commands).await?;
-        self.keep_order_of_moved_keys(&stream.name, partition, &letters)
+        removal.count += count;
+        self.keep_order_of_moved_keys(&stream.name, partition, start, &letters)
             .await?;
         // If some dead letters have gone since the read, the next step reads the others again.
         if count == letters.len() as u64 {
             removal.advance(page.next);
         }
-        Ok(count)
+        Ok(())
     }
 
     /// Makes newer partitions wait for requeued messages whose keys they have taken over. Such a
@@ -111,6 +118,7 @@ impl Streams {
         self: &Arc<Self>,
         name: &str,
         partition: usize,
+        start: u64,
         requeued: &[(u64, StreamRecord)],
     ) -> Result<(), StreamError> {
         let stream = self.find(name).ok_or(StreamError::NotFound)?;
@@ -123,7 +131,7 @@ impl Streams {
             return Ok(());
         }
         let recorded = retry(ORDER_TIMEOUT, ORDER_RETRY_DELAY, || {
-            self.record_requeue_end(name, partition)
+            self.record_requeue(name, partition, start)
         });
         recorded.await.map_err(|_| {
             StreamError::Conflict(format!(

@@ -15,15 +15,15 @@
 //! - No node uses the new number of partitions while another still uses the old one.
 //! - An *outbox*, a shard's durable queue of messages for other shards, sends a repetition to the
 //!   partition that has the first copy.
-//! - All messages of a moved key that went to its old partition lie before
-//!   `Growth::end_of_moved_keys`. The module `predecessors` makes the new partition wait for them.
+//! - All messages of a moved key that went to its old partition lie before `Growth::ends`, or in
+//!   `Growth::requeued`. The module `predecessors` makes the new partition wait for them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AdvanceGrowth, AskEnds, Growth, Records, ShardId, Stream, change_stream::Change, growth::Phase,
-    partition_request::Request,
+    AdvanceGrowth, AskEnds, Growth, Records, RequeuedRange, ShardId, Stream, change_stream::Change,
+    growth::Phase, partition_request::Request,
 };
 use cluster_state::meta::PARTITIONS_MAX;
 use futures_util::future::join_all;
@@ -138,29 +138,61 @@ impl Streams {
             );
         }
         let progress = self.ask_ends(earlier, stream.id).await?;
-        let is_finished = |(partition, now): (usize, &Records)| {
-            let end = growth.end_of_moved_keys(partition);
-            now.rewinds == stream.rewinds && end.is_some_and(|end| now.first_unfinished >= end)
+        let is_finished = |partition: usize, end: u64| {
+            let now = progress.get(partition);
+            now.is_some_and(|now| now.rewinds == stream.rewinds && now.first_unfinished >= end)
         };
-        if !stream.is_group() || !progress.iter().enumerate().all(is_finished) {
+        let mut ends = growth.ends.iter().enumerate();
+        let mut requeued = growth.requeued.iter();
+        if !stream.is_group()
+            || !ends.all(|(partition, end)| is_finished(partition, *end))
+            || !requeued.all(|range| is_finished(range.partition as usize, range.end))
+        {
             return None;
         }
         // From here on, the new partitions work even if the shards of the earlier ones are lost.
         growth.finished_at_rewinds = Some(stream.rewinds);
+        growth.requeued.clear();
         self.commit_phase(stream, &mut growth, Phase::Sealed).await
     }
 
-    /// Records a partition's present end in `Growth::requeue_ends`, after dead letters were
-    /// requeued in it. The partitions that took keys from it then wait for these messages too.
+    /// The offset of a partition's next message, or `None` if its shard does not answer.
+    pub(super) async fn ask_end(self: &Arc<Self>, stream: &Stream, partition: usize) -> Option<u64> {
+        let answers = self
+            .ask_ends(&[*stream.shards.get(partition)?], stream.id)
+            .await?;
+        Some(answers.first()?.end)
+    }
+
+    /// Records that dead letters were requeued in a partition, from the offset `start` to its
+    /// present end. The partitions that took keys from it then wait for these messages too.
     /// Returns `None` if the change was not confirmed.
-    pub(super) async fn record_requeue_end(self: &Arc<Self>, name: &str, partition: usize) -> Option<()> {
+    pub(super) async fn record_requeue(
+        self: &Arc<Self>,
+        name: &str,
+        partition: usize,
+        start: u64,
+    ) -> Option<()> {
         let stream = self.find(name)?;
         // The first growth after a partition was made applies to all of its successors.
         let is_later = |growth: &&Growth| partition < growth.partitions_before as usize;
         let mut growth = stream.growths.iter().find(is_later)?.clone();
-        let present = self.ask_ends(&[stream.shards[partition]], stream.id).await?;
-        growth.requeue_ends.resize(growth.partitions_before as usize, 0);
-        growth.requeue_ends[partition] = present.first()?.end;
+        let end = self.ask_end(&stream, partition).await?;
+        let partition = partition as u32;
+        if let Some(range) = growth
+            .requeued
+            .iter_mut()
+            .find(|range| range.partition == partition)
+        {
+            range.start = range.start.min(start);
+            range.end = end;
+        } else {
+            growth.requeued.push(RequeuedRange {
+                partition,
+                start,
+                end,
+            });
+        }
         growth.finished_at_rewinds = None;
         let phase = growth.phase();
         self.commit_phase(&stream, &mut growth, phase).await

@@ -228,8 +228,8 @@ impl Lender {
         });
     }
 
-    /// Updates `definition`. The blocked keys become unknown if the predecessors or their ends have
-    /// changed, as after a requeue of dead letters in one of them.
+    /// Updates `definition`. The blocked keys become unknown if dead letters were requeued in a
+    /// predecessor.
     fn follow_definition(&mut self) {
         let generation = self.streams.generation();
         if self.definition_generation.replace(generation) == Some(generation) {
@@ -239,8 +239,8 @@ impl Lender {
             return;
         };
         let known = self.definition.replace(Arc::clone(&stream));
-        let predecessors = stream.predecessors_of(partition);
-        if known.is_none_or(|known| known.predecessors_of(partition).ne(predecessors)) {
+        let requeued = stream.requeued_before(partition);
+        if known.is_none_or(|known| known.requeued_before(partition).ne(requeued)) {
             self.set_blocked_keys(None);
         }
     }

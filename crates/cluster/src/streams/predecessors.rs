@@ -94,10 +94,17 @@ impl Streams {
             .filter(|(stream, _)| stream.rewinds == rewinds)?;
         let is_keyed_by_topic = stream.is_keyed_by_topic;
         let mut keys = BTreeSet::new();
-        for (earlier, end) in Vec::from_iter(stream.predecessors_of(partition)) {
+        let mut ranges = Vec::new();
+        for (earlier, end) in stream.predecessors_of(partition) {
+            ranges.push((earlier, 0..end?));
+        }
+        for requeued in stream.requeued_before(partition) {
+            ranges.push((requeued.partition as usize, requeued.start..requeued.end));
+        }
+        for (earlier, range) in ranges {
             let mut read = ReadOpenKeys {
-                from: 0,
-                end: end?,
+                from: range.start,
+                end: range.end,
                 is_keyed_by_topic,
             };
             while read.from < read.end {

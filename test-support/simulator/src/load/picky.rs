@@ -66,6 +66,7 @@ async fn requeue_all(cluster: Cluster, group: String) -> Result<()> {
         numbers: Vec::new(),
         discards: false,
         left: 0..u64::MAX,
+        count: 0,
     };
     while !removal.left.is_empty() {
         streams.remove_dead_letters(&stream, 0, &mut removal).await?;

@@ -143,6 +143,7 @@ async fn take_out(
             numbers,
             discards,
             left,
+            count: 0,
         };
         while !removal.left.is_empty() {
             if part.in_parts && started.elapsed() >= PART_DURATION {
@@ -150,12 +151,11 @@ async fn take_out(
                 next = Ok(Some(format!("{}.{partition}.{start}.{end}", group.id)));
                 break 'partitions;
             }
-            match streams.remove_dead_letters(&group, partition, &mut removal).await {
-                Ok(removed) => count += removed,
-                Err(error) => {
-                    next = Err(failure(&group.name, &error));
-                    break 'partitions;
-                }
+            let step = streams.remove_dead_letters(&group, partition, &mut removal).await;
+            count += std::mem::take(&mut removal.count);
+            if let Err(error) = step {
+                next = Err(failure(&group.name, &error));
+                break 'partitions;
             }
         }
     }
