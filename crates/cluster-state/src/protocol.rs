@@ -3,28 +3,29 @@
 
 /// Message bodies in segment files, which is layout 3 of the data directory.
 pub const SEGMENTS: u32 = 4;
-/// Route patterns are replaced and removed.
+/// Route patterns (wildcard filters that stand for many routes) can be replaced and removed.
 pub const PATTERN_RETIREMENT: u32 = 5;
-/// Short records of checkpoints in sorted runs, which is layout 4 of the data directory.
+/// A checkpoint's short records are stored in sorted files (runs), which is layout 4 of the data
+/// directory.
 pub const RUNS: u32 = 6;
 /// A queue can have one copy of a message for each subscription identifier.
 pub const COPIES_PER_IDENTIFIER: u32 = 7;
-/// Large message bodies are sent between nodes separately from the calls that they belong to.
+/// Large message bodies are sent between nodes separately from the RPCs that they belong to.
 pub const CUT_BODIES: u32 = 7;
-/// Wall-clock dates are kept apart from the cluster's monotonic time. Sessions get the cluster's
-/// downtime back, and a stream's block covers a limited span of time.
+/// Wall-clock dates are kept apart from the cluster's monotonic time. Session expiry is extended by
+/// the cluster's downtime, and a block of a stream's messages covers a limited span of time.
 pub const CALENDAR: u32 = 7;
 /// A shard's outgoing messages may overtake earlier ones whose destination shard is unavailable.
 pub const OUTBOX_GAPS: u32 = 7;
-/// An integration's dead letters leave room for its backlog.
+/// An integration's dead letters (failed messages) leave room for its waiting messages.
 pub const BACKLOG_ROOM: u32 = 7;
-/// A stream can get more partitions, and new ones are spread over the nodes.
+/// A stream can get more partitions, and new partitions are spread over the nodes.
 pub const GROWING_STREAMS: u32 = 7;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///
 /// Data of earlier versions still opens. Such a cluster runs its Raft groups and its membership
-/// only, until all members have run a later version or are forgotten.
+/// only, until all members have run a later version or were removed by an operator.
 pub const OLDEST: u32 = 6;
 
 /// The latest version that this program supports. A cluster uses a version once every member

@@ -106,7 +106,7 @@ impl Membership {
         self.local.lease.is_in(Phase::Left)
     }
 
-    /// Updates everything that depends on the list of members: whether this node is alone,
+    /// Updates everything that depends on the list of members: whether this node is the only one,
     /// whether it syncs its log, and the links to its peers.
     pub(crate) fn refresh_members(&self) {
         let (count, me) = self.meta.read(|state| {

@@ -109,7 +109,7 @@ impl Routes {
     }
 
     /// Returns when every live node routes by this node's subscriptions to some filters, and by the
-    /// given routes to a shard. Returns at once on a node that is alone.
+    /// given routes to a shard. Returns at once on a cluster's only node.
     ///
     /// # Errors
     /// The meta group has no leader with a quorum, so the state of the routes is unknown.

@@ -16,10 +16,12 @@ const BYTES_MAX: usize = 4096;
 
 /// Returns the author to store with a will, whose topic includes the tenant's prefix.
 ///
-/// A client's own `acl`, from its token or the login service, is not stored. If it allows the will,
-/// the author gets a marker instead: a claim without a name, which no client can have.
+/// A client's own `acl`, from its token or the login service, is not stored. If it allows the will
+/// without the broker's rules, the author gets a marker instead: a claim without a name, which no
+/// client can have.
 ///
-/// A principal that is too large gives an empty author, which still marks the message as a will.
+/// A principal that is too large gives an empty author, which still tells the will from a stored
+/// QoS 2 message. The rules then see only the session's user name and client id.
 pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
     let principal = &access.admission.principal;
     let topic = will.publication.topic();

@@ -406,7 +406,7 @@ impl<S: Stream> Connection<S> {
         drop(self.attachment);
         hand_over(node, shared_messages);
         if !self.client.out.is_empty() {
-            // The kernel goes on sending to a slow line after the socket is closed.
+            // The kernel goes on sending to a slow network link after the socket is closed.
             self.socket.limit_unsent(mqtt_codec::PACKET_SIZE_MAX);
         }
         let farewell = write_rest(self.socket.stream(), &mut self.client.out, committed);

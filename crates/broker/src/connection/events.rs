@@ -17,8 +17,8 @@ impl<S: Stream> Connection<S> {
         self.delivering.send_session_queue(&mut self.client, out_max);
         let mut any = false;
         while self.client.out.len() < out_max && !self.delivering.has_leading_retained(&self.client) {
-            // A message takes at least one byte, so `out_max` also bounds their number. A slow line
-            // thus leaves most of a long backlog untouched.
+            // A message takes at least one byte, so `out_max` also bounds their number. A slow
+            // network link thus leaves most of a long backlog untouched.
             let count_max = out_max;
             let count = self.take_events(count_max, out_max, cx)?;
             any |= count > 0;

@@ -1,5 +1,7 @@
 //! Limits for clients, tenants and this node: rates, connections, sessions, retained messages and
-//! memory.
+//! memory. Further limits cover the work for connecting clients (`capacity`), connections that wake
+//! at once (`crowd`), log lines (`log_limit`), unpublished delivery reports (`pending_receipts`)
+//! and delayed messages (`timer_quota`).
 
 pub(crate) mod capacity;
 pub(crate) mod connection_slots;

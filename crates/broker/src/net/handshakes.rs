@@ -194,7 +194,7 @@ impl HandshakeSlot {
     }
 
     /// Runs a handshake with a time limit, which is extended while bytes are transferred over a
-    /// slow line. Returns `None` on a timeout.
+    /// slow network link. Returns `None` on a timeout.
     pub(crate) async fn with_progress_timeout<T>(
         &self,
         limit: Duration,

@@ -1,4 +1,4 @@
-//! The connections of this node by client id.
+//! The connections of this node by client id, and scans of them for operators.
 //!
 //! A client id has at most one connection. Its shard gives each connection an epoch, and the
 //! highest wins. To "fence" an epoch is to close the client's connection unless that is newer.
@@ -30,12 +30,12 @@ use crate::routing::mailbox::{Close, Mailbox, Successor};
 
 /// Seconds without an acknowledgement, after which a subscriber may count as stalled.
 const STALLED_S: u32 = 120;
-/// The load from which even a silent subscriber counts as stalled.
+/// The backlog, in messages or bytes, from which even a silent subscriber counts as stalled.
 const STALLED_IN_FLIGHT: u32 = 10;
 const STALLED_WAITING_BYTES: u64 = 64 * 1024;
 const STALLED_NAMES_MAX: usize = 3;
 
-/// A connection that has its client id.
+/// A connection whose claim to its client id has succeeded.
 #[derive(Clone, Debug)]
 pub(crate) struct Connected {
     pub(crate) epoch: Epoch,
@@ -82,11 +82,11 @@ pub(crate) struct ConnectionInfo {
     pub(crate) certificate_end: CertificateEnd,
     pub(crate) persistent: bool,
     /// The verified identity, if there are access rules, or if it has a certificate, groups or
-    /// claims.
+    /// token claims.
     pub(crate) principal: Option<Box<Principal>>,
     /// The user name, if sessions belong to their users.
     pub(crate) bound_user: Option<Box<str>>,
-    /// Deliveries without an acknowledgement, as of the connection's last turn.
+    /// Deliveries without an acknowledgement, as of the last pass of the connection's loop.
     pub(crate) in_flight: AtomicU32,
     /// Number of subscriptions that are not stored in a shard.
     pub(crate) subscriptions: AtomicU32,
@@ -192,7 +192,7 @@ impl Registry {
             }
             known.mailbox.take_over(Some(Successor {
                 address: connected.address,
-                // The shard has recorded the takeover already.
+                // The shard has recorded the takeover already, including any Clean Start.
                 discards: false,
             }));
         }
@@ -222,7 +222,8 @@ impl Registry {
 
     fn fence_with(&self, client: &str, epoch: Epoch, close: impl FnOnce(&Mailbox)) -> Option<Connected> {
         let mut clients = self.part_of(client);
-        // Ending a session does not affect a connection that is opening the next one.
+        // An administrative close passes `Epoch::MAX`. That must not affect a connection that is
+        // opening the next session.
         if let Some(claims) = clients.claims.get_mut(client)
             && epoch != Epoch::MAX
         {
@@ -282,8 +283,8 @@ impl Registry {
         totals
     }
 
-    /// Records the connected clients whose certificates near their end. They may not log in for
-    /// months.
+    /// Records the connected clients whose certificates expire soon. A check at login would miss
+    /// those that stay connected for months.
     pub(crate) fn note_certificates(&self, ending: &EndingCertificates, now_s: i64) {
         self.for_each(|connected| {
             let end = connected.facts.certificate_end;

@@ -46,7 +46,7 @@ impl Bans {
         self.by_key.len() - self.ended(now_ms).count()
     }
 
-    /// The bans in force whose keys follow this one, in order, with their keys.
+    /// The bans in force whose keys sort after the given key, in order, with their keys.
     pub fn after<'a>(&'a self, key: &str, now_ms: u64) -> impl Iterator<Item = (&'a str, &'a Ban)> + use<'a> {
         let bans = self.by_key.range::<str, _>((Excluded(key), Unbounded));
         let in_force = bans.filter(move |(_, ban)| is_in_force(ban, now_ms));

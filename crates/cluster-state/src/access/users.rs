@@ -67,13 +67,13 @@ impl Users {
         self.group_sizes.len()
     }
 
-    /// The users whose names follow this one, in order.
+    /// The users whose names sort after `name`, in order.
     pub fn after<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, &'a User)> + use<'a> {
         let users = self.by_name.range::<str, _>((Excluded(name), Unbounded));
         users.map(|(name, user)| (&**name, user))
     }
 
-    /// The groups whose names follow this one, in order, with their number of members.
+    /// The groups whose names sort after `name`, in order, with their number of members.
     pub fn groups_after<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, usize)> + use<'a> {
         let groups = self.group_sizes.range::<str, _>((Excluded(name), Unbounded));
         groups.map(|(name, size)| (&**name, *size))
@@ -122,7 +122,8 @@ impl Users {
         self.by_name.insert(name.into(), user);
     }
 
-    /// Removes a user, and marks the name as changed even if there is none.
+    /// Removes a user, and marks the name as dirty even if no such user exists. `change` relies on
+    /// that for new users.
     pub(super) fn remove(&mut self, name: &str) -> Option<User> {
         self.dirty.insert(name.to_owned());
         let user = self.by_name.remove(name)?;

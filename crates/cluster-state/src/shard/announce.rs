@@ -1,9 +1,10 @@
 //! Tracks which topic filters have a route to this shard.
 //!
 //! A publisher's node sends a message here only if it knows a *route*: a record that this shard
-//! wants a filter. Every plain subscription above QoS 0 needs one before its SUBACK. Routes are
-//! stored outside the shard, so one log entry cannot change both. The shard therefore records which
-//! filters are *announced*, meaning that all nodes use their route.
+//! wants a filter. Every non-shared subscription above QoS 0 needs one before its SUBACK. Routes
+//! are stored in the cluster-wide Raft group (the meta group), so one log entry cannot change both.
+//! The shard therefore records which filters are *announced*, meaning that all nodes use their
+//! route.
 //!
 //! Example: entry 10 subscribes to `a/#`, which is now `missing`. The caller adds the route with
 //! version 10, and commits `Announce`. Further subscribers of `a/#` need not wait. When the last
@@ -146,8 +147,9 @@ fn encode() -> Vec<u8> {
 }
 
 impl ShardState {
-    /// Marks filters as announced. The command is ignored if any filter was withdrawn at or after
-    /// its version, because its routes may be gone. The shard's leader then announces them again.
+    /// Marks filters as announced. The command is ignored if the shard withdrew any filter, even an
+    /// unrelated one, at or after its version, because its routes may be gone. The shard's leader
+    /// then announces them again.
     pub(super) fn announce(&mut self, command: &Announce) -> ShardResponse {
         let filters = &command.filters;
         if !filters.iter().all(|filter| is_plain(filter)) {
@@ -190,7 +192,7 @@ impl ShardState {
         claimed.filter(|filter| !self.announcements.unused.contains(*filter))
     }
 
-    /// Like `routes_after`, with the announced filters that no subscription needs. These must keep
+    /// Like `routes_after`, plus the announced filters that no subscription needs. These must keep
     /// their routes, because a new subscription would not announce them again.
     pub fn claimed_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
         self.announcements.claimed_after(after)
@@ -221,8 +223,8 @@ impl ShardState {
         missing.map(ToString::to_string).collect()
     }
 
-    /// Whether the filter is not announced and has no subscription above QoS 0. A route that the
-    /// meta group still has for it must also be withdrawn with `Unannounce` before it is removed.
+    /// Whether the filter is not announced and has no subscription above QoS 0. Even such a filter
+    /// must be withdrawn with `Unannounce` before a leftover route for it is removed.
     pub fn has_no_use_for(&self, filter: &str) -> bool {
         !self.announcements.announced.contains(filter) && !self.needs_route(filter)
     }

@@ -103,8 +103,8 @@ impl ShardState {
         answer::appended(counts.sessions, counts.dropped)
     }
 
-    /// Finds the plain subscriptions that match a message, grouped by session. The order of the
-    /// sessions differs between replicas.
+    /// Finds the non-shared subscriptions that match a message, grouped by session. The order of
+    /// the sessions differs between replicas.
     fn find_matches(&self, publication: &Publication, matches: &mut Vec<Match>) {
         self.filters.for_each_match(&publication.topic, |subscribers| {
             matches.extend(subscribers.iter().map(|(session, options)| Match {

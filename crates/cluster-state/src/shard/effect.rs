@@ -37,7 +37,8 @@ pub enum Effect {
         /// Whether `expiry_s` was the server's limit.
         is_expiry_capped: bool,
     },
-    /// The shard got its first plain subscription above QoS 0 for a filter, or lost its last one.
+    /// The shard got its first non-shared subscription above QoS 0 for a filter, or lost its last
+    /// one.
     RoutesChanged {
         /// The topic filter.
         filter: Arc<str>,

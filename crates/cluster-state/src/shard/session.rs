@@ -138,7 +138,7 @@ impl StoredSession {
         self.connected || self.expires_at_ms.is_none_or(|at| at > now_ms)
     }
 
-    /// Whether the queue has room for so many messages with this size in total.
+    /// Whether the queue has room for this many messages with this size in total.
     pub(crate) fn has_room(&self, messages: u64, bytes: u64) -> bool {
         self.limits.has_room(&self.queue, messages, bytes)
     }

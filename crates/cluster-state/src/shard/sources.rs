@@ -17,7 +17,8 @@ use cluster_proto::{OutboxGaps, RewindSource, ShardResponse, SharedNumbers, Sour
 use super::{OUTBOX_BATCH_MAX, ShardState, answer};
 use crate::Offsets;
 
-/// The window's key for appends to plain subscriptions. No shared subscription or stream has it.
+/// The window's key for appends to non-shared subscriptions. No shared subscription or stream has
+/// it.
 const PLAIN: &str = "";
 /// The window's key for commands that store a retained message.
 const RETAINED: &str = "#";
@@ -31,7 +32,7 @@ pub fn source_number(outbox_number: u64) -> u64 {
 /// several commands, and each is applied once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SourceCommand<'a> {
-    /// Append to the queues of all plain subscriptions.
+    /// Append to the queues of all non-shared subscriptions.
     Append,
     /// Like `Append`, but out of order, with the floor. A repetition may have either form.
     AppendFrom(u64),

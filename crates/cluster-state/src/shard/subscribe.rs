@@ -1,9 +1,9 @@
 //! Subscriptions of persistent sessions. Plain ones are matched in the shard. Members of shared
 //! subscriptions are known to all nodes, and the publisher's node selects one.
 //!
-//! A plain subscription above QoS 0 needs a *route*, which makes publishers send matching messages
-//! to this shard. Its filter is *announced* once all nodes use the route, and the SUBACK waits for
-//! that. QoS 0 messages are not queued, so they need no route to the shard.
+//! A non-shared subscription above QoS 0 needs a *route*, which makes publishers send matching
+//! messages to this shard. Its filter is *announced* once all nodes use the route, and the SUBACK
+//! waits for that. QoS 0 messages are not queued, so they need no route to the shard.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -140,7 +140,7 @@ impl ShardState {
         self.sessions.near_limit()
     }
 
-    /// Counts the plain subscriptions that match a topic, without visiting each of them.
+    /// Counts the non-shared subscriptions that match a topic, without visiting each of them.
     pub fn fan_out(&self, topic: &str) -> usize {
         let mut count = 0;
         self.filters
@@ -183,8 +183,8 @@ impl ShardState {
             .collect()
     }
 
-    /// Visits the sessions whose plain subscriptions queue messages of this topic. A session may be
-    /// visited several times.
+    /// Visits the sessions whose non-shared subscriptions queue messages of this topic. A session
+    /// may be visited several times.
     pub fn keepers(&self, topic: &str, visit: &mut dyn FnMut(&Arc<str>)) {
         self.filters.for_each_match(topic, |subscribers| {
             for (id, _) in subscribers.iter().filter(|(_, options)| options.qos > 0) {
@@ -268,7 +268,7 @@ impl ShardState {
         !self.filters.is_empty()
     }
 
-    /// Whether the shard has a plain subscription above QoS 0 that matches this topic.
+    /// Whether the shard has a non-shared subscription above QoS 0 that matches this topic.
     pub fn has_route_for(&self, topic: &str) -> bool {
         let mut found = false;
         self.filters
@@ -276,7 +276,8 @@ impl ShardState {
         found
     }
 
-    /// Filters with plain subscriptions above QoS 0. `Effect::RoutesChanged` reports the changes.
+    /// Filters with non-shared subscriptions above QoS 0. `Effect::RoutesChanged` reports the
+    /// changes.
     pub fn routes(&self) -> impl Iterator<Item = String> {
         self.filters
             .iter()

@@ -110,7 +110,7 @@ pub struct PeerConfig {
     /// Nodes to contact at the first start, as `host:port`. May include this node. Without seeds,
     /// the node founds a cluster alone.
     pub seeds: Vec<String>,
-    /// Number of nodes that found the cluster together. The nodes wait until so many are there.
+    /// Number of nodes that found the cluster together. The nodes wait until this many are there.
     pub expect: usize,
     /// Number of replicas of a shard, if there are enough nodes.
     pub replication_factor: usize,

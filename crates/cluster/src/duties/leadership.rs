@@ -1,5 +1,7 @@
 //! Transfers of leaderships: to the preferred replica of a shard, and away from a node that stops,
-//! is out of service, is sick, or is too slow to grant leases.
+//! is draining, is unfit (slow, damaged or unreachable), or is too slow to grant leases. A *lease*
+//! is a node's time-limited permission to serve clients, from the leader of the cluster-wide meta
+//! group.
 //!
 //! For example, a restarted node leads nothing. Once it is ready, the other nodes hand back the
 //! shards whose placement lists it first. A leadership only goes to a voter that has caught up.
@@ -21,12 +23,13 @@ use crate::raft::{Machine, RaftGroup};
 use crate::shard::{Shard, Shards, Slot};
 use crate::time::next_tick;
 
-/// Pause between two transfers of one shard's leadership.
+/// Pause between two transfers of one Raft group's leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit for a node to transfer everything that it leads.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(200);
-/// Interval at which a slow leader checks for its quorum. A starved process runs only briefly.
+/// Interval at which a slow leader checks for its quorum. A process that is short of CPU may have
+/// one only briefly.
 const QUORUM_PAUSE: Duration = Duration::from_millis(5);
 /// Interval at which a node checks whether it should lead.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,8 +75,8 @@ impl Leadership {
         }
     }
 
-    /// Transfers leaderships while this node should have none. It can still be elected, since a
-    /// group may have no other candidate.
+    /// Runs forever, and transfers leaderships whenever this node should have none. The node can
+    /// still be elected, since a group may have no other candidate.
     pub(crate) async fn run_hand_over(&self) {
         let handing_over = async {
             loop {
@@ -92,8 +95,8 @@ impl Leadership {
         futures_util::future::join(handing_over, self.step_down_when_slow()).await;
     }
 
-    /// Transfers the meta group after this leader had no recent quorum for a lease. Its heartbeats may
-    /// be frequent enough to prevent an election, and all leases would lapse.
+    /// Transfers the meta group after this leader could not grant a lease for lack of a recent
+    /// quorum. Otherwise its heartbeats might still prevent an election while all leases lapse.
     async fn step_down_when_slow(&self) {
         fault!(self.local.config.faults, leads_slowly => return);
         let group = &self.meta.group;

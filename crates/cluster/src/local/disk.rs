@@ -1,4 +1,4 @@
-//! Behaviour while the disk is nearly full. A node that is alone refuses new data and goes on with
+//! Behaviour while the disk is nearly full. A cluster's only node refuses new data and goes on with
 //! everything else until there is room. In a cluster, a node stops when its disk is full, and the
 //! other replicas take over.
 //!

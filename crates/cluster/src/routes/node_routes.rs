@@ -59,8 +59,8 @@ impl Routes {
     }
 
     /// Keeps the table up to date with what this node's clients subscribe to. Does nothing while
-    /// the node is alone. When it gets peers, this announces the routes to its shards, and then
-    /// calls `has_grown`.
+    /// the node is the only member. When it gets peers, this announces the routes to its shards,
+    /// and then calls `has_grown`.
     pub(crate) async fn run_announcer(&self, has_grown: impl Fn()) {
         let lease = &self.local.lease;
         loop {

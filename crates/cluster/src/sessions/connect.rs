@@ -17,8 +17,8 @@ use crate::shard::command;
 /// Number of subscriptions and deliveries that one command releases. Applying it takes one or two
 /// milliseconds.
 const RELEASED_PER_BATCH: u32 = 1_000;
-/// Every so many parts, their size grows by `RELEASED_PER_BATCH`, so that a client does not wait
-/// long for the end of a very large old session.
+/// Each time after this many parts, their size grows by `RELEASED_PER_BATCH`, so that a client does
+/// not wait long for the end of a very large old session.
 const PARTS_PER_SIZE_STEP: u32 = 20;
 
 impl Sessions {

@@ -2,7 +2,8 @@
 //! index of the queues cannot, so the longest queues are shortened when memory runs out.
 //!
 //! All queues of a shard are cut to one length. For example, dropping 6 deliveries from queues of
-//! 10, 6 and 2 leaves 5, 5 and 2. A delivery is dropped by acknowledging it in the client's name.
+//! 10, 6 and 2 leaves 5, 5 and 2. A delivery (one message in one queue) is dropped by acknowledging
+//! it in the client's name. The session's limits decide whether the oldest or the newest go.
 
 use std::sync::Arc;
 
@@ -31,8 +32,9 @@ impl Shards {
     }
 
     /// Drops messages from the longest queues of disconnected clients, in the shards that this node
-    /// leads. `thousandths` is the share of all queued deliveries to drop. Shards whose index takes
-    /// less than their part of `kept_bytes` are skipped. Returns the number of dropped deliveries.
+    /// leads. `thousandths` is the share of those clients' deliveries to drop in each shard. A
+    /// shard is skipped if its index takes at most `kept_bytes` divided by this node's number of
+    /// replicas. Returns the number of dropped deliveries.
     pub async fn shorten_queues(&self, thousandths: u64, kept_bytes: u64) -> u64 {
         let replicas = self.slots.iter().filter(|slot| slot.replica().is_some()).count();
         let kept_bytes = kept_bytes / replicas.max(1) as u64;

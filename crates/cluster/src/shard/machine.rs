@@ -211,8 +211,8 @@ impl Shard {
         })
     }
 
-    /// Whether CONNECTs and DISCONNECTs of these clients need no sync: the node is alone, and they
-    /// replace nothing that a restart would keep. A restart ends all connections anyway.
+    /// Whether CONNECTs and DISCONNECTs of these clients need no sync: the node is the only member,
+    /// and they replace nothing that a restart would keep. A restart ends all connections anyway.
     /// An entry with only unacknowledged retained messages has no clients.
     pub(crate) fn is_transient(&self, clients: &[String]) -> bool {
         if !self.node.remote_owners.is_alone() {
@@ -259,7 +259,7 @@ impl Shard {
         look(&memory.state, LogIndex(crate::meta::index_of(&memory.applied)))
     }
 
-    /// Starts to notify the broker of effects. On a node that is alone, the shard also reports the
+    /// Starts to notify the broker of effects. On a cluster's only node, the shard also reports the
     /// members of shared subscriptions; otherwise the meta group does.
     pub(crate) fn enable_effects(&self, alone: bool) {
         self.has_effects.store(true, Ordering::Release);

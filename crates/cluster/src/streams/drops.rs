@@ -1,4 +1,5 @@
-//! Counts and logs the messages that the partitions led by this node have lost or refused.
+//! Counts and logs the messages that the partitions led by this node have lost or refused. A
+//! *group* here is a shared subscription with a stored backlog.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,17 +15,20 @@ use tracing::{info, warn};
 
 use crate::shard::Shards;
 
-/// The log gets at most so many lines in this time. Further drops are added up for a later line.
+/// The log gets at most this many lines per `LOG_INTERVAL`. Further drops are added up for a later
+/// line.
 const LINES_MAX: usize = 20;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The most entries in `Drops::unlogged`. Further drops appear only in the metric.
 const UNLOGGED_MAX: usize = 10_000;
-/// A deleted stream's name is kept this long, since its shards drop its messages afterwards.
+/// A deleted stream's name stays in `Drops` this long, since its shards drop its messages
+/// afterwards.
 const NAME_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of names that are kept after a drop.
+/// Maximum number of names in `StreamNames`.
 const NAMES_MAX: usize = 1000;
 
-/// The names of streams that have lost messages, by id. The oldest streams are forgotten first.
+/// The names of streams that have lost messages, by id, for lookups even after their deletion. The
+/// oldest streams are forgotten first.
 #[derive(Default)]
 pub(super) struct StreamNames(Mutex<BTreeMap<u64, String>>);
 
@@ -58,7 +62,7 @@ impl Drops {
             "flotilla_stream_drops_total",
             "Messages that streams and groups have lost or refused, in the partitions that this node leads"
         );
-        // A rate needs the series before its first drop.
+        // Prometheus' `rate()` needs the series before its first drop.
         for limit in [SizeLimit::Stream, SizeLimit::Disk] {
             for reason in [StreamDrop::History, StreamDrop::Backlog, StreamDrop::Refused] {
                 counter_of(reason(limit)).increment(0);
@@ -137,7 +141,7 @@ fn limit_of(reason: StreamDrop) -> &'static str {
         StreamDrop::History(limit) | StreamDrop::Backlog(limit) | StreamDrop::Refused(limit) => match limit {
             SizeLimit::Stream => "bytes_max",
             SizeLimit::Disk | SizeLimit::Ceiling => "queues.disk_bytes_max",
-            // Log entries of version 0.2.0 do not name their limit.
+            // Raft entries of version 0.2.0 do not name their limit.
             SizeLimit::Unknown => "size",
         },
         StreamDrop::DeadLetters => "dead_letters",

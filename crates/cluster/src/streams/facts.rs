@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Streams;
 use crate::base::{Ask, simulation_env};
 
-/// Rates are averaged over the time between the oldest and the newest of so many samples.
+/// Rates are averaged over the time between the oldest and the newest of this many samples.
 const SAMPLES: usize = 6;
 /// Deleted messages may always occupy the disk budget divided by this, before files are compacted.
 const DELETED_BYTES_DIVISOR: u64 = 16;

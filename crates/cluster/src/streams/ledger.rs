@@ -1,5 +1,6 @@
-//! Decides which member of a worker group gets which messages of one partition. The ledger does no
-//! I/O and is not replicated: a new leader rebuilds it from the members' requests.
+//! Decides which member of a worker group (a shared subscription with a stored backlog) gets which
+//! messages of one partition of that backlog. The ledger does no I/O and is not replicated: a new
+//! leader rebuilds it from the members' requests.
 //!
 //! A request has the member's *credit* (the most messages that it wants) and the offsets that it
 //! holds. For example, `report` notes a credit of two, and `add` enters offsets 0 to 9. `assign`
@@ -30,10 +31,10 @@ use keys::KeyedMessages;
 use member::Member;
 use roster::Roster;
 
-/// The number of entries at which reading stops. A waiting message with a key takes one entry, and
-/// so does a range of others. This also bounds the gaps in the partition's finished offsets.
+/// Reading stops when the ledger tracks this many items: keyed or deferred messages, and ranges in
+/// `waiting`. This also bounds the gaps in the partition's finished offsets.
 const ENTRIES_MAX: usize = 100_000;
-/// The number of next members in turn among which `assign_in_turn` looks for the slowest.
+/// `assign_in_turn` compares the speed (`request.run`) of this many members, the next in turn.
 const COMPARED_MEMBERS: usize = 16;
 
 /// Identifies a member. The order of the fields keeps the members of one client next to each other.
@@ -59,8 +60,8 @@ pub(super) struct Ledger {
     /// declined, and the others are in `keyed`.
     waiting: Offsets,
     keyed: KeyedMessages,
-    /// The keys that must not be lent yet, because an older partition has earlier messages with
-    /// them.
+    /// The keys that must not be lent yet, because a partition from before the stream grew has
+    /// earlier messages with them.
     blocked_keys: BlockedKeys,
     /// The messages with blocked keys, as offset to (partition key, key for the strategy).
     deferred: BTreeMap<u64, (u32, Option<u32>)>,
@@ -160,8 +161,8 @@ impl Ledger {
         self.members_changed();
     }
 
-    /// Lets messages wait again that a member no longer has. Unread ones come with their page,
-    /// and deferred ones when their key is released.
+    /// Lets messages wait again that a member no longer has. Those from `read_to` on come with a
+    /// later `add`, and deferred ones when their key is released.
     fn take_back(&mut self, id: &MemberId, offsets: &Offsets) {
         let is_keyed = self.is_keyed();
         let Some(member) = self.members.get_mut(id) else {
@@ -184,7 +185,8 @@ impl Ledger {
     fn members_changed(&mut self) {
         self.unassign_queues();
         self.read_declined_again();
-        // Members with QoS 0 have no window, so they would take everything from the others.
+        // Members with QoS 0 have no window (limit on messages in flight), so they would take
+        // everything from the others.
         let has_window = |member: &Member| !member.request.is_retiring && !member.request.is_qos_0;
         let takes_qos_0 = !self.members.values().any(has_window);
         let mut members = self.members.iter_mut().peekable();
@@ -307,8 +309,8 @@ impl Ledger {
     }
 
     /// Gives each member with room an equal *run* of consecutive messages, which keeps the sets of
-    /// offsets small. Fast members get more than their share, which saves requests. Returns true if
-    /// any member got a message.
+    /// offsets small. If even the slowest can take more than an even share, the runs are longer and
+    /// reach fewer members, which saves requests. Returns true if any member got a message.
     fn assign_in_turn(&mut self) -> bool {
         let count = self.members.len();
         let first = match self.strategy {

@@ -1,5 +1,6 @@
 //! One subscription that gets its messages from a stream's partitions. A *member* of a worker group
-//! borrows messages as *loans*, and commits which are finished. A *reader* only keeps a position.
+//! (a shared subscription with a stored backlog) borrows messages as *loans*, and commits which are
+//! finished. A *reader* only keeps a position.
 //!
 //! Fetching too few messages leaves the client idle, and fetching too many keeps them from other
 //! members. So the *target* is the room in the client's window plus the messages that it finishes
@@ -33,7 +34,7 @@ const UNSENT_MAX: usize = 2048;
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 const RETURN_AFTER_MS: u64 = 250;
 /// The partition that has waited longest is asked this much earlier if room is scarce. Otherwise
-/// the nearest one would always win.
+/// the one with the lowest latency would always win.
 const HEAD_START_MS: u64 = 30;
 /// The longest time that a membership keeps its turn while it fetches messages.
 const REFETCH_MS: u64 = 150;
@@ -62,12 +63,13 @@ pub(super) struct Membership {
     request_count: u64,
     /// A counter whose increase tells the partitions to offer declined messages again.
     rules_version: u64,
-    /// Whether the client's rules or packet size have forbidden a message at this `rules_version`.
+    /// Whether the client's access rules or packet size have forbidden a message at this
+    /// `rules_version`.
     has_declined: bool,
     /// Whether the first unsent message waits because a message that may crash the client is being
     /// isolated. That first message is not returned to the group.
     pub(super) is_held_back: bool,
-    /// Whether messages were returned for lack of room, so that the group probably has some.
+    /// Whether messages were returned for lack of room, so that the group probably has a backlog.
     needs_refetch: bool,
     /// The time until which other subscriptions wait for that refetch.
     turn_ends_at: Option<u64>,
@@ -200,11 +202,11 @@ impl Membership {
         self.is_retiring && self.partitions.iter().all(Partition::is_idle)
     }
 
-    /// The number that a message's packet id follows from. It is the same on every connection,
-    /// also after the stream has grown, without anything being stored for that. [MQTT-4.4.0-1]
+    /// The number that a message's packet id follows from. It is the same on every connection, also
+    /// after the stream got more partitions, and need not be stored. [MQTT-4.4.0-1]
     pub(super) fn packet_id_seed(&self, loan: &Loan) -> u64 {
         let mut growths = self.stream.iter().flat_map(|stream| &stream.growths);
-        // The first growth after the message was stored has the number of partitions at that time.
+        // Use the partition count from when the message was stored. The next growth recorded it.
         let later = growths.find(|growth| match growth.ends.get(loan.partition) {
             Some(end) => loan.offset < *end,
             None => growth.ends.is_empty(),

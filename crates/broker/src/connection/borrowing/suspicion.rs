@@ -44,7 +44,7 @@ pub(super) fn is_last_delivery(earlier_failures: u32, deliveries_max: u32) -> bo
 }
 
 impl Suspicion {
-    /// Decides whether a message with so many failures may join those in flight.
+    /// Decides whether a message with this many failures may join those in flight.
     pub(super) fn send_mode(
         &mut self,
         failures: u32,
@@ -116,7 +116,7 @@ mod tests {
 
     const WINDOW: usize = 64;
 
-    /// Sends messages with so many failures until one is held back or the window is full.
+    /// Sends messages with this many failures until one is held back or the window is full.
     fn fill(suspicion: &mut Suspicion, failures: u32, steady: u64) -> usize {
         let mut count = 0;
         while count < WINDOW && suspicion.send_mode(failures, count, WINDOW, steady) != SendMode::Later {

@@ -6,7 +6,8 @@
 //! repeat some. A PUBREC is always committed before its PUBREL is sent.
 //!
 //! A *copy* is a retained message that was queued for a new subscription. It is skipped if the
-//! client already has a newer value. A *round* is a periodic batch of proposals.
+//! client already has a newer value. A *round* is a periodic batch of proposals: one that `Joins`
+//! waits for it, and one that `Skips` is sent at once.
 
 use cluster::proto::{self, ReceiptKind, SequenceRange, shard_command::Command};
 use cluster::{Fetch, LONG_ROUND, RoundRole};
@@ -20,9 +21,9 @@ use crate::routing::message::{from_stored, qos_of};
 
 /// Messages fetched from the replicated queue at once.
 const FETCH_MESSAGES: usize = 256;
-/// The most bytes in a fetch, on a fast line.
+/// The most bytes in a fetch, on a fast network link.
 const FETCH_BYTES: usize = 512 * 1024;
-/// The most finished deliveries that may wait.
+/// The most finished deliveries that may wait to be proposed.
 const FINISHED_MAX: usize = 1000;
 
 impl Delivering {
@@ -65,7 +66,8 @@ impl Delivering {
                     self.work.pull = false;
                     self.sent_to = self.sent_to.max(next_sequence);
                     self.copies_fetched(usize::MAX);
-                    // A SUBSCRIBE under way, or a further page, may still add copies.
+                    // A SUBSCRIBE under way, or a further page of retained messages, may still add
+                    // copies.
                     self.work.superseded.in_queue &= operation.is_running() || self.work.cursors.is_some();
                 }
                 Fetch::Ready {
@@ -134,7 +136,7 @@ impl Delivering {
                 .session
                 .skip_durable(queued.sequence, DeliveryEnd::Outdated);
         }
-        // A copy stored by another version has no publisher; it is not a new value.
+        // A copy stored by another broker version has no publisher; it is not a new value.
         let is_published = !(queued.retain && queued.publication.publisher.is_empty());
         let is_new_value = message.retain && is_published && self.awaits_copies();
         let delivery = client.seen(Delivery {
@@ -145,7 +147,7 @@ impl Delivering {
             expires_at: message.expires_at.map(u64::from),
             share: None,
         });
-        // Rules may have changed since it was queued.
+        // Access rules may have changed since it was queued.
         let Some(delivery) = delivery.filter(|delivery| client.may_receive(delivery)) else {
             client.session.skip_durable(queued.sequence, DeliveryEnd::Denied);
             return;
@@ -172,7 +174,8 @@ impl Delivering {
         }
     }
 
-    /// After a read: proposes its PUBRECs, and the finished deliveries if their time has come.
+    /// After a read from the socket: proposes its PUBRECs, and the finished deliveries if their
+    /// time has come.
     pub(crate) fn flush_acknowledgements(&mut self, client: &mut Client) {
         if !self.work.received.is_empty() {
             let sequences = std::mem::take(&mut self.work.received);
@@ -231,8 +234,8 @@ fn take_acknowledgements(client: &mut Client) -> proto::ShardCommand {
     if finished.iter().any(|(.., end)| *end != DeliveryEnd::Acknowledged) {
         outcomes.extend(finished.iter().map(|(.., end)| i32::from(outcome_of(*end))));
     }
-    // Lost acknowledgements mean repeated deliveries with DUP, which QoS 1 allows and QoS 2
-    // catches.
+    // Lost acknowledgements mean repeated deliveries with DUP, which QoS 1 allows. With QoS 2, the
+    // stored PUBREC prevents a second PUBLISH.
     cluster::command(Command::Acknowledge(proto::Acknowledge {
         client: client.id().to_string(),
         epoch: client.handle.epoch.0,

@@ -104,7 +104,8 @@ impl Delivering {
         self.work.retained.pop_front()
     }
 
-    /// Whether a fast line and the largest window would have taken the waiting retained messages.
+    /// Whether a fast network link and the largest window would have taken the waiting retained
+    /// messages.
     fn may_read_ahead(&self, client: &Client) -> bool {
         let waiting = &self.work.retained;
         let fits =

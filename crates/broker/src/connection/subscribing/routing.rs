@@ -190,7 +190,7 @@ impl RoutedSubscription {
     }
 }
 
-/// Withdraws plain subscriptions. A task takes the rest of a long list; the mailbox takes no
+/// Withdraws non-shared subscriptions. A task takes the rest of a long list; the mailbox takes no
 /// messages for them.
 fn withdraw_in_batches(
     handle: &SessionHandle,

@@ -6,7 +6,7 @@ use foldhash::HashSet;
 
 use crate::connection::handle::SessionHandle;
 
-/// Maximum number of filters in one command. Applying so many takes a few milliseconds.
+/// Maximum number of filters in one command. Applying this many takes a few milliseconds.
 const FILTERS_MAX: usize = 1_000;
 
 /// Stores subscriptions. Returns `None` if none of them is stored.

@@ -309,7 +309,7 @@ impl SubscribeHandler<'_> {
             join(joinings).await.map(|()| announced)
         }
         .boxed();
-        // A node that is alone seldom has to wait.
+        // A cluster's only node seldom has to wait.
         match (&mut announcing).now_or_never() {
             Some(announced) => self.subscribe_announced(pending, announced),
             None => self.wait_for(announcing.map(|announced| Step::Announced(pending, announced))),

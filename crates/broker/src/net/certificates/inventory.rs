@@ -53,7 +53,7 @@ impl Kind {
 pub enum Status {
     /// Nothing to do.
     Valid = 0,
-    /// It expires soon. An expired CA stays at this level: nodes still trust it.
+    /// The certificate expires soon. An expired CA stays at this level: nodes still trust it.
     Expiring = 1,
     /// New connections fail.
     Unusable = 2,

@@ -114,7 +114,7 @@ impl Blocks {
         self.insert(block);
     }
 
-    /// Appends a body with so many messages, and takes over a reference to it.
+    /// Appends a body with this many messages, and takes over a reference to it.
     pub(super) fn push(&mut self, message: MessageId, count: u32, bytes: u64, at_ms: u64) {
         self.insert(Block::new(message, self.end, count, bytes, at_ms));
         self.end += u64::from(count);

@@ -1,4 +1,6 @@
-//! The identities of connected clients, which only the node of a connection knows.
+//! The identities of connected clients, which only the node of a connection knows. An identity
+//! (user, address, groups, claims, certificate) travels as an `Author`, the form in which wills
+//! store it.
 
 use std::collections::HashMap;
 
@@ -9,7 +11,7 @@ use futures_util::future::join_all;
 use super::super::Ops;
 use super::connections::clients_by_node;
 
-/// Clients in one question. An identity has up to 4 KiB.
+/// The most clients in one request to a node. An identity has up to 4 KiB.
 const CLIENTS_PER_QUESTION: usize = 250;
 
 impl Ops {

@@ -4,7 +4,7 @@
 //!
 //! A route leads from a filter to a node or shard with subscribers. Most routes are in the meta
 //! group. *Keyed* routes are divided among the shards' nodes, their *holders*, which have to be
-//! asked. A node that is alone announces no routes, so its replicas are read instead.
+//! asked. A cluster's only node announces no routes, so its replicas are read instead.
 
 use std::collections::BTreeMap;
 
@@ -161,7 +161,7 @@ impl Ops {
         let announcer = &self.routes.announcer;
         let found = page.first_of(|behind| announcer.wanted_after(behind, NAMES_PER_BATCH));
         for (filter, connections) in found.await {
-            // A node that is alone has no routes to itself in the routing table.
+            // A cluster's only node has no routes to itself in the routing table.
             let own = self.local.is_alone().then(|| NodeRoute {
                 node: self.local.id,
                 qos_0_only: announcer.wants_qos_0_only(&filter),
@@ -224,7 +224,7 @@ impl Ops {
             }
             last.clone_from(&filter);
             let route = routes.entry(filter).or_default();
-            // The shards of a node that is alone have counted their members already.
+            // The shards of a cluster's only node have counted their members already.
             route.members += usize::from(!alone || member.shard.is_none());
             route.connections_here += usize::from(member.node_id() == self.local.id);
             route.add_destinations_of(&member);

@@ -6,17 +6,17 @@ use super::super::Ops;
 
 const MEMBERS_PER_BATCH: usize = 1_000;
 
-/// A cursor over the members of shared subscriptions, sorted by filter and client id. On a node
-/// that is alone, it finds only the connected ones.
+/// A cursor over the members of shared subscriptions, sorted by filter and client id. In a
+/// single-node cluster, it finds only the connected ones.
 pub(super) struct ShareMembers<'a> {
     ops: &'a Ops,
-    /// Filter and client id of the last member that was read.
+    /// Filter and client id of the member after which the next piece begins.
     behind: (String, String),
     piece: std::vec::IntoIter<(String, ShareMember)>,
 }
 
 impl<'a> ShareMembers<'a> {
-    /// Starts after the last member of a filter.
+    /// Starts after the last member of a filter: appending NUL gives the next possible filter.
     pub(super) fn after(ops: &'a Ops, filter: &str) -> Self {
         Self {
             ops,
@@ -25,7 +25,7 @@ impl<'a> ShareMembers<'a> {
         }
     }
 
-    /// The next member, with its complete filter.
+    /// The next member, with its filter including `$share/<group>/`.
     pub(super) async fn next(&mut self) -> Option<(String, ShareMember)> {
         if self.piece.len() == 0 {
             tokio::task::yield_now().await;

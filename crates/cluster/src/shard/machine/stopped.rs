@@ -1,4 +1,6 @@
-//! Reads a shard from the disk of a node that is not running, for a recovery.
+//! Reads a shard from the disk of a node that is not running, so that an operator who recovers a
+//! cluster from that disk can list and drop its delayed messages. As at a start, the files of
+//! message bodies are cut back to the checkpoint.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,5 +1,5 @@
 //! The dates of a cluster. They follow the wall clock of most nodes, which each lease reports. A
-//! node that is alone follows its own.
+//! cluster's only node follows its own.
 //!
 //! The cluster's *time* is monotonic, and a *date* is that time plus an offset. If the wall clocks
 //! are set an hour ahead, an *era* with a new offset begins. Earlier times keep their dates,
@@ -40,7 +40,7 @@ impl Dates {
 }
 
 impl ClusterClock {
-    /// The present time. A node that is alone first begins a new era if its wall clock was set.
+    /// The present time. A cluster's only node first begins a new era if its wall clock was set.
     pub(crate) fn dated_now_ms(&self) -> u64 {
         self.follow_own_wall();
         self.now_ms()
