@@ -76,7 +76,7 @@ storm --restart [--clients N]
   Restarts a broker, and reconnects N clients at once (default 20000).
 
 integrations [--flotilla FILE]
-  Measures a bridge, HTTP and PostgreSQL, and the memory while a target is away.
+  Measures a bridge, HTTP and PostgreSQL.
 
 users [--flotilla FILE]
   Imports a million users into three nodes, exports them, and replaces a node.

@@ -119,7 +119,6 @@ fn in_own_folder(name: &str) -> Result<()> {
         Source::Conda(package) => conda_package(package, &folder),
         Source::Maven(artifacts) => maven_artifacts(artifacts, &folder),
         Source::Go(packages) => go_packages(packages, &folder),
-        Source::GoProgram(package) => go_program(package, &folder),
     };
     if result.is_err() {
         std::fs::remove_dir_all(&folder).ok();
@@ -199,12 +198,6 @@ fn maven_artifacts(artifacts: &str, folder: &Path) -> Result<()> {
     maven.args(["--batch-mode", "--quiet", "-DoutputDirectory=jars"]);
     maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies");
     step::run(artifacts, maven.current_dir(folder))
-}
-
-fn go_program(package: &str, folder: &Path) -> Result<()> {
-    let mut go = Command::new(installed("go")?);
-    go.env("GOBIN", std::path::absolute(folder.join("bin"))?);
-    step::run(package, go.args(["install", package]))
 }
 
 fn go_packages(packages: &str, folder: &Path) -> Result<()> {

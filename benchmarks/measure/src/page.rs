@@ -13,18 +13,14 @@ const PAGE: &str = "docs/reference/benchmarks.md";
 /// Prints the tables of a task. Those of a complete run also replace the task's section of the
 /// page.
 pub(crate) fn publish(task: &str, flotilla: &Path, tables: &str, is_complete: bool) -> Result<()> {
-    publish_text(task, &(introduction(flotilla)? + tables), is_complete)
-}
-
-/// Like `publish`, for a text that has its introduction.
-pub(crate) fn publish_text(task: &str, text: &str, is_complete: bool) -> Result<()> {
+    let text = introduction(flotilla)? + tables;
     println!("\n{text}");
     if !is_complete {
         println!("{PAGE} is unchanged, because only a part was measured.");
         return Ok(());
     }
     let path = programs::root().join(PAGE);
-    fs::write(&path, with_section(&fs::read_to_string(&path)?, task, text)?)?;
+    fs::write(&path, with_section(&fs::read_to_string(&path)?, task, &text)?)?;
     println!("written: {PAGE}");
     Ok(())
 }
@@ -39,7 +35,7 @@ fn with_section(page: &str, task: &str, text: &str) -> Result<String> {
 }
 
 /// The machine, the measured version and the command.
-pub(crate) fn introduction(flotilla: &Path) -> Result<String> {
+fn introduction(flotilla: &Path) -> Result<String> {
     let cores = std::thread::available_parallelism()?;
     let cpu = fs::read_to_string("/proc/cpuinfo")?;
     let model = field(&cpu, "model name").unwrap_or("CPU");
@@ -96,15 +92,6 @@ pub(crate) fn table(heading: &str, rows: impl IntoIterator<Item = String>) -> St
 
 pub(crate) fn shown(value: Option<f64>, digits: usize) -> String {
     value.map_or("-".to_owned(), |value| format!("{value:.digits$}"))
-}
-
-/// The cell that says whether a target is met.
-pub(crate) fn verdict(is_met: Option<bool>) -> &'static str {
-    match is_met {
-        Some(true) => "yes",
-        Some(false) => "no",
-        None => "not measured",
-    }
 }
 
 /// An error, cut to fit into a cell.

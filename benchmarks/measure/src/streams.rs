@@ -1,4 +1,4 @@
-//! `cargo xtask streams`: measures durable groups against their targets, and next to JetStream.
+//! `cargo xtask streams`: measures durable groups, and compares them with JetStream.
 
 mod jetstream;
 mod measure;
@@ -51,6 +51,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     };
     let messages = options.messages / DEVICES * DEVICES;
     let mut tables = Tables::default();
+    let mut has_failure = false;
     for &part in Part::value_variants() {
         if options.only.is_some_and(|only| only != part) {
             continue;
@@ -59,13 +60,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         println!("streams: {name}");
         if let Err(error) = measure_part(part, &bench, messages, &mut tables) {
             println!("    {error:#}");
-            tables.add_failure(&name, &error);
+            has_failure = true;
         }
     }
-    println!("{}", tables.target_table());
-    let is_complete = options.only.is_none() && !tables.has_failure;
+    let is_complete = options.only.is_none() && !has_failure;
     page::publish("streams", &bench.flotilla, &tables.page_section(), is_complete)?;
-    ensure!(!tables.has_failure, "a measurement failed");
+    ensure!(!has_failure, "a measurement failed");
     Ok(())
 }
 
@@ -74,7 +74,7 @@ fn measure_part(part: Part, bench: &Bench, messages: u64, tables: &mut Tables) -
         Part::Backlog => tables.add_backlog(messages, &measure::backlog(bench, messages)?),
         Part::Rates => {
             for nodes in [1, 3] {
-                tables.add_rates(nodes, measure::rates(bench, nodes)?);
+                tables.add_rate(nodes, measure::rate(bench, nodes)?);
             }
         }
         Part::Failover => tables.add_failover(&measure::failovers(&bench.flotilla)?),

@@ -29,11 +29,9 @@ pub enum Source {
     Maven(&'static str),
     /// Go packages, separated by spaces. The tool's folder becomes a module that requires them.
     Go(&'static str),
-    /// A Go program as `PACKAGE@VERSION`, which is built into the folder `bin`.
-    GoProgram(&'static str),
 }
 
-/// All tools. Newer releases of Node-RED need a newer Node.js than Debian's. NATS 2.15.4 needs Go 1.27.
+/// All tools. Newer releases of Node-RED need a newer Node.js than Debian's.
 #[rustfmt::skip]
 pub const TOOLS: &[Tool] = &[
     machine("container-runtime"),
@@ -103,7 +101,6 @@ pub const TOOLS: &[Tool] = &[
     tool("java-clients", "jars", Source::Maven(
         "com.hivemq:hivemq-mqtt-client:1.4.2 org.eclipse.paho:org.eclipse.paho.client.mqttv3:1.2.5 \
          org.eclipse.paho:org.eclipse.paho.mqttv5.client:1.2.5")),
-    tool("nats-recent", "bin/nats-server", Source::GoProgram("github.com/nats-io/nats-server/v2@v2.15.3")),
     tool("paho-go", "go.sum", Source::Go(
         "github.com/eclipse/paho.golang/autopaho@v0.24.0 github.com/eclipse/paho.mqtt.golang@v1.5.2")),
 ];

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use axum::body::Bytes;
-use harness::{Cluster, ClusterOptions, resident};
+use harness::{Cluster, ClusterOptions};
 use tokio::net::TcpListener;
 use tokio::task::block_in_place;
 
@@ -113,29 +113,6 @@ async fn what_each_target_carries() -> Result<()> {
             .measure("fan-in --seconds 3", true)
             .await?;
         println!("| {name} | {rate:.0} | {cpu:.1} |");
-    }
-    measure_absent_target(&plain).await
-}
-
-/// The cost of an integration whose target is away: for other topics, and for its own.
-async fn measure_absent_target(plain: &Node) -> Result<()> {
-    let unmatched =
-        Node::start("[integrations.out]\nfrom = ['other/#']\nkind = 'http'\nurl = 'http://127.0.0.1:1/'")?;
-    for _ in 0..5 {
-        let cpu = async |node: &Node| anyhow::Ok(node.measure("fan-in --seconds 2", false).await?.1);
-        println!(
-            "other topics, CPU ÷ a node without integrations: {:.2}",
-            cpu(&unmatched).await? / cpu(plain).await?
-        );
-    }
-    let (node, mut waiting) = (Node::exporting("kind = 'http'\nurl = 'http://127.0.0.1:1/'")?, 0);
-    // Caches and checkpoints reach their full size only after some million messages.
-    while waiting < 10_000_000 {
-        waiting += node.load("fan-in --seconds 10")?;
-        println!(
-            "away: {waiting} messages wait, {} MiB",
-            resident(node.cluster.pid(0))? >> 20
-        );
     }
     Ok(())
 }

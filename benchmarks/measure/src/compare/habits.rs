@@ -5,20 +5,17 @@ mod chart;
 mod clients;
 mod curve;
 mod load;
-mod nats;
 mod rabbitmq;
 mod results;
 
-use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::{ValueEnum, value_parser};
 
 use super::peer::{Peer, Product};
-use crate::{fleet, page, programs};
+use crate::{fleet, page};
 use brokers::Running;
 use load::{Fleet, Habit, Pace};
 use results::{Results, Run, Sample};
@@ -33,7 +30,7 @@ const COMPARED_NODES: usize = 3;
 #[derive(clap::Args)]
 #[group(skip)]
 pub(super) struct Options {
-    /// Measures a fleet's habits: all, or those named. Peers are `rabbitmq`, `nats` and other Flotillas.
+    /// Measures a fleet's habits: all, or those named. Peers are `rabbitmq` and other Flotillas.
     #[arg(long, num_args = 0.., value_delimiter = ',', conflicts_with_all = ["only", "cluster"])]
     habits: Option<Vec<Habit>>,
     /// Sizes of the clusters for --habits, separated by commas.
@@ -48,9 +45,6 @@ pub(super) struct Options {
     /// Measures one habit at these rates, with and without rounds, on three nodes.
     #[arg(long, requires = "habits", num_args = 0.., value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
     curve: Option<Vec<u32>>,
-    /// Writes the tables of --habits from saved results, without measuring.
-    #[arg(long, requires = "habits", value_name = "FILE")]
-    redraw: Option<PathBuf>,
 }
 
 impl Options {
@@ -73,10 +67,6 @@ impl Options {
 }
 
 pub(super) fn run(options: &super::Options) -> Result<()> {
-    if let Some(path) = &options.habits.redraw {
-        let saved = fs::read(path).with_context(|| format!("reading {}", path.display()))?;
-        return publish(&serde_json::from_slice(&saved)?, true);
-    }
     ensure!(options.seconds > 0, "--seconds must be at least 1");
     ensure!(
         options.habits.rate <= options.habits.devices,
@@ -90,20 +80,12 @@ pub(super) fn run(options: &super::Options) -> Result<()> {
     let mut brokers = vec![Peer::flotilla(&flotilla)];
     brokers.extend_from_slice(&options.peers);
     let mut results = Results {
-        introduction: page::introduction(&flotilla)?,
         brokers: brokers
             .iter()
             .map(|peer| (peer.name.clone(), peer.product))
             .collect(),
         runs: Vec::new(),
     };
-    let is_complete = options.habits.is_complete();
-    let name = if is_complete {
-        "habits.json"
-    } else {
-        "habits-part.json"
-    };
-    let path = programs::target_dir().join("measure").join(name);
     for round in 1..=options.rounds.get() {
         for &nodes in &options.habits.nodes {
             for (broker, peer) in brokers.iter().enumerate() {
@@ -119,12 +101,14 @@ pub(super) fn run(options: &super::Options) -> Result<()> {
                         sample,
                     });
                 }
-                fs::write(&path, serde_json::to_vec_pretty(&results)?)?;
             }
         }
     }
-    println!("written: {}", path.display());
-    publish(&results, is_complete)
+    let has_failed = results.has_own_failure();
+    let is_complete = options.habits.is_complete() && !has_failed;
+    page::publish("compare --habits", &flotilla, &results.tables(), is_complete)?;
+    ensure!(!has_failed, "Flotilla has failed");
+    Ok(())
 }
 
 /// Measures the habits on one cluster. After a failure, the remaining ones get a new cluster, which
@@ -188,16 +172,6 @@ fn sample(cluster: &Running, fleet: &mut Fleet, habit: Habit, pace: Pace) -> Res
             .insert(name.to_owned(), (after - before[name]) / sample.events as f64);
     }
     Ok(sample)
-}
-
-fn publish(results: &Results, is_complete: bool) -> Result<()> {
-    let has_failed = results.has_own_failure();
-    let is_written = is_complete && !has_failed;
-    let text = results.introduction.clone() + &results.tables();
-    page::publish_text("compare --habits", &text, is_written)?;
-
-    ensure!(!has_failed, "Flotilla has failed");
-    Ok(())
 }
 
 /// Runs all habits for a profile, with another fleet and pace than the measured ones.

@@ -6,7 +6,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use serde::{Deserialize, Serialize};
 
 use super::files;
 use crate::programs;
@@ -16,12 +15,11 @@ use crate::server::Server;
 const SETTLE: Duration = Duration::from_millis(500);
 
 /// The kind of a broker, which decides how its cluster is set up.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum Product {
     /// A broker that is given by its command. In a cluster, it is a version of Flotilla.
     Custom,
     RabbitMq,
-    Nats,
 }
 
 /// A broker, and how to start it.
@@ -60,16 +58,7 @@ impl Peer {
                 ..peer
             });
         }
-        if text == "nats" {
-            let program = programs::installed("nats-recent")?;
-            let version = programs::output(Command::new(&program).arg("--version"))?;
-            let peer = Self::new(&version.replace("nats-server: v", "NATS "), &program, "");
-            return Ok(Self {
-                product: Product::Nats,
-                ..peer
-            });
-        }
-        let advice = "expected `mosquitto`, `rabbitmq`, `nats` or NAME=COMMAND";
+        let advice = "expected `mosquitto`, `rabbitmq` or NAME=COMMAND";
         let (name, command) = text.split_once('=').context(advice)?;
         let (program, arguments) = command.trim().split_once(' ').context(advice)?;
         Ok(Self::new(name, Path::new(program), arguments))

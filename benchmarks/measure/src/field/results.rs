@@ -52,7 +52,7 @@ pub(super) fn table(comparisons: &[Comparison], peer: &str) -> String {
     };
     let row = |comparison: &Comparison| {
         let Comparison { case, ours, theirs } = comparison;
-        let verdict = page::verdict(Some(comparison.keeps_up()));
+        let verdict = if comparison.keeps_up() { "yes" } else { "no" };
         format!(
             "{case} | {} | {} | {:.0} | {:.0} | {verdict}",
             rate(ours),

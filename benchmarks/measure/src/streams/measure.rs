@@ -10,7 +10,7 @@ use super::{DEVICES, PAYLOAD, WINDOW, WORKERS};
 use crate::bench::{Bench, Report, Throughput, median};
 use crate::nodes::{Nodes, launch};
 
-/// Measurements of each steady rate. The group and the sessions take turns.
+/// Measurements of each steady rate.
 const ROUNDS: usize = 3;
 /// Clusters in which a node is killed.
 const KILLED_TIMES: usize = 2;
@@ -25,12 +25,10 @@ const FAILOVER_GROUP: &str = "$share/workers/bench/failover/data/#";
 pub(super) struct Backlog {
     pub(super) written: Throughput,
     pub(super) read: Throughput,
-    /// The bystanders' longest pause while it is written, and while it is read.
-    pub(super) pauses_ms: [f64; 2],
-    /// Additional resident memory after it is written, and after a restart.
-    pub(super) more_bytes: [f64; 2],
-    /// Additional time for a start after `kill -9`, and after a normal stop.
-    pub(super) longer_seconds: [f64; 2],
+    /// Additional resident memory after it is written or after a restart, whichever is more.
+    pub(super) more_bytes: f64,
+    /// Additional time for a start after `kill -9`.
+    pub(super) longer_seconds: f64,
 }
 
 pub(super) fn backlog(bench: &Bench, messages: u64) -> Result<Backlog> {
@@ -42,46 +40,37 @@ pub(super) fn backlog(bench: &Bench, messages: u64) -> Result<Backlog> {
     let empty = restart_seconds(&mut node.cluster)?;
     let written = load(bench, &mut node, &format!("{line} --phase write"))?;
     let full = restart_seconds(&mut node.cluster)?;
+    // The backlog is read after a normal start, so that the recovery does not count.
+    node.cluster.stop(0)?;
+    launch(&mut node.cluster)?;
     let read = load(bench, &mut node, &format!("{line} --phase read"))?;
     let resident = |report: &Report, when| report.number(&format!("/phases/0/broker/resident_bytes_{when}"));
     let before = resident(&written, "before")?;
     Ok(Backlog {
         written: written.throughput(Some(0))?,
         read: read.throughput(Some(0))?,
-        pauses_ms: [
-            written.number("/phases/0/pause_ms")?,
-            read.number("/phases/0/pause_ms")?,
-        ],
-        more_bytes: [
-            resident(&written, "after")? - before,
-            resident(&read, "before")? - before,
-        ],
-        longer_seconds: [full[0] - empty[0], full[1] - empty[1]],
+        more_bytes: resident(&written, "after")?.max(resident(&read, "before")?) - before,
+        longer_seconds: full - empty,
     })
 }
 
-/// The start time of a single node after `kill -9`, and after a normal stop.
-fn restart_seconds(node: &mut Cluster) -> Result<[f64; 2]> {
+/// The start time of a single node after `kill -9`.
+fn restart_seconds(node: &mut Cluster) -> Result<f64> {
     node.kill9(0);
-    let after_kill = launch(node)?.as_secs_f64();
-    node.stop(0)?;
-    Ok([after_kill, launch(node)?.as_secs_f64()])
+    Ok(launch(node)?.as_secs_f64())
 }
 
-/// The medians for connected workers: in a durable group, and with ordinary subscriptions.
-pub(super) fn rates(bench: &Bench, count: usize) -> Result<[Throughput; 2]> {
+/// The median rate and cost for the connected workers of a durable group.
+pub(super) fn rate(bench: &Bench, count: usize) -> Result<Throughput> {
     let mut nodes = Nodes::start(&bench.flotilla, count, "")?;
-    let line = "workers --persistent --warm-up 1";
-    let mut group = Vec::new();
-    let mut sessions = Vec::new();
+    let mut runs = Vec::new();
     for _ in 0..ROUNDS {
-        group.push(load(bench, &mut nodes, line)?.throughput(None)?);
-        sessions.push(load(bench, &mut nodes, &format!("{line} --unshared"))?.throughput(None)?);
+        runs.push(load(bench, &mut nodes, "workers --persistent --warm-up 1")?.throughput(None)?);
     }
-    Ok([group, sessions].map(|runs| Throughput {
+    Ok(Throughput {
         per_second: median(runs.iter().map(|run| run.per_second)).unwrap_or_default(),
         cpu_us: median(runs.iter().map(|run| run.cpu_us)).unwrap_or_default(),
-    }))
+    })
 }
 
 /// Writes a backlog and reads it.

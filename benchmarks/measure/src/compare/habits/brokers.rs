@@ -10,7 +10,7 @@ use harness::{Cluster, free_address};
 use tempfile::TempDir;
 
 use super::load::Habit;
-use super::{nats, rabbitmq};
+use super::rabbitmq;
 use crate::compare::peer::{Peer, Product};
 use crate::nodes::Nodes;
 use crate::server::Server;
@@ -39,7 +39,6 @@ impl Product {
             Self::RabbitMq => {
                 Some("has quorum queues and one subscriber. It does not replicate retained messages.")
             }
-            Self::Nats => Some("has three replicas, `sync_interval: always`, MQTT 3.1.1 and one subscriber."),
         }
     }
 }
@@ -55,7 +54,7 @@ impl Servers {
     pub(super) fn prepare(nodes: usize) -> Result<Self> {
         Ok(Self {
             running: Vec::new(),
-            mqtt: free_addresses(nodes)?,
+            mqtt: (0..nodes).map(|_| free_address()).collect::<Result<_>>()?,
             directory: tempfile::tempdir()?,
         })
     }
@@ -68,10 +67,6 @@ impl Drop for Servers {
     }
 }
 
-pub(super) fn free_addresses(count: usize) -> Result<Vec<SocketAddr>> {
-    (0..count).map(|_| free_address()).collect()
-}
-
 /// A cluster that is ready for clients.
 pub(super) enum Running {
     Flotilla(Box<Nodes>),
@@ -82,7 +77,6 @@ impl Running {
     pub(super) fn start(peer: &Peer, config: &str, count: usize) -> Result<Self> {
         match peer.product {
             Product::RabbitMq => rabbitmq::start(&peer.program, count).map(Self::Other),
-            Product::Nats => nats::start(&peer.program, count).map(Self::Other),
             Product::Custom => {
                 let nodes = Nodes::start(&peer.program, count, config)?;
                 let deadline = Instant::now() + BALANCE_TIMEOUT;

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
-use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -36,7 +35,7 @@ const PAYLOAD_BYTES: usize = 100;
 const WORKERS: usize = 4;
 
 /// A kind of event. Visits come last, because they leave the devices disconnected.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(in crate::compare) enum Habit {
     Qos1,
     Retained,
@@ -75,14 +74,9 @@ pub(super) struct Pace {
     pub(super) seconds: u64,
 }
 
-pub(super) fn runtime() -> Result<Runtime> {
-    Ok(Builder::new_current_thread().enable_all().build()?)
-}
-
 /// Devices, the workers that get their reports, and the application that sends commands.
 pub(super) struct Fleet {
     runtime: Rc<Runtime>,
-    product: Product,
     addresses: Vec<SocketAddr>,
     devices: Vec<ClientTask>,
     /// The application, and then the workers.
@@ -102,8 +96,7 @@ impl Fleet {
         seed: u64,
     ) -> Result<Self> {
         let mut fleet = Self {
-            runtime: Rc::new(runtime()?),
-            product,
+            runtime: Rc::new(Builder::new_current_thread().enable_all().build()?),
             addresses: addresses.to_vec(),
             devices: Vec::new(),
             backends: Vec::new(),
@@ -112,20 +105,20 @@ impl Fleet {
             random: SmallRng::seed_from_u64(seed),
             tally: Arc::default(),
         };
-        fleet.runtime.clone().block_on(fleet.connect_all())?;
+        fleet.runtime.clone().block_on(fleet.connect_all(product))?;
         fleet.order.shuffle(&mut fleet.random);
         Ok(fleet)
     }
 
-    async fn connect_all(&mut self) -> Result<()> {
-        let application = self.client(0, self.options("application"), None).await?;
+    async fn connect_all(&mut self, product: Product) -> Result<()> {
+        let application = self.client(0, ConnectOptions::v5("application"), None).await?;
         self.backends.push(self.spawn(async { Ok(application) }));
-        let (workers, filter) = match self.product {
+        let (workers, filter) = match product {
             Product::Custom => (WORKERS, "$share/workers/devices/+/report"),
-            Product::RabbitMq | Product::Nats => (1, "devices/+/report"),
+            Product::RabbitMq => (1, "devices/+/report"),
         };
         for number in 0..workers {
-            let options = self.options(&format!("worker{number}")).persistent();
+            let options = ConnectOptions::v5(format!("worker{number}")).persistent();
             let worker = self.client(number, options, Some(filter.to_owned())).await?;
             self.backends.push(self.spawn(async { Ok(worker) }));
         }
@@ -247,7 +240,7 @@ impl Fleet {
         let will = Message::new(&format!("devices/d{device}/status"), "off")
             .qos(1)
             .retain();
-        let options = self.options(&format!("d{device}")).persistent().will(will);
+        let options = ConnectOptions::v5(format!("d{device}")).persistent().will(will);
         self.client(node, options, Some(format!("devices/d{device}/command")))
     }
 
@@ -259,13 +252,6 @@ impl Fleet {
     ) -> impl Future<Output = Result<TimedClient>> + use<> {
         let address = self.addresses[node % self.addresses.len()];
         TimedClient::connect(address, options, filter, self.tally.clone())
-    }
-
-    fn options(&self, client_id: &str) -> ConnectOptions {
-        match self.product {
-            Product::Nats => ConnectOptions::v311(client_id),
-            Product::Custom | Product::RabbitMq => ConnectOptions::v5(client_id),
-        }
     }
 }
 

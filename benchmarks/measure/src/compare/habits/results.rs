@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
 use super::brokers::WORK;
 use super::load::Habit;
 use crate::bench::median;
@@ -13,13 +11,11 @@ use crate::compare::rounds::Ratios;
 use crate::page::{shown, table};
 
 /// The figures of a run in which each message was acknowledged and delivered.
-#[derive(Serialize, Deserialize)]
 pub(super) struct Sample {
     /// Number of events, with those of the warm-up.
     pub(super) events: usize,
     pub(super) cores: f64,
     /// The time from the planned end to the last delivery, as a part of the planned time.
-    #[serde(default)]
     pub(super) overtime: f64,
     /// Latency by kind of acknowledgement.
     pub(super) p99_ms: BTreeMap<String, f64>,
@@ -45,7 +41,6 @@ impl fmt::Display for Sample {
     }
 }
 
-#[derive(Serialize, Deserialize)]
 pub(super) struct Run {
     /// Index into `Results::brokers`.
     pub(super) broker: usize,
@@ -54,9 +49,7 @@ pub(super) struct Run {
     pub(super) sample: Result<Sample, String>,
 }
 
-#[derive(Serialize, Deserialize)]
 pub(super) struct Results {
-    pub(super) introduction: String,
     /// Names and products. The first is the measured Flotilla.
     pub(super) brokers: Vec<(String, Product)>,
     /// All runs, in the order of their rounds.
@@ -193,7 +186,6 @@ mod tests {
             sample,
         };
         let results = Results {
-            introduction: String::new(),
             brokers: vec![("A".into(), Product::Custom), ("B".into(), Product::RabbitMq)],
             runs: vec![
                 run(0, Habit::Visit, Ok(sample(0.2))),
