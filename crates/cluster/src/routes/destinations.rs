@@ -72,7 +72,7 @@ impl Routes {
     /// The destinations of a topic, as far as this node knows them.
     pub fn destinations(&self, topic: &str) -> Destinations {
         let mut found = Destinations::default();
-        // A node that has no peers, or had none until recently (`is_growing`), reads routes from its
+        // A node without peers, now or until recently (`is_growing`), reads routes from its
         // replicas: no other node has clients yet. Check this before reading the meta group's
         // table, which has all routes once `is_growing` is false.
         let alone = self.local.is_alone();
