@@ -29,7 +29,6 @@ pub(super) struct ProcessUsage {
     pid: Option<u32>,
     resident: u64,
     cpu_seconds: f64,
-    written: u64,
     /// The CPU time at the last progress line.
     shown_cpu_seconds: f64,
 }
@@ -63,8 +62,6 @@ impl ProcessUsage {
         let Some(pid) = self.pid else { return };
         self.resident = harness::resident(self.pid).unwrap_or(0);
         self.cpu_seconds = self.cpu_seconds.max(cpu_seconds(&[pid]).unwrap_or(0.0));
-        let written = number_in(&format!("/proc/{pid}/io"), "write_bytes:");
-        self.written = self.written.max(written.unwrap_or(0));
     }
 
     fn show(&mut self, seconds: f64) -> String {
@@ -90,10 +87,9 @@ impl Meter {
     /// Takes a sample, and adds the usage since the last one to the present step.
     pub(super) fn sample(&mut self, scene: &Scene) {
         for node in &mut self.nodes {
-            let before = node.clone();
+            let before = node.cpu_seconds;
             node.update();
-            self.step.cpu_seconds += node.cpu_seconds - before.cpu_seconds;
-            self.step.written_bytes += node.written - before.written;
+            self.step.cpu_seconds += node.cpu_seconds - before;
         }
         let pings = scene
             .nodes
@@ -211,16 +207,8 @@ pub(super) fn check_health(scene: &Scene, node: usize) {
 }
 
 pub(super) fn available_memory() -> Result<u64> {
-    let kibibytes = number_in("/proc/meminfo", "MemAvailable:");
+    let text = fs::read_to_string("/proc/meminfo")?;
+    let rest = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+    let kibibytes = rest.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     Ok(kibibytes.context("reading the available memory")? << 10)
-}
-
-fn number_in(file: &str, name: &str) -> Option<u64> {
-    number_after(&fs::read_to_string(file).ok()?, name)
-}
-
-/// The number in the line that begins with the name.
-pub(super) fn number_after(text: &str, name: &str) -> Option<u64> {
-    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
-    rest.split_whitespace().next()?.parse().ok()
 }

@@ -11,11 +11,9 @@ use anyhow::Result;
 use harness::{Cluster, ClusterOptions};
 use rustix::process::Signal;
 
-use super::monitor::{ProcessUsage, number_after};
+use super::monitor::ProcessUsage;
 use super::steps::Step;
 use super::{Scene, checks};
-
-const LEADER_CHANGES: &str = "flotilla_replication_leader_changes_total ";
 
 /// The nodes. They end with this value, and also if this process is killed.
 pub(super) struct Processes {
@@ -23,8 +21,6 @@ pub(super) struct Processes {
     directory: PathBuf,
     /// Each log, behind its last checked line.
     logs: Vec<BufReader<File>>,
-    /// Each node's count at its last scrape.
-    leader_changes: Vec<u64>,
 }
 
 impl Processes {
@@ -52,7 +48,6 @@ impl Processes {
             cluster,
             directory: directory.to_owned(),
             logs,
-            leader_changes: vec![0; nodes],
         })
     }
 
@@ -62,7 +57,6 @@ impl Processes {
             self.cluster.launch(node)?;
             let pid = self.cluster.pid(node).unwrap_or_default();
             println!("{}: pid {pid}", self.cluster.name(node));
-            self.leader_changes[node] = 0;
             scene.meter.lock().nodes[node] = ProcessUsage::of(Some(pid));
             scene.devices.lock().backends[node].is_stopped = false;
             scene.nodes[node].healthy_pid.store(pid, SeqCst);
@@ -135,31 +129,22 @@ impl Processes {
         }
     }
 
-    /// Saves the metrics of the running nodes. Returns the most leader changes that one of them has
-    /// seen since its last scrape.
-    pub(super) fn scrape(&mut self, scene: &Scene, step: &str) -> u64 {
-        let mut most = 0;
+    /// Saves the metrics of the running nodes.
+    pub(super) fn scrape(&self, scene: &Scene, step: &str) {
         for node in self.cluster.all() {
             if scene.nodes[node].is_stopped() {
                 continue;
             }
-            match self.save_metrics(node, step) {
-                Ok(text) => {
-                    let count = number_after(&text, LEADER_CHANGES).unwrap_or(0);
-                    most = most.max(count.saturating_sub(self.leader_changes[node]));
-                    self.leader_changes[node] = count;
-                }
-                Err(error) => scene.fail(format!("no metrics of {}: {error}", self.cluster.name(node))),
+            if let Err(error) = self.save_metrics(node, step) {
+                scene.fail(format!("no metrics of {}: {error}", self.cluster.name(node)));
             }
         }
-        most
     }
 
-    fn save_metrics(&self, node: usize, step: &str) -> io::Result<String> {
+    fn save_metrics(&self, node: usize, step: &str) -> io::Result<()> {
         let (_, body) = test_tools::http::open(self.cluster.admin_addr(node), "GET /metrics", &[], "")?;
         let text = io::read_to_string(body)?;
         let name = format!("{step}-{}.metrics", self.cluster.name(node));
-        fs::write(self.directory.join(name), &text)?;
-        Ok(text)
+        fs::write(self.directory.join(name), text)
     }
 }

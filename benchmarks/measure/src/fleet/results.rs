@@ -4,8 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::page;
 
-const HEADING: &str = "step | seconds | CPU µs for a device | MiB written | peak MiB of memory \
-                       | slowest PINGRESP, ms | leader changes";
+const HEADING: &str = "step | seconds | CPU µs for a device | peak MiB of memory | slowest PINGRESP, ms";
 /// The goal for a device at rest, on three nodes together.
 const BYTES_AT_REST_MAX: u64 = 14_000;
 /// The goal applies from this size on. The nodes' caches alone add 2 KB to each of 100,000 devices.
@@ -28,11 +27,9 @@ pub(super) struct StepResult {
     pub(super) begun_seconds: f64,
     pub(super) seconds: f64,
     pub(super) cpu_seconds: f64,
-    pub(super) written_bytes: u64,
     pub(super) peak_resident_bytes: u64,
     pub(super) final_resident_bytes: u64,
     pub(super) slowest_ping_ms: u64,
-    pub(super) leader_changes: u64,
     pub(super) incidents: String,
     pub(super) failures: Vec<String>,
 }
@@ -94,14 +91,12 @@ impl RunResults {
 
     pub(super) fn line(&self, step: &StepResult) -> String {
         format!(
-            "== {}: {:.1} s, {:.0} CPU µs a device, {} MiB written, peak {} MiB, ping {} ms, {} leader changes | {}",
+            "== {}: {:.1} s, {:.0} CPU µs a device, peak {} MiB, ping {} ms | {}",
             step.name,
             step.seconds,
             self.cpu_us_each(step),
-            step.written_bytes >> 20,
             step.peak_resident_bytes >> 20,
             step.slowest_ping_ms,
-            step.leader_changes,
             step.incidents
         )
     }
@@ -121,13 +116,11 @@ impl RunResults {
     fn row(&self, step: &StepResult, baseline: Option<&Self>) -> String {
         let cpu_us = self.cpu_us_each(step);
         let mut row = format!(
-            "{} | {:.1} | {cpu_us:.0} | {} | {} | {} | {}",
+            "{} | {:.1} | {cpu_us:.0} | {} | {}",
             step.name,
             step.seconds,
-            step.written_bytes >> 20,
             step.peak_resident_bytes >> 20,
-            step.slowest_ping_ms,
-            step.leader_changes
+            step.slowest_ping_ms
         );
         if let Some(baseline) = baseline {
             let ratio = baseline

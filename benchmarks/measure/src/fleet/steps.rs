@@ -65,7 +65,7 @@ pub(super) fn measure(step: Step, scene: &Scene, processes: &mut Processes) -> S
         .failures()
         .into_iter()
         .for_each(|failure| scene.fail(failure));
-    let leader_changes = processes.scrape(scene, &name);
+    processes.scrape(scene, &name);
     processes.check_logs(scene, None);
     // The next step begins at once, so that no slow PINGRESP falls between two steps.
     let mut meter = scene.meter.lock();
@@ -73,7 +73,6 @@ pub(super) fn measure(step: Step, scene: &Scene, processes: &mut Processes) -> S
     let mut result = std::mem::take(&mut meter.step);
     meter.step.begun_seconds = result.begun_seconds + result.seconds;
     result.final_resident_bytes = meter.resident();
-    result.leader_changes = leader_changes;
     result.incidents = incidents.summary();
     if result.slowest_ping_ms > PINGRESP_MS_MAX {
         result.fail(format!("a PINGRESP took {} ms", result.slowest_ping_ms));
