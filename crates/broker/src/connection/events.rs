@@ -2,7 +2,7 @@
 //!
 //! An event is a message for the client, or an answer from the cluster. Messages stay in the
 //! mailbox while the output is full, as it is on a slow *line* (the network path to the client).
-//! Answers and flags, such as a request to close, pass those messages.
+//! Answers and flags, such as a request to close, overtake those messages.
 
 use std::task::Context;
 
@@ -10,15 +10,16 @@ use super::{Connection, End, Stream};
 use crate::routing::mailbox::{Close, Event, Flags};
 
 impl<S: Stream> Connection<S> {
-    /// Handles events from the mailbox, as long as the socket has room for messages.
+    /// Handles events from the mailbox, as long as the socket has room for messages. Returns true
+    /// if it took any.
     pub(super) fn poll_mailbox(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let out_max = self.client.out_max();
-        // The session's queue is older than the mailbox, so new messages must not starve it.
+        // The session's queue has the older messages, so the mailbox must not starve it.
         self.delivering.send_session_queue(&mut self.client, out_max);
         let mut any = false;
         while self.client.out.len() < out_max && !self.delivering.has_leading_retained(&self.client) {
-            // A message takes at least one byte, so `out_max` also bounds their number. A slow
-            // network link thus leaves most of a long backlog untouched.
+            // A message takes at least one byte, so `out_max` also bounds their number. It is small
+            // on a slow line, so most of a long backlog stays untouched.
             let count_max = out_max;
             let count = self.take_events(count_max, out_max, cx)?;
             any |= count > 0;
@@ -75,7 +76,7 @@ impl<S: Stream> Connection<S> {
     pub(super) fn pause(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
         let flags = self.client.handle.mailbox.peek(cx.waker());
         let cluster = &self.client.node.cluster;
-        // The shards also take the sessions from a node that is declared down. That is no takeover.
+        // `TakenOver` without a new connection means that this node was declared down.
         let is_down =
             matches!(flags.close, Some(Close::TakenOver)) && self.client.handle.mailbox.taken_by().is_none();
         if is_down || !cluster.keeps_clients() {
@@ -88,8 +89,8 @@ impl<S: Stream> Connection<S> {
         self.apply_flags(flags)
     }
 
-    /// Like `apply_flags`, but an orderly close waits while the line takes messages as fast as they
-    /// are written.
+    /// Like `apply_flags`, but an orderly close waits while the next write still tests the line's
+    /// speed, so that a fast client gets its backlog first.
     fn apply_flags_after_burst(&mut self, mut flags: Flags) -> Result<(), End> {
         if matches!(flags.close, Some(Close::ShuttingDown | Close::Moving))
             && self.client.probes_line()

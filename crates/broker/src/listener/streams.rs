@@ -1,7 +1,8 @@
-//! Clients whose streams were accepted elsewhere, such as in a simulation or a measurement.
+//! Clients whose streams were accepted elsewhere, such as in a simulation or a benchmark.
 //!
 //! As with sockets, a stream from `listen` holds one of a limited number of handshake slots until
-//! its CONNECT is processed. `crowd.in_turns` lets a busy node run its other tasks first.
+//! its CONNECT is processed. `crowd.in_turns` throttles connecting clients, so a busy node runs its
+//! other tasks first.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::net::Origin;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::node::Node;
 
-/// Starts to admit streams as the listener with this name admits sockets. Returns the backlog.
+/// Starts to admit streams by the rules of the named listener. Returns the sender for new streams.
 pub(crate) fn listen<S>(node: Arc<Node>, name: Arc<str>) -> mpsc::Sender<(S, SocketAddr)>
 where
     S: AsyncRead + AsyncWrite + Send + Sync + 'static,
@@ -71,7 +72,7 @@ async fn admit(node: Arc<Node>, handshakes: Arc<Handshakes>, stream: BoxedStream
 async fn serve(node: Arc<Node>, stream: BoxedStream, origin: Origin, mut slot: Option<HandshakeSlot>) {
     let within = node.live().limits.connect_timeout.get();
     if let Some(accepted) = Box::pin(connection::accept(&node, stream, origin, within, slot.as_mut())).await {
-        // A new task, because this one takes turns with the other arrivals.
+        // A new task, because `in_turns` throttles this one.
         tokio::spawn(connection::serve(accepted));
     }
 }

@@ -20,7 +20,7 @@ use transport::{TcpNet, TlsFiles, TlsSettings};
 use super::peer_net;
 pub use inventory::{Entry, Inventory, Kind, Notice, Status};
 
-/// Most notices that a node reports to the others.
+/// Maximum number of notices that a node reports to the others.
 const NOTICES_MAX: usize = 8;
 
 /// The TLS files of a running node, as last loaded.

@@ -102,11 +102,11 @@ pub(crate) struct ByteStream<S> {
     is_fragmented: bool,
     /// Whether the client's side of the connection is closed.
     has_ended: bool,
-    /// Whether a Close frame was sent.
+    /// Whether this side has begun the close, by queueing a Close frame.
     is_closing: bool,
-    /// Frames to send: at most one data frame and one reply to a control frame.
+    /// The unsent bytes of one frame.
     output: BytesMut,
-    /// Reply to the last control frame, to be sent after `output`.
+    /// The Pong or Close to send after `output`.
     reply: Option<(u8, BytesMut)>,
 }
 
@@ -165,7 +165,7 @@ impl<S: Stream> ByteStream<S> {
         };
         payload.unmask(&mut content);
         match header.opcode {
-            // Only the most recent Ping needs a reply. [RFC 6455 5.5.3]
+            // No Pong follows our Close. Otherwise only the latest Ping needs one. [RFC 6455 5.5.3]
             PING if self.is_closing => {}
             PING => self.reply = Some((PONG, content)),
             PONG => {}
@@ -191,7 +191,7 @@ impl<S: Stream> ByteStream<S> {
         Poll::Ready(Ok(!piece.filled().is_empty()))
     }
 
-    /// Returns payload, from `input` if it has any, and otherwise directly from the socket.
+    /// Puts payload into `buf`, from `input` if it has any, and otherwise directly from the socket.
     fn poll_payload(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let room =
             usize::try_from(self.payload.left).map_or(buf.remaining(), |left| left.min(buf.remaining()));
@@ -293,7 +293,7 @@ impl<S: Stream> AsyncWrite for ByteStream<S> {
         ready!(self.poll_drain(cx))?;
         let part = &buf[..buf.len().min(SENT_MAX)];
         put_frame(&mut self.output, BINARY, part);
-        // The data is accepted at this point; a later write error is returned by the next call.
+        // The data counts as written even if the socket blocks. The next call sends the rest.
         match self.poll_drain(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             _ => Poll::Ready(Ok(part.len())),
@@ -307,7 +307,7 @@ impl<S: Stream> AsyncWrite for ByteStream<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.has_ended && !self.is_closing {
-            // Normal closure. Frames from the client are read until it replies. [RFC 6455 7.4.1]
+            // Normal closure. The caller may read on until the client replies. [RFC 6455 7.4.1]
             self.is_closing = true;
             self.reply = Some((CLOSE, BytesMut::from(&1000u16.to_be_bytes()[..])));
         }

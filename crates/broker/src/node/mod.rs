@@ -280,8 +280,8 @@ fn server_limits(config: &Config) -> ServerLimits {
     }
 }
 
-/// Most messages in one session's queue. References to them must not take more memory than
-/// `queues.bytes_max`.
+/// Maximum number of messages in one session's queue. References to them must not take more memory
+/// than `queues.bytes_max`.
 fn messages_max(queues: &Queues) -> u64 {
     u64::from(queues.messages_max).min(queues.bytes_max.get() / REFERENCE_BYTES)
 }

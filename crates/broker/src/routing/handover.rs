@@ -27,12 +27,13 @@ use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::proposal::is_rejected;
 use crate::routing::share::{Choice, Chosen, MemberRoute, ShareGroup};
 
-/// Most members that are tried for one message.
+/// Maximum number of members that are tried for one message.
 const TRIES: usize = 4;
 /// The limits on the messages and bytes that are handed over concurrently.
 const BATCH_MESSAGES: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
-/// Most nodes that pass a message on, because its member has just left, before it is dropped.
+/// Maximum number of nodes that pass a message on, because its member has just left, before it is
+/// dropped.
 pub(crate) const HOPS_MAX: u32 = 3;
 
 /// A message that needs another member of a shared subscription.

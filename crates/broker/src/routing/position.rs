@@ -1,12 +1,13 @@
-//! The position of a message among those of its client. A persistent session gets QoS 0 from its
-//! mailbox and the rest from its queue, and merges the two by these positions.
+//! The position of a message among those of its publisher. A subscriber's persistent session gets
+//! QoS 0 from its in-memory mailbox and the rest from its replicated queue, and merges the two by
+//! these positions.
 //!
 //! For example, a client publishes A (QoS 1), B (QoS 0) and C (QoS 1). A and B share a position,
-//! and C has the next one. So B belongs after A and before C.
+//! and C has the next one. QoS 0 goes last in a tie, so B belongs after A and before C.
 
 use cluster::proto::Publication;
 
-/// The positions of a client's messages never fall. The default is an unknown position.
+/// The positions of a client's messages never decrease. The default is an unknown position.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Position {
     /// The epoch of the connection, which rises each time that the client connects.

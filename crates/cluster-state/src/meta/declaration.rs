@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use cluster_proto::{DeclareStream, Stream};
 use mqtt_topic::SubscriptionFilter;
 
-/// Most partitions of a stream.
+/// Maximum number of partitions of a stream.
 pub const PARTITIONS_MAX: u32 = 16;
 const FILTERS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 200;

@@ -25,7 +25,7 @@ use super::{MetaEffect, MetaState};
 use crate::encoding::{Changes, named};
 use crate::placement::shard_of;
 
-/// Most streams and groups in a cluster.
+/// Maximum number of streams and groups in a cluster.
 pub const STREAMS_MAX: usize = 1000;
 const PARTITIONS_DEFAULT: u32 = 4;
 const DELIVERIES_DEFAULT: u32 = 20;

@@ -18,12 +18,14 @@ const LOW_BITS: u32 = 8;
 
 const QOS: u32 = 0b0000_0011;
 const RETAIN: u32 = 0b0000_0100;
+/// The client has sent PUBREC.
 const RECEIVED: u32 = 0b0000_1000;
 const FROM_SHARE: u32 = 0b0001_0000;
+/// Which receipts report the fate of the delivery.
 const TRACKING: u32 = 0b0110_0000;
 
-/// Whether a delivery can store this id: 56 bits for the index, and 24 for the position in the
-/// entry.
+/// Whether a delivery can store this id: 56 bits for the index, and 24 for the position of the
+/// command in its log entry.
 pub(crate) fn can_store(message: MessageId) -> bool {
     message.index >> (u64::BITS - LOW_BITS) == 0 && message.command >> (u32::BITS - LOW_BITS) == 0
 }
@@ -33,7 +35,7 @@ pub(crate) fn can_store(message: MessageId) -> bool {
 pub(crate) struct QueuedDelivery {
     /// The index of the message's log entry, and the offset of the sequence number in its chunk.
     index_and_offset: u64,
-    /// The position of the message's command in that entry, and the flags above.
+    /// The position of the message's command in that entry, and the flags in the low bits.
     command_and_flags: u32,
     ids: u32,
 }
@@ -133,7 +135,7 @@ pub(crate) struct Deliveries {
 
 #[derive(Clone, Debug)]
 struct Chunk {
-    /// The sequence numbers of its deliveries, divided by `CHUNK`.
+    /// `sequence / CHUNK`, which is the same for all its deliveries.
     number: u64,
     /// Ordered by offset.
     deliveries: VecDeque<QueuedDelivery>,

@@ -3,7 +3,8 @@
 
 use std::collections::VecDeque;
 
-/// Most entries in a block. An insertion or removal in the middle moves at most this many.
+/// Maximum number of entries in a block. An insertion or removal in the middle moves at most this
+/// many.
 const BLOCK: usize = 256;
 
 /// A sorted map for mostly ascending keys.

@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Most entries in a list. Each insertion and removal reallocates it.
+/// Maximum number of entries in a list. Each insertion and removal reallocates it.
 const LIST_MAX: usize = 8;
 
 /// A sorted map of two words, which has no allocation while it is empty.

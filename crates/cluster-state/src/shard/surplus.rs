@@ -2,7 +2,7 @@
 //! move to disk, references to them cannot.
 //!
 //! The caller collects `queue_lengths`, chooses a length to keep, and proposes the commands that
-//! `surplus` returns. Both only read, a slice of the sessions at a time, after the client `behind`.
+//! `surplus` returns. Both functions only read. Each call continues after the client id `behind`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -14,17 +14,18 @@ use super::session::StoredSession;
 
 /// Memory of one reference to a message in a long queue.
 pub const REFERENCE_BYTES: u64 = 17;
-/// Memory of one message without its body, including its place in a segment.
+/// Memory of one message without its body, including its location on disk.
 const MESSAGE_BYTES: u64 = 61;
-/// Memory of a message's digest.
+/// Memory of the map entries that find a message by its hash.
 const DIGEST_BYTES: u64 = 200;
 
 /// Limits on the work of one call.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkLimit {
-    /// Most sessions to check.
+    /// Maximum number of sessions to check.
     pub sessions: usize,
-    /// Most deliveries to drop. One log entry drops them all, and other commands wait for it.
+    /// Maximum number of deliveries to drop. One log entry drops them all, and other commands wait
+    /// for it.
     pub deliveries: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Behaviour while the disk is nearly full. A cluster's only node refuses new data and goes on with
-//! everything else until there is room. In a cluster, a node stops when its disk is full, and the
+//! Behaviour while the disk is nearly full. A node that runs alone refuses new data and goes on
+//! with everything else until there is room. A node with peers stops when its disk is full, and the
 //! other replicas take over.
 //!
 //! The *reserve* is space that a single node occupies in advance, so that it can still start and
@@ -12,8 +12,8 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::base::simulation_env;
 
-/// Free space that must remain after a checkpoint. A small disk needs less than the usual, because
-/// the checkpoints that free its space have to fit into `kept_free`.
+/// Free space that must remain after a checkpoint. A small disk gets a smaller margin, because the
+/// checkpoints that free its space have to fit into `kept_free`.
 pub(crate) fn checkpoint_margin(space: DiskSpace) -> u64 {
     (space.total_bytes / 64).clamp(2 << 20, 4 << 20)
 }
@@ -57,8 +57,8 @@ impl Disk {
     }
 
     /// Borrows from the reserve if checkpoints lack room, since only they can free the space of
-    /// deleted data. A disk without any free space is being filled by another program, which would
-    /// take the loan. Returns false if nothing was borrowed.
+    /// deleted data. Borrows nothing below 64 KiB of free space: another program is then filling
+    /// the disk, and would take the loan. Returns false if nothing was borrowed.
     pub(crate) async fn borrow_reserve(&self) -> bool {
         let lacks_room =
             |space: DiskSpace| (64 << 10..checkpoint_margin(space) * 3 / 2).contains(&space.free_bytes);
@@ -71,7 +71,7 @@ impl Disk {
 
     pub(crate) async fn return_reserve(&self) {
         let reserve = self.reserve.clone();
-        // After a failure, the watch of the disk restores the reserve, or reports why it cannot.
+        // After a failure, the periodic disk check restores the reserve, or reports why it cannot.
         let _ = simulation_env::blocking(move || reserve.take_back()).await;
     }
 

@@ -22,7 +22,7 @@ use crate::shard::{Slot, command, retained_source};
 
 /// Time limit for each command of the meta group.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Most corrections of readers that wait for their commit at once.
+/// Maximum number of corrections of readers that wait for their commit at once.
 const REWINDS_MAX: usize = 256;
 
 fn meta_failed(error: ProposeError) -> StartError {

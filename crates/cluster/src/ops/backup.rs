@@ -10,8 +10,9 @@ use crate::shard::{PAUSE, READ_TIMEOUT, Slot};
 use crate::time::Clock;
 
 impl Ops {
-    /// A limited number of parts of a backup, starting at a place in a shard. Together, the parts
-    /// contain every message that was acknowledged before the first call and is still pending.
+    /// Reads one page of a shard's sessions and their messages, from the cursor `from`. Together,
+    /// all pages contain every message that was acknowledged to its publisher before the first call
+    /// and is still pending.
     ///
     /// # Errors
     /// The shard has no leader with a quorum, or a message cannot be read.

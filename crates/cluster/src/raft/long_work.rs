@@ -14,7 +14,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Most deliveries of an entry, unless a single command makes more. They take about 10 ms.
+/// Maximum number of deliveries of an entry, unless a single command makes more. They take about 10
+/// ms.
 pub const DELIVERIES_MAX: usize = 32 << 10;
 /// An entry with more deliveries is long work.
 pub(crate) const SHORT_DELIVERIES_MAX: usize = DELIVERIES_MAX / 8;

@@ -1,6 +1,6 @@
 //! Finds the nodes and shards that need a topic's messages. Every node has the routes in the meta
-//! group. Filters of a common form, such as `devices/17/command`, are *keyed*: only a few *holder*
-//! nodes have their routes, and may have to be asked.
+//! group. Filters that fit a pattern, as `devices/17/command` fits `devices/{key}/command`, are
+//! *keyed*: only a few *holder* nodes have their routes, and may have to be asked.
 //!
 //! Answers of other nodes are not cached. Each is asked for after its message has arrived, so it
 //! has every route whose SUBACK came before.

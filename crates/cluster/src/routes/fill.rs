@@ -1,9 +1,9 @@
 //! Fills the tables of a new holder of keyed routes.
 //!
-//! Filters of a common form, such as `devices/17/command`, are *keyed*: each hashes to a shard,
-//! whose nodes *hold* its routes in memory. When a node restarts or gets a shard, a *tenure* as
-//! holder begins with an empty table. The node then reads the *sources*: all nodes and shards that
-//! routes lead to.
+//! Filters that fit a pattern, as `devices/17/command` fits `devices/{key}/command`, are *keyed*:
+//! each hashes to a shard, whose nodes *hold* its routes in memory. When a node restarts or gets a
+//! shard, a *tenure* as holder begins with an empty table. The node then reads the *sources*: all
+//! nodes and shards that routes lead to.
 //!
 //! No route may be missed meanwhile, so the nodes are read first. Each applies the meta group's log
 //! up to the tenure before it answers, and from then on sends its changes to the new holder. An

@@ -1,9 +1,10 @@
-//! Asks the holders of keyed routes for the routes of filters. Any holder can answer, so a shard
-//! without a leader does not matter.
+//! Looks up *routes*, which say where the subscribers of a filter are. Any holder can answer, so a
+//! shard without a leader does not matter.
 //!
-//! Filters of a common form, such as `devices/17/command`, are *keyed*: each hashes to a shard, and
-//! only that shard's nodes *hold* its routes. A publisher's node asks them in turn until one has an
-//! exact answer. A holder that still fills its table may name too many shards, but never too few.
+//! Filters that fit a pattern, as `devices/17/command` fits `devices/{key}/command`, are *keyed*:
+//! each hashes to a shard, and only that shard's nodes *hold* its routes. A publisher's node asks
+//! them in turn until one has an exact answer. A holder that still fills its table may name too
+//! many destinations, but never too few.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +38,7 @@ struct Question {
     answer: oneshot::Sender<Vec<FoundRoute>>,
 }
 
-/// The questions of all publishers. A holder gets one call at a time, with all that has waited.
+/// The questions of all publishers. A holder gets one call at a time, with a batch of questions.
 #[derive(Default)]
 pub(super) struct Lookups {
     waiting: NodeQueues<Question>,
@@ -69,7 +70,7 @@ impl Lookups {
 }
 
 impl Routes {
-    /// The routes of keyed filters. Those that no holder has named in time are left out.
+    /// The routes of keyed filters. Filters without an answer in time are left out.
     pub(super) async fn find(&self, mut open: BTreeSet<String>) -> BTreeMap<String, FoundRoute> {
         let begun = Instant::now();
         let count = open.len();

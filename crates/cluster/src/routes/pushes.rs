@@ -1,9 +1,9 @@
 //! Sends changes of keyed routes to their holders. Each holder has a queue of its own, so a silent
 //! one delays only its own filters. A change is repeated until the holder has it, or is down.
 //!
-//! Filters of a common form, such as `devices/17/command`, are *keyed*: each hashes to a shard, and
-//! only that shard's nodes *hold* its routes. For a SUBSCRIBE, `push` queues the route for each
-//! holder, and the SUBACK waits in `pushed`.
+//! Filters that fit a pattern, as `devices/17/command` fits `devices/{key}/command`, are *keyed*:
+//! each hashes to a shard, and only that shard's nodes *hold* its routes. For a SUBSCRIBE, `push`
+//! queues the route for each holder, and the SUBACK waits in `pushed`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

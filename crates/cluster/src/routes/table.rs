@@ -1,10 +1,11 @@
 //! The keyed routes that this node holds, in memory only. They are copies: the originals are in the
 //! nodes and shards that the routes lead to.
 //!
-//! Filters of a common form, such as `devices/17/command`, are *keyed*: each hashes to a shard,
-//! whose nodes hold its routes. A new table is *filled* by reading all nodes and shards in pages,
-//! while changes arrive too. An old page could bring back a removed route, so removals are repeated
-//! afterwards. A useless route only costs messages, but a missing one loses them.
+//! Filters that fit a pattern, as `devices/17/command` fits `devices/{key}/command`, are *keyed*:
+//! each hashes to a shard, whose nodes hold its routes. A new table is *filled* by reading all
+//! nodes and shards in pages, while changes arrive too. An old page could bring back a removed
+//! route, so removals are repeated afterwards. A useless route only costs messages, but a missing
+//! one loses them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -8,7 +8,7 @@ use crate::base::STATE_CACHE_BYTES;
 const LOG_PART: u64 = 4;
 /// Copies of new data during a checkpoint: one in the batch, and one in the state store's cache.
 const CHECKPOINT_COPIES: u64 = 2;
-/// Most memory that is reserved for a checkpoint. With large records, sled's pages take several
+/// Maximum memory that is reserved for a checkpoint. With large records, sled's pages take several
 /// times the size of its cache.
 const CHECKPOINT_RESERVE_MAX: u64 = 4 * STATE_CACHE_BYTES;
 

@@ -1,7 +1,8 @@
 //! Counts of sessions and messages in this node's replicas, for quotas and metrics.
 //!
 //! A `Measure` selects what to count: sessions, retained messages or timers (delayed messages). It
-//! may be narrowed to one owner, topic or timer. An empty field means no restriction.
+//! may be narrowed to one owner (for sessions, a tenant) or topic. A single timer is selected by
+//! its id together with its topic.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ impl Shards {
         })
     }
 
-    /// Counts in those of the requested shards of which this node has a complete replica.
+    /// Sums each measure over the requested shards. Skips those without a complete replica here.
     pub(crate) fn count_here(&self, question: &CountsOf) -> Counts {
         let mut counts = Counts {
             shards: Vec::new(),

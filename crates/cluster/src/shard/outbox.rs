@@ -19,7 +19,7 @@ use super::{Shard, Shards, Slot, command};
 use crate::base::{OutboxMessage, ProposeError, fault, protocol};
 use crate::time::{LONG_ROUND, RoundRole};
 
-/// Most messages whose mark may wait for the shard's next entry.
+/// Maximum number of messages whose mark may wait for the shard's next entry.
 const UNMARKED_MAX: u64 = 32;
 
 /// This node's progress with an outbox, as its leader.

@@ -29,7 +29,7 @@ use crate::base::{Fetch, SessionWaker};
 /// Pause after a request without an answer.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Pause between two reads while this node's new replica catches up. The leader sends no notices to
-/// a member of the group.
+/// a member of its Raft group.
 const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -209,8 +209,9 @@ impl Shards {
         tokio::spawn(self.local.lifecycle.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// Makes the next fetch of a session ask the leader, even if the last one reached the end of the
-    /// queue. For a connection that adds to its own queue: the notice may come after the response.
+    /// Makes the next fetch of a session ask the leader, even if the last one reached the end of
+    /// the queue. A connection that adds to its own queue needs this, because its write may be
+    /// answered before the notice comes.
     pub fn forget_queue_end(&self, client: &str, epoch: Epoch) {
         self.remote_queues
             .of_client(client)
@@ -231,8 +232,8 @@ impl Shards {
         }
     }
 
-    /// The part of a queue that `Shards::fetch` returns. Asks the shard's leader in the background
-    /// if there is no answer yet.
+    /// Does `Shards::fetch` without a local replica. Asks the shard's leader in the background if
+    /// there is no answer yet.
     pub(crate) fn fetch_remote(self: &Arc<Self>, slot: &Arc<Slot>, mut request: FetchQueue) -> Fetch {
         let readers = self.remote_queues.of_shard(slot.id);
         let known = readers.with(&request.client, Epoch(request.epoch), |session| {
@@ -285,7 +286,8 @@ impl Shards {
         }
     }
 
-    /// Gives the sessions their answers, and wakes them. Returns the deferred fetches.
+    /// Gives the sessions their answers, and wakes them. Returns the fetches that are still
+    /// `Loading`.
     fn hand_over(
         self: &Arc<Self>,
         slot: &Slot,

@@ -33,7 +33,7 @@ use crate::time::RoundRole;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A commit takes dead letters until they reach this size.
 const LETTERS_BYTES_MAX: usize = 512 << 10;
-/// Most messages that are read at once to find those of dead letters.
+/// Maximum number of messages that are read at once to find those of dead letters.
 const READ_MAX: u64 = 1024;
 
 /// A partition as one member or reader sees it. At most one request and one commit are open.

@@ -17,7 +17,7 @@ use prost::Message;
 use super::{StreamError, Streams};
 use crate::local::retry;
 
-/// Most dead letters that one log entry requeues or discards.
+/// Maximum number of dead letters that one log entry requeues or discards.
 const REMOVED_MAX: u32 = 8192;
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_RETRY_DELAY: Duration = Duration::from_millis(100);

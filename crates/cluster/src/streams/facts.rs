@@ -1,5 +1,5 @@
-//! Collects the *facts* of streams: the sizes, rates and members of their partitions. Operators see
-//! them, and they decide which streams are trimmed to fit the disk budget.
+//! Collects the *facts* of streams: the sizes, rates and consumers of their partitions. Operators
+//! see them, and the cluster uses them to decide which streams are trimmed to fit the disk budget.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,20 +14,20 @@ use tokio::time::Instant;
 use super::Streams;
 use crate::base::{Ask, simulation_env};
 
-/// Rates are averaged over the time between the oldest and the newest of this many samples.
+/// Rates are averaged over the time since the oldest of this many samples.
 const SAMPLES: usize = 6;
-/// Deleted messages may always occupy the disk budget divided by this, before files are compacted.
+/// Deleted messages may occupy at least 1/16 of the disk budget before files are compacted.
 const DELETED_BYTES_DIVISOR: u64 = 16;
 
 /// A partition is busy if it gets this many messages a second.
 const BUSY_PER_SECOND: f64 = 250.0;
 
-/// A stream and the figures of its partitions.
+/// A stream and the facts of its partitions.
 #[derive(Clone, Debug)]
 pub struct StreamStatus {
     /// The definition.
     pub stream: Arc<Stream>,
-    /// The figures of each partition, or `None` if its leader has not answered.
+    /// The facts of each partition, or `None` if its leader has not answered.
     pub partitions: Vec<Option<PartitionFacts>>,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Samples {
 }
 
 impl Streams {
-    /// The figures of this node's replicas.
+    /// The facts of this node's replicas.
     pub fn local_facts(&self) -> NodeStreams {
         let streams = self.all();
         let mut partitions = Vec::new();
@@ -98,8 +98,8 @@ impl Streams {
         self.samples.busy.lock().clone()
     }
 
-    /// Adds to each integration's first partition, if it is led here, which node runs the
-    /// integration.
+    /// Records which node runs each integration (a connector to another system) in the facts of its
+    /// first partition, if this node leads that partition.
     fn add_elections(&self, streams: &[Arc<Stream>], partitions: &mut [PartitionFacts]) {
         let is_first = |stream: &Stream, facts: &PartitionFacts| {
             facts.leads && (stream.id, stream.shards.first()) == (facts.stream, Some(&facts.shard))
@@ -117,7 +117,7 @@ impl Streams {
         }
     }
 
-    /// All streams and groups, with the figures of their partitions' leaders.
+    /// All streams and groups, with the facts of their partitions' leaders.
     pub async fn status(&self) -> Vec<StreamStatus> {
         let nodes = self.ask_nodes().await;
         let replicas = nodes.into_iter().flat_map(|node| node.partitions);
@@ -134,7 +134,7 @@ impl Streams {
         self.all().into_iter().map(status).collect()
     }
 
-    /// The figures of all nodes that answer.
+    /// The facts of all nodes that answer.
     pub(super) async fn ask_nodes(&self) -> Vec<NodeStreams> {
         let has_streams = self.meta.read(|state| state.streams().iter().len() > 0);
         let Some(peers) = self.local.links.peers.as_ref().filter(|_| has_streams) else {

@@ -1,8 +1,9 @@
-//! Converts between the cluster's time and dates.
+//! Converts between the cluster's monotonic *time* and *dates* (Unix milliseconds). An *era* is a
+//! period with one offset between the two.
 //!
 //! The cluster's time stands still while a virtual machine is paused, and the wall clock does not.
-//! After a pause of an hour, a new era begins whose dates are an hour ahead of the time. Earlier
-//! eras stay, so an old time keeps its date. Before the first era, dates equal times.
+//! For example, after a pause of an hour, a new era begins whose dates are an hour ahead of the
+//! time. Earlier eras stay, so an old time keeps its date. Before the first era, dates equal times.
 //!
 //! An era's dates are the time plus `offset_ms`. If the wall clock is set back a little, dates do
 //! not go back: they begin `excess_ms` ahead, and run at half speed until that is used up.
@@ -68,8 +69,9 @@ impl Calendar {
         0
     }
 
-    /// The first time with this date or a later one, so that a replay skips nothing. An era whose
-    /// clock was ahead of today's is left out if a later era has shown the date.
+    /// The first time with this date or a later one, so that a replay of messages skips nothing. An
+    /// era that ended after `today`, the current date, had a wrong clock. It is ignored if a later
+    /// era also contains `date`.
     pub(super) fn start_of(&self, date: Date, today: Date) -> u64 {
         let mut start_ms = u64::MAX;
         let mut end_ms = u64::MAX;

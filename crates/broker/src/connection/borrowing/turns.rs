@@ -11,7 +11,7 @@ use super::Borrowing;
 use super::membership::Membership;
 use crate::connection::{Client, Delivering, End, Operation};
 
-/// Most messages of one membership that are sent before the next one has its turn.
+/// Maximum number of messages of one membership that are sent before the next one has its turn.
 const TURN_MESSAGES: usize = 256;
 
 impl Borrowing {

@@ -12,11 +12,12 @@ use crate::observe::cause::LOGIN_REQUIRED;
 use crate::routing::mailbox::Close;
 
 impl Client {
-    /// Adds the last packet to the output, and completes the records of the connection.
+    /// Adds the last packet to the output, and completes the connection's counters and trace.
     pub(crate) fn write_last_packet(&mut self, end: &End) {
+        // Adds the counts of repeatedly refused messages to the node's list of refusals.
         self.report_repeats();
-        // A node without a lease must not acknowledge anything, so it discards its output. A packet
-        // may be half written, so no DISCONNECT can follow either.
+        // A node without a lease (its timed permission to serve) must not acknowledge anything, so
+        // it discards its output. A packet may be half written, so no DISCONNECT can follow either.
         let is_withheld = self.is_fenced();
         self.write_disconnect(end);
         if is_withheld {
@@ -27,7 +28,7 @@ impl Client {
         self.trace_end(end);
     }
 
-    /// Prepares the last packet, where the client's protocol version has one for this end.
+    /// Prepares the last packet, where the client's protocol version has one for this cause.
     fn write_disconnect(&mut self, end: &End) {
         let reason_code = match end {
             End::Lost | End::Left(_) => return,
@@ -43,6 +44,7 @@ impl Client {
             }
             End::Closed(Close::TakenOver) => {
                 self.node.metrics.takeovers.increment(1);
+                // Log limit 1 is for connections that lose a client id, 0 for those that take one.
                 if let Some(left_out) = self.node.audit.takeovers[1].line() {
                     self.audit_with("taken over", self.handle.mailbox.taken_by(), left_out);
                 }

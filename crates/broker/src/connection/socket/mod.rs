@@ -23,7 +23,7 @@ use pace::Pace;
 use stall::Progress;
 use upload::Upload;
 
-/// Most bytes that one read takes.
+/// Maximum number of bytes that one read takes.
 const READ_MAX: usize = 64 * 1024;
 /// The shared buffer is replaced when less than this is left. Slices keep the old one alive.
 const READ_MIN: usize = 16 * 1024;

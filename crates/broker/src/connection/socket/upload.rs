@@ -1,6 +1,6 @@
-//! Memory for a packet that takes several reads. It is reserved before it is filled. While there is
-//! plenty, a packet's buffer grows as its bytes arrive. Otherwise the packet waits for all that it
-//! needs, so that uploads finish one after the other instead of blocking each other.
+//! Memory for a packet that takes several reads. It is reserved before it is filled. While memory
+//! is plentiful, a packet's buffer grows as its bytes arrive. Otherwise the packet waits for memory
+//! for its whole size, so that uploads finish one after the other instead of blocking each other.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -14,13 +14,14 @@ use crate::limits::queue_memory::LARGE_BYTES;
 pub(super) struct Upload {
     /// The memory for the buffer of the unfinished packet.
     reading: Option<Reservation>,
-    /// The memory of large packets whose destinations have not answered.
+    /// The memory of large packets that their shards or nodes have not confirmed yet.
     routing: Option<Reservation>,
     /// The pool that the packet waits for, and its place in that pool's queue.
     waiting: Option<(Use, Turn)>,
 }
 
-/// Whether reads should be short, because the packets that they begin may have to wait.
+/// Whether half of the `Reads` pool is used. Packets then reserve their whole size and may have to
+/// wait, so sockets read fewer bytes at a time.
 pub(super) fn is_busy(account: &Account) -> bool {
     let reads = account.pool(Use::Reads);
     reads.used() >= reads.limit() / 2
@@ -42,7 +43,7 @@ impl Upload {
             self.reading = Some(account.pool(Use::Reads).take(capacity));
             return Some(capacity);
         }
-        // The other half of the pool is for packets that need nothing more.
+        // The rest of `Reads` is kept for small packets, which reserve their whole size.
         let of = if size <= LARGE_BYTES {
             Use::Reads
         } else {
@@ -105,7 +106,7 @@ impl Upload {
         self.reading.is_some() && !self.waits()
     }
 
-    /// Whether the connection has to finish its large packets, so that others get their turn.
+    /// Whether the connection has to stop reading until its large packets are routed.
     pub(super) fn has_to_yield(&self) -> bool {
         self.routing
             .as_ref()

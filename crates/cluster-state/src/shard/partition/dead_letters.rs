@@ -17,7 +17,8 @@ use super::{Partition, Store};
 use crate::Offsets;
 use crate::shard::{ApplyContext, MessageId, StreamDrop};
 
-/// Most dead letters of a partition before protocol 6. Beyond that, the oldest is dropped.
+/// Maximum number of dead letters of a partition before protocol 6. Beyond that, the oldest is
+/// dropped.
 const SINGLES_MAX: u64 = 10_000;
 /// The end of the blocks while there are only single dead letters, which may have any number.
 const UNNUMBERED: u64 = u64::MAX;

@@ -11,7 +11,7 @@ use super::{Block, Partition, Store};
 use crate::Offsets;
 use crate::shard::StreamDrop;
 
-/// Most blocks that one `Trim` deletes, so that it takes a few milliseconds.
+/// Maximum number of blocks that one `Trim` deletes, so that it takes a few milliseconds.
 const TRIMMED_MAX: usize = 10_000;
 
 impl Partition {
