@@ -701,7 +701,8 @@ pub struct Growth {
     /// For each earlier partition, the offset from which it gets no new message whose key has moved.
     #[prost(uint64, repeated, tag = "4")]
     pub ends: ::prost::alloc::vec::Vec<u64>,
-    /// The group has finished all messages before `ends` and in `requeued`, at this number of rewinds.
+    /// The group has finished all messages before `ends` and in `requeued`, at this number of
+    /// rewinds.
     #[prost(uint64, optional, tag = "5")]
     pub finished_at_rewinds: ::core::option::Option<u64>,
     /// Counts the changes, so that a late `AdvanceGrowth` is refused.

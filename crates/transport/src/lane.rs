@@ -30,8 +30,8 @@ pub type ForwardDone = Box<dyn FnOnce(Result<(), PeerError>) + Send>;
 
 pub(crate) struct OutgoingLane {
     number: u32,
-    /// Random number that identifies this numbering. Each `OutgoingLane` has its own, because a node that
-    /// was removed and added again gets a new lane.
+    /// Random number that identifies this numbering. Each `OutgoingLane` has its own, because a
+    /// node that was removed and added again gets a new lane.
     series: u64,
     state: Mutex<State>,
 }

@@ -7,8 +7,8 @@
 //! common *pattern*, such as `devices/17/command`, is *keyed*: its route goes to a few *holder*
 //! nodes.
 //!
-//! This module does no I/O. For a SUBSCRIBE, `add_subscriber` marks the filter as changed. A task takes a
-//! batch with `next`, sends it, and reports `committed` or `failed`. The SUBACK waits in
+//! This module does no I/O. For a SUBSCRIBE, `add_subscriber` marks the filter as changed. A task
+//! takes a batch with `next`, sends it, and reports `committed` or `failed`. The SUBACK waits in
 //! `announced`.
 
 #[cfg(test)]

@@ -34,7 +34,8 @@ impl Routes {
         self.announcer.remove_subscriber(filter, durable);
     }
 
-    /// Removes a route without the usual delay, if `remove_subscriber` has removed its last subscriber.
+    /// Removes a route without the usual delay, if `remove_subscriber` has removed its last
+    /// subscriber.
     pub fn end_lingering(&self, filter: &str) {
         self.announcer.end_lingering(filter);
     }

@@ -65,8 +65,8 @@ impl Routes {
         unused_since
     }
 
-    /// Returns true if this is the closest pattern of at least `USED_FILTERS_MIN` filters, or if the
-    /// holders of a shard do not answer.
+    /// Returns true if this is the closest pattern of at least `USED_FILTERS_MIN` filters, or if
+    /// the holders of a shard do not answer.
     async fn may_be_used(&self, pattern: &Pattern) -> bool {
         let prefix = pattern.prefix();
         let mut count = 0;

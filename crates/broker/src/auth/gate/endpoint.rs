@@ -1,7 +1,7 @@
 //! Builds the HTTP requests to the login service from the templates in `[auth.http]`.
 //!
-//! Each kind of question (`QuestionKind`) has its own URL. A preset supplies the default bodies that a
-//! service written for another broker expects. For example, `username=${user}` becomes
+//! Each kind of question (`QuestionKind`) has its own URL. A preset supplies the default bodies
+//! that a service written for another broker expects. For example, `username=${user}` becomes
 //! `username=anna`. A client's values can never change the host, or the depth of the path.
 
 use std::path::Path;

@@ -1,8 +1,9 @@
 //! Enters a connection's subscriptions into this node's router, and withdraws them, also after the
 //! connection has ended.
 //!
-//! The router matches messages to this node's clients. `add_subscriber` and `remove_subscriber` tell the other nodes
-//! which messages to forward here. A subscription that reads a stream needs neither.
+//! The router matches messages to this node's clients. `add_subscriber` and `remove_subscriber`
+//! tell the other nodes which messages to forward here. A subscription that reads a stream needs
+//! neither.
 
 use std::sync::Arc;
 
