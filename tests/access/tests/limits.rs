@@ -234,8 +234,12 @@ async fn the_connection_limit_holds_when_many_connect_at_once() -> Result<()> {
 async fn silent_connections_of_an_address_do_not_block_its_clients() -> Result<()> {
     let world = limited("connections_per_address_max = 3")?;
     let mut silent = Vec::new();
-    for _ in 0..10 {
-        silent.push(Client::open(world.broker.mqtt_addr()).await?);
+    for number in 0..10 {
+        match tokio::net::TcpStream::connect(world.broker.mqtt_addr()).await {
+            // The reset that refuses a connection can arrive before `connect` returns.
+            Err(error) if number >= 3 && error.kind() == std::io::ErrorKind::ConnectionReset => {}
+            connected => silent.push(connected?),
+        }
     }
     let closed = "flotilla_connects_rejected_total{reason=\"connections_per_address\"}";
     let all_but_three = async || world.counter(closed).is_ok_and(|closed| closed == 7);
