@@ -1,5 +1,6 @@
 # Starts a mock cluster of one broker, for the manual's page. It takes any free port, so this network
-# has only port 20000 for a moment. Its own first connection fails meanwhile, which -E makes it survive.
+# has only port 20000 for a moment.
+# kcat's own first connection fails in that moment. Without -E, that error would end the mock.
 ports=/proc/sys/net/ipv4/ip_local_port_range
 usual=$(cat $ports)
 echo 20000 20000 > $ports

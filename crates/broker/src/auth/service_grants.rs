@@ -1,6 +1,6 @@
 //! One connection's cache of the login service's decisions on topics.
 //!
-//! Without it, every PUBLISH would wait for the service. A permission in use is renewed in the
+//! The cache saves each PUBLISH a call to the service. A permission in use is renewed in the
 //! background: if it lasts 60 s, the first message after 40 s asks again. An expired decision never
 //! allows a message. `steady` is the node's monotonic time in milliseconds.
 

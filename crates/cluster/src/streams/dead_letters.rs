@@ -96,7 +96,8 @@ impl Streams {
             let body = block_body(records, Vec::new());
             commands.push(take_command(stream.id, &Offsets::from_iter(numbers), Some(body)));
         }
-        // The messages will lie behind this offset. A lower one only makes the wait cost more.
+        // The requeued messages get offsets from `start` on. Falling back to 0 keeps the order too,
+        // but newer partitions then ask about this partition's whole backlog.
         let mut start = 0;
         if !stream.growths.is_empty() {
             start = self.ask_end(stream, partition).await.unwrap_or(0);

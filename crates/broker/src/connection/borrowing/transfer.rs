@@ -30,7 +30,7 @@ use crate::observe::drops::Loss;
 const END_TIMEOUT: Duration = Duration::from_millis(500);
 
 struct Transferred {
-    /// For each message, whether the partition has given it to this member.
+    /// One flag for each message, set if the partition has given the message to this member.
     is_won: Vec<bool>,
     /// The end of a persistent session's queue after the transfer, or 0 if it is unknown.
     queue_end: u64,

@@ -128,7 +128,7 @@ impl Stages {
 
     /// Returns the first stage in which a message cannot make a shard skip a lower number.
     fn first_for_number(&self, path: Path, sets_timer: bool) -> usize {
-        // For `SetTimer`, a shard always remembers only the highest number.
+        // A shard remembers only the highest outbox number of the `SetTimer` commands.
         if !self.is_unordered || sets_timer {
             let last = self.stages.last();
             let joins_last = last.is_some_and(|last| last.keys().eq([&path]));
