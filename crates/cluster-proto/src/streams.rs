@@ -53,7 +53,7 @@ impl Stream {
     }
 
     /// Whether new messages have to wait, because all nodes are switching to more partitions.
-    pub fn is_switching(&self) -> bool {
+    pub fn is_growth_paused(&self) -> bool {
         self.growths
             .last()
             .is_some_and(|growth| growth.phase() == Phase::Paused)

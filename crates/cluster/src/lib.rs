@@ -62,7 +62,7 @@ pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{
     Done, ForwardedRetained, NamedBody, RetainedBarrier, RetainedRead, RetainedRoom, Shards, TopicClaim,
-    TopicTurn, command, order_key, retained_source,
+    TopicTurn, command, name_hash, retained_source,
 };
 pub use storage::LAYOUT;
 pub use streams::{

@@ -56,7 +56,7 @@ pub use retained_barrier::RetainedBarrier;
 pub use retained_pages::{RetainedRead, RetainedRoom};
 pub(crate) use slot::{ShardTarget, Slot};
 pub use topic_claims::TopicClaim;
-pub use topic_turns::{TopicTurn, order_key};
+pub use topic_turns::{TopicTurn, name_hash};
 
 /// All shards of the cluster.
 pub struct Shards {

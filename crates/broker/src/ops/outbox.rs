@@ -139,7 +139,7 @@ impl OutboxSender<'_> {
                 return Ok(());
             };
             // While a stream switches to more partitions, a message's partition is not known.
-            if !node.cluster.streams().await_switches().await {
+            if !node.cluster.streams().await_growth_pauses().await {
                 return Err(ProposeError::Busy);
             }
             fault!(node.cluster.faults(), repeats_timers => repeat_timers(node, &self.lane, &messages).await);

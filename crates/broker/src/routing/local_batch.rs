@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use cluster::{Clock, order_key};
+use cluster::{Clock, name_hash};
 use mqtt_codec::QoS;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -97,7 +97,7 @@ impl LocalBatch {
         self.unmeasured = (self.unmeasured + 1) % LATENCY_SAMPLE_BATCHES;
         let mut batch = Batch::new(messages, is_measured.then(Instant::now));
         batch.follows = self.follows;
-        batch.publisher = order_key(publisher);
+        batch.publisher = name_hash(publisher);
         batch.position = self.position;
         let batch = Arc::new(batch);
         for subscriber in &route.subscribers {

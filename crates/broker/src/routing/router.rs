@@ -84,7 +84,9 @@ impl Route {
     /// Whether messages have to wait, because one of its streams switches to more partitions.
     pub(crate) fn has_switching_stream(&self) -> bool {
         let backlogs = self.groups.iter().filter_map(|group| group.backlog.as_ref());
-        backlogs.chain(&self.streams).any(|stream| stream.is_switching())
+        backlogs
+            .chain(&self.streams)
+            .any(|stream| stream.is_growth_paused())
     }
 
     pub(crate) fn has_subscribers(&self) -> bool {

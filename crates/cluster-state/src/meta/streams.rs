@@ -89,7 +89,7 @@ impl Catalog {
     }
 
     pub(super) fn restore(&mut self, stream: Stream) {
-        if stream.is_switching() {
+        if stream.is_growth_paused() {
             self.switching.insert(stream.name.clone());
         }
         for filter in declared_filters(&stream) {

@@ -55,13 +55,13 @@ pub struct TopicTurn {
 }
 
 /// A hash that stands for a client id or a topic while messages are kept in order.
-pub fn order_key(name: &str) -> u64 {
+pub fn name_hash(name: &str) -> u64 {
     FixedState::default().hash_one(name)
 }
 
 impl TopicTurns {
     pub(super) fn enter<'a>(self: &Arc<Self>, topics: impl Iterator<Item = &'a str>) -> TopicTurn {
-        let keys: Vec<u64> = topics.map(order_key).collect();
+        let keys: Vec<u64> = topics.map(name_hash).collect();
         let mut state = self.state.lock();
         for key in &keys {
             state.topics.entry(*key).or_default().messages += 1;
@@ -88,7 +88,7 @@ impl TopicTurns {
             return true;
         }
         state.sweep();
-        let keys: Vec<u64> = claim.topics.iter().map(|topic| order_key(topic)).collect();
+        let keys: Vec<u64> = claim.topics.iter().map(|topic| name_hash(topic)).collect();
         let mut used = keys.iter().filter_map(|key| state.topics.get(key));
         if used.any(|users| users.messages > 0 || users.owner != claim.owner) {
             return false;

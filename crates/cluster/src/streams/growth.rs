@@ -48,7 +48,7 @@ impl Streams {
     }
 
     /// Waits until no growth is in the phase `Paused`. Returns false if the wait times out.
-    pub async fn await_switches(&self) -> bool {
+    pub async fn await_growth_pauses(&self) -> bool {
         self.await_definitions(|| !self.is_any_growth_paused()).await
     }
 

@@ -154,8 +154,6 @@ impl Lender {
         let mut next = requests.recv().await;
         let mut facts_at = Instant::now();
         let mut due = None;
-        self.follow_definition();
-        self.set_blocked_keys(None);
         while self.replica.leads() {
             let changed = signal.notified();
             self.follow_rewind();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use cluster::proto::Publication;
-use cluster::{NodeId, order_key};
+use cluster::{NodeId, name_hash};
 use foldhash::HashMap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -150,7 +150,7 @@ impl Delivering {
     /// Records a message of a shared subscription. Returns true if it has QoS 0, and has to wait
     /// for one of its topic in a queue in memory. Its publisher is not known here.
     pub(super) fn note_shared(&mut self, client: &Client, delivery: &Delivery) -> bool {
-        let topic_bit = || 1 << (order_key(delivery.publication.topic().as_str()) % u64::from(u64::BITS));
+        let topic_bit = || 1 << (name_hash(delivery.publication.topic().as_str()) % u64::from(u64::BITS));
         if client.session.queued().0 == 0
             && let Some(order) = &mut self.work.live_order
             && order.held.is_empty()
@@ -287,7 +287,7 @@ impl Delivering {
         if self.held() == 0 {
             return true;
         }
-        let publisher = order_key(&queued.publisher);
+        let publisher = name_hash(&queued.publisher);
         let is_earlier = |held: &Held| held.precedence.position.precedes(Position::of(queued));
         while let Some(order) = &mut self.work.live_order
             && order.first_of(publisher).is_some_and(is_earlier)

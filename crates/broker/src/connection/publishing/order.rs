@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cluster::proto::{self, ShardResponse, shard_command::Command, shard_response::Response};
-use cluster::{NodeId, ProposeError, order_key};
+use cluster::{NodeId, ProposeError, name_hash};
 use futures_util::future::join_all;
 use mqtt_codec::{PacketId, QoS};
 use mqtt_topic::TopicName;
@@ -66,7 +66,7 @@ struct UnderWay {
 }
 
 fn topic_key(topic: &TopicName) -> u32 {
-    order_key(topic.as_str()) as u32
+    name_hash(topic.as_str()) as u32
 }
 
 fn topic_bit(topic: &TopicName) -> u64 {

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::{OutboxMessage, ShardId, order_key, shard_of};
+use cluster::{OutboxMessage, ShardId, name_hash, shard_of};
 use foldhash::HashMap;
 
 /// Maximum size of a part, which is one log entry, unless a single message is larger.
@@ -81,15 +81,15 @@ impl Stages {
         let stage = self.stage_for(path, message);
         // A client that subscribes between two stages would get the older message of a topic last,
         // if the batch is repeated.
-        let last = self.topics.get(&order_key(&message.publication.topic));
+        let last = self.topics.get(&name_hash(&message.publication.topic));
         let divides_topic = self.is_unordered && last.is_some_and(|last| last.stage < stage);
         stage < STAGES_MAX && !divides_topic
     }
 
     fn stage_for(&self, path: Path, message: &OutboxMessage) -> usize {
         let stored = &message.publication;
-        let publisher = order_key(&stored.publisher);
-        let topic = order_key(&stored.topic);
+        let publisher = name_hash(&stored.publisher);
+        let topic = name_hash(&stored.topic);
         let is_qos_0 = stored.qos == 0;
         let mut stage = self.first_for_number(path, stored.timer.is_some());
         if let Some(last) = self.publishers.get(&publisher) {
@@ -119,8 +119,8 @@ impl Stages {
             path,
             is_qos_0: stored.qos == 0,
         };
-        self.publishers.insert(order_key(&stored.publisher), staged);
-        self.topics.insert(order_key(&stored.topic), staged);
+        self.publishers.insert(name_hash(&stored.publisher), staged);
+        self.topics.insert(name_hash(&stored.topic), staged);
         let part = self.stages[stage].entry(path).or_default();
         part.bytes += size_of(&message);
         part.messages.push(message);

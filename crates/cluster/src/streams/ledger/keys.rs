@@ -29,8 +29,7 @@ pub(super) struct KeyedMessages {
     waiting: BTreeSet<(u32, u64)>,
     /// Keys whose first waiting message has to be offered to a member.
     keys_to_offer: BTreeSet<u32>,
-    /// The number of messages with each key in the queues and loans of all members.
-    assigned: KeyCounts,
+    assigned: AssignedKeys,
     /// The roster indexes of the members that may have both offers and room.
     ready_members: BTreeSet<usize>,
     /// The members that may get new messages. `assign` rebuilds the list after members have
@@ -105,6 +104,27 @@ impl KeyCounts {
     }
 }
 
+/// The number of messages with each key in the queues and loans of all members. Its methods keep a
+/// member's own numbers in step.
+#[derive(Default)]
+struct AssignedKeys(KeyCounts);
+
+impl AssignedKeys {
+    fn add(&mut self, member: &mut Member, key: u32) {
+        member.keys.assigned.add(key);
+        self.0.add(key);
+    }
+
+    fn remove(&mut self, member: &mut Member, key: u32) {
+        member.keys.assigned.remove(key);
+        self.0.remove(key);
+    }
+
+    fn is_held_by_others(&self, member: &Member, key: u32) -> bool {
+        self.0.get(key) > member.keys.assigned.get(key)
+    }
+}
+
 impl KeyedMessages {
     pub(super) fn waiting_count(&self) -> usize {
         self.waiting.len()
@@ -131,8 +151,7 @@ impl KeyedMessages {
     /// Adds a message that an earlier leader has lent to `holder`.
     pub(super) fn add_lent(&mut self, offset: u64, key: u32, holder: &mut Member) {
         if self.keys.insert(offset, key).is_none() {
-            holder.keys.assigned.add(key);
-            self.assigned.add(key);
+            self.assigned.add(holder, key);
         }
     }
 
@@ -140,16 +159,14 @@ impl KeyedMessages {
     pub(super) fn claim(&mut self, member: &mut Member, offsets: &Offsets) {
         for (offset, key) in offsets.ranges().flat_map(|range| self.keys.range(range)) {
             self.waiting.remove(&(*key, *offset));
-            member.keys.assigned.add(*key);
-            self.assigned.add(*key);
+            self.assigned.add(member, *key);
         }
     }
 
     /// Lets messages of a member wait again.
     pub(super) fn take_back(&mut self, member: &mut Member, offsets: &Offsets) {
         for (offset, key) in offsets.ranges().flat_map(|range| self.keys.range(range)) {
-            member.keys.assigned.remove(*key);
-            self.assigned.remove(*key);
+            self.assigned.remove(member, *key);
             self.waiting.insert((*key, *offset));
             self.keys_to_offer.insert(*key);
         }
@@ -159,8 +176,7 @@ impl KeyedMessages {
     pub(super) fn forget(&mut self, member: &mut Member, offsets: &Offsets) {
         for range in offsets.ranges() {
             for (_, key) in self.keys.extract_if(range, |_, _| true) {
-                self.assigned.remove(key);
-                member.keys.assigned.remove(key);
+                self.assigned.remove(member, key);
                 if member.keys.assigned.get(key) == 0 {
                     self.keys_to_offer.insert(key);
                 }
@@ -235,8 +251,7 @@ impl KeyedMessages {
     fn put_in_queue(&mut self, member: &mut Member, offset: u64, key: u32) {
         self.waiting.remove(&(key, offset));
         member.queue.add(offset);
-        member.keys.assigned.add(key);
-        self.assigned.add(key);
+        self.assigned.add(member, key);
         if let Some(next) = self.first_waiting(key) {
             member.keys.offers.insert(next, key);
         }
@@ -266,7 +281,7 @@ impl KeyedMessages {
                 best = substitute(members, offset, key, strategy);
             }
             if let Some(best) = best {
-                let is_held_by_others = self.assigned.get(key) > best.keys.assigned.get(key);
+                let is_held_by_others = self.assigned.is_held_by_others(best, key);
                 return (!is_held_by_others).then_some((offset, best.in_roster.index));
             }
             self.waiting.remove(&(key, offset));
