@@ -116,15 +116,17 @@ async fn grow(operator: &Operator, mut current: watch::Receiver<Arc<Definition>>
     loop {
         let definition = Arc::clone(&current.borrow_and_update());
         let mut pause = DECLARE_RETRY_DELAY;
-        let mut refusal = None;
         let name = definition.stream_name();
         let wanted = definition
             .declaration
             .partitions
             .filter(|_| !definition.has_one_order);
-        let wanted = wanted.map(|count| count.min(operator.cluster().shards().count().into()));
+        let shards = u32::from(operator.cluster().shards().count());
+        let mut refusal = wanted.filter(|count| *count > shards).map(|count| {
+            format!("`partitions = {count}` is more than `storage.shards` allows: lower it to {shards}")
+        });
         if let Some((wanted, known)) = wanted.zip(streams.find(&name))
-            && wanted as usize != known.shards.len()
+            && wanted.min(shards) as usize != known.shards.len()
             && definition.fits(&known)
             && operator.cluster().is_ready()
         {

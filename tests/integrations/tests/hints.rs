@@ -73,13 +73,15 @@ async fn a_refused_number_of_partitions_is_shown_until_it_is_corrected() -> Resu
     let keys = server.keys("/") + "partitions = 2";
     let cluster = cluster(
         1,
-        &format!("[node]\nwatch_files = '0s'\n[integrations.out]\n{keys}\n"),
+        &format!("[node]\nwatch_files = '0s'\n[storage]\nshards = 4\n[integrations.out]\n{keys}\n"),
     )?;
     let admin = cluster.admin_addr(0);
     wait_state(admin, "running").await?;
     edit(&cluster, 0, "partitions = 2", "partitions = 3")?;
     wait_view(admin, |view| view["hints"].to_string().contains("use a multiple")).await?;
-    edit(&cluster, 0, "partitions = 3", "partitions = 4")?;
+    edit(&cluster, 0, "partitions = 3", "partitions = 16")?;
+    wait_view(admin, |view| view["hints"].to_string().contains("lower it to 4")).await?;
+    edit(&cluster, 0, "partitions = 16", "partitions = 4")?;
     wait_view(admin, |view| {
         view["hints"] == json!([]) && view["stream"]["partitions"] == 4
     })
