@@ -472,6 +472,9 @@ pub struct PartitionCommand {
     /// `settle`, `bury`, `bury_block` and `transfer` are rejected as STALE_EPOCH after a further rewind.
     #[prost(uint64, tag = "3")]
     pub rewinds: u64,
+    /// A repetition of the entry gets the same `Appended`, instead of `Done`. Since protocol 7.
+    #[prost(bool, tag = "13")]
+    pub repeats_count: bool,
     #[prost(oneof = "partition_command::Action", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub action: ::core::option::Option<partition_command::Action>,
 }
@@ -583,6 +586,9 @@ pub struct BuryBlock {
 pub struct TakeDeadLetters {
     #[prost(message, repeated, tag = "1")]
     pub numbers: ::prost::alloc::vec::Vec<SequenceRange>,
+    /// The body has messages whose keys belong to newer partitions. Since protocol 7.
+    #[prost(bool, tag = "2")]
+    pub has_moved_keys: bool,
 }
 /// Gives a QoS 2 message to a member for good. Rejected as NO_BODY if it is finished already.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3253,6 +3259,11 @@ pub struct Records {
     /// With the answer to `AskEnds`: the backup that was last restored into the partition.
     #[prost(uint64, optional, tag = "9")]
     pub restored_backup: ::core::option::Option<u64>,
+    /// With the answer to `AskEnds`: the fields of `PartitionRecord` with these names.
+    #[prost(uint64, tag = "10")]
+    pub moved_keys_start: u64,
+    #[prost(uint64, tag = "11")]
+    pub moved_keys_end: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetRecord {
@@ -5169,6 +5180,11 @@ pub struct PartitionRecord {
     /// Dead letters with a lower offset are not dropped. Since protocol 7.
     #[prost(uint64, tag = "15")]
     pub requeued_until: u64,
+    /// The offsets between which dead letters with moved keys were requeued. Since protocol 7.
+    #[prost(uint64, tag = "16")]
+    pub moved_keys_start: u64,
+    #[prost(uint64, tag = "17")]
+    pub moved_keys_end: u64,
 }
 /// The numbering of a partition's dead letters.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -79,6 +79,19 @@ impl Stream {
         })
     }
 
+    /// The first growth that has taken keys from this partition, if there is one.
+    pub fn first_growth_of(&self, partition: usize) -> Option<&Growth> {
+        self.growths
+            .iter()
+            .find(|growth| partition < growth.partitions_before as usize)
+    }
+
+    /// Whether a growth, even an unfinished one, moves a message's key out of this partition.
+    pub fn moves_key(&self, record: &StreamRecord, partition: usize) -> bool {
+        let key = record.partition_key(self.is_keyed_by_topic) as usize;
+        self.first_growth_of(partition).is_some() && key % self.shards.len() != partition
+    }
+
     /// The dead letters that were requeued in the predecessors of this partition.
     pub fn requeued_before(&self, partition: usize) -> impl Iterator<Item = &RequeuedRange> {
         self.growths.iter().flat_map(move |growth| {
@@ -137,6 +150,7 @@ impl Action {
             body,
             rewinds,
             action: Some(self),
+            repeats_count: false,
         };
         ShardCommand {
             command: Some(Command::Partition(command)),

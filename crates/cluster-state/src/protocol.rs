@@ -21,6 +21,8 @@ pub const OUTBOX_GAPS: u32 = 7;
 pub const BACKLOG_ROOM: u32 = 7;
 /// A stream can get more partitions, and new partitions are spread over the nodes.
 pub const GROWING_STREAMS: u32 = 7;
+/// An operator's command for a partition gets its first count again if its entry is repeated.
+pub const REPEATED_COUNTS: u32 = 7;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

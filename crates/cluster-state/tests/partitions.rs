@@ -7,9 +7,9 @@ use cluster_proto::partition_command::Action;
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    AppendRecord, BuryBlock, DeadLetter, PartitionFacts, PartitionPlan, Publication, Requeue, RestoreRecord,
-    SequenceRange, Settle, SizeLimit, StreamBlock, StreamRecord, SyncPartitions, TakeDeadLetters, Transfer,
-    Trim, rejected::Reason,
+    AppendRecord, BuryBlock, DeadLetter, Origin, PartitionFacts, PartitionPlan, Publication, Requeue,
+    RestoreRecord, SequenceRange, Settle, SizeLimit, StreamBlock, StreamRecord, SyncPartitions,
+    TakeDeadLetters, Transfer, Trim, rejected::Reason,
 };
 use cluster_state::{Effect, OutboxBody, ShardState, StreamDrop};
 use prost::Message;
@@ -419,7 +419,11 @@ fn bury_single(offset: u64) -> Command {
 
 fn take(first: u64, last: u64, body: Option<Publication>) -> Command {
     let numbers = vec![SequenceRange { first, last }];
-    command(Action::TakeDeadLetters(TakeDeadLetters { numbers }), body)
+    let take = TakeDeadLetters {
+        numbers,
+        has_moved_keys: body.is_some(),
+    };
+    command(Action::TakeDeadLetters(take), body)
 }
 
 fn dead_numbers(shard: &Shard) -> Vec<u64> {
@@ -456,6 +460,40 @@ fn dead_letters_are_kept_in_blocks_until_a_limit_of_size_drops_them() {
     shard.apply(enforce(SizeLimit::Disk, Some(facts(&shard).bytes - 1), 0));
     assert!(has_dropped(&shard, StreamDrop::Backlog(SizeLimit::Disk), 512));
     assert_eq!((facts(&shard).dead_letters, numbers(&shard)), (23 * 512, vec![0]));
+}
+
+#[test]
+fn the_range_of_moved_keys_covers_all_unfinished_requeues() {
+    let moved_keys = |shard: &Shard| shard.state.partition(STREAM).unwrap().moved_keys();
+    let mut shard = filled(GROUP, 5);
+    shard.apply(bury(0..3));
+    shard.apply(take(5, 5, block(0..1)));
+    shard.apply(take(6, 6, block(1..2)));
+    restart(&mut shard);
+    assert_eq!(moved_keys(&shard), 5..7);
+    shard.apply(finish(5, 6));
+    shard.apply(take(7, 7, block(2..3)));
+    assert_eq!(moved_keys(&shard), 7..8);
+}
+
+#[test]
+fn a_repeated_entry_gets_its_count_again_only_if_it_asks_for_that() {
+    for repeats_count in [false, true] {
+        let mut shard = filled(GROUP, 5);
+        shard.apply(bury(0..3));
+        let mut requeue = take(5, 6, block(0..2));
+        if let Command::Partition(command) = &mut requeue {
+            command.repeats_count = repeats_count;
+        }
+        let origin = Some(Origin {
+            sequence: 1,
+            ..Origin::default()
+        });
+        let first = shard.entry(origin, vec![requeue.clone()]);
+        assert!(matches!(&first[0], Response::Appended(appended) if appended.sessions == 2));
+        restart(&mut shard);
+        assert_eq!(shard.entry(origin, vec![requeue]) == first, repeats_count);
+    }
 }
 
 #[test]

@@ -6,14 +6,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use cluster::DeadLetterRemoval;
+use anyhow::{Context, Result, bail, ensure};
 use cluster::proto::{DeclareStream, Stream};
+use cluster::{Cluster, DeadLetterRemoval};
 use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message, Packet};
 use mqtt_codec::{Acknowledgement, ReasonCode};
 use simulator::{Options, World, connect_at_last, for_seeds, is_caught, run};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::common::{START, sound};
 
@@ -179,28 +179,47 @@ fn a_hung_worker_does_not_hold_up_new_partitions() {
     run(&options(0), async |world| grow_past_a_hung_worker(&world).await).unwrap();
 }
 
-async fn requeue_all(world: &World) -> Result<u64> {
-    let requeued = world.command(1, |cluster| async move {
-        let streams = cluster.streams();
-        let group = streams.find(GROUP).context("the group")?;
-        let mut count = 0;
-        for partition in 0..group.shards.len() {
-            let mut removal = DeadLetterRemoval {
-                numbers: Vec::new(),
-                discards: false,
-                left: 0..u64::MAX,
-                count: 0,
-            };
-            while !removal.left.is_empty() {
-                streams
-                    .remove_dead_letters(&group, partition, &mut removal)
-                    .await?;
-            }
-            count += removal.count;
+async fn requeue_all(cluster: Cluster) -> Result<u64> {
+    let streams = cluster.streams();
+    let group = streams.find(GROUP).context("the group")?;
+    let mut count = 0;
+    for partition in 0..group.shards.len() {
+        let mut removal = DeadLetterRemoval {
+            numbers: Vec::new(),
+            discards: false,
+            left: 0..u64::MAX,
+            count: 0,
+        };
+        while !removal.left.is_empty() {
+            streams
+                .remove_dead_letters(&group, partition, &mut removal)
+                .await?;
         }
-        Ok(count)
-    });
-    requeued.await?
+        count += removal.count;
+    }
+    Ok(count)
+}
+
+/// Breaks off requeues later and later, until one has moved dead letters. Returns how many remain.
+async fn interrupt_requeue(world: &World, all: u64) -> Result<u64> {
+    for limit in (1..200).map(Duration::from_millis) {
+        let attempt = world.command(2, move |cluster| async move {
+            timeout(limit, requeue_all(cluster)).await
+        });
+        ensure!(attempt.await?.is_err(), "the requeue was not interrupted");
+        sleep(5 * INTERVAL).await;
+        let left = count_dead_letters(world).await?;
+        if left < all {
+            let cluster = world.cluster(1).context("node 1 runs")?;
+            let group = cluster.streams().find(GROUP).context("the group")?;
+            ensure!(
+                group.growths[0].requeued.is_empty(),
+                "the interruption came too late"
+            );
+            return Ok(left);
+        }
+    }
+    bail!("no requeue has moved a dead letter")
 }
 
 async fn count_dead_letters(world: &World) -> Result<u64> {
@@ -216,7 +235,7 @@ async fn count_dead_letters(world: &World) -> Result<u64> {
 }
 
 /// A third of the reports fails with each number of partitions.
-async fn requeue_across_growths(world: &World) -> Result<()> {
+async fn requeue_across_growths(world: &World, is_interrupted: bool) -> Result<()> {
     world.settled(START).await?;
     declare(world, GROUP, 1).await?;
     let mut worker = subscriber("worker", GROUP).await?;
@@ -232,14 +251,34 @@ async fn requeue_across_growths(world: &World) -> Result<()> {
     }
     let all = (DEVICES * REPORTS) as u64;
     harness::wait_for(async || count_dead_letters(world).await.ok() == Some(all), START).await?;
-    let (requeued, ()) = tokio::try_join!(requeue_all(world), expect_reports(&mut worker, REPORTS))?;
-    ensure!(requeued == all, "{requeued} were requeued");
+    let left = if is_interrupted {
+        interrupt_requeue(world, all).await?
+    } else {
+        all
+    };
+    let requeue = async { world.command(1, requeue_all).await? };
+    let (requeued, ()) = tokio::try_join!(requeue, expect_reports(&mut worker, REPORTS))?;
+    ensure!(requeued == left, "{requeued} were requeued");
     Ok(())
 }
 
 #[test]
 fn requeued_dead_letters_keep_their_order_across_growths() {
     for_seeds("requeued_dead_letters_keep_their_order_across_growths", |seed| {
-        run(&options(seed), async |world| requeue_across_growths(&world).await)
+        run(&options(seed), async |world| {
+            requeue_across_growths(&world, false).await
+        })
     });
+}
+
+#[test]
+fn a_repeated_requeue_keeps_the_order_after_an_interruption() {
+    for_seeds(
+        "a_repeated_requeue_keeps_the_order_after_an_interruption",
+        |seed| {
+            run(&options(seed), async |world| {
+                requeue_across_growths(&world, true).await
+            })
+        },
+    );
 }

@@ -173,8 +173,9 @@ impl ShardState {
         let mut response = match self.repeated(context, &command) {
             Some(response) => response,
             None => {
+                let repeats_count = matches!(&command, Command::Partition(command) if command.repeats_count);
                 let response = self.apply_new(context, command, effects);
-                self.origins.note(context.command, &response);
+                self.origins.note(context.command, &response, repeats_count);
                 response
             }
         };

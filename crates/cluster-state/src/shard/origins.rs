@@ -139,11 +139,11 @@ impl Origins {
     }
 
     /// Keeps the answer to a command of a new entry, in case the entry is repeated.
-    pub(super) fn note(&mut self, command: u32, response: &ShardResponse) {
+    pub(super) fn note(&mut self, command: u32, response: &ShardResponse, repeats_count: bool) {
         let (CurrentEntry::New, Some(applied)) = (self.entry, self.nodes.last_mut()) else {
             return;
         };
-        if let Some(kept) = repeatable_answer(response) {
+        if let Some(kept) = repeatable_answer(response, repeats_count) {
             applied.answers.insert((applied.sequence, command), kept);
         }
     }
@@ -221,9 +221,9 @@ impl NodeProgress {
 }
 
 /// The parts of an answer that are needed to repeat it. `None` for a plain success.
-fn repeatable_answer(response: &ShardResponse) -> Option<ShardResponse> {
+fn repeatable_answer(response: &ShardResponse, repeats_count: bool) -> Option<ShardResponse> {
     match response.response.as_ref()? {
-        Response::Appended(_) => None,
+        Response::Appended(_) if !repeats_count => None,
         Response::Done(done) if done.existed.is_empty() => None,
         Response::Connected(connected) => Some(answer::of(Response::Connected(Connected {
             epoch: connected.epoch,

@@ -59,6 +59,8 @@ pub struct Partition {
     /// The offset after the last requeued dead letter. A message below it is kept if it fails, even
     /// while new dead letters are dropped.
     requeued_until: u64,
+    /// The offsets between which dead letters were requeued whose keys belong to newer partitions.
+    moved_keys: Range<u64>,
     finished_total: u64,
     dropped_total: u64,
     /// The backup that was restored last, and the next number of each of its series.

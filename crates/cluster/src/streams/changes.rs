@@ -10,7 +10,8 @@ use std::time::Duration;
 use cluster_proto::{
     AppendRecord, ChangeIntegration, ChangeStream, DeadLetter, DeclareStream, DeleteStream, OpenGroup,
     RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
-    change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
+    change_stream::Change, meta_command::Command, partition_command::Action, shard_command,
+    shard_response::Response,
 };
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
 use futures_util::future::BoxFuture;
@@ -234,18 +235,24 @@ impl Streams {
         &self,
         stream: &Stream,
         partition: usize,
-        commands: Vec<ShardCommand>,
+        mut commands: Vec<ShardCommand>,
     ) -> Result<u64, StreamError> {
         let shard = shard_of(stream, partition)?;
         if commands.is_empty() {
             return Ok(0);
+        }
+        let repeats_count = self.meta.uses_protocol(protocol::REPEATED_COUNTS);
+        for command in &mut commands {
+            if let Some(shard_command::Command::Partition(command)) = &mut command.command {
+                command.repeats_count = repeats_count;
+            }
         }
         let mut count = 0;
         for response in self.shards.request_batch(shard, commands).await? {
             match response.response {
                 Some(Response::Appended(appended)) => count += u64::from(appended.sessions),
                 Some(Response::Rejected(_)) => return Err(StreamError::NotFound),
-                // The answer to a repeated entry has no number.
+                // Before protocol 7, the answer to a repeated entry has no number.
                 _ => {}
             }
         }

@@ -76,7 +76,7 @@ impl Streams {
                 .filter(|number| removal.selects(*number))
                 .collect();
             removal.count += self
-                .append(stream, partition, vec![take_command(stream.id, &numbers, None)])
+                .append(stream, partition, vec![discard_command(stream.id, &numbers)])
                 .await?;
             removal.advance(end);
             return Ok(());
@@ -91,21 +91,21 @@ impl Streams {
                 letters.push((letter.offset, record));
             }
         }
+        // The stream may have grown since the removal began.
+        let present = self.find(&stream.name).ok_or(StreamError::NotFound)?;
         let mut commands = Vec::new();
         for (numbers, records) in in_blocks(&letters, |_| 0) {
+            let take = TakeDeadLetters {
+                numbers: Offsets::from_iter(numbers).encode(),
+                has_moved_keys: records.iter().any(|record| present.moves_key(record, partition)),
+            };
             let body = block_body(records, Vec::new());
-            commands.push(take_command(stream.id, &Offsets::from_iter(numbers), Some(body)));
-        }
-        // The requeued messages get offsets from `start` on. Falling back to 0 keeps the order too,
-        // but newer partitions then ask about this partition's whole backlog.
-        let mut start = 0;
-        if !stream.growths.is_empty() {
-            start = self.ask_end(stream, partition).await.unwrap_or(0);
+            commands.push(Action::TakeDeadLetters(take).command(stream.id, 0, Some(body)));
         }
         let count = self.append(stream, partition, commands).await?;
         removal.count += count;
-        self.keep_order_of_moved_keys(&stream.name, partition, start, &letters)
-            .await?;
+        // This is needed even without dead letters: an earlier requeue may have stopped just here.
+        self.keep_order_of_moved_keys(&stream.name, partition).await?;
         // If some dead letters have gone since the read, the next step reads the others again.
         if count == letters.len() as u64 {
             removal.advance(page.next);
@@ -119,25 +119,14 @@ impl Streams {
         self: &Arc<Self>,
         name: &str,
         partition: usize,
-        start: u64,
-        requeued: &[(u64, StreamRecord)],
     ) -> Result<(), StreamError> {
-        let stream = self.find(name).ok_or(StreamError::NotFound)?;
-        let has_successors = stream
-            .growths
-            .iter()
-            .any(|growth| partition < growth.partitions_before as usize);
-        let has_moved = |(_, record): &(u64, StreamRecord)| stream.partition_of(record, None) != partition;
-        if !has_successors || !requeued.iter().any(has_moved) {
-            return Ok(());
-        }
         let recorded = retry(ORDER_TIMEOUT, ORDER_RETRY_DELAY, || {
-            self.record_requeue(name, partition, start)
+            self.record_requeue(name, partition)
         });
         recorded.await.map_err(|_| {
             StreamError::Conflict(format!(
                 "{name:?}: the cluster did not confirm the order of the requeued messages: \
-                 wait until they are finished, then requeue the rest"
+                 repeat the command"
             ))
         })
     }
@@ -158,10 +147,12 @@ impl Streams {
     }
 }
 
-/// The command that removes dead letters, and appends the messages in `body` to the backlog.
-fn take_command(stream: u64, numbers: &Offsets, body: Option<Publication>) -> ShardCommand {
-    let numbers = numbers.encode();
-    Action::TakeDeadLetters(TakeDeadLetters { numbers }).command(stream, 0, body)
+fn discard_command(stream: u64, numbers: &Offsets) -> ShardCommand {
+    let take = TakeDeadLetters {
+        numbers: numbers.encode(),
+        has_moved_keys: false,
+    };
+    Action::TakeDeadLetters(take).command(stream, 0, None)
 }
 
 /// Divides (detail, record) pairs into storage blocks. `size` gives the stored bytes of a detail.

@@ -156,43 +156,29 @@ impl Streams {
         self.commit_phase(stream, &mut growth, Phase::Sealed).await
     }
 
-    /// The offset of a partition's next message, or `None` if its shard does not answer.
-    pub(super) async fn ask_end(self: &Arc<Self>, stream: &Stream, partition: usize) -> Option<u64> {
-        let answers = self
-            .ask_ends(&[*stream.shards.get(partition)?], stream.id)
-            .await?;
-        Some(answers.first()?.end)
-    }
-
-    /// Records that dead letters were requeued in a partition, from the offset `start` to its
-    /// present end. The partitions that took keys from it then wait for these messages too.
-    /// Returns `None` if the change was not confirmed.
-    pub(super) async fn record_requeue(
-        self: &Arc<Self>,
-        name: &str,
-        partition: usize,
-        start: u64,
-    ) -> Option<()> {
+    /// Copies a partition's range of requeued messages with moved keys into the stream's
+    /// definition, so that the newer partitions wait for them. Returns `None` if that was not
+    /// confirmed.
+    pub(super) async fn record_requeue(self: &Arc<Self>, name: &str, partition: usize) -> Option<()> {
         let stream = self.find(name)?;
-        // The first growth after a partition was made applies to all of its successors.
-        let is_later = |growth: &&Growth| partition < growth.partitions_before as usize;
-        let mut growth = stream.growths.iter().find(is_later)?.clone();
-        let end = self.ask_end(&stream, partition).await?;
-        let partition = partition as u32;
-        if let Some(range) = growth
-            .requeued
-            .iter_mut()
-            .find(|range| range.partition == partition)
-        {
-            range.start = range.start.min(start);
-            range.end = end;
-        } else {
-            growth.requeued.push(RequeuedRange {
-                partition,
-                start,
-                end,
-            });
+        // The first growth of a partition applies to all of its successors.
+        let Some(mut growth) = stream.first_growth_of(partition).cloned() else {
+            return Some(());
+        };
+        let ends = self
+            .ask_ends(&[stream.shards[partition]], stream.id)
+            .await?
+            .pop()?;
+        if ends.first_unfinished >= ends.moved_keys_end {
+            return Some(());
         }
+        let partition = partition as u32;
+        growth.requeued.retain(|range| range.partition != partition);
+        growth.requeued.push(RequeuedRange {
+            partition,
+            start: ends.moved_keys_start,
+            end: ends.moved_keys_end,
+        });
         growth.finished_at_rewinds = None;
         let phase = growth.phase();
         self.commit_phase(&stream, &mut growth, phase).await
@@ -247,6 +233,8 @@ impl Streams {
                 ends.end = partition.end();
                 ends.restored_backup = partition.restored_backup();
                 ends.first_unfinished = partition.finished().next_missing(0);
+                ends.moved_keys_start = partition.moved_keys().start;
+                ends.moved_keys_end = partition.moved_keys().end;
                 ends.rewinds = partition.plan().rewinds;
             }
             ends

@@ -148,8 +148,7 @@ impl ShardState {
                 answer::done()
             }
             Some(Action::TakeDeadLetters(take)) => {
-                let numbers = Offsets::decode(&take.numbers);
-                appended(partition.take_dead_letters(context, &numbers, body, store), 0)
+                appended(partition.take_dead_letters(context, &take, body, store), 0)
             }
             Some(Action::Transfer(transfer)) => match partition.transfer(&transfer, &body, store) {
                 Ok(()) => self.send_to_member(context, transfer, body, effects),

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use cluster_proto::{DeadLetter, DeadLetterNumbers, Publication, Requeue};
+use cluster_proto::{DeadLetter, DeadLetterNumbers, Publication, Requeue, TakeDeadLetters};
 
 use super::blocks::{Block, Blocks};
 use super::{Partition, Store};
@@ -157,10 +157,11 @@ impl Partition {
     pub(super) fn take_dead_letters(
         &mut self,
         context: &ApplyContext,
-        numbers: &Offsets,
+        take: &TakeDeadLetters,
         body: Publication,
         store: &mut Store<'_>,
     ) -> u32 {
+        let numbers = Offsets::decode(&take.numbers);
         // This makes room for further dead letters.
         self.drops_dead_letters_until_ms = self.drops_dead_letters_until_ms.min(context.now_ms);
         let letters = &mut self.dead_letters;
@@ -168,9 +169,17 @@ impl Partition {
             if numbers.is_empty() || !numbers.ranges().flatten().all(|number| letters.contains(number)) {
                 return 0;
             }
+            let start = self.blocks.end;
             let bytes = store.insert(context.message(), body);
             self.blocks
                 .push(context.message(), numbers.len() as u32, bytes, context.now_ms);
+            if take.has_moved_keys {
+                // The range of an earlier requeue is extended, unless its messages are finished.
+                if self.finished.next_missing(self.moved_keys.start) >= self.moved_keys.end {
+                    self.moved_keys.start = start;
+                }
+                self.moved_keys.end = self.blocks.end;
+            }
             // Replicas before protocol 7 lack `requeued_until`. A time here proves that none is
             // left.
             if self.drops_dead_letters_until_ms != 0 {
@@ -181,6 +190,11 @@ impl Partition {
             .ranges()
             .map(|range| letters.delete(range, store) as u32)
             .sum()
+    }
+
+    /// The offsets between which dead letters were requeued whose keys belong to newer partitions.
+    pub fn moved_keys(&self) -> Range<u64> {
+        self.moved_keys.clone()
     }
 
     /// Drops the oldest block of dead letters. Returns false if there is none.
