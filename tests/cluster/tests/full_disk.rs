@@ -256,6 +256,7 @@ async fn deleting_a_part_of_the_small_retained_messages_frees_a_full_disk() -> R
             .is_ok_and(|code| !code.is_error())
     };
     wait_for(accepts, RECOVERY).await?;
-    ensure!(broker.metric("flotilla_retained_messages")? == 20_000.0);
-    Ok(())
+    // The gauge is sampled at intervals, so it may still show the middle of the deletion.
+    let retained = || broker.metric("flotilla_retained_messages").ok();
+    wait_for(async || retained() == Some(20_000.0), RECOVERY).await
 }
