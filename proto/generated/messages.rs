@@ -3259,7 +3259,7 @@ pub struct Records {
     /// With the answer to `AskEnds`: the backup that was last restored into the partition.
     #[prost(uint64, optional, tag = "9")]
     pub restored_backup: ::core::option::Option<u64>,
-    /// With the answer to `AskEnds`: the fields of `PartitionRecord` with these names.
+    /// The offsets between which dead letters with moved keys were requeued. Set for `AskEnds`.
     #[prost(uint64, tag = "10")]
     pub moved_keys_start: u64,
     #[prost(uint64, tag = "11")]
