@@ -55,7 +55,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             node.sys.replace(&message);
             let route = publisher.route(&node.dispatcher, message.publication.topic());
             // The next update replaces a value whose stream is just switching to more partitions.
-            if !route.has_switching_stream() {
+            if !route.is_paused_for_growth() {
                 publisher.publish(&node.dispatcher, (message, route), (), None);
             }
         }

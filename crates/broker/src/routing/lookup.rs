@@ -30,7 +30,7 @@ pub(crate) async fn look_up(dispatcher: &Dispatcher, topics: impl AsRef<[TopicNa
     loop {
         let mut routes = look_up_once(dispatcher, topics.as_ref()).await;
         let count = routes.0.len();
-        routes.0.retain(|_, route| !route.has_switching_stream());
+        routes.0.retain(|_, route| !route.is_paused_for_growth());
         if routes.0.len() == count || !dispatcher.cluster.streams().await_growth_pauses().await {
             return routes;
         }

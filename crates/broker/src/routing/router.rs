@@ -82,7 +82,7 @@ impl PartialEq for Subscriber {
 
 impl Route {
     /// Whether messages have to wait, because one of its streams switches to more partitions.
-    pub(crate) fn has_switching_stream(&self) -> bool {
+    pub(crate) fn is_paused_for_growth(&self) -> bool {
         let backlogs = self.groups.iter().filter_map(|group| group.backlog.as_ref());
         backlogs
             .chain(&self.streams)
@@ -153,7 +153,7 @@ impl Router {
                 route.groups.push(without_members(stream));
             }
         }
-        route.is_partial |= route.has_switching_stream();
+        route.is_partial |= route.is_paused_for_growth();
         route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.persistent);
         route
     }

@@ -46,7 +46,7 @@ pub struct Catalog {
     pub(super) version: u64,
     changed: BTreeSet<String>,
     /// The names of the streams whose new messages are held back during a growth.
-    switching: BTreeSet<String>,
+    paused_for_growth: BTreeSet<String>,
 }
 
 impl Catalog {
@@ -85,12 +85,12 @@ impl Catalog {
 
     /// Whether any stream holds its new messages back.
     pub fn is_any_growth_paused(&self) -> bool {
-        !self.switching.is_empty()
+        !self.paused_for_growth.is_empty()
     }
 
     pub(super) fn restore(&mut self, stream: Stream) {
         if stream.is_growth_paused() {
-            self.switching.insert(stream.name.clone());
+            self.paused_for_growth.insert(stream.name.clone());
         }
         for filter in declared_filters(&stream) {
             self.declared
@@ -103,7 +103,7 @@ impl Catalog {
     fn remove(&mut self, name: &str) {
         self.changed.insert(name.to_owned());
         self.version += 1;
-        self.switching.remove(name);
+        self.paused_for_growth.remove(name);
         let removed = self.streams.remove(name);
         for filter in removed.iter().flat_map(|stream| declared_filters(stream)) {
             let names = self.declared.get_or_insert_with(&filter, Vec::new);
