@@ -70,5 +70,8 @@ pub use streams::{
     add_record, partition_origin, publication_of, record_body, record_of,
 };
 pub use ticket_keys::TicketKeys;
-pub use time::{Clock, ClusterClock, LONG_ROUND, ROUND, RoundRole, SinceBoot, SystemClock, next_tick};
+pub use time::{
+    Clock, ClusterClock, LONG_ROUND, ROUND, RoundRole, SinceBoot, SystemClock, next_tick,
+    timeout_despite_stall,
+};
 pub use transport::PeerStats;

@@ -3,6 +3,7 @@
 mod calendar;
 mod clock;
 mod cluster_clock;
+mod deadline;
 pub(crate) mod record;
 mod rounds;
 mod ticks;
@@ -10,6 +11,8 @@ mod ticks;
 pub use clock::{Clock, SinceBoot, SystemClock};
 pub(crate) use cluster_clock::ClockChange;
 pub use cluster_clock::ClusterClock;
+pub(crate) use deadline::Deadline;
+pub use deadline::timeout_despite_stall;
 pub(crate) use record::ClockRecord;
 pub use rounds::{LONG_ROUND, ROUND, RoundRole};
 pub(crate) use rounds::{Rounds, Timing};

@@ -159,6 +159,11 @@ impl Session {
         self.keep_alive.deadline()
     }
 
+    /// Whether the keep alive has expired. A late call may move the deadline instead.
+    pub fn check_keep_alive_expiry(&mut self, now_ms: u64) -> bool {
+        self.keep_alive.check_expiry(now_ms)
+    }
+
     /// Restarts the keep alive interval. Call it for every received byte, even within a packet.
     pub fn data_received(&mut self, now_ms: u64) {
         self.keep_alive.data_received(now_ms);

@@ -1,5 +1,6 @@
 //! Nodes that live for long: pauses, holidays and slow traffic, with clocks that the tests move on.
 
+mod frozen;
 mod machines;
 mod whole_year;
 

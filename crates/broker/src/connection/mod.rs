@@ -298,22 +298,17 @@ impl<S: Stream> Connection<S> {
 
     /// Ends the connection if the client is silent or has stalled. Otherwise sets the timer.
     fn check_deadlines(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
-        let client = &self.client;
-        let throttled = self.publishing.throttled_until(client.steady);
+        let throttled = self.publishing.throttled_until(self.client.steady);
         // While reads are paused, a PINGREQ may be unread: skip the keep-alive check. If the client
         // is gone, the TCP user timeout notices.
         let is_read = throttled.is_none() && self.may_read();
-        let keep_alive = if is_read {
-            client.session.keep_alive_deadline()
-        } else {
-            None
-        };
-        if keep_alive.is_some_and(|deadline| deadline <= client.steady) {
+        if is_read && self.client.session.check_keep_alive_expiry(self.client.steady) {
             return Err(End::KeepAlive);
         }
+        let client = &self.client;
         let borrowing = self.attachment.subscriptions.borrowing();
         let deadlines = [
-            keep_alive,
+            client.session.keep_alive_deadline().filter(|_| is_read),
             throttled,
             self.operation
                 .answers_pings_from()

@@ -18,8 +18,7 @@ impl Node {
             let target = ShardTarget {
                 slot: slot.clone(),
                 rounds: self.shards.rounds.clone(),
-                node: self.local.id,
-                peers: self.local.links.peers.clone(),
+                local: self.local.clone(),
             };
             let proposing = slot.proposer.clone().run(Arc::new(target));
             self.local.lifecycle.spawn_proposer(proposing);

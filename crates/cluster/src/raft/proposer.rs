@@ -33,7 +33,7 @@ use batch::{BYTES_MAX, Batch, COMMANDS_MAX, Proposal};
 
 use crate::base::times::DISK_CALL;
 use crate::base::{Config, FaultInjection, ProposeError, fault};
-use crate::time::Timing;
+use crate::time::{Deadline, Timing};
 
 /// Copies of an entry while it is written and sent. Entries above `BYTES_MAX` reserve memory for
 /// them.
@@ -66,6 +66,9 @@ pub(crate) trait Target: Send + Sync + 'static {
 
     /// Returns true if the shard works, but a saturated network link delays its entries.
     fn is_link_saturated(&self) -> bool;
+
+    /// Whether this node is the only member of its cluster.
+    fn is_alone(&self) -> bool;
 }
 
 /// An entry for the leader of a shard.
@@ -105,7 +108,7 @@ struct InFlightEntry {
     bytes: usize,
     waiting: Vec<(usize, BatchDone)>,
     made_at: Instant,
-    deadline: Instant,
+    deadline: Deadline,
     _reserved: Option<Reservation>,
 }
 
@@ -148,10 +151,10 @@ impl Queue {
         }
     }
 
-    /// Waits for a change, or until the oldest entry expires.
+    /// Waits for a change, or until the oldest entry may have expired.
     fn wait(&self) -> Next {
         let oldest = self.flights.front();
-        oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.deadline))
+        oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.deadline.next_check()))
     }
 
     /// Returns true if the oldest entry has timed out. A saturated link extends its deadline.
@@ -159,14 +162,14 @@ impl Queue {
         let Some(oldest) = self.flights.front_mut() else {
             return false;
         };
-        if oldest.deadline <= now
+        if oldest.deadline.has_passed(now)
             && now < oldest.made_at + FULL_LINE_WAIT_MAX
             && !self.stopping
             && target.is_link_saturated()
         {
-            oldest.deadline = now + DISK_CALL;
+            oldest.deadline = Deadline::at(now + DISK_CALL);
         }
-        oldest.deadline <= now
+        oldest.deadline.has_passed(now)
     }
 
     /// Takes the oldest proposals that fit into one entry.
@@ -351,7 +354,7 @@ impl Proposer {
         queue.stopping = true;
         let deadline = Instant::now() + STOP_TIMEOUT;
         for flight in &mut queue.flights {
-            flight.deadline = flight.deadline.min(deadline);
+            flight.deadline.shorten_to(deadline);
         }
         drop(queue);
         self.changed.notify_one();
@@ -450,7 +453,8 @@ impl Proposer {
         if bytes > BYTES_MAX && queue.reserved.is_none() && !queue.stopping {
             return Next::Reserve(bytes * ENTRY_COPIES);
         }
-        let entry = self.make_entry(&mut queue, now);
+        let deadline = self.new_deadline(target, queue.stopping, now);
+        let entry = self.make_entry(&mut queue, now, deadline);
         queue.unanswered += 1;
         Next::Entry(entry)
     }
@@ -478,7 +482,20 @@ impl Proposer {
         next
     }
 
-    fn make_entry(&self, queue: &mut Queue, now: Instant) -> ProposedEntry {
+    /// The deadline of an entry that is made now.
+    fn new_deadline(&self, target: &impl Target, is_stopping: bool, now: Instant) -> Deadline {
+        if is_stopping {
+            Deadline::at(now + STOP_TIMEOUT)
+        } else if target.is_alone() {
+            Deadline::despite_stall(now, self.give_up_after)
+        } else {
+            // During a long stall, the clients move to other nodes. Their old commands must not be
+            // sent again after their new ones.
+            Deadline::at(now + self.give_up_after)
+        }
+    }
+
+    fn make_entry(&self, queue: &mut Queue, now: Instant, deadline: Deadline) -> ProposedEntry {
         fault!(self.faults, newest_first => queue.waiting.make_contiguous().reverse());
         let Batch {
             commands,
@@ -528,17 +545,12 @@ impl Proposer {
             starts_rounds,
             is_for_leader,
         };
-        let give_up_after = if queue.stopping {
-            STOP_TIMEOUT
-        } else {
-            self.give_up_after
-        };
         queue.flights.push_back(InFlightEntry {
             entry: entry.clone(),
             bytes,
             waiting,
             made_at: now,
-            deadline: now + give_up_after,
+            deadline,
             _reserved: queue.reserved.take(),
         });
         entry

@@ -25,6 +25,7 @@ use super::reads::PAUSE;
 use super::{Shards, Slot};
 use crate::base::{Ask, fault};
 use crate::local::{LocalNode, failed, retry};
+use crate::time::timeout_despite_stall;
 
 /// Waiting ends if an outbox makes no progress for this long. Electing a new leader takes less.
 const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,9 +82,10 @@ impl ShardOutbox {
         if let Some(mut outbox) = here {
             let before = *outbox.borrow();
             let has_advanced = |now: &OutboxMarks| now.reached > passed || now.passed > before.passed;
+            let advanced = timeout_despite_stall(OUTBOX_TIMEOUT, outbox.wait_for(has_advanced));
             tokio::select! {
                 biased;
-                seen = timeout(OUTBOX_TIMEOUT, outbox.wait_for(has_advanced)) => if let Ok(now) = seen {
+                seen = advanced => if let Ok(now) = seen {
                     return Some(progress_of(*now.ok()?));
                 },
                 Some(progress @ (OutboxProgress::Passed(_) | OutboxProgress::Overtaken(_))) = self.hurry(wanted) => {

@@ -22,6 +22,7 @@ use super::slot::Slot;
 use super::{PAUSE, Shards};
 use crate::base::{Ask, Call, ProposeError};
 use crate::local::{failed, retry};
+use crate::time::timeout_despite_stall;
 
 /// Time limit for each step. Electing a new leader takes less.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -125,7 +126,7 @@ impl Shards {
 
     pub(crate) async fn answer_flush(&self, flush: FlushProposals) -> call_response::Body {
         if let Some(slot) = self.slot_of_number(flush.shard) {
-            let _ = timeout(STEP_TIMEOUT, slot.proposer.flushed()).await;
+            let _ = timeout_despite_stall(STEP_TIMEOUT, slot.proposer.flushed()).await;
         }
         call_response::Body::Done(Empty {})
     }

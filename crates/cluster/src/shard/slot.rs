@@ -20,7 +20,7 @@ use super::machine::Shard;
 use super::outbox::OutboxCursor;
 use crate::base::times::AFTER_FULL_LINE;
 use crate::base::{Ask, FaultInjection, fault};
-use crate::local::{KnowsLeader, failed};
+use crate::local::{KnowsLeader, LocalNode, failed};
 use crate::raft::{ProposedEntry, Proposer, RaftGroup, Target, group_of};
 use crate::time::Rounds;
 
@@ -200,15 +200,18 @@ impl KnowsLeader for Slot {
 
 /// Sends this node's entries to the leader of the shard.
 pub(crate) struct ShardTarget {
-    pub(crate) node: NodeId,
+    pub(crate) local: Arc<LocalNode>,
     pub(crate) slot: Arc<Slot>,
-    pub(crate) peers: Option<Peers>,
     pub(crate) rounds: Arc<Rounds>,
 }
 
 impl Target for ShardTarget {
     fn is_link_saturated(&self) -> bool {
-        self.slot.is_link_saturated(self.peers.as_ref())
+        self.slot.is_link_saturated(self.local.links.peers.as_ref())
+    }
+
+    fn is_alone(&self) -> bool {
+        self.local.is_alone()
     }
 
     async fn send(self: Arc<Self>, proposer: Arc<Proposer>, entry: ProposedEntry) {
@@ -219,8 +222,8 @@ impl Target for ShardTarget {
             }
             return;
         }
-        let leader = self.slot.leader().filter(|leader| *leader != self.node);
-        let (Some(leader), Some(peers)) = (leader, &self.peers) else {
+        let leader = self.slot.leader().filter(|leader| *leader != self.local.id);
+        let (Some(leader), Some(peers)) = (leader, &self.local.links.peers) else {
             // A hint that names this node is out of date.
             self.slot.learn_leader(None);
             return proposer.finished(number, Err(()));

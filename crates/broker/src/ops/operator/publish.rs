@@ -182,7 +182,8 @@ impl Operator {
                     }
                 }
                 let results =
-                    tokio::time::timeout(RESULTS_TIMEOUT, self.send(publisher, batch, retain)).await;
+                    cluster::timeout_despite_stall(RESULTS_TIMEOUT, self.send(publisher, batch, retain))
+                        .await;
                 for (position, index) in indexes.into_iter().enumerate() {
                     outcomes[index] = match &results {
                         Ok(results) => results

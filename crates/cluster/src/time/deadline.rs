@@ -1,0 +1,106 @@
+//! Time limits that a stall of this process cannot use up.
+//!
+//! A frozen container does no work, but its clock runs on. When it continues, a plain timeout fires
+//! before the work gets its turn. So these limits run in two halves, and the second half begins
+//! only when the process notices the end of the first.
+//!
+//! For example, a write has ten seconds, and the process stands still for a minute right after
+//! starting it. The write then still has five seconds.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout};
+
+/// The end of a time limit, for a task that sets its own timer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadline {
+    next_check: Instant,
+    /// The part of the limit that has not begun yet.
+    rest: Duration,
+}
+
+impl Deadline {
+    /// A deadline that no stall moves.
+    pub(crate) fn at(end: Instant) -> Self {
+        Self {
+            next_check: end,
+            rest: Duration::ZERO,
+        }
+    }
+
+    /// A limit that begins now, of which a stall uses up at most half.
+    pub(crate) fn despite_stall(now: Instant, limit: Duration) -> Self {
+        Self {
+            next_check: now + limit / 2,
+            rest: limit / 2,
+        }
+    }
+
+    /// The time at which the task has to call `has_passed` again.
+    pub(crate) fn next_check(self) -> Instant {
+        self.next_check
+    }
+
+    /// Whether the limit is over. If only its first half is, this call begins the second.
+    pub(crate) fn has_passed(&mut self, now: Instant) -> bool {
+        if self.next_check <= now {
+            *self = Self::at(now + self.rest);
+        }
+        self.next_check <= now
+    }
+
+    /// Fixes the deadline at `latest`, or at its present end if that is earlier.
+    pub(crate) fn shorten_to(&mut self, latest: Instant) {
+        *self = Self::at(latest.min(self.next_check + self.rest));
+    }
+}
+
+/// Like tokio's `timeout`, but a stall of this process uses up at most half of the limit.
+///
+/// # Errors
+/// The limit is over.
+pub async fn timeout_despite_stall<F: Future>(limit: Duration, work: F) -> Result<F::Output, Elapsed> {
+    let mut work = pin!(work);
+    if let Ok(done) = timeout(limit / 2, &mut work).await {
+        return Ok(done);
+    }
+    timeout(limit / 2, work).await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const LIMIT: Duration = Duration::from_secs(10);
+
+    #[test]
+    fn a_stall_leaves_half_of_a_limit_but_moves_no_fixed_deadline() {
+        let start = Instant::now();
+        let end_s = |mut deadline: Deadline, stall_s: u32| {
+            (stall_s..100).find(|seconds| deadline.has_passed(start + *seconds * SECOND))
+        };
+        let mut deadline = Deadline::despite_stall(start, LIMIT);
+        assert_eq!(end_s(deadline, 0), Some(10));
+        assert_eq!(end_s(deadline, 60), Some(65));
+
+        deadline.shorten_to(start + 7 * SECOND);
+        assert_eq!(end_s(deadline, 0), Some(7));
+        assert_eq!(end_s(deadline, 60), Some(60));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_leaves_half_of_a_timeout() {
+        for (stall_s, end_s) in [(0, 10), (60, 65)] {
+            let start = Instant::now();
+            let waiting = timeout_despite_stall(LIMIT, std::future::pending::<()>());
+            let (waited, ()) = tokio::join!(waiting, advance(stall_s * SECOND));
+            assert!(waited.is_err());
+            assert_eq!(start.elapsed().as_secs(), end_s);
+        }
+    }
+}
