@@ -49,6 +49,7 @@ impl Notifier {
             return;
         };
         let mut ticks = tokio::time::interval(limit / 2);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             self.send("WATCHDOG=1");

@@ -7,6 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicName;
+use tokio::time::MissedTickBehavior;
 
 use crate::limits::overload::resident_bytes;
 use crate::net::certificates;
@@ -24,6 +25,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
     let started = Instant::now();
     let mut ticks = tokio::time::interval(interval);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut loads = Loads::default();
     let mut last_update = started;
     let mut publisher: Publisher<()> = Publisher::new("".into());
@@ -141,6 +143,7 @@ fn values(node: &Node, traffic: &Sums, started: Instant) -> Vec<(&'static str, S
 /// Updates gauges that would be too expensive to update with every change.
 pub(crate) async fn gauges(node: Arc<Node>) {
     let mut ticks = tokio::time::interval(std::time::Duration::from_secs(5));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     const CERTIFICATES_INTERVAL_S: u64 = 600;
     let mut certificates_checked_s = 0;
     loop {

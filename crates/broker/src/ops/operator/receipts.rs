@@ -16,7 +16,7 @@ use mqtt_topic::{SubscriptionFilter, TopicName};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
 use super::{Operator, Watch, WatchError, Watched};
 use crate::routing::lookup::look_up;
@@ -112,6 +112,7 @@ impl Waiters {
 
     async fn listen(self: Arc<Self>, mut plain: Watch, mut of_tenants: Watch) {
         let mut checks = tokio::time::interval(LINGER);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let receipt = tokio::select! {
                 receipt = plain.next() => receipt,
