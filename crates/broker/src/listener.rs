@@ -7,12 +7,13 @@
 pub(crate) mod streams;
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use access::Certificate;
 use admission::{HANDSHAKE_WAIT, Queue};
-use cluster::{Clock, RefusalKind};
+use cluster::{Clock, Deadline, RefusalKind};
 use config::{ClientCertificate, Listener, Protocol, ProxyProtocol};
 use rustls::HandshakeKind;
 use socket2::{Domain, Protocol as SocketProtocol, SockRef, Socket, Type};
@@ -22,7 +23,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_tungstenite::tungstenite::Error;
 use tracing::{debug, warn};
 
-use crate::connection;
+use crate::connection::{self, Connection};
 use crate::limits::capacity::Capacity;
 use crate::limits::descriptors::DescriptorLimit;
 use crate::limits::refusal::{Limited, Rejected};
@@ -174,7 +175,7 @@ async fn admit(shared: Arc<ListenerState>, stream: TcpStream, origin: Origin) {
     let Some(slot) = take_slot(node, &shared.handshakes, &origin).await else {
         return;
     };
-    let socket = AcceptedSocket {
+    let mut socket = AcceptedSocket {
         node,
         listener,
         shared: &shared,
@@ -183,7 +184,12 @@ async fn admit(shared: Arc<ListenerState>, stream: TcpStream, origin: Origin) {
         origin,
         slot,
     };
-    socket.run(stream).await;
+    if let Some(accepted) = socket.run(stream).await {
+        let probing = TcpProbes::of_client(listener, accepted.keep_alive_s());
+        socket.slot.arrived(probing);
+        // A new task, because this one is large and the connection may be idle for years.
+        tokio::spawn(connection::serve(accepted));
+    }
 }
 
 /// Waits for a slot. Without one, the connection is counted as refused.
@@ -257,52 +263,48 @@ struct AcceptedSocket<'a> {
 }
 
 impl AcceptedSocket<'_> {
-    async fn run(mut self, mut stream: TcpStream) {
+    /// Runs the handshakes and processes CONNECT. Returns the connection if it is accepted.
+    async fn run(&mut self, mut stream: TcpStream) -> Option<Box<Connection<BoxedStream>>> {
         let limit = self.node.live().limits.connect_timeout.get();
-        let deadline = Instant::now() + limit;
+        let mut deadline = Deadline::despite_stall(Instant::now(), limit);
         if self.listener.proxy_protocol != ProxyProtocol::Off
-            && !Box::pin(self.read_proxy_header(&mut stream, deadline)).await
+            && !Box::pin(self.read_proxy_header(&mut stream, limit)).await
         {
-            return;
+            return None;
         }
         if !self.awaits_address && !self.count_for_address() {
-            return;
+            return None;
         }
         let mut stream = self.slot.watch(stream);
         stream.resets = reset::applies_to(self.listener);
-        let Some((stream, deadline)) = self.open(stream, limit, deadline).await else {
-            return;
-        };
+        let stream = self.open(stream, limit, &mut deadline).await?;
         self.adopt_certificate();
-        let within = deadline.saturating_duration_since(Instant::now());
+        let within = deadline.left();
         let origin = self.origin.clone();
         let accepting = connection::accept(self.node, stream, origin, within, Some(&mut self.slot));
-        if let Some(accepted) = Box::pin(accepting).await {
-            let probing = TcpProbes::of_client(self.listener, accepted.keep_alive_s());
-            self.slot.arrived(probing);
-            // A new task, because this one is large and the connection may be idle for years.
-            tokio::spawn(connection::serve(accepted));
-        }
+        Box::pin(accepting).await
     }
 
-    /// Runs the handshakes of TLS and WebSocket. Returns the stream and the deadline for CONNECT.
+    /// Runs the handshakes of TLS and WebSocket. After TLS, the deadline begins anew.
     async fn open(
         &mut self,
         stream: HandshakeSocket,
         limit: Duration,
-        deadline: Instant,
-    ) -> Option<(BoxedStream, Instant)> {
+        deadline: &mut Deadline,
+    ) -> Option<BoxedStream> {
         // Handshakes are boxed to keep the task of a plain connection small.
         match (self.listener.protocol, self.shared.tls.clone()) {
-            (Protocol::Tcp, _) => Some((Box::new(stream) as BoxedStream, deadline)),
+            (Protocol::Tcp, _) => Some(Box::new(stream) as BoxedStream),
             (Protocol::Ws, _) => Box::pin(self.open_websocket(stream, deadline)).await,
             (Protocol::Tls, Some(tls)) => {
                 let stream = Box::pin(self.accept_tls(tls, stream, limit)).await?;
-                Some((stream as BoxedStream, Instant::now() + limit))
+                *deadline = Deadline::despite_stall(Instant::now(), limit);
+                Some(stream as BoxedStream)
             }
             (Protocol::Wss, Some(tls)) => {
                 let stream = Box::pin(self.accept_tls(tls, stream, limit)).await?;
-                Box::pin(self.open_websocket(stream, Instant::now() + limit)).await
+                *deadline = Deadline::despite_stall(Instant::now(), limit);
+                Box::pin(self.open_websocket(stream, deadline)).await
             }
             (Protocol::Tls | Protocol::Wss, None) => {
                 unreachable!("bind read the certificate of every encrypted listener")
@@ -395,12 +397,12 @@ impl AcceptedSocket<'_> {
     }
 
     /// Reads the PROXY protocol header. Returns true if the connection may continue.
-    async fn read_proxy_header(&mut self, stream: &mut TcpStream, deadline: Instant) -> bool {
+    async fn read_proxy_header(&mut self, stream: &mut TcpStream, limit: Duration) -> bool {
         let peer = self.origin.peer;
         match self
             .shared
             .proxy
-            .read_proxy_header(self.listener, stream, peer, deadline)
+            .read_proxy_header(self.listener, stream, peer, limit)
             .await
         {
             Ok(Some(header)) => {
@@ -464,19 +466,19 @@ impl AcceptedSocket<'_> {
     async fn open_websocket<S: Stream + Sync>(
         &mut self,
         stream: S,
-        deadline: Instant,
-    ) -> Option<(BoxedStream, Instant)> {
+        deadline: &mut Deadline,
+    ) -> Option<BoxedStream> {
         let stream: BoxedStream = Box::new(self.upgrade(stream, deadline).await?);
         if self.awaits_address && !self.count_for_address() {
             return None;
         }
-        Some((stream, deadline))
+        Some(stream)
     }
 
     async fn upgrade<S: Stream>(
         &mut self,
         stream: S,
-        deadline: Instant,
+        deadline: &mut Deadline,
     ) -> Option<websocket_frames::ByteStream<S>> {
         let mut forwarded = None;
         let upgrade = websocket::accept(
@@ -485,7 +487,9 @@ impl AcceptedSocket<'_> {
             self.origin.permits_anonymous,
             &mut forwarded,
         );
-        let upgraded = tokio::time::timeout_at(deadline, panics::contained_future(Box::pin(upgrade))).await;
+        let upgraded = deadline
+            .run(pin!(panics::contained_future(Box::pin(upgrade))))
+            .await;
         if forwarded.is_some_and(|forwarded| !self.apply_forwarded(&forwarded)) {
             return None;
         }

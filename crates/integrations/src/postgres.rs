@@ -13,12 +13,12 @@ mod value;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::timeout_despite_stall;
 use config::{Integration, OnConflict};
 use futures_util::future::{BoxFuture, join};
 use metrics::Counter;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::definition::{Mistake, Open, or_default};
@@ -86,7 +86,7 @@ impl Drop for InUse<'_> {
             let cancelling = cancel::cancel(&token, &settings.server, &settings.tls);
             // PgBouncer passes the request on only while the connection is open. The next attempt
             // reports a server that does not answer.
-            let _ = timeout(
+            let _ = timeout_despite_stall(
                 CANCEL_TIMEOUT,
                 join(cancelling, connection.client.batch_execute("")),
             )
@@ -154,7 +154,7 @@ impl Postgres {
             Ok(())
         };
         let limit = settings.timeout;
-        let result = timeout(limit, inserting).await;
+        let result = timeout_despite_stall(limit, inserting).await;
         result.unwrap_or_else(|_| {
             Err(Failure::new(
                 kind_of_silence,

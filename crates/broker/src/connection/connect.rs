@@ -19,7 +19,7 @@ use std::time::Duration;
 use access::rules::Permissions;
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
-use cluster::LeaveState;
+use cluster::{Deadline, LeaveState};
 use mqtt_codec::{
     Auth, Connect, DecodeLimits, Decoder, Limit, Packet, PacketCounts, ProtocolVersion, ReasonCode,
     WriteQueue, encode,
@@ -64,7 +64,10 @@ pub(crate) async fn accept<S: Stream>(
     slot: Option<&mut HandshakeSlot>,
 ) -> Option<Box<Connection<S>>> {
     let mut arrival = PendingConnection::new(node, stream, origin);
-    let checked = match tokio::time::timeout(within, arrival.check_connect(slot.as_deref())).await {
+    let checked = Deadline::despite_stall(Instant::now(), within)
+        .run(std::pin::pin!(arrival.check_connect(slot.as_deref())))
+        .await;
+    let checked = match checked {
         Err(_) if arrival.read.packets.is_empty() => Err(Refusal::Silent(
             Rejected::Timeout,
             "no CONNECT within the time allowed",

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use access::backoff::Key;
 use admission::{HANDSHAKE_WAIT, PATIENCE, Priority, Queue, Turn, TurnedAway};
+use cluster::Deadline;
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -205,6 +206,10 @@ impl HandshakeSlot {
             self.taken + (limit + for_bytes).min(limit * EXTENSION_MAX)
         };
         let mut handshake = pin!(handshake);
+        let mut unextended = Deadline::despite_stall(self.taken, limit);
+        if let Ok(done) = unextended.run(&mut handshake).await {
+            return Some(done);
+        }
         let mut until = deadline();
         loop {
             if let Ok(done) = timeout_at(until, &mut handshake).await {

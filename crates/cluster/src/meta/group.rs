@@ -19,7 +19,6 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use prost::Message;
-use tokio::time::timeout;
 use tracing::info;
 
 use super::machine::Meta;
@@ -27,6 +26,7 @@ use super::settings::configured_settings;
 use crate::base::{ProposeError, StartError};
 use crate::local::{KnowsLeader, LocalNode, retry};
 use crate::raft::{META_GROUP, Machine, Payload, RaftGroup};
+use crate::time::timeout_despite_stall;
 
 /// Time limit for one command of the meta group.
 pub(crate) const META_TIMEOUT: Duration = Duration::from_secs(2);
@@ -183,7 +183,7 @@ impl MetaGroup {
     pub(crate) async fn wait_applied(&self, index: LogIndex, within: Duration) -> bool {
         let mut applied = self.group.machine.watch_applied();
         let reached = applied.wait_for(|applied| *applied >= index.0);
-        matches!(timeout(within, reached).await, Ok(Ok(_)))
+        matches!(timeout_despite_stall(within, reached).await, Ok(Ok(_)))
     }
 
     /// The other members, without those that are declared down.
@@ -278,7 +278,7 @@ impl MetaGroup {
             leader: leader.map_or(0, |leader| leader.0),
             detail: String::new(),
         };
-        match timeout(META_TIMEOUT, write).await {
+        match timeout_despite_stall(META_TIMEOUT, write).await {
             Ok(Ok(response)) => Ok((
                 LogIndex(response.log_id.index),
                 response.data.meta.unwrap_or_default(),

@@ -11,11 +11,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
-/// The end of a time limit, for a task that sets its own timer.
+/// The end of a time limit. Several steps of work may share it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Deadline {
+pub struct Deadline {
     next_check: Instant,
     /// The part of the limit that has not begun yet.
     rest: Duration,
@@ -30,15 +30,33 @@ impl Deadline {
         }
     }
 
-    /// A limit that begins now, of which a stall uses up at most half.
-    pub(crate) fn despite_stall(now: Instant, limit: Duration) -> Self {
+    /// A limit that begins at `start`, of which a stall uses up at most half.
+    pub fn despite_stall(start: Instant, limit: Duration) -> Self {
         Self {
-            next_check: now + limit / 2,
+            next_check: start + limit / 2,
             rest: limit / 2,
         }
     }
 
-    /// The time at which the task has to call `has_passed` again.
+    /// Runs work until it is done or the limit is over.
+    ///
+    /// # Errors
+    /// The limit is over.
+    pub async fn run<F: Future + Unpin>(&mut self, mut work: F) -> Result<F::Output, Elapsed> {
+        loop {
+            let result = timeout_at(self.next_check, &mut work).await;
+            if result.is_ok() || self.has_passed(Instant::now()) {
+                return result;
+            }
+        }
+    }
+
+    /// The time that is left of the limit.
+    pub fn left(self) -> Duration {
+        self.next_check.saturating_duration_since(Instant::now()) + self.rest
+    }
+
+    /// The time at which a task with a timer of its own has to call `has_passed` again.
     pub(crate) fn next_check(self) -> Instant {
         self.next_check
     }
@@ -62,11 +80,9 @@ impl Deadline {
 /// # Errors
 /// The limit is over.
 pub async fn timeout_despite_stall<F: Future>(limit: Duration, work: F) -> Result<F::Output, Elapsed> {
-    let mut work = pin!(work);
-    if let Ok(done) = timeout(limit / 2, &mut work).await {
-        return Ok(done);
-    }
-    timeout(limit / 2, work).await
+    Deadline::despite_stall(Instant::now(), limit)
+        .run(pin!(work))
+        .await
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::timeout_despite_stall;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, Uri};
@@ -14,7 +15,6 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::failure::{Failure, Kind, kind_of_connect, with_causes};
@@ -60,7 +60,7 @@ impl HttpClient {
 
     pub(super) async fn fetch(&self, request: Request<Full<Bytes>>) -> Result<Response<Vec<u8>>, Failure> {
         let limit = self.limit;
-        let response = timeout(limit, self.pool.request(request)).await;
+        let response = timeout_despite_stall(limit, self.pool.request(request)).await;
         let response =
             response.map_err(|_| Failure::new(Kind::Busy, format!("no response within {limit:?}")))?;
         let response = response.map_err(|error| {
@@ -74,7 +74,7 @@ impl HttpClient {
         let (parts, mut body) = response.into_parts();
         let mut answer = Vec::new();
         // The status decides, also if the rest does not arrive.
-        let _ = timeout(limit, async {
+        let _ = timeout_despite_stall(limit, async {
             while let Some(Ok(frame)) = body.frame().await
                 && answer.len() < ANSWER_BYTES_MAX
             {

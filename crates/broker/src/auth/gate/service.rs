@@ -219,7 +219,8 @@ impl Service {
         question: &Question,
     ) -> Result<(AuthResponse, Option<u64>), ServiceError> {
         let begun = Instant::now();
-        let response = timeout(self.settings.timeout.get(), client.send(request)).await;
+        let response =
+            cluster::timeout_despite_stall(self.settings.timeout.get(), client.send(request)).await;
         self.adapt_slots(begun.elapsed());
         if response.is_err() {
             client.reset_pool();

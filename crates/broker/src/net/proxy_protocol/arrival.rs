@@ -5,9 +5,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cluster::timeout_despite_stall;
 use config::{Listener, ProxyProtocol};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
 use tracing::{debug, warn};
 
 use crate::limits::log_limit::LogLimit;
@@ -78,7 +78,7 @@ impl ProxyCheck {
         listener: &Listener,
         stream: &mut TcpStream,
         peer: SocketAddr,
-        deadline: Instant,
+        limit: Duration,
     ) -> Result<Option<Header>, Rejection> {
         let required = listener.proxy_protocol == ProxyProtocol::Required;
         if !listener.trusts_proxy(peer.ip()) {
@@ -90,8 +90,7 @@ impl ProxyCheck {
                 Ok(Some(Header::default()))
             };
         }
-        let until = deadline.min(Instant::now() + HEADER_WAIT);
-        let outcome = timeout_at(until, async {
+        let outcome = timeout_despite_stall(limit.min(HEADER_WAIT), async {
             let Some(byte) = read::first_byte(stream).await else {
                 return Ok(None);
             };
