@@ -3337,6 +3337,27 @@ pub struct PartitionFacts {
     /// The part of `bytes` that dead letters take.
     #[prost(uint64, tag = "16")]
     pub dead_letter_bytes: u64,
+    /// Nodes up to version 0.5.0 leave it out.
+    #[prost(message, optional, tag = "17")]
+    pub trim_order: ::core::option::Option<TrimOrder>,
+}
+/// A partition's bytes, in the order in which a `Trim` deletes them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrimOrder {
+    /// They may cover only the first bytes, or none while no limit is in reach.
+    #[prost(message, repeated, tag = "1")]
+    pub slices: ::prost::alloc::vec::Vec<TrimSlice>,
+}
+/// Blocks that are deleted one after the other.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrimSlice {
+    #[prost(enumeration = "TrimClass", tag = "1")]
+    pub class: i32,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// The time of its last message. 0 for dead letters.
+    #[prost(uint64, tag = "3")]
+    pub last_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberLoans {
@@ -3377,6 +3398,37 @@ impl IntegrationState {
             "INTEGRATION_STATE_RUNNING" => Some(Self::Running),
             "INTEGRATION_STATE_RETRYING" => Some(Self::Retrying),
             "INTEGRATION_STATE_BLOCKED" => Some(Self::Blocked),
+            _ => None,
+        }
+    }
+}
+/// The kinds of blocks, in the order of their deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TrimClass {
+    Finished = 0,
+    DeadLetters = 1,
+    /// A group's backlog, or the messages of another stream.
+    Unfinished = 2,
+}
+impl TrimClass {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Finished => "TRIM_CLASS_FINISHED",
+            Self::DeadLetters => "TRIM_CLASS_DEAD_LETTERS",
+            Self::Unfinished => "TRIM_CLASS_UNFINISHED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRIM_CLASS_FINISHED" => Some(Self::Finished),
+            "TRIM_CLASS_DEAD_LETTERS" => Some(Self::DeadLetters),
+            "TRIM_CLASS_UNFINISHED" => Some(Self::Unfinished),
             _ => None,
         }
     }

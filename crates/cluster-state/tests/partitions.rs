@@ -9,7 +9,7 @@ use cluster_proto::shard_response::Response;
 use cluster_proto::{
     AppendRecord, BuryBlock, DeadLetter, Origin, PartitionFacts, PartitionPlan, Publication, Requeue,
     RestoreRecord, SequenceRange, Settle, SizeLimit, StreamBlock, StreamRecord, SyncPartitions,
-    TakeDeadLetters, Transfer, Trim, rejected::Reason,
+    TakeDeadLetters, Transfer, Trim, TrimClass, rejected::Reason,
 };
 use cluster_state::{Effect, OutboxBody, ShardState, StreamDrop};
 use prost::Message;
@@ -626,4 +626,42 @@ fn dead_letters_beyond_the_whole_limit_stay_and_leave_room_for_the_backlog() {
     shard.apply(bury(39..40));
     assert!(has_dropped(&shard, StreamDrop::DeadLetters, 1));
     assert_eq!((facts(&shard).backlog, facts(&shard).dead_letters), (0, 39));
+}
+
+#[test]
+fn trims_delete_the_slices_of_the_trim_order_one_by_one() {
+    let mut shard = filled(KEEPING, 13 * 20);
+    shard.apply(finish(5, 13 * 4));
+    shard.apply(finish(13 * 9, 13 * 11 - 1));
+    let letter = DeadLetter {
+        offset: 0,
+        ..DeadLetter::default()
+    };
+    shard.apply(command(Action::Bury(letter), body(0, 10)));
+    let slices = shard.state.partition(STREAM).unwrap().trim_order().slices;
+    assert!(slices.len() < 20 && slices.is_sorted_by_key(|slice| (slice.class(), slice.last_ms)));
+    for slice in slices {
+        let before = facts(&shard);
+        shard.apply(trim(0, Some(before.bytes - slice.bytes), 0));
+        let after = facts(&shard);
+        assert_eq!(after.bytes, before.bytes - slice.bytes);
+        assert_eq!(
+            after.backlog < before.backlog,
+            slice.class() == TrimClass::Unfinished
+        );
+        assert_eq!(
+            after.dead_letters < before.dead_letters,
+            slice.class() == TrimClass::DeadLetters
+        );
+    }
+    assert_eq!(facts(&shard).bytes, 0);
+}
+
+#[test]
+fn a_trim_with_a_lapsed_refusal_deletes_only_finished_messages() {
+    let mut shard = filled(KEEPING, 26);
+    shard.apply(finish(0, 12));
+    shard.apply(trim(0, Some(0), 1));
+    shard.apply(append(26, 10, AppendRecord::default()));
+    assert_eq!((facts(&shard).messages, facts(&shard).backlog), (14, 14));
 }

@@ -159,7 +159,8 @@ impl Partition {
         }
     }
 
-    fn bytes(&self) -> u64 {
+    /// The size of the stored messages and dead letters.
+    pub fn bytes(&self) -> u64 {
         self.blocks.bytes + self.dead_letters.blocks.bytes
     }
 

@@ -1,12 +1,12 @@
 //! Collects the *facts* of streams: the sizes, rates and consumers of their partitions. Operators
 //! see them, and the cluster uses them to decide which streams are trimmed to fit the disk budget.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use cluster_proto::{AskStreams, NodeStreams, PartitionFacts, Stream};
-use cluster_state::Partition;
+use cluster_proto::{AskStreams, NodeStreams, PartitionFacts, Stream, TrimOrder};
+use cluster_state::{Partition, ShardState};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -43,15 +43,38 @@ pub(super) struct Samples {
     busy: Mutex<Vec<u64>>,
 }
 
+/// The facts of a partition. Its blocks are listed only if a limit may apply, since that takes time.
+fn facts_with_order(partition: &Partition, may_be_trimmed: bool) -> PartitionFacts {
+    let order = if may_be_trimmed {
+        partition.trim_order()
+    } else {
+        TrimOrder::default()
+    };
+    PartitionFacts {
+        trim_order: Some(order),
+        ..partition.facts()
+    }
+}
+
 impl Streams {
     /// The facts of this node's replicas.
     pub fn local_facts(&self) -> NodeStreams {
         let streams = self.all();
+        let bytes_max = self.disk_budget();
+        let is_above_budget = self.stored_bytes() > bytes_max;
+        let limited = streams.iter().filter(|stream| stream.bytes_max > 0);
+        let limited: BTreeSet<u64> = limited.map(|stream| stream.id).collect();
+        let facts_of = |partition: &Partition| {
+            facts_with_order(
+                partition,
+                is_above_budget || limited.contains(&partition.plan().stream),
+            )
+        };
         let mut partitions = Vec::new();
         for slot in &self.shards.slots {
             let Some(replica) = slot.replica() else { continue };
             let (mut facts, version): (Vec<_>, _) = replica.machine.read(|state| {
-                let facts = state.partitions().map(Partition::facts).collect();
+                let facts = state.partitions().map(facts_of).collect();
                 (facts, state.streams_version())
             });
             // A partition that the shard has not created yet is reported as empty.
@@ -83,14 +106,25 @@ impl Streams {
                 facts.finished_per_second = facts.finished_total.saturating_sub(finished) as f64 / seconds;
             }
         }
-        let bytes_max = match self.local.observer.stream_policy().bytes_max {
-            0 => self.samples.volume_bytes.load(Relaxed) / 2,
-            bytes => bytes,
-        };
         NodeStreams {
             bytes_max,
             partitions,
         }
+    }
+
+    /// The space that all streams may use on this node. 0: the volume is not measured yet.
+    fn disk_budget(&self) -> u64 {
+        match self.local.observer.stream_policy().bytes_max {
+            0 => self.samples.volume_bytes.load(Relaxed) / 2,
+            bytes => bytes,
+        }
+    }
+
+    /// The size of this node's replicas.
+    fn stored_bytes(&self) -> u64 {
+        let bytes_of = |state: &ShardState| state.partitions().map(Partition::bytes).sum::<u64>();
+        let replicas = self.shards.replicas();
+        replicas.map(|replica| replica.machine.read(bytes_of)).sum()
     }
 
     /// The ids of the streams that have a busy partition led by this node.

@@ -10,11 +10,12 @@
 //! A refusal lapses by itself, unless the next check renews it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::identity;
 
 use cluster_proto::{NodeStreams, PartitionFacts, SizeLimit, Stream, Trim};
 use cluster_state::meta::tenant_of;
 
-use super::budget::{Limits, Usage, divide};
+use super::budget::{FullStream, Limit, Limits, PartitionId, Usage, divide, equal_limits, id_of};
 use crate::base::{FaultInjection, fault};
 
 /// A full group refuses messages for this long after it was last found full.
@@ -26,9 +27,11 @@ const KEEPING_UP_MS: u64 = 3000;
 /// Small backlogs may together take the budget divided by this, even at the ceiling. So a few long
 /// jobs do not make a group refuse messages.
 const SMALL_BACKLOGS_DIVISOR: u64 = 16;
+/// A refusal that has lapsed already. A `Trim` with it neither drops nor refuses unfinished messages.
+const LAPSED_REFUSAL_MS: u64 = 1;
 
-/// A partition's stream and shard.
-type PartitionId = (u64, u32);
+/// The facts of partitions, as their leaders report them.
+type LedPartitions<'a> = BTreeMap<PartitionId, &'a PartitionFacts>;
 /// Gives the bytes of a partition that count against a limit.
 type SizeOf<'a> = &'a dyn Fn(&PartitionFacts) -> u64;
 
@@ -52,30 +55,25 @@ pub(super) struct Sizes<'a> {
     pub(super) faults: FaultInjection,
 }
 
-fn id_of(facts: &PartitionFacts) -> PartitionId {
-    (facts.stream, facts.shard)
-}
-
 impl Sizes<'_> {
     /// The commands that bring each stream and each node within its limit.
     pub(super) fn trims(&self, ceiling: &mut Ceiling) -> Vec<(PartitionId, Trim)> {
-        let replicas = self.nodes.iter().flat_map(|node| &node.partitions);
-        let led = replicas.filter(|facts| facts.leads && self.streams.contains_key(&facts.stream));
-        let led: BTreeMap<_, _> = led.map(|facts| (id_of(facts), facts)).collect();
-        let mut limits = vec![(SizeLimit::Stream, self.own_limits(&led, &|facts| facts.bytes))];
+        let led = self.led();
+        let above_own_limit = self.above_own_limit(&led, &|facts| facts.bytes, identity);
+        let mut limits = vec![(SizeLimit::Stream, self.limits(&above_own_limit))];
         let mut at_ceiling = BTreeMap::new();
-        // A node reports a budget of 0 until it has measured its volume.
-        for node in self.nodes.iter().filter(|node| node.bytes_max > 0) {
-            let shares = self.shares(node);
+        for node in self.measured_nodes() {
+            let full = self.divide(node.partitions.iter(), &|facts| facts.bytes, node.bytes_max);
             if self.refuses
-                && self.kept_bytes(node, &shares) > node.bytes_max + node.bytes_max / CEILING_DIVISOR
+                && self.kept_bytes(node, &full) > node.bytes_max + node.bytes_max / CEILING_DIVISOR
             {
                 let groups = self.groups_on(node);
                 let small_bytes = node.bytes_max / SMALL_BACKLOGS_DIVISOR / groups.len().max(1) as u64;
                 at_ceiling.extend(groups.into_iter().map(|id| (id, small_bytes)));
             }
-            limits.push((SizeLimit::Disk, shares));
+            limits.push((SizeLimit::Disk, self.disk_limits(node, &full)));
         }
+        let mut lowest = lowest(limits);
         let mut trims = Vec::new();
         let mut full_of_letters = self.full_of_dead_letters(&led);
         ceiling.backlogs.retain(|id, _| at_ceiling.contains_key(id));
@@ -92,16 +90,36 @@ impl Sizes<'_> {
             if letters_grow && !self.drops_dead_letters(id) || !keeps_up && facts.backlog >= backlog_max {
                 // A trim without a size makes the group refuse messages, and deletes nothing.
                 trims.push((id, self.trim(id, None, SizeLimit::Ceiling)));
+                // A lapsed refusal would replace this one.
+                if let Some((size, _)) = lowest.get_mut(&id) {
+                    size.spares_unfinished = false;
+                }
             }
         }
-        let lowest = lowest(limits).into_iter();
-        trims.extend(lowest.map(|(id, (bytes_max, limit))| (id, self.trim(id, Some(bytes_max), limit))));
+        for (id, (size, limit)) in lowest {
+            trims.push((id, self.trim(id, Some(size), limit)));
+        }
         let drops = Trim {
             drops_dead_letters_until_ms: self.now_ms + REFUSAL_MS,
             ..Trim::default()
         };
         trims.extend(full_of_letters.into_iter().map(|id| (id, drops)));
         trims
+    }
+
+    fn led(&self) -> LedPartitions<'_> {
+        let replicas = self.nodes.iter().flat_map(|node| &node.partitions);
+        let led = replicas.filter(|facts| facts.leads && self.streams.contains_key(&facts.stream));
+        led.map(|facts| (id_of(facts), facts)).collect()
+    }
+
+    /// The nodes with a budget. A node reports 0 until it has measured its volume.
+    fn measured_nodes(&self) -> impl Iterator<Item = &NodeStreams> {
+        self.nodes.iter().filter(|node| node.bytes_max > 0)
+    }
+
+    fn refuses_when_full(&self, stream: u64) -> bool {
+        self.refuses && self.streams.get(&stream).is_some_and(|stream| stream.is_group())
     }
 
     /// Whether a full partition drops new dead letters instead of refusing new messages. Otherwise
@@ -114,7 +132,7 @@ impl Sizes<'_> {
 
     /// The partitions of integrations whose dead letters take over half of the available room. They
     /// are found by checking twice the size of their dead letters against the limits.
-    fn full_of_dead_letters(&self, led: &BTreeMap<PartitionId, &PartitionFacts>) -> BTreeSet<PartitionId> {
+    fn full_of_dead_letters(&self, led: &LedPartitions<'_>) -> BTreeSet<PartitionId> {
         if !self.refuses {
             return BTreeSet::new();
         }
@@ -125,73 +143,93 @@ impl Sizes<'_> {
                 facts.bytes
             }
         };
-        let mut limits = self.own_limits(led, &size);
-        for node in self.nodes.iter().filter(|node| node.bytes_max > 0) {
-            limits.extend(self.divide(node.partitions.iter(), &size, node.bytes_max));
+        let mut full = self.above_own_limit(led, &size, identity);
+        for node in self.measured_nodes() {
+            full.extend(self.divide(node.partitions.iter(), &size, node.bytes_max));
         }
-        let too_large = limits.into_keys();
+        let too_large = full
+            .iter()
+            .flat_map(|stream| equal_limits(&stream.partitions, stream.share).into_keys());
         too_large.filter(|id| self.drops_dead_letters(*id)).collect()
     }
 
-    /// The limits that bring partitions of these sizes within a budget.
+    /// The streams that have to shrink to bring partitions of these sizes within a budget.
     fn divide<'a>(
-        &self,
+        &'a self,
         partitions: impl Iterator<Item = &'a PartitionFacts>,
         size: SizeOf<'_>,
         budget: u64,
-    ) -> Limits {
-        let mut usage: Vec<_> = partitions
-            .filter_map(|facts| self.usage(facts, size(facts)))
-            .collect();
-        divide(&mut usage, budget)
+    ) -> Vec<FullStream<'a>> {
+        let usage = partitions.filter_map(|facts| self.usage(facts, size(facts)));
+        divide(usage.collect(), budget)
     }
 
-    fn usage(&self, facts: &PartitionFacts, bytes: u64) -> Option<Usage<'_>> {
+    fn usage<'a>(&'a self, facts: &'a PartitionFacts, bytes: u64) -> Option<Usage<'a>> {
         let filter = self.streams.get(&facts.stream)?.filters.first();
         Some(Usage {
             tenant: match filter {
                 Some(filter) if self.has_tenants => tenant_of(filter),
                 _ => "",
             },
-            stream: facts.stream,
-            shard: facts.shard,
+            facts,
             bytes,
         })
     }
 
-    /// The limits for the partitions of streams that exceed their `bytes_max`.
-    fn own_limits(&self, led: &BTreeMap<PartitionId, &PartitionFacts>, size: SizeOf<'_>) -> Limits {
-        let mut limits = Limits::new();
+    /// The streams that exceed the `threshold` of their `bytes_max`.
+    fn above_own_limit<'a>(
+        &'a self,
+        led: &LedPartitions<'a>,
+        size: SizeOf<'_>,
+        threshold: fn(u64) -> u64,
+    ) -> Vec<FullStream<'a>> {
+        let mut full = Vec::new();
         for stream in self.streams.values().filter(|stream| stream.bytes_max > 0) {
             let partitions = led.range((stream.id, 0)..=(stream.id, u32::MAX));
-            limits.extend(self.divide(partitions.map(|(_, facts)| *facts), size, stream.bytes_max));
+            full.extend(self.divide(
+                partitions.map(|(_, facts)| *facts),
+                size,
+                threshold(stream.bytes_max),
+            ));
         }
-        limits
+        full
     }
 
-    /// The limits for the partitions of streams that exceed their share of a node's budget.
-    fn shares(&self, node: &NodeStreams) -> Limits {
-        let shares = self.divide(node.partitions.iter(), &|facts| facts.bytes, node.bytes_max);
+    /// The limits for the partitions of these streams.
+    fn limits(&self, full: &[FullStream<'_>]) -> Limits {
+        let limits_of = |stream: &FullStream<'_>| stream.limits(self.refuses_when_full(stream.id));
+        full.iter().flat_map(limits_of).collect()
+    }
+
+    /// The limits for the partitions of the streams that exceed their share of a node's budget.
+    fn disk_limits(&self, node: &NodeStreams, full: &[FullStream<'_>]) -> Limits {
         let halves = node
             .partitions
             .iter()
-            .map(|facts| (id_of(facts), facts.bytes / 2));
-        fault!(self.faults, ignores_shares => if !shares.is_empty() { return halves.collect() });
-        shares
+            .map(|facts| (id_of(facts), Limit::strict(facts.bytes / 2)));
+        fault!(self.faults, ignores_shares => if !full.is_empty() { return halves.collect() });
+        self.limits(full)
     }
 
     /// The size of a node's partitions after the limits, if groups keep backlogs and dead letters.
-    fn kept_bytes(&self, node: &NodeStreams, shares: &Limits) -> u64 {
-        let kept = |facts: &PartitionFacts| {
-            let keeps_finished = self.streams.get(&facts.stream)?.plan().keeps_finished;
-            Some(match shares.get(&id_of(facts)) {
-                Some(share) if keeps_finished => {
-                    facts.bytes_of(facts.backlog + facts.dead_letters).max(*share)
-                }
-                _ => facts.bytes,
-            })
-        };
-        node.partitions.iter().filter_map(kept).sum()
+    fn kept_bytes(&self, node: &NodeStreams, full: &[FullStream<'_>]) -> u64 {
+        let known = node
+            .partitions
+            .iter()
+            .filter(|facts| self.streams.contains_key(&facts.stream));
+        let mut kept: u64 = known.map(|facts| facts.bytes).sum();
+        for stream in full
+            .iter()
+            .filter(|stream| self.streams[&stream.id].plan().keeps_finished)
+        {
+            let mut needed = 0;
+            for Usage { facts, .. } in &stream.partitions {
+                kept -= facts.bytes;
+                needed += facts.bytes_of(facts.backlog + facts.dead_letters);
+            }
+            kept += needed.max(stream.share);
+        }
+        kept
     }
 
     fn groups_on(&self, node: &NodeStreams) -> BTreeSet<PartitionId> {
@@ -203,13 +241,15 @@ impl Sizes<'_> {
         node.partitions.iter().filter(is_group).map(id_of).collect()
     }
 
-    fn trim(&self, id: PartitionId, bytes_max: Option<u64>, limit: SizeLimit) -> Trim {
+    fn trim(&self, id: PartitionId, size: Option<Limit>, limit: SizeLimit) -> Trim {
         let mut trim = Trim {
-            bytes_max,
+            bytes_max: size.map(|size| size.bytes_max),
             keeps_room_for_backlog: self.drops_dead_letters(id),
             ..Trim::default()
         };
-        if self.refuses {
+        if size.is_some_and(|size| size.spares_unfinished) {
+            trim.refuses_until_ms = LAPSED_REFUSAL_MS;
+        } else if self.refuses {
             trim.refuses_until_ms = self.now_ms + REFUSAL_MS;
         }
         trim.set_limit(limit);
@@ -218,12 +258,13 @@ impl Sizes<'_> {
 }
 
 /// The lowest size for each partition, and the limit that it comes from.
-fn lowest(limits: Vec<(SizeLimit, Limits)>) -> BTreeMap<PartitionId, (u64, SizeLimit)> {
+fn lowest(limits: Vec<(SizeLimit, Limits)>) -> BTreeMap<PartitionId, (Limit, SizeLimit)> {
     let mut lowest = BTreeMap::new();
     for (limit, sizes) in limits {
-        for (id, bytes_max) in sizes {
-            let known = lowest.entry(id).or_insert((bytes_max, limit));
-            *known = (bytes_max, limit).min(*known);
+        for (id, size) in sizes {
+            let (known, source) = lowest.entry(id).or_insert((size, limit));
+            (known.bytes_max, *source) = (size.bytes_max, limit).min((known.bytes_max, *source));
+            known.spares_unfinished &= size.spares_unfinished;
         }
     }
     lowest
@@ -231,7 +272,78 @@ fn lowest(limits: Vec<(SizeLimit, Limits)>) -> BTreeMap<PartitionId, (u64, SizeL
 
 #[cfg(test)]
 mod tests {
+    use cluster_proto::{TrimClass, TrimOrder, TrimSlice};
+
     use super::*;
+
+    /// A stream with partitions in the shards 0 and 1.
+    fn stream(id: u64, name: &str, bytes_max: u64) -> Stream {
+        Stream {
+            id,
+            name: name.to_owned(),
+            shards: vec![0, 1],
+            keep_for_ms: 1000,
+            bytes_max,
+            ..Stream::default()
+        }
+    }
+
+    /// A node that leads these partitions, each with one message of the given class and size.
+    fn node(bytes_max: u64, partitions: &[(PartitionId, TrimClass, u64)]) -> NodeStreams {
+        let facts = |&((stream, shard), class, bytes): &(PartitionId, TrimClass, u64)| {
+            let slices = vec![TrimSlice {
+                class: class.into(),
+                bytes,
+                last_ms: 1,
+            }];
+            PartitionFacts {
+                stream,
+                shard,
+                leads: true,
+                bytes,
+                messages: 1,
+                backlog: u64::from(class == TrimClass::Unfinished),
+                trim_order: Some(TrimOrder { slices }),
+                ..PartitionFacts::default()
+            }
+        };
+        NodeStreams {
+            bytes_max,
+            partitions: partitions.iter().map(facts).collect(),
+        }
+    }
+
+    fn sizes<'a>(streams: &'a [Stream], nodes: &'a [NodeStreams], refuses: bool) -> Sizes<'a> {
+        Sizes {
+            streams: streams.iter().map(|stream| (stream.id, stream)).collect(),
+            nodes,
+            has_tenants: false,
+            refuses,
+            has_backlog_room: true,
+            now_ms: 10_000,
+            faults: FaultInjection::default(),
+        }
+    }
+
+    #[test]
+    fn a_group_neither_drops_nor_refuses_while_another_partition_has_finished_messages() {
+        let partitions = [
+            ((1, 0), TrimClass::Finished, 70),
+            ((1, 1), TrimClass::Unfinished, 75),
+        ];
+        for (own_limit, budget) in [(80, 1000), (0, 80), (80, 90)] {
+            let streams = [stream(1, "$share/g/#", own_limit)];
+            let nodes = [node(budget, &partitions)];
+            for refuses in [false, true] {
+                let trims = sizes(&streams, &nodes, refuses).trims(&mut Ceiling::default());
+                let [(id, trim)] = &trims[..] else {
+                    panic!("{trims:?}")
+                };
+                assert_eq!((*id, trim.bytes_max), ((1, 0), Some(5)));
+                assert_eq!(trim.refuses_until_ms, LAPSED_REFUSAL_MS);
+            }
+        }
+    }
 
     #[test]
     fn a_group_at_the_ceiling_refuses_only_after_many_further_dead_letters() {
@@ -251,16 +363,7 @@ mod tests {
                 bytes_max: 1000 * SMALL_BACKLOGS_DIVISOR,
                 partitions: vec![facts],
             }];
-            let sizes = Sizes {
-                streams: BTreeMap::from([(group.id, &group)]),
-                nodes: &nodes,
-                has_tenants: false,
-                refuses: true,
-                has_backlog_room: true,
-                now_ms: 10_000,
-                faults: FaultInjection::default(),
-            };
-            let trims = sizes.trims(&mut ceiling);
+            let trims = sizes(std::slice::from_ref(&group), &nodes, true).trims(&mut ceiling);
             let is_refusing = trims.iter().any(|(_, trim)| trim.limit() == SizeLimit::Ceiling);
             assert_eq!(is_refusing, refuses, "{dead_letters}");
         }

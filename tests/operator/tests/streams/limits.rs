@@ -142,3 +142,47 @@ async fn the_files_shrink_to_the_budget_when_half_of_their_messages_are_deleted(
     wait_for(is_compact, LIMIT).await.unwrap();
     wait_until(broker.admin_addr(), "kept", json!({"messages": 27})).await;
 }
+
+#[tokio::test]
+async fn a_full_group_loses_finished_messages_first_and_then_the_oldest_of_any_partition() {
+    for (config, limit) in [
+        ("", "--bytes-max 1MiB"),
+        ("[queues]\ndisk_bytes_max = '1MiB'", ""),
+    ] {
+        let broker = start_with(config);
+        let (mqtt, admin) = (broker.mqtt_addr(), broker.admin_addr());
+        ctl(
+            &broker,
+            &format!("shares declare GROUP --keep-for 1d --key topic --partitions 16 {limit}"),
+        );
+        let mut device = connect(mqtt, "device").await;
+        let mut worker = subscriber(mqtt, "worker", GROUP).await;
+        for number in 0..6 {
+            assert!(publish_large(&mut device, &format!("orders/finished/{number}")).await);
+        }
+        receive(&mut worker, 6).await;
+        wait_until(admin, GROUP, json!({"messages": 6, "backlog": 0})).await;
+        worker.disconnect().await.unwrap();
+
+        // Six messages fit. The waiting ones take more than an equal share of the limit.
+        assert!(publish_large(&mut device, "orders/oldest").await);
+        wait_until(admin, GROUP, json!({"messages": 6, "backlog": 1})).await;
+        for _ in 0..5 {
+            assert!(publish_large(&mut device, "orders/busy").await);
+        }
+        wait_until(
+            admin,
+            GROUP,
+            json!({"messages": 6, "backlog": 6, "dropped_total": 0}),
+        )
+        .await;
+
+        assert!(publish_large(&mut device, "orders/busy").await);
+        wait_until(admin, GROUP, json!({"messages": 6, "dropped_total": 1})).await;
+        let mut worker = subscriber(mqtt, "second", GROUP).await;
+        for _ in 0..6 {
+            let message = worker.receive().await.unwrap().publication;
+            assert_eq!(message.topic().as_str(), "orders/busy");
+        }
+    }
+}

@@ -5,7 +5,7 @@
 //! Above the size limit, finished messages go first. If that is not enough, the partition either
 //! refuses new messages for a while, or drops dead letters and then the oldest of the backlog.
 
-use cluster_proto::{AppendRecord, PartitionPlan, SizeLimit, Trim};
+use cluster_proto::{AppendRecord, PartitionPlan, SizeLimit, Trim, TrimClass, TrimOrder, TrimSlice};
 
 use super::{Block, Partition, Store};
 use crate::Offsets;
@@ -13,6 +13,12 @@ use crate::shard::StreamDrop;
 
 /// Maximum number of blocks that one `Trim` deletes, so that it takes a few milliseconds.
 const TRIMMED_MAX: usize = 10_000;
+/// Maximum number of blocks in a `TrimOrder`. One `Trim` can delete them all, even if it has to
+/// skip a block before each.
+const ORDERED_MAX: usize = TRIMMED_MAX / 2;
+/// A slice has at most the number of blocks before it, divided by this. So the first blocks are
+/// listed one by one, and `ORDERED_MAX` blocks need only about 40 slices.
+const SLICE_DIVISOR: usize = 4;
 
 impl Partition {
     /// Returns whether a message fits. Commands of version 0.2.0 may have limits of their own, for
@@ -101,6 +107,42 @@ impl Partition {
                 _ => break,
             }
         }
+    }
+
+    /// The first blocks that a `Trim` would delete, in that order.
+    pub fn trim_order(&self) -> TrimOrder {
+        let finished = self.finished.ranges().take(TRIMMED_MAX).flat_map(|range| {
+            let blocks = self.blocks.from(range.start);
+            let later = blocks.skip_while(move |block| block.first < range.start);
+            later.take_while(move |block| block.end() <= range.end)
+        });
+        let letters = self.dead_letters.blocks.from(0);
+        let unfinished = self.blocks.from(self.finished.next_missing(0));
+        let unfinished = unfinished.filter(|block| self.finished.next_missing(block.first) < block.end());
+        let blocks = finished
+            .map(|block| (TrimClass::Finished, block))
+            .chain(letters.map(|block| (TrimClass::DeadLetters, block)))
+            .chain(unfinished.map(|block| (TrimClass::Unfinished, block)));
+
+        let mut slices: Vec<TrimSlice> = Vec::new();
+        let mut slice_end = 0;
+        for (index, (class, block)) in blocks.take(ORDERED_MAX).enumerate() {
+            if let Some(slice) = slices.last_mut()
+                && slice.class() == class
+                && index < slice_end
+            {
+                slice.bytes += block.bytes;
+                slice.last_ms = block.last_ms;
+            } else {
+                slice_end = index + index / SLICE_DIVISOR;
+                slices.push(TrimSlice {
+                    class: class.into(),
+                    bytes: block.bytes,
+                    last_ms: block.last_ms,
+                });
+            }
+        }
+        TrimOrder { slices }
     }
 
     fn refuse(&mut self, trim: &Trim) {
