@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::identity;
 
 use cluster_proto::{NodeStreams, PartitionFacts, SizeLimit, Stream, Trim};
+use cluster_state::Block;
 use cluster_state::meta::tenant_of;
 
 use super::budget::{FullStream, Limit, Limits, PartitionId, Usage, divide, equal_limits, id_of};
@@ -29,6 +30,8 @@ const KEEPING_UP_MS: u64 = 3000;
 const SMALL_BACKLOGS_DIVISOR: u64 = 16;
 /// A refusal that has lapsed already. A `Trim` with it neither drops nor refuses unfinished messages.
 const LAPSED_REFUSAL_MS: u64 = 1;
+/// A stream counts as being at its limit if it lacks at most the limit divided by this, or a block.
+const AT_LIMIT_DIVISOR: u64 = 8;
 
 /// The facts of partitions, as their leaders report them.
 type LedPartitions<'a> = BTreeMap<PartitionId, &'a PartitionFacts>;
@@ -105,6 +108,33 @@ impl Sizes<'_> {
         };
         trims.extend(full_of_letters.into_iter().map(|id| (id, drops)));
         trims
+    }
+
+    /// The ids of the streams that further messages do not enlarge, because they are at a limit and
+    /// drop their oldest messages there. That has to hold for each of a stream's partitions.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "the verdict on room does not use it yet")
+    )]
+    pub(super) fn rotating(&self) -> Vec<u64> {
+        let nearly = |limit: u64| limit.saturating_sub((limit / AT_LIMIT_DIVISOR).max(Block::BYTES));
+        let mut full = self.above_own_limit(&self.led(), &|facts| facts.bytes, nearly);
+        for node in self.measured_nodes() {
+            full.extend(self.divide(
+                node.partitions.iter(),
+                &|facts| facts.bytes,
+                nearly(node.bytes_max),
+            ));
+        }
+        let partitions = full.iter().flat_map(|stream| &stream.partitions);
+        let at_limit: BTreeSet<_> = partitions.map(|usage| id_of(usage.facts)).collect();
+        let is_at_limit = |stream: &Stream| {
+            let mut shards = stream.shards.iter();
+            shards.all(|shard| at_limit.contains(&(stream.id, *shard)))
+        };
+        let streams = self.streams.values();
+        let rotating = streams.filter(|stream| !self.refuses_when_full(stream.id) && is_at_limit(stream));
+        rotating.map(|stream| stream.id).collect()
     }
 
     fn led(&self) -> LedPartitions<'_> {
@@ -276,6 +306,8 @@ mod tests {
 
     use super::*;
 
+    const MIB: u64 = 1 << 20;
+
     /// A stream with partitions in the shards 0 and 1.
     fn stream(id: u64, name: &str, bytes_max: u64) -> Stream {
         Stream {
@@ -343,6 +375,39 @@ mod tests {
                 assert_eq!(trim.refuses_until_ms, LAPSED_REFUSAL_MS);
             }
         }
+    }
+
+    #[test]
+    fn a_stream_rotates_near_its_own_limit_unless_it_refuses() {
+        let streams = [stream(1, "log", 8 * MIB), stream(2, "$share/g/#", 8 * MIB)];
+        let rotating = |bytes, refuses| {
+            let ids = [(1, 0), (1, 1), (2, 0), (2, 1)];
+            let nodes = [node(
+                100 * MIB,
+                &ids.map(|id| (id, TrimClass::Unfinished, bytes / 2)),
+            )];
+            sizes(&streams, &nodes, refuses).rotating()
+        };
+        assert_eq!(rotating(7 * MIB, false), [0_u64; 0]);
+        assert_eq!(rotating(7 * MIB + 2, false), [1, 2]);
+        assert_eq!(rotating(9 * MIB, true), [1]);
+    }
+
+    #[test]
+    fn a_stream_rotates_at_its_disk_share_only_if_no_partition_has_room() {
+        let streams = [stream(1, "large", 0), stream(2, "small", 0)];
+        let rotating = |second_budget| {
+            let on = |shard| {
+                [
+                    ((1, shard), TrimClass::Unfinished, 7 * MIB),
+                    ((2, shard), TrimClass::Unfinished, MIB),
+                ]
+            };
+            let nodes = [node(8 * MIB, &on(0)), node(second_budget, &on(1))];
+            sizes(&streams, &nodes, false).rotating()
+        };
+        assert_eq!(rotating(9 * MIB), [1]);
+        assert_eq!(rotating(16 * MIB), [0_u64; 0]);
     }
 
     #[test]
