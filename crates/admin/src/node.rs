@@ -5,13 +5,13 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Instant;
 
-use api::{Covers, ListenerView, ReloadView, Setting, TrialResult};
+use api::{ConfigDifference, Covers, ListenerView, ReloadView, Setting, TrialResult};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use broker::Broker;
 use broker::config::Config;
 use broker::operator::Operator;
-use cluster::proto::Publication;
+use cluster::proto::{Publication, Stream};
 use cluster::{Cluster, LeaveState, NodeId};
 use futures_util::future::BoxFuture;
 
@@ -61,6 +61,7 @@ pub struct Node {
 
 type Call<T> = Box<dyn Fn() -> T + Send + Sync>;
 type Change = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
+type Comparison = Box<dyn Fn(&Stream) -> Vec<ConfigDifference> + Send + Sync>;
 type Trial = Box<dyn Fn(String, Publication) -> BoxFuture<'static, Option<TrialResult>> + Send + Sync>;
 
 /// Access to the log and the configuration of the process.
@@ -73,6 +74,8 @@ pub struct Process {
     pub settings: Call<Vec<Setting>>,
     /// Reloads files and configuration. The error lists every problem; nothing has changed then.
     pub reload: Call<BoxFuture<'static, Result<ReloadView, String>>>,
+    /// Compares a stream or group with its `[[streams]]` block, if the node has one.
+    pub config_differences: Comparison,
     /// Sends a message to the target of the integration with this name, if the node has it.
     pub try_integration: Trial,
 }

@@ -1,5 +1,7 @@
 //! Streams, and the backlogs of shared subscriptions.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -108,6 +110,31 @@ pub struct StreamView {
     /// The group's connected members, sorted by client id. `/api/v1/subscriptions` also lists
     /// offline ones.
     pub members: Vec<GroupMemberView>,
+    /// The settings that differ from its `[[streams]]` block in the configuration of the node that
+    /// answers. Empty if that node has no such block.
+    #[serde(default)]
+    pub config_differences: Vec<ConfigDifference>,
+}
+
+/// A setting of a stream or group whose value in the cluster is not that of its `[[streams]]` block.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ConfigDifference {
+    /// The key of the block, such as `bytes_max`.
+    pub key: String,
+    /// The value in use, written as in a block.
+    pub cluster: String,
+    /// The value in the block, or its default.
+    pub file: String,
+}
+
+impl fmt::Display for ConfigDifference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { key, cluster, file } = self;
+        write!(
+            f,
+            "`{key}` is {cluster} in the cluster, but {file} in the configuration file"
+        )
+    }
 }
 
 /// A connected member of a group.

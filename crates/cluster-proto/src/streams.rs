@@ -8,6 +8,8 @@ use crate::{
 impl Stream {
     /// The start of the name of an integration's backlog.
     pub const INTEGRATION_PREFIX: &str = "$integration/";
+    /// A group's `deliveries_max`, unless its declaration has one.
+    pub const DELIVERIES_DEFAULT: u32 = 20;
 
     /// Whether it is the backlog of a shared subscription or of an integration.
     pub fn is_group(&self) -> bool {

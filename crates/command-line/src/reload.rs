@@ -88,7 +88,7 @@ impl Reloader {
         metrics.succeeded(&certificates, now_s(&broker));
         tokio::spawn(expiry::watch(Arc::clone(&certificates)));
         Self {
-            declarer: Declarer::start(config.streams.clone(), broker.clone()),
+            declarer: Declarer::start(&config, broker.clone()),
             integrations,
             broker,
             log,
@@ -113,6 +113,10 @@ impl Reloader {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+    }
+
+    pub(crate) fn declarer(&self) -> &Declarer {
+        &self.declarer
     }
 
     /// Reloads everything. `why` is the trigger, for the log.
@@ -229,7 +233,7 @@ impl Reloader {
         self.apply(state, &loaded, &view.changed)?;
         state.flags.config = loaded.file;
         self.tokens.set(access);
-        self.declarer.declare(loaded.config.streams);
+        self.declarer.declare(&loaded.config.streams);
         self.integrations.configure(definitions);
         self.integrations.declared(DECLARE_TIMEOUT).await;
         Ok(view)

@@ -212,6 +212,7 @@ async fn run_until_stopped(
 fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<Integrations>) -> Process {
     let integrations = Arc::clone(integrations);
     let (read_log, set_log) = (Arc::clone(log), Arc::clone(log));
+    let blocks = Arc::clone(reloader);
     let (settings, reloader) = (Arc::clone(reloader), Arc::clone(reloader));
     Process {
         log_level: Box::new(move || read_log.level()),
@@ -221,6 +222,7 @@ fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<I
             let reloader = Arc::clone(&reloader);
             Box::pin(async move { reloader.reload("API request").await })
         }),
+        config_differences: Box::new(move |stream| blocks.declarer().differences(stream)),
         try_integration: Box::new(move |name, message| {
             let integrations = Arc::clone(&integrations);
             Box::pin(async move {

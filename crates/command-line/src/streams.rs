@@ -1,34 +1,53 @@
 //! Declares the `[[streams]]` of the configuration in the cluster: once the node is ready, and after
 //! each reload. It is never repeated in between, so nodes with different files do not fight.
+//!
+//! An existing stream gets only the keys that have changed since this node last declared its block.
+//! So a limit that an operator has raised through the API survives reloads and restarts.
 
+mod blocks;
+mod record;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
 use admin::SharedBroker;
+use api::ConfigDifference;
 use broker::Broker;
-use broker::config::{Problem, Stream, StreamKey};
-use cluster::proto::DeclareStream;
-use cluster::{Cluster, STREAMS_MAX, StreamError};
+use broker::config::{Config, Problem, Stream};
+use cluster::{Cluster, STREAMS_MAX, StreamError, proto};
 use metrics::{Gauge, describe_gauge, gauge};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
+
+use blocks::{Blocks, by_name, declaration, differences, due_declaration};
+use record::DeclaredBlocks;
 
 const READY_POLL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Handle of the task that declares streams. The task ends with this value.
-pub(crate) struct Declarer(watch::Sender<Vec<Stream>>);
+pub(crate) struct Declarer(watch::Sender<Blocks>);
 
 impl Declarer {
-    /// Starts to declare these streams in the background.
-    pub(crate) fn start(streams: Vec<Stream>, broker: SharedBroker) -> Self {
-        let (sender, receiver) = watch::channel(streams);
-        tokio::spawn(run(receiver, broker));
+    /// Starts to declare the configured streams in the background.
+    pub(crate) fn start(config: &Config, broker: SharedBroker) -> Self {
+        let blocks = by_name(&config.streams);
+        let (sender, receiver) = watch::channel(blocks.clone());
+        tokio::spawn(run(receiver, blocks, config.node.data_dir.clone(), broker));
         Self(sender)
     }
 
     /// Declares these streams, in place of those that are still waiting.
-    pub(crate) fn declare(&self, streams: Vec<Stream>) {
-        self.0.send_replace(streams);
+    pub(crate) fn declare(&self, streams: &[Stream]) {
+        self.0.send_replace(by_name(streams));
+    }
+
+    /// The settings in which a stream differs from its block, if it has one.
+    pub(crate) fn differences(&self, stream: &proto::Stream) -> Vec<ConfigDifference> {
+        match self.0.borrow().get(&stream.name) {
+            Some(block) => differences(block, stream),
+            None => Vec::new(),
+        }
     }
 }
 
@@ -52,68 +71,90 @@ pub(crate) fn check(streams: &[Stream], problems: &mut Vec<Problem>) {
     }
 }
 
-fn declaration(stream: &Stream) -> DeclareStream {
-    DeclareStream {
-        filters: stream.filters.clone(),
-        partitions: stream.partitions,
-        is_keyed_by_topic: stream.key.map(|key| key == StreamKey::Topic),
-        keep_for_ms: u64::try_from(stream.keep_for.get().as_millis()).unwrap_or(u64::MAX),
-        bytes_max: stream.bytes_max.get(),
-        deliveries_max: stream.deliveries_max.unwrap_or(0),
-        raises_qos_0: stream.raise_qos_0,
-        ..DeclareStream::default()
-    }
-}
-
-async fn run(mut configured: watch::Receiver<Vec<Stream>>, broker: SharedBroker) {
+async fn run(
+    mut configured: watch::Receiver<Blocks>,
+    at_start: Blocks,
+    data_dir: PathBuf,
+    broker: SharedBroker,
+) {
     describe_gauge!(
         "flotilla_config_streams_undeclared",
         "Streams and groups of the configuration that are not declared yet, or that the cluster has refused"
     );
     let undeclared = gauge!("flotilla_config_streams_undeclared");
+    undeclared.set(at_start.len() as f64);
+    let mut record = DeclaredBlocks::load(&data_dir, at_start).await;
     loop {
-        let streams = configured.borrow_and_update().clone();
-        undeclared.set(streams.len() as f64);
-        let declaring = async {
-            declare_all(&streams, &broker, &undeclared).await;
-            std::future::pending().await
+        let blocks = configured.borrow_and_update().clone();
+        undeclared.set(blocks.len() as f64);
+        let declared = tokio::select! {
+            Ok(()) = configured.changed() => continue,
+            declared = declare_all(&blocks, &mut record.blocks, &broker, &undeclared) => declared,
         };
-        let changed = tokio::select! {
-            changed = configured.changed() => changed,
-            never = declaring => never,
-        };
-        if changed.is_err() {
+        let Some(declared) = declared else { return };
+        record.save().await;
+        if !blocks.is_empty() {
+            let refused = blocks.len() - declared;
+            info!(declared, refused, "streams of the configuration declared");
+        }
+        if configured.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// Declares one stream after the other. One that is refused does not hold up the others.
-/// `None`: the node has stopped.
-async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gauge) -> Option<()> {
+/// Declares one stream after the other, and updates `earlier`. One that is refused does not hold up
+/// the others. Returns the number of declared streams, or `None` if the node has stopped.
+async fn declare_all(
+    blocks: &Blocks,
+    earlier: &mut Blocks,
+    broker: &SharedBroker,
+    undeclared: &Gauge,
+) -> Option<usize> {
+    earlier.retain(|name, _| blocks.contains_key(name));
     let mut declared = 0;
-    for stream in streams {
-        if declare_when_possible(stream, broker).await? {
+    for (name, block) in blocks {
+        if declare_when_possible(block, earlier.get(name), broker).await? {
+            earlier.insert(name.clone(), block.clone());
             declared += 1;
             undeclared.decrement(1.0);
         }
     }
-    if !streams.is_empty() {
-        let refused = streams.len() - declared;
-        info!(declared, refused, "streams of the configuration declared");
+    Some(declared)
+}
+
+/// Applies the changes of a block, and logs the differences that remain.
+async fn declare(cluster: &Cluster, block: &Stream, earlier: Option<&Stream>) -> Result<(), StreamError> {
+    let name = block.cluster_name();
+    let mut present = cluster.streams().find(&name);
+    if let Some(due) = due_declaration(block, earlier, present.as_deref()) {
+        present = Some(cluster.streams().declare(&name, due).await?);
     }
-    Some(())
+    for difference in present.iter().flat_map(|stream| differences(block, stream)) {
+        warn!(
+            stream = ?block.name,
+            key = difference.key,
+            cluster = difference.cluster,
+            file = difference.file,
+            "a stream keeps a setting that differs from its [[streams]] block: update the block, or use `flotilla ctl` to declare its value"
+        );
+    }
+    Ok(())
 }
 
 /// Retries while the cluster is unavailable. False: the cluster has refused it. `None`: the node has
 /// stopped.
-async fn declare_when_possible(stream: &Stream, broker: &SharedBroker) -> Option<bool> {
+async fn declare_when_possible(
+    stream: &Stream,
+    earlier: Option<&Stream>,
+    broker: &SharedBroker,
+) -> Option<bool> {
     let name = stream.cluster_name();
     let mut has_warned = false;
     loop {
         let cluster = ready_cluster(broker).await?;
-        match cluster.streams().declare(&name, declaration(stream)).await {
-            Ok(_) => return Some(true),
+        match declare(&cluster, stream, earlier).await {
+            Ok(()) => return Some(true),
             // `NotFound`: it was deleted at the same moment.
             Err(error @ (StreamError::Unavailable(_) | StreamError::NotFound)) => {
                 if !std::mem::replace(&mut has_warned, true) {

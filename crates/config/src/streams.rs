@@ -12,7 +12,8 @@ use super::{ByteSize, StreamKey, TimeSpan};
 section! {
     /// Declared streams, and declared groups of shared subscriptions: one `[[streams]]` block each,
     /// at most 1,000. The node declares them in the cluster when it is ready, and after each
-    /// reload. Removing a block deletes nothing.
+    /// reload. An existing stream gets only the keys that have changed in its block. Removing a
+    /// block deletes nothing.
     pub struct Stream {
         /// Name of a stream, which clients read as `$stream/NAME`. The name of a group is its
         /// complete `$share/NAME/FILTER` or `$queue/FILTER`.

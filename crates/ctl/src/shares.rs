@@ -128,6 +128,7 @@ fn details(group: &StreamView) -> String {
     known.extend(storage_facts(group));
     known.push(("deliveries max", cell(&group.deliveries_max)));
     known.push(("raise QoS 0", cell(&group.raise_qos_0)));
+    known.extend(streams::difference_facts(group));
     facts(&known)
 }
 

@@ -211,6 +211,7 @@ fn details(stream: &StreamView) -> String {
         total(stream.appended_total, stream.appended_per_second),
     ));
     known.extend(storage_facts(stream));
+    known.extend(difference_facts(stream));
     facts(&known)
 }
 
@@ -230,6 +231,12 @@ pub(super) fn storage_facts(stream: &StreamView) -> [(&'static str, String); 5] 
         ("bytes max", cell(&bytes_max)),
         ("partitions", format!("{}, by {key}", stream.partitions)),
     ]
+}
+
+/// One line for each setting that differs from the stream's `[[streams]]` block.
+pub(super) fn difference_facts(stream: &StreamView) -> impl Iterator<Item = (&'static str, String)> {
+    let differences = stream.config_differences.iter();
+    differences.map(|difference| ("differs", cell(&difference.to_string())))
 }
 
 fn keep_for(stream: &StreamView) -> String {

@@ -115,6 +115,71 @@ async fn a_reload_declares_changes_reports_conflicts_and_deletes_nothing() -> Re
     Ok(())
 }
 
+/// Runs an action, and waits until the node has gone through its blocks once more.
+async fn declares_after(broker: &mut Broker, action: impl FnOnce(&mut Broker) -> Result<()>) -> Result<()> {
+    let passes = |broker: &Broker| broker.log().matches("declared=1 refused=0").count();
+    let before = passes(broker);
+    action(broker)?;
+    let waited = wait_for(async || passes(broker) > before, LIMIT).await;
+    waited.with_context(|| broker.log())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_setting_from_ctl_holds_until_its_key_changes_in_the_block() -> Result<()> {
+    let block = |bytes_max: &str, keep_for: &str| {
+        format!("[[streams]]\nname = '$queue/jobs'\nbytes_max = '{bytes_max}'\nkeep_for = '{keep_for}'\n")
+    };
+    let limits = |broker: &Broker| -> Result<Value> {
+        let group = &Api::at(broker.admin_addr()).get("/api/v1/streams")?["streams"][0];
+        Ok(json!([group["bytes_max"], group["keep_for_seconds"]]))
+    };
+    let mut broker = Broker::start(BrokerOptions {
+        config: Some(format!("{NO_WATCH}{}", block("1MiB", "1s"))),
+        ..BrokerOptions::alone()
+    })?;
+    let file = broker.data_dir().with_file_name("flotilla.toml");
+    wait_logged(&broker, "declared=1 refused=0").await?;
+
+    let difference = "`bytes_max` is 8MiB in the cluster, but 1MiB in the configuration file";
+    let raised = harness::flotilla(broker.admin_addr())?
+        .args(["ctl", "shares", "declare", "$queue/jobs", "--bytes-max", "8MiB"])
+        .output()?;
+    ensure!(
+        String::from_utf8_lossy(&raised.stderr).contains(difference),
+        "{raised:?}"
+    );
+    let show = |broker: &Broker| harness::ctl(broker.admin_addr(), "shares show $queue/jobs", "");
+    ensure!(show(&broker)?.contains(difference));
+
+    declares_after(&mut broker, |broker| {
+        reload(broker, &block("1MiB", "2s")).map(drop)
+    })
+    .await?;
+    assert_eq!(limits(&broker)?, json!([8 << 20, 2]));
+
+    std::fs::write(&file, format!("{NO_WATCH}{}", block("1MiB", "3s")))?;
+    declares_after(&mut broker, Broker::restart).await?;
+    assert_eq!(limits(&broker)?, json!([8 << 20, 3]));
+
+    // A node that lacks its record cannot tell which keys have changed.
+    std::fs::remove_file(broker.data_dir().join("STREAMS"))?;
+    std::fs::write(&file, format!("{NO_WATCH}{}", block("1MiB", "4s")))?;
+    declares_after(&mut broker, Broker::restart).await?;
+    assert_eq!(limits(&broker)?, json!([8 << 20, 3]));
+
+    declares_after(&mut broker, |broker| {
+        reload(broker, &block("2MiB", "4s")).map(drop)
+    })
+    .await?;
+    assert_eq!(limits(&broker)?, json!([2 << 20, 3]));
+
+    harness::ctl(broker.admin_addr(), "shares delete $queue/jobs", "")?;
+    declares_after(&mut broker, Broker::restart).await?;
+    assert_eq!(limits(&broker)?, json!([2 << 20, 4]));
+    ensure!(!show(&broker)?.contains("differs"));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_wait_for_the_cluster_and_their_metrics_follow_the_leaders() -> Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions {

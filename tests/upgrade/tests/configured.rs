@@ -36,18 +36,20 @@ async fn groups_keep_qos_0_unless_switched_when_nodes_are_upgraded_one_by_one() 
         ensure!(!raises_qos_0(&cluster, group)?, "{group}");
     }
 
-    // The first node asks for the setting.
+    // The first node asks for the setting, once it has recorded its blocks.
+    restart_as_new(&mut cluster, 0)?;
+    has_declared(&cluster, 0, 2).await?;
     let config = std::fs::read_to_string(cluster.config_path(0))?;
     let switched = config.replace(&block(SWITCHED), &(block(SWITCHED) + "raise_qos_0 = true\n"));
     std::fs::write(cluster.config_path(0), switched)?;
     restart_as_new(&mut cluster, 0)?;
-    has_declared(&cluster, 0, 2).await?;
+    has_declared(&cluster, 0, 3).await?;
     for node in cluster.others(0) {
         ensure!(raises_qos_0(&cluster, SWITCHED)?, "before node {node}");
         restart_as_new(&mut cluster, node)?;
     }
 
-    // This node declares both groups again, now among new nodes and without the setting.
+    // This node starts again, now among new nodes and without the setting.
     let earlier = cluster.log(1).matches(DECLARED).count();
     restart_as_new(&mut cluster, 1)?;
     has_declared(&cluster, 1, earlier + 1).await?;

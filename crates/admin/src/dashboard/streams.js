@@ -138,7 +138,7 @@ function streamPage(page, name) {
     storedMessageCard(name),
   );
   return watch('streams', { name }, chart, ({ streams: [one] = [], error }) => {
-    update(notice, error ? banner('bad', error.message) : incompleteBanner(one));
+    update(notice, error ? banner('bad', error.message) : [incompleteBanner(one), configBanner(one)]);
     // After another failure, the last numbers stay.
     if (!one && error?.status !== 404) return;
     chart.element.hidden = one?.kind !== 'group';
@@ -200,6 +200,13 @@ export function incomplete({ is_complete }) {
 
 export function incompleteBanner({ is_complete }) {
   return !is_complete && banner('warn', 'Some partitions did not respond: their messages are not counted.');
+}
+
+function configBanner({ config_differences: differences = [] }) {
+  const line = ({ key, cluster, file }) =>
+    h('p', {}, mono(key), ` is ${cluster} in the cluster, but ${file} in the file.`);
+  const title = h('strong', {}, 'The configuration file of this node has other settings');
+  return differences.length > 0 && banner('warn', title, differences.map(line));
 }
 
 export function deadLetterCount({ dead_letters }) {

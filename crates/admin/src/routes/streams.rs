@@ -9,7 +9,7 @@ mod rewind;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::{GroupMemberView, OneStream, PartitionKey, StreamDeclaration};
+use api::{ConfigDifference, GroupMemberView, OneStream, PartitionKey, StreamDeclaration};
 use api::{StreamKind, StreamList, StreamView, StreamsQuery};
 use axum::response::NoContent;
 use broker::operator::Operator;
@@ -52,7 +52,10 @@ async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<Str
     let all = operator.cluster().streams().status().await;
     let now_ms = operator.now_ms();
     let wanted = all.iter().filter(|status| is_wanted(&status.stream));
-    let streams: Vec<_> = wanted.map(|status| stream_view(status, now_ms)).collect();
+    let view = |status: &StreamStatus| {
+        stream_view(status, (this.process.config_differences)(&status.stream), now_ms)
+    };
+    let streams: Vec<_> = wanted.map(view).collect();
     match name {
         Some(name) if streams.is_empty() => Err(not_found(&name)),
         _ => Ok(Json(StreamList { streams })),
@@ -97,6 +100,9 @@ async fn declare_stream(
         warnings.push(format!(
             "{name:?} has {partitions} partitions, because `storage.shards` allows no more"
         ));
+    }
+    for difference in (this.process.config_differences)(&stream) {
+        warnings.push(format!("{name:?}: {difference}: update its `[[streams]]` block"));
     }
     Ok(Warned(warnings, NoContent))
 }
@@ -167,7 +173,7 @@ fn member_views<'a>(partitions: impl Iterator<Item = &'a PartitionFacts>) -> Vec
     views.into_values().collect()
 }
 
-fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
+fn stream_view(status: &StreamStatus, config_differences: Vec<ConfigDifference>, now_ms: u64) -> StreamView {
     let stream = &status.stream;
     let answered = || status.partitions.iter().flatten();
     let sum = |value: fn(&PartitionFacts) -> u64| answered().map(value).sum();
@@ -199,6 +205,7 @@ fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
         appended_per_second: rate(|facts| facts.appended_per_second),
         finished_per_second: rate(|facts| facts.finished_per_second),
         members: member_views(answered()),
+        config_differences,
     }
 }
 
@@ -297,7 +304,7 @@ mod tests {
             stream: Arc::default(),
             partitions: answers.into_iter().map(Some).chain([None]).collect(),
         };
-        let view = stream_view(&status, 10_000);
+        let view = stream_view(&status, Vec::new(), 10_000);
         assert_eq!((view.backlog, view.oldest_age_seconds), (12, Some(6)));
         assert_eq!((view.members.len(), view.members[0].unfinished), (1, 3));
         assert!(!view.is_complete);

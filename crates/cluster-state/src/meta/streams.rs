@@ -28,7 +28,6 @@ use crate::placement::shard_of;
 /// Maximum number of streams and groups in a cluster.
 pub const STREAMS_MAX: usize = 1000;
 const PARTITIONS_DEFAULT: u32 = 4;
-const DELIVERIES_DEFAULT: u32 = 20;
 /// The ids and versions that a disaster recovery skips, because lost entries may have used them.
 const SKIPPED_BY_RECOVERY: u64 = 1 << 32;
 /// The first letter of a stream's key in a checkpoint.
@@ -249,7 +248,7 @@ impl MetaState {
             stream.raises_qos_0 = raises_qos_0;
         }
         stream.deliveries_max = match declare.deliveries_max {
-            0 if stream.is_group() => DELIVERIES_DEFAULT,
+            0 if stream.is_group() => Stream::DELIVERIES_DEFAULT,
             count => count,
         };
         stream.is_declared = true;
@@ -323,7 +322,7 @@ impl MetaState {
             filters: Vec::from_iter(group_filter(name)),
             shards: self.shards_for(name, &[], count.into(), spreads),
             is_keyed_by_topic,
-            deliveries_max: DELIVERIES_DEFAULT,
+            deliveries_max: Stream::DELIVERIES_DEFAULT,
             ..Stream::default()
         })
     }

@@ -290,12 +290,20 @@ reload. Messages that arrive before the first declaration are not stored.
 
 | situation | effect |
 | --- | --- |
-| A block is added or changed. | The next reload declares it. A lower `keep_for` or `bytes_max` deletes messages. |
+| A block is added or changed. | The next reload or start applies the keys that were added, changed or removed. A lower `keep_for` or `bytes_max` deletes messages. |
+| The stream is missing, or is an undeclared group. | The next reload or start applies the whole block. |
 | A block is removed. | Nothing is deleted. The stream collects until `flotilla ctl streams delete` or `flotilla ctl shares delete`. |
-| `key` differs from the existing stream, or `partitions` is no multiple of its number. | The node logs an error, leaves this stream as it is, and declares the others. |
+| A changed `key` differs from the existing stream, or a changed `partitions` is no multiple of its number. | The node logs an error, leaves this stream as it is, and declares the others. |
 | The cluster is unavailable. | The node logs a warning, and retries each second. |
-| Nodes have different blocks for one name. | The last node to start or reload wins. Nodes do not repeat their declarations in between. |
-| `flotilla ctl` changes or deletes a stream that has a block. | That holds until a node starts or reloads, also for a renewed certificate. Change the block instead. |
+| Nodes have different blocks for one name. | For each key, the last change that a node applies wins. |
+| `flotilla ctl` or the API changes a stream that has a block. | The new value holds until that key changes in the block. |
+| `flotilla ctl` deletes a stream that has a block. | The next reload or start creates it again. Remove the block first. |
+| The node starts with an empty data directory, or with one of version 0.5.0 or older. | It changes no declared stream, even if the block differs. Later changes of the block apply. |
+
+The node keeps the blocks that it last declared in the file `STREAMS` of its data directory. If a stream
+differs from its block, `declare` warns, and `show` and the dashboard list both values. They compare
+with the file of the node that answers. To end a difference, update the block, or declare the block's
+value with `flotilla ctl`.
 
 With [tenants](../guides/tenants.md), names and filters have the tenant's prefix: the stream `acme/telemetry`
 with the filter `acme/sensors/#`, and the group `$share/workers/acme/jobs/#`.

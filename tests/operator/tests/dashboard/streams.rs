@@ -99,6 +99,18 @@ async fn the_page_of_a_deleted_stream_drops_its_numbers() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn the_page_of_a_stream_shows_how_it_differs_from_its_block() -> Result<()> {
+    let (browser, broker) = (browser().await?, broker_with_messages().await?);
+    harness::ctl(broker.admin_addr(), "streams declare archive --keep-for 1h", "")?;
+    let mut page = open(&browser, broker.admin_addr(), "streams?name=archive").await?;
+    page.expect("keep_for is 1h in the cluster, but 0s in the file")
+        .await?;
+    assert!(page.complaints.is_empty(), "{:?}", page.complaints);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
 async fn a_group_is_declared_read_and_rewound() -> Result<()> {
     let (browser, broker) = (browser().await?, Broker::with_config("")?);
     let mut page = open(&browser, broker.admin_addr(), "streams").await?;

@@ -210,6 +210,6 @@ fn view(status: &StreamStatus, now_ms: u64) -> Option<IntegrationView> {
         last_error_at_ms: has_error.then_some(report.error_at_ms),
         retried: retried(status).map(retried_view),
         hints: report.hints,
-        stream: stream_view(status, now_ms),
+        stream: stream_view(status, Vec::new(), now_ms),
     })
 }
