@@ -311,6 +311,49 @@ tests:
           - labels: '{alertname="FlotillaDiskShort"}'
             value: 1
 
+  - name: room that fills, and then is tight
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x30
+      - series: flotilla_room_left_bytes{job="flotilla",instance="a",resource="disk"}
+        values: 3000000-100000x30
+      - series: flotilla_room_state{job="flotilla",instance="a",resource="disk"}
+        values: 0x9 1x9 2x10
+      - series: flotilla_room_refusing{job="flotilla",instance="a"}
+        values: 0x19 1x10
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 9m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - labels: '{alertname="FlotillaRoomFilling"}'
+            value: 1
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 23m
+        exp_samples:
+          - labels: '{alertname="FlotillaRoomFilling"}'
+            value: 1
+          - labels: '{alertname="FlotillaRoomRefusing"}'
+            value: 1
+
+  - name: no room to lose a node
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x20
+      - series: flotilla_room_missing_bytes{job="flotilla",instance="a",resource="disk",purpose="node_loss"}
+        values: 0x4 5000000x15
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - labels: '{alertname="FlotillaRoomMissing"}'
+            value: 1
+
   - name: few file descriptors left
     interval: 1m
     input_series:

@@ -90,8 +90,35 @@ groups:
           severity: critical
         annotations:
           summary: The disk of node {{ $labels.instance }} is nearly full
-          description: With a full disk, a node of a cluster stops. A single node already refuses new data.
+          description: If stored data fills it, the cluster refuses new data. If other files do, the node stops serving once the disk is full.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDiskShort.md'
+      - alert: FlotillaRoomFilling
+        expr: flotilla_room_left_bytes{job="flotilla"} and flotilla_room_state{job="flotilla"} >= 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The {{ $labels.resource }} of node {{ $labels.instance }} is filling
+          description: "{{ $value | humanize1024 }}B are left. flotilla_room_left_seconds has the time at the present rate, and flotilla_room_used_bytes what takes the room."
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaRoomFilling.md'
+      - alert: FlotillaRoomRefusing
+        expr: max by (namespace, release) (flotilla_room_refusing{job="flotilla"}) >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The cluster refuses data for lack of room
+          description: Absent sessions above their fair share get no more messages. When it is full, it refuses all new data.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaRoomRefusing.md'
+      - alert: FlotillaRoomMissing
+        expr: max by (namespace, release, resource, purpose) (flotilla_room_missing_bytes{job="flotilla"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The cluster lacks {{ $value | humanize1024 }}B of {{ $labels.resource }} ({{ $labels.purpose }})
+          description: Shards lack copies, or would after the loss of a node, because the other nodes have no room for them.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaRoomMissing.md'
       - alert: FlotillaFilesExhausted
         expr: process_open_fds{job="flotilla"} / process_max_fds{job="flotilla"} > 0.85
         for: 5m
@@ -398,7 +425,7 @@ groups:
   - name: flotilla-messages
     rules:
       - alert: FlotillaMessagesDropped
-        expr: sum by (namespace, release, reason) (increase(flotilla_messages_dropped_total{job="flotilla",reason=~"queue_full|too_large|session_ended|declined|rate_limited"}[15m])) > 0
+        expr: sum by (namespace, release, reason) (increase(flotilla_messages_dropped_total{job="flotilla",reason=~"queue_full|too_large|session_ended|declined|rate_limited|no_room"}[15m])) > 0
         for: 1m
         labels:
           severity: warning
@@ -605,7 +632,7 @@ groups:
           severity: critical
         annotations:
           summary: Volume {{ $labels.persistentvolumeclaim }} has {{ $value | humanizePercentage }} free space
-          description: With a full volume, a node of a cluster stops, and a single node refuses new data.
+          description: When it is nearly full, the cluster refuses new data.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaVolumeFills.md'
       - alert: FlotillaVolumeWillFill
         expr: |

@@ -226,6 +226,147 @@ pub struct SequenceRange {
     #[prost(uint64, tag = "2")]
     pub last: u64,
 }
+/// An amount of disk space and of memory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Size {
+    #[prost(uint64, tag = "1")]
+    pub disk_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub memory_bytes: u64,
+}
+/// The disk or the memory of a node, in bytes. The last three fields are marks for `used`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Space {
+    #[prost(uint64, tag = "1")]
+    pub capacity: u64,
+    /// Includes what the next checkpoint will need.
+    #[prost(uint64, tag = "2")]
+    pub used: u64,
+    /// The part of `used` that is not the cluster's data, such as other files or connections.
+    #[prost(uint64, tag = "3")]
+    pub foreign: u64,
+    /// From here on, the queues of absent sessions are limited to a fair share.
+    #[prost(uint64, tag = "4")]
+    pub tight: u64,
+    /// Here that share has shrunk to nothing.
+    #[prost(uint64, tag = "5")]
+    pub closed: u64,
+    /// From here on, growth is refused.
+    #[prost(uint64, tag = "6")]
+    pub full: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RoomReport {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(message, optional, tag = "2")]
+    pub disk: ::core::option::Option<Space>,
+    /// Absent if the node has no memory budget.
+    #[prost(message, optional, tag = "3")]
+    pub memory: ::core::option::Option<Space>,
+    #[prost(message, repeated, tag = "4")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaSize>,
+}
+/// The size of a node's copy of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaSize {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, optional, tag = "2")]
+    pub size: ::core::option::Option<Size>,
+}
+/// The knowledge of the meta group's leader about room.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterRoom {
+    /// The last report of each member, also of those that are down.
+    #[prost(message, repeated, tag = "1")]
+    pub reports: ::prost::alloc::vec::Vec<RoomReport>,
+    /// The ids of the streams that drop an old message for each new one.
+    #[prost(uint64, repeated, tag = "2")]
+    pub rotating_streams: ::prost::alloc::vec::Vec<u64>,
+    /// The room that the nodes lack for the copies that shards are missing.
+    #[prost(message, optional, tag = "3")]
+    pub missing: ::core::option::Option<Size>,
+}
+/// The limit for all queues of a shard's absent sessions while room is tight. It is divided
+/// equally among the tenants, and then among a tenant's absent sessions that have messages.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FairShare {
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub messages: u64,
+    #[prost(bool, tag = "3")]
+    pub has_tenants: bool,
+}
+/// The disk or the memory of a node, for operators.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RoomOutlook {
+    #[prost(enumeration = "room_outlook::State", tag = "1")]
+    pub state: i32,
+    /// The bytes that are left until the state is `TIGHT`, and from then on until it is `FULL`.
+    #[prost(uint64, tag = "2")]
+    pub left_bytes: u64,
+    /// The time until then, if the stored data keeps growing at its present rate.
+    #[prost(uint64, optional, tag = "3")]
+    pub left_s: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "4")]
+    pub uses: ::prost::alloc::vec::Vec<RoomUse>,
+}
+/// Nested message and enum types in `RoomOutlook`.
+pub mod room_outlook {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Fine = 0,
+        /// Little is left, or it will be tight within a day.
+        Filling = 1,
+        Tight = 2,
+        Full = 3,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Fine => "FINE",
+                Self::Filling => "FILLING",
+                Self::Tight => "TIGHT",
+                Self::Full => "FULL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "FINE" => Some(Self::Fine),
+                "FILLING" => Some(Self::Filling),
+                "TIGHT" => Some(Self::Tight),
+                "FULL" => Some(Self::Full),
+                _ => None,
+            }
+        }
+    }
+}
+/// The bytes that one kind of data takes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoomUse {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
 /// A stored sequence of messages. Also the value of the meta group's key `t`, name.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stream {
@@ -1670,7 +1811,8 @@ pub struct Append {
     /// The `waiting` receipts of the receivers also depend on time. Since protocol 6.
     #[prost(bool, tag = "11")]
     pub times_waiting: bool,
-    /// A tracked message without a receiver here is reported as dropped. Since protocol 6.
+    /// A tracked message without a receiver here is reported as dropped. Since protocol 6. If all
+    /// receivers are above their `fair_share`, the message is refused, and leaves no trace.
     #[prost(bool, tag = "12")]
     pub is_only_destination: bool,
     /// A session gets one delivery for each subscription identifier. Only the last is tracked. Since
@@ -1679,6 +1821,9 @@ pub struct Append {
     pub copy_per_identifier: bool,
     #[prost(message, optional, boxed, tag = "14")]
     pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
+    /// Absent sessions above their share do not get the message. Since protocol 8.
+    #[prost(message, optional, boxed, tag = "15")]
+    pub fair_share: ::core::option::Option<::prost::alloc::boxed::Box<FairShare>>,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
@@ -2061,10 +2206,15 @@ pub struct Unannounced {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Appended {
+    /// Queued deliveries. A session counts once for each of its copies.
     #[prost(uint32, tag = "1")]
     pub sessions: u32,
+    /// Deliveries that a full queue has dropped: new ones, or older ones that made room for them.
     #[prost(uint32, tag = "2")]
     pub dropped: u32,
+    /// Sessions that were left out because of `Append.fair_share`.
+    #[prost(uint32, tag = "3")]
+    pub above_share: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rejected {
@@ -2191,6 +2341,8 @@ pub enum ReceiptKind {
     Refused = 7,
     /// The receipt has no client. Since protocol 6.
     NoSubscribers = 8,
+    /// The session was above its `FairShare`. Since protocol 8.
+    NoRoom = 9,
 }
 impl ReceiptKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2208,6 +2360,7 @@ impl ReceiptKind {
             Self::TooLarge => "RECEIPT_KIND_TOO_LARGE",
             Self::Refused => "RECEIPT_KIND_REFUSED",
             Self::NoSubscribers => "RECEIPT_KIND_NO_SUBSCRIBERS",
+            Self::NoRoom => "RECEIPT_KIND_NO_ROOM",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2222,6 +2375,7 @@ impl ReceiptKind {
             "RECEIPT_KIND_TOO_LARGE" => Some(Self::TooLarge),
             "RECEIPT_KIND_REFUSED" => Some(Self::Refused),
             "RECEIPT_KIND_NO_SUBSCRIBERS" => Some(Self::NoSubscribers),
+            "RECEIPT_KIND_NO_ROOM" => Some(Self::NoRoom),
             _ => None,
         }
     }
@@ -2658,6 +2812,8 @@ pub struct Measure {
     /// Only the timer with this id, which has that topic. `RETAINED` counts it if it has RETAIN.
     #[prost(bytes = "bytes", tag = "4")]
     pub timer: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "5")]
+    pub message_bytes: u64,
 }
 /// Nested message and enum types in `Measure`.
 pub mod measure {
@@ -2678,6 +2834,9 @@ pub mod measure {
         Retained = 1,
         /// Since protocol 5.
         Timers = 2,
+        /// The sessions that queue messages of `topic`. The bytes are 0 if all of them are above
+        /// their fair share with a message of `message_bytes`. Since protocol 8.
+        Receivers = 3,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -2689,6 +2848,7 @@ pub mod measure {
                 Self::Sessions => "SESSIONS",
                 Self::Retained => "RETAINED",
                 Self::Timers => "TIMERS",
+                Self::Receivers => "RECEIVERS",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2697,6 +2857,7 @@ pub mod measure {
                 "SESSIONS" => Some(Self::Sessions),
                 "RETAINED" => Some(Self::Retained),
                 "TIMERS" => Some(Self::Timers),
+                "RECEIVERS" => Some(Self::Receivers),
                 _ => None,
             }
         }
@@ -2753,7 +2914,7 @@ pub struct SlowSubscriber {
     pub in_flight: u32,
 }
 /// The program of a node, and its use of the machine. 0: unknown.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeResources {
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
@@ -2773,6 +2934,10 @@ pub struct NodeResources {
     pub disk_free_bytes: u64,
     #[prost(uint64, tag = "7")]
     pub disk_total_bytes: u64,
+    #[prost(message, optional, tag = "8")]
+    pub disk: ::core::option::Option<RoomOutlook>,
+    #[prost(message, optional, tag = "9")]
+    pub memory: ::core::option::Option<RoomOutlook>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RefusalCount {
@@ -3887,8 +4052,8 @@ pub struct NodeNumbers {
     /// The node has not caught up, or holds no lease.
     #[prost(bool, tag = "11")]
     pub unready: bool,
-    #[prost(message, optional, tag = "12")]
-    pub resources: ::core::option::Option<NodeResources>,
+    #[prost(message, optional, boxed, tag = "12")]
+    pub resources: ::core::option::Option<::prost::alloc::boxed::Box<NodeResources>>,
     /// The admin listener serves HTTPS.
     #[prost(bool, tag = "13")]
     pub is_admin_encrypted: bool,
@@ -4564,7 +4729,7 @@ pub struct BarrierAnswer {
     pub is_line_full: bool,
 }
 /// Renews a node's lease, which allows it to serve clients. Sent to the meta group's leader.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewLease {
     #[prost(uint64, tag = "1")]
     pub node: u64,
@@ -4595,6 +4760,8 @@ pub struct RenewLease {
     /// The cluster's last downtime, or else the node's own. Since protocol 7.
     #[prost(message, optional, tag = "11")]
     pub downtime: ::core::option::Option<Downtime>,
+    #[prost(message, optional, boxed, tag = "12")]
+    pub room: ::core::option::Option<::prost::alloc::boxed::Box<RoomReport>>,
 }
 /// A node's view of itself and of its peers. "Late" means a second behind; a lasting symptom
 /// has been late for most of a lease.
@@ -4673,6 +4840,8 @@ pub struct Lease {
     /// The last time in which all nodes were off. Since protocol 7.
     #[prost(message, optional, tag = "11")]
     pub downtime: ::core::option::Option<Downtime>,
+    #[prost(message, optional, boxed, tag = "12")]
+    pub room: ::core::option::Option<::prost::alloc::boxed::Box<ClusterRoom>>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberClock {

@@ -5,6 +5,7 @@
 mod comparison_tests;
 mod fleet;
 mod monitor;
+mod room;
 mod rules;
 mod series;
 
@@ -15,6 +16,7 @@ use cluster::{GroupLimit, Hold, SettingDifference};
 
 pub(crate) use fleet::Fleet;
 pub(crate) use monitor::Monitor;
+pub(crate) use room::of_room;
 pub(crate) use rules::{clients_of, of_conditions};
 
 /// Returns the current alarms, the most severe first. They include those in `found`.

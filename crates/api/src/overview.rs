@@ -107,6 +107,72 @@ pub struct NodeResources {
     pub disk_free_bytes: u64,
     /// Size of that volume.
     pub disk_total_bytes: u64,
+    /// The uses of the volume, and the space left. `None` if the node did not report it.
+    #[serde(default)]
+    pub disk: Option<RoomView>,
+    /// The uses of the memory, and the amount left. `None` if the node did not report it.
+    #[serde(default)]
+    pub memory: Option<RoomView>,
+}
+
+/// The disk or the memory of a node.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = Room)]
+pub struct RoomView {
+    /// The level of use.
+    pub state: RoomState,
+    /// The bytes that are left until it is tight, and from then on until it is full.
+    pub left_bytes: u64,
+    /// The time until then, at the rate of the last 15 minutes. `None` if data does not grow.
+    #[schema(required)]
+    pub left_s: Option<u64>,
+    /// The kinds of data that take it, the largest first.
+    pub uses: Vec<RoomUse>,
+}
+
+/// The level of use of a disk or memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RoomState {
+    /// There is room.
+    Fine,
+    /// Little is left, or it will be tight within a day.
+    Filling,
+    /// The queues of absent sessions are limited to a fair share.
+    Tight,
+    /// New data is refused.
+    Full,
+}
+
+impl RoomState {
+    /// The name in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Fine => "fine",
+            Self::Filling => "filling",
+            Self::Tight => "tight",
+            Self::Full => "full",
+        }
+    }
+}
+
+/// The part of a disk or memory that one kind of data takes.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct RoomUse {
+    /// `queues`, `retained`, `sessions`, `timers`, `streams`, `users` or `overhead`. On a disk also
+    /// `log` and `other_files`, and in memory `connections` and `cache`.
+    pub kind: String,
+    /// The estimated size.
+    pub bytes: u64,
+}
+
+impl RoomView {
+    /// The largest uses in words, such as "queues 310 MiB, log 64 MiB".
+    pub fn largest_uses(&self, count: usize) -> String {
+        let uses = self.uses.iter().filter(|used| used.bytes >= 1 << 20).take(count);
+        let words = uses.map(|used| format!("{} {} MiB", used.kind, used.bytes >> 20));
+        words.collect::<Vec<_>>().join(", ")
+    }
 }
 
 /// A shard.

@@ -116,7 +116,7 @@ pub struct StreamView {
     pub config_differences: Vec<ConfigDifference>,
 }
 
-/// A setting of a stream or group whose value in the cluster is not that of its `[[streams]]` block.
+/// A setting of a stream or group that differs between the cluster and its `[[streams]]` block.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigDifference {
     /// The key of the block, such as `bytes_max`.

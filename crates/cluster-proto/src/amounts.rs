@@ -34,6 +34,16 @@ impl Measure {
         }
     }
 
+    /// The sessions that would queue a message of this topic and size.
+    pub fn receivers(topic: &str, message_bytes: u64) -> Self {
+        Self {
+            kind: Kind::Receivers.into(),
+            topic: topic.to_owned(),
+            message_bytes,
+            ..Self::default()
+        }
+    }
+
     /// Whether it covers everything of its kind, as `Totals` do.
     pub fn is_total(&self) -> bool {
         self.owner.is_empty() && self.topic.is_empty()
@@ -42,7 +52,7 @@ impl Measure {
     /// The total amount of this measure's kind.
     pub fn of_totals(&self, totals: &Totals) -> Amount {
         let (count, bytes) = match self.kind() {
-            Kind::Sessions => (totals.sessions, 0),
+            Kind::Sessions | Kind::Receivers => (totals.sessions, 0),
             // A timer cannot be refused when it is due, so it takes its room beforehand.
             Kind::Retained => (
                 totals.retained_messages + totals.retaining_timers,

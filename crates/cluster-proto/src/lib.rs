@@ -9,6 +9,7 @@ mod ids;
 mod lineage;
 mod refusal_kind;
 mod session_query;
+mod size;
 mod streams;
 mod v1 {
     include!("../../../proto/generated/messages.rs");

@@ -23,6 +23,8 @@ pub const BACKLOG_ROOM: u32 = 7;
 pub const GROWING_STREAMS: u32 = 7;
 /// An operator's command for a partition gets its first count again if its entry is repeated.
 pub const REPEATED_COUNTS: u32 = 7;
+/// Nodes report their room, and the queues of absent sessions can be limited to a fair share.
+pub const ROOM: u32 = 8;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///
@@ -35,4 +37,4 @@ pub const OLDEST: u32 = 6;
 ///
 /// Add a version for each command or field that older nodes would ignore, and name it above.
 /// Propose the command only if `MetaGroup::uses_protocol` is true for that name.
-pub const LATEST: u32 = 7;
+pub const LATEST: u32 = 8;

@@ -9,10 +9,10 @@ use crate::timers::{terms, timer};
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    Acknowledge, Announce, Append, CancelTimers, Connect, Disconnect, EndSession, Inbound, KeepBody,
-    NodeDown, Origin, OutboxDone, Publication, QueueRetained, ReceiptKind, Receive, Release, RestoreMessage,
-    RestoreSession, Retain, RetainedCopy, RetainedCursor, RetainedPosition, SequenceRange, SetTimer,
-    ShardCommand, Subscribe, Subscription, Tick, Timer, TrackRetained, Unannounce, Unsubscribe,
+    Acknowledge, Announce, Append, CancelTimers, Connect, Disconnect, EndSession, FairShare, Inbound,
+    KeepBody, NodeDown, Origin, OutboxDone, Publication, QueueRetained, ReceiptKind, Receive, Release,
+    RestoreMessage, RestoreSession, Retain, RetainedCopy, RetainedCursor, RetainedPosition, SequenceRange,
+    SetTimer, ShardCommand, Subscribe, Subscription, Tick, Timer, TrackRetained, Unannounce, Unsubscribe,
 };
 use cluster_state::{ApplyContext, ShardState};
 use proptest::prelude::*;
@@ -147,6 +147,16 @@ fn subscription() -> impl Strategy<Value = Subscription> {
         )
 }
 
+fn fair_share() -> impl Strategy<Value = Box<FairShare>> {
+    (0..200u64, 0..12u64, any::<bool>()).prop_map(|(bytes, messages, has_tenants)| {
+        Box::new(FairShare {
+            bytes,
+            messages,
+            has_tenants,
+        })
+    })
+}
+
 fn append() -> impl Strategy<Value = Command> {
     let source = (prop::option::of(0..2u32), 0..20u64);
     let only = prop_oneof![3 => Just((String::new(), String::new())), 1 => (client(), filter())];
@@ -156,6 +166,7 @@ fn append() -> impl Strategy<Value = Command> {
         source,
         any::<[bool; 5]>(),
         0..3i32,
+        prop::option::weighted(0.2, fair_share()),
     )
         .prop_map(
             |(
@@ -170,8 +181,10 @@ fn append() -> impl Strategy<Value = Command> {
                     copy_per_identifier,
                 ],
                 tracking,
+                fair_share,
             )| {
                 Command::Append(Append {
+                    fair_share,
                     source_gaps: None,
                     is_borrowed: false,
                     copy_per_identifier,

@@ -7,6 +7,7 @@ mod backup;
 mod common;
 mod connections;
 mod cost;
+mod fair_share;
 mod golden;
 mod hand_over;
 mod histories;

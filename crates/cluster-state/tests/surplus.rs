@@ -44,7 +44,7 @@ fn trim(shard: &mut Shard, to: u64) -> u64 {
             commands,
             deliveries,
             behind: next,
-        } = shard.state.surplus(&client, to, SLICE);
+        } = shard.state.surplus(&client, |_| to, SLICE);
         for (command, count) in commands.into_iter().zip(deliveries) {
             assert!(matches!(
                 shard.apply(Command::Acknowledge(command)),
@@ -95,7 +95,7 @@ fn sent_messages_and_queues_of_connected_clients_are_kept() {
 fn a_client_that_reconnects_before_the_trim_keeps_its_messages() {
     let mut shard = Shard::new();
     with_queue(&mut shard, "c", 5, true);
-    let late: Vec<Acknowledge> = shard.state.surplus("", 1, SLICE).commands;
+    let late: Vec<Acknowledge> = shard.state.surplus("", |_| 1, SLICE).commands;
     shard.connect("c");
     for command in late {
         shard.apply(Command::Acknowledge(command));
@@ -104,16 +104,17 @@ fn a_client_that_reconnects_before_the_trim_keeps_its_messages() {
 }
 
 #[test]
-fn lengths_include_all_disconnected_clients() {
+fn lengths_include_all_disconnected_clients_with_messages() {
     let mut shard = Shard::new();
     for number in 0..25 {
         with_queue(&mut shard, &format!("c-{number}"), number % 3, true);
     }
     shard.connect("c-2");
-    let mut lengths = Vec::new();
+    let mut lengths = cluster_state::QueueLengths::default();
     let mut behind = Some(Arc::<str>::from(""));
     while let Some(client) = behind {
         behind = shard.state.queue_lengths(&client, SLICE, &mut lengths);
     }
-    assert_eq!((lengths.len(), lengths.iter().sum::<u64>()), (24, 22));
+    let lengths = &lengths.by_tenant[""];
+    assert_eq!((lengths.len(), lengths.iter().sum::<u64>()), (15, 22));
 }

@@ -18,6 +18,7 @@ mod meta;
 mod node;
 mod ops;
 mod raft;
+mod room;
 mod routes;
 mod sessions;
 mod shard;
@@ -39,15 +40,18 @@ pub use base::{
     split_at_token,
 };
 #[doc(hidden)]
-pub use base::{FaultInjection, simulation_env::simulate};
+pub use base::{
+    FaultInjection,
+    simulation_env::{is_simulated, simulate},
+};
 pub use cluster_proto as proto;
 pub use cluster_proto::{Date, Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
 pub use cluster_state::meta::{GroupLimit, GroupRoom, PARTITIONS_MAX, STREAMS_MAX, declaration_problems};
 pub use cluster_state::placement::{key_of, rank};
 pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::{
-    DropReceiver, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt, SettingDifference, is_other_user,
-    shard_of, source_number,
+    DropReceiver, FILTER_LEVEL, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt, SettingDifference,
+    is_other_user, shard_of, source_number,
 };
 pub use health::symptom_name;
 pub use membership::{Hold, is_surplus_pod};
@@ -58,6 +62,7 @@ pub use ops::{
     ShardUnavailable, Status, SurvivingDisk, SurvivingTimer,
 };
 pub use raft::{BatchDone, DELIVERIES_MAX};
+pub use room::{MemoryUse, Resource, Room, Verdict};
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{

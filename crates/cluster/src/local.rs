@@ -18,7 +18,7 @@ use crate::base::{Config, Observer, PeerConfig};
 use crate::time::ClusterClock;
 
 pub(crate) use data_dir::open_data_dir;
-pub(crate) use disk::{Disk, checkpoint_margin, kept_free};
+pub(crate) use disk::{Disk, RESERVE_BYTES, checkpoint_margin, kept_free};
 pub(crate) use identity::{NodeIdentity, first_series};
 pub(crate) use leader_call::{KnowsLeader, failed, retry};
 pub(crate) use lease::Lease;
@@ -62,10 +62,5 @@ impl LocalNode {
             return None;
         }
         self.links.peers.as_ref()
-    }
-
-    /// Whether the node refuses new data because its disk is nearly full.
-    pub(crate) fn is_short_of_disk(&self) -> bool {
-        self.is_alone() && self.disk.is_short()
     }
 }

@@ -10,6 +10,7 @@ mod cache;
 mod counts;
 mod fetch_answers;
 mod fetch_calls;
+mod forecast;
 mod intake;
 mod machine;
 mod named_bodies;
@@ -41,6 +42,7 @@ use crate::base::{NodeQueues, StartError, fault, simulation_env, storage_failed}
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
+use crate::room::Room;
 use crate::time::Rounds;
 
 pub(crate) use body_cache::Bodies;
@@ -67,6 +69,7 @@ pub struct Shards {
     /// The log that all groups share.
     pub(crate) log: Arc<RaftLog>,
     pub(crate) context: ShardContext,
+    pub(crate) room: Room,
     pub(crate) remote_queues: RemoteQueues,
     pub(crate) rounds: Arc<Rounds>,
     /// The unsent questions for the ends of session queues, by shard.
@@ -98,6 +101,7 @@ impl Shards {
             slots,
             log: Arc::new(log),
             context,
+            room: Room::new(local, meta),
             rounds: Arc::new(Rounds::new(
                 local.clock.clone(),
                 local.config.has_rounds,
@@ -181,6 +185,12 @@ impl Shards {
         shard.or_else(|| self.meta.group.failure())
     }
 
+    /// The most that the next checkpoints of this node's groups will write.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        let shards = self.replicas().map(|replica| replica.machine.unwritten_bytes());
+        shards.sum::<u64>() + self.meta.group.machine.unwritten_bytes()
+    }
+
     /// A number that changes whenever a replica on this node applies an entry.
     pub(crate) fn progress(&self) -> u64 {
         let shards = self.replicas().map(|replica| replica.machine.applied_index().0);
@@ -214,6 +224,7 @@ impl Shards {
         let group =
             Arc::new(RaftGroup::start(id, log, machine, peers, self.local.volume.clone(), faults).await?);
         slot.set_replica(Some(group.clone()));
+        self.forecast_memory();
         for (client, epoch, waker) in self.remote_queues.wakers(slot.id) {
             group.machine.attach(&client, epoch, waker);
         }

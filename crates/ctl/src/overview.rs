@@ -8,6 +8,9 @@ use terminal::{cell, plain, span, table};
 use super::node::state_name;
 use super::{Ctl, Endpoint, exit_code};
 
+/// The number of kinds of data that the table of room names.
+const USES_SHOWN: usize = 5;
+
 pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     let overview = ctl.show("GET", "/api/v1/overview", |overview: &Overview| {
         let summary = (overview.node.membership != LeaveState::Left).then(|| summary(overview));
@@ -43,7 +46,7 @@ fn summary(overview: &Overview) -> String {
     let is_lower_bound = nodes.iter().any(|node| node.subscriptions.is_none());
     format!(
         "{} is {}, Flotilla {}\n{} sessions, {}{} subscriptions, {} queued messages, {} retained messages, \
-         {} messages in backlogs\n\n{}",
+         {} messages in backlogs\n\n{}{}",
         cell(&node.name),
         state_name(node),
         cell(&node.version),
@@ -53,7 +56,36 @@ fn summary(overview: &Overview) -> String {
         totals.queued_messages,
         totals.retained_messages,
         totals.backlog_messages,
-        table(head, nodes.iter().map(node_row).collect())
+        table(head, nodes.iter().map(node_row).collect()),
+        room_table(nodes)
+    )
+}
+
+/// A table of each node's disk and memory by kind. Empty if no node reports that.
+fn room_table(nodes: &[NodeNumbers]) -> String {
+    let mut rows = Vec::new();
+    for node in nodes {
+        let Some(resources) = &node.resources else {
+            continue;
+        };
+        for (resource, room) in [("disk", &resources.disk), ("memory", &resources.memory)] {
+            let Some(room) = room else { continue };
+            rows.push([
+                cell(&node.name),
+                resource.to_owned(),
+                room.state.as_str().to_owned(),
+                format!("{} MiB", room.left_bytes >> 20),
+                span(room.left_s),
+                plain(&room.largest_uses(USES_SHOWN)),
+            ]);
+        }
+    }
+    if rows.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\n{}",
+        table(["NODE", "ROOM", "STATE", "LEFT", "LASTS FOR", "TAKEN BY"], rows)
     )
 }
 

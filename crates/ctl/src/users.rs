@@ -61,13 +61,14 @@ pub(crate) enum UsersCommand {
         #[arg(long)]
         scram: bool,
     },
-    /// Remove a user, and disconnect the clients that used its password. Refused if the user could
+    /// Remove users, and disconnect the clients that used their passwords. Refused if a user could
     /// do more afterwards, for example with its entry in a password file.
     #[command(visible_alias = "delete")]
     Remove {
-        /// User name.
-        name: String,
-        /// Remove the user even if it can do more afterwards.
+        /// User names. The command stops at the first one that it cannot remove.
+        #[arg(required = true)]
+        name: Vec<String>,
+        /// Remove a user even if it can do more afterwards.
         #[arg(long)]
         force: bool,
     },
@@ -138,7 +139,10 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
             ctl.done()
         }
         Some(UsersCommand::Remove { name, force }) => {
-            ctl.change("DELETE", &format!("{}?force={force}", path(name)))
+            for name in name {
+                ctl.ask("DELETE", &format!("{}?force={force}", path(name)))?;
+            }
+            ctl.done()
         }
         Some(UsersCommand::Import {
             fast_hash,

@@ -14,6 +14,8 @@ use crate::levels::Levels;
 const ROOT: u32 = 0;
 /// Marks a missing node or a missing literal level.
 const NONE: u32 = u32::MAX;
+/// An empty tree with more slots gives its memory back.
+const KEPT_SLOTS_MAX: usize = 256;
 
 #[derive(Clone, Debug)]
 struct Node<V> {
@@ -80,6 +82,11 @@ impl<V> FilterTree<V> {
         self.len
     }
 
+    /// Number of levels of all filters. Levels that filters begin with in common count once.
+    pub fn level_count(&self) -> usize {
+        self.nodes.len() - self.free.len() - 1
+    }
+
     /// Whether the tree has no filters.
     pub fn is_empty(&self) -> bool {
         self.len == 0
@@ -133,6 +140,9 @@ impl<V> FilterTree<V> {
         }?;
         self.len -= 1;
         self.prune(place);
+        if self.len == 0 && self.nodes.len() > KEPT_SLOTS_MAX {
+            *self = Self::new();
+        }
         Some(value)
     }
 

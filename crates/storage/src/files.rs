@@ -4,7 +4,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -127,6 +127,21 @@ impl Mount {
             });
         };
         Ok(disk.space())
+    }
+
+    /// The disk space that a file, or all files below a directory, take. Missing files take none.
+    pub(crate) fn allocated_bytes(&self, path: &Path) -> u64 {
+        if let Self::Simulated(disk) = self {
+            return disk.allocated_bytes(path);
+        }
+        match fs::metadata(path) {
+            Ok(found) if found.is_dir() => {
+                let entries = self.list(path).unwrap_or_default();
+                entries.iter().map(|entry| self.allocated_bytes(entry)).sum()
+            }
+            Ok(found) => found.blocks() * 512,
+            Err(_) => 0,
+        }
     }
 
     /// Removes a file if it is empty. Returns whether it was.

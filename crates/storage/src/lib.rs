@@ -20,7 +20,7 @@ pub use kv::{Kv, MemoryKv, SharedKv, SledKv, copy_records, verify_records};
 pub use log::{
     Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, SyncTime, Turn, Writing, finish_removals,
 };
-pub use reserve::DiskReserve;
+pub use reserve::{DiskReserve, OwnFiles};
 pub use segments::{SegmentDir, SegmentKey, SegmentWriter, Segments};
 pub use simulated::SimulatedDisk;
 pub use state::{Change, StateStore, VisitRecord};

@@ -251,6 +251,11 @@ impl RaftLog {
         self.engine.get_used_size() as u64
     }
 
+    /// The size that the files reach even if all entries are purged in time.
+    pub fn steady_bytes(&self) -> u64 {
+        self.options.collect_bytes + self.options.file_bytes
+    }
+
     /// Writes all queued operations and stops the writer. Later operations fail.
     pub fn close(&self) {
         self.writer.stop();

@@ -1,4 +1,4 @@
-//! Free space on the disk of the data directory, and a reserve of it. The reserve allows a single
+//! Free space on the disk of the data directory, and a reserve of it. The reserve allows a
 //! node to keep running, and to start again, on a full disk.
 
 use std::fs::{self, OpenOptions};
@@ -27,12 +27,23 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub struct DiskReserve(Arc<Reserve>);
 
+/// The disk space that a node's files take.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct OwnFiles {
+    /// The files of the Raft log.
+    pub log_bytes: u64,
+    /// The log, the state store, the segments and the reserve.
+    pub all_bytes: u64,
+}
+
 #[derive(Debug)]
 struct Reserve {
     mount: Mount,
     path: PathBuf,
     /// The part of the reserve that is left for the next start, and that the log may not take.
     for_start_bytes: AtomicU64,
+    /// The size that the file had when it was released.
+    released_bytes: AtomicU64,
     /// Whether the log waits for space instead of failing.
     waits: AtomicBool,
     is_waited_for: AtomicBool,
@@ -47,6 +58,7 @@ impl DiskReserve {
             mount: files.mount(),
             path: data_dir.join(RESERVE_FILE),
             for_start_bytes: AtomicU64::new(0),
+            released_bytes: AtomicU64::new(0),
             waits: AtomicBool::new(false),
             is_waited_for: AtomicBool::new(false),
             ended: AtomicBool::new(false),
@@ -56,8 +68,27 @@ impl DiskReserve {
 
     /// Returns the free space of the disk, without the reserve.
     pub fn space(&self) -> Result<DiskSpace, StorageError> {
-        let directory = self.0.path.parent().unwrap_or(Path::new("."));
-        self.0.mount.space(directory)
+        self.0.mount.space(self.data_dir())
+    }
+
+    fn data_dir(&self) -> &Path {
+        self.0.path.parent().unwrap_or(Path::new("."))
+    }
+
+    /// Measures the node's own files. Blocks.
+    pub fn own_files(&self) -> OwnFiles {
+        let bytes = |name| self.0.mount.allocated_bytes(&self.data_dir().join(name));
+        let log_bytes = bytes("log");
+        OwnFiles {
+            log_bytes,
+            all_bytes: log_bytes + bytes("state") + bytes("segments") + bytes(RESERVE_FILE),
+        }
+    }
+
+    /// The largest size that the reserve has had since the start, or just before it.
+    pub fn largest_bytes(&self) -> u64 {
+        let kept = 2 * self.0.for_start_bytes.load(Ordering::Relaxed);
+        kept.max(self.0.released_bytes.load(Ordering::Relaxed))
     }
 
     /// Reserves this many bytes, or as many as are free.
@@ -95,9 +126,11 @@ impl DiskReserve {
         Ok(())
     }
 
-    /// Releases the reserve, for a start or because other nodes have the data, too.
+    /// Releases the reserve, for a start.
     pub fn release(&self) -> Result<(), StorageError> {
         let Mount::Real = self.0.mount else { return Ok(()) };
+        let bytes = self.0.mount.allocated_bytes(&self.0.path);
+        self.0.released_bytes.store(bytes, Ordering::Relaxed);
         match fs::remove_file(&self.0.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(&self.0.path)(error)),
             _ => Ok(()),

@@ -70,6 +70,11 @@ impl SimulatedDisk {
         self.0.lock().full = full;
     }
 
+    /// Gives the disk a size. Writes beyond it fail.
+    pub fn set_capacity(&self, bytes: u64) {
+        self.0.lock().capacity = Some(bytes);
+    }
+
     /// The number of writes that failed because the disk was full.
     pub fn refused(&self) -> u64 {
         self.0.lock().refused

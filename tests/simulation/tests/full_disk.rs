@@ -51,7 +51,7 @@ async fn a_single_node_stores_nothing_while_its_disk_is_full() -> Result<()> {
     let kept = |payload: &str, qos| Message::new("kept", payload).qos(qos);
 
     disk.set_full(true);
-    wait_for(async || broker.cluster().is_short_of_disk(), LIMIT).await?;
+    wait_for(async || broker.cluster().room().verdict().is_exhausted, LIMIT).await?;
     for message in [
         kept("refused", 1),
         kept("refused", 2),

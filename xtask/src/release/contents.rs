@@ -39,7 +39,7 @@ impl Contents {
         })
     }
 
-    /// File name without an extension, such as `flotilla-0.5.0-x86_64-unknown-linux-gnu`.
+    /// File name without an extension, such as `flotilla-0.6.0-x86_64-unknown-linux-gnu`.
     pub(super) fn name(&self, binary: &Binary) -> String {
         format!("flotilla-{}-{}", self.version, binary.target())
     }

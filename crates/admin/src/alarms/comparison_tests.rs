@@ -5,7 +5,7 @@ use super::rules::{RULES, Rule, Subject, Test};
 const ALERTS: &str = include_str!("../../../../deploy/prometheus/alerts.yml");
 const METRICS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
 /// The source of the alarms about the cluster's state. It names the runbook of each.
-const STATE_ALARMS: &str = include_str!("../alarms.rs");
+const STATE_ALARMS: &str = concat!(include_str!("../alarms.rs"), include_str!("room.rs"));
 
 /// Alerts whose condition the overview reports with another runbook, and that alarm.
 const EQUIVALENTS: [(&str, &str); 8] = [

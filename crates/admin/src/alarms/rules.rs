@@ -101,7 +101,8 @@ pub(super) const RULES: &[Rule] = &[
         severity: Critical,
         metric: "flotilla_storage_is_short",
         title: "The disk of {subject} is nearly full",
-        text: "A node of a cluster stops with a full disk, and a single node refuses new data.",
+        text: "If stored data fills it, the cluster refuses new data. If other files do, the node \
+               stops serving once the disk is full.",
         ..POSITIVE
     },
     Rule {
@@ -175,7 +176,7 @@ pub(super) const RULES: &[Rule] = &[
         metric: "flotilla_messages_dropped_total",
         only: Some((
             "reason",
-            "queue_full|too_large|session_ended|declined|rate_limited",
+            "queue_full|too_large|session_ended|declined|rate_limited|no_room",
         )),
         subject: Subject::Label("reason"),
         test: Test::Events,

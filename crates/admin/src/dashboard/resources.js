@@ -8,6 +8,9 @@ import { hint, table } from './widgets.js';
 /// Shares of a limit from which a bar is coloured as a warning, and as a problem.
 const [WARN, BAD] = [0.75, 0.9];
 
+/// Smaller uses of a disk or memory are not listed.
+const USE_BYTES_MIN = 1024;
+
 const usage = (part, whole, text) => {
   const share = Math.min(part / whole, 1);
   const kind = share >= BAD ? 'bad' : share >= WARN ? 'warn' : 'good';
@@ -38,6 +41,25 @@ export function resourcesOf(nodeId) {
       ? usage(diskUsed, disk_total_bytes, `${bytes(disk_free_bytes)} free of ${bytes(disk_total_bytes)}`)
       : '–',
   };
+}
+
+/// The room that is left, and the kinds of data that take the rest, the largest first.
+function room(view) {
+  if (!view) return '–';
+  const lasts = view.left_s === null ? '' : `, about ${span(view.left_s)} at the present rate`;
+  const left = ['fine', 'filling'].includes(view.state) ? `${bytes(view.left_bytes)} left${lasts}` : view.state;
+  const uses = view.uses
+    .filter((used) => used.bytes >= USE_BYTES_MIN)
+    .map((used) => `${used.kind.replace('_', ' ')} ${bytes(used.bytes)}`);
+  return h('div', {}, left, h('div', { class: 'soft' }, uses.join(' · ')));
+}
+
+export function roomTable({ cluster }) {
+  const column = (label, key) => [label, ({ node_id }) => room(numbersOf(node_id)?.resources?.[key])];
+  return table(
+    [['Node', ({ node_id }) => nodeLink(node_id)], column('Disk', 'disk'), column('Memory', 'memory')],
+    cluster.members,
+  );
 }
 
 export function resourceTable({ cluster }) {

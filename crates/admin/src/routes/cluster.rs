@@ -46,8 +46,15 @@ async fn members(this: ThisNode) -> Json<ClusterStatus> {
 
 /// The cluster as this node sees it. Empty once the node is stopping.
 pub(super) fn status(this: &Node) -> ClusterStatus {
-    let found = this.with_broker(|broker| (broker.cluster().ops().status(), broker.is_ready()));
-    let Ok((status, ready)) = found else {
+    let found = this.with_broker(|broker| {
+        let cluster = broker.cluster();
+        (
+            cluster.ops().status(),
+            broker.is_ready(),
+            cluster.room().missing_for_copies(),
+        )
+    });
+    let Ok((status, ready, missing)) = found else {
         return ClusterStatus {
             node: this.name(),
             ..ClusterStatus::default()
@@ -56,8 +63,14 @@ pub(super) fn status(this: &Node) -> ClusterStatus {
     let members = status.members.iter().map(|member| member_view(member, &status));
     let mut members: Vec<_> = members.collect();
     members.sort_by(|a, b| (&a.name, &a.node_id).cmp(&(&b.name, &b.node_id)));
+    let mut problems = status.problems();
+    if !missing.is_zero() {
+        problems.push(format!(
+            "shards lack copies, and the nodes lack {missing} for them: delete stored data, enlarge the nodes, or add one"
+        ));
+    }
     ClusterStatus {
-        problems: status.problems(),
+        problems,
         warnings: status.warnings(),
         cluster_id: status.cluster_id,
         node: this.name(),

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use api::{NodeNumbers, NodeResources, Overview, ShardView, Totals};
+use api::{NodeNumbers, NodeResources, Overview, RoomState, RoomUse, RoomView, ShardView, Totals};
+use cluster::proto::{RoomOutlook, room_outlook::State};
 use cluster::{Census, NodeId};
 use utoipa_axum::routes;
 
@@ -66,7 +67,7 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
                 subscriptions: numbers.subscriptions,
                 dashboard_url: dashboard_url(&numbers.admin_address, peer_address(node), own_address)
                     .map(|url| format!("{scheme}{url}")),
-                resources: numbers.resources.map(resources_view),
+                resources: numbers.resources.map(|resources| resources_view(*resources)),
             }
         })
         .collect();
@@ -81,6 +82,7 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
     found.extend(alarms::of_groups_without_backlog(
         &operator.groups_without_backlog(),
     ));
+    found.extend(alarms::of_room(operator.cluster().room(), &nodes));
     Ok(Overview {
         alarms: alarms::of(&node, &cluster, &shards, &nodes, found),
         suggestions: suggestions::more_partitions(&operator.cluster().streams().all(), census),
@@ -117,6 +119,26 @@ fn resources_view(resources: cluster::proto::NodeResources) -> NodeResources {
         memory_budget_bytes: resources.memory_budget_bytes,
         disk_free_bytes: resources.disk_free_bytes,
         disk_total_bytes: resources.disk_total_bytes,
+        disk: resources.disk.map(room_view),
+        memory: resources.memory.map(room_view),
+    }
+}
+
+fn room_view(mut outlook: RoomOutlook) -> RoomView {
+    outlook.uses.sort_by_key(|used| std::cmp::Reverse(used.bytes));
+    RoomView {
+        state: match outlook.state() {
+            State::Fine => RoomState::Fine,
+            State::Filling => RoomState::Filling,
+            State::Tight => RoomState::Tight,
+            State::Full => RoomState::Full,
+        },
+        left_bytes: outlook.left_bytes,
+        left_s: outlook.left_s,
+        uses: Vec::from_iter(outlook.uses.into_iter().map(|used| RoomUse {
+            kind: used.kind,
+            bytes: used.bytes,
+        })),
     }
 }
 

@@ -134,11 +134,11 @@ impl<S: Stream> Connection<S> {
             Event::Committed {
                 packet_ids,
                 reason_code,
-                without_room,
+                untaken,
                 began,
             } => self
                 .publishing
-                .batch_answered(client, &packet_ids, reason_code, &without_room, began)?,
+                .batch_answered(client, &packet_ids, reason_code, &untaken, began)?,
             Event::ReceivedStored(sequences) => {
                 for sequence in sequences {
                     client.session.pubrec_stored(sequence, &mut client.out);

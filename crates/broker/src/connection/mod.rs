@@ -265,7 +265,9 @@ impl<S: Stream> Connection<S> {
                     .decided(&mut self.client, &mut self.operation, *asked)?
             }
             Some(Answer::Subscribing(step)) => self.subscribe_handler().continue_with(step)?,
-            Some(Answer::Counted(publish)) => self.publishing.admit(&mut self.client, *publish)?,
+            Some(Answer::Prepared(publish, room)) => {
+                self.publishing.admit(&mut self.client, *publish, room)?
+            }
             Some(Answer::CaughtUp(action)) => self.act(*action)?,
         }
         // Before the client's next packet, which may start another request.

@@ -14,6 +14,7 @@ use super::Client;
 use super::on_behalf::OnBehalf;
 use super::publishing::{AskedPublish, HeldPublish};
 use super::subscribing::Step;
+use crate::limits::refusal::Limited;
 
 /// Time after the CONNACK in which requests count as a part of the CONNECT.
 const CONNECT_PHASE_MS: u64 = 10_000;
@@ -26,8 +27,8 @@ pub(super) enum Answer {
     Subscribing(Step),
     /// Earlier publishes are complete: handle the action that waited for them.
     CaughtUp(Box<Action>),
-    /// Other nodes have counted what the quotas of a retained message or a timer depend on.
-    Counted(Box<HeldPublish>),
+    /// A message has waited for room, or for other nodes to count what its quotas depend on.
+    Prepared(Box<HeldPublish>, Result<(), Limited>),
     /// The login service has answered about a PUBLISH.
     Decided(Box<AskedPublish>),
 }

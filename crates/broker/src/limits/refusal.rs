@@ -82,7 +82,9 @@ impl Rejected {
 }
 
 /// Reason string for clients that ask for something to be stored while the disk is nearly full.
-pub(crate) const SHORT_OF_DISK: &str = "the disk of this node is nearly full";
+pub(crate) const SHORT_OF_DISK: &str = "the broker's disk has too little room";
+/// Reason string for a message that only absent sessions above their fair share would store.
+pub(crate) const ABOVE_FAIR_SHARE: &str = "room is tight, and the absent receivers have used up their share";
 
 /// Limit that delayed a client or refused it something.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,6 +123,8 @@ pub(crate) enum Limited {
     TimersPerUser,
     /// Receipts arise faster than they are published.
     Receipts,
+    /// Room is tight, and all receivers are absent sessions above their fair share.
+    FairShare,
 }
 
 impl Limited {
@@ -128,6 +132,8 @@ impl Limited {
     pub(crate) fn lack_of_room(self) -> &'static str {
         match self {
             Self::Disk => SHORT_OF_DISK,
+            Self::Overload => "the broker is short of memory",
+            Self::FairShare => ABOVE_FAIR_SHARE,
             Self::Timers | Self::TimersPerTenant | Self::TimersPerUser => "no more timers can be stored",
             Self::Receipts => "too many receipts wait to be published",
             _ => "no more retained messages can be stored",
@@ -135,7 +141,7 @@ impl Limited {
     }
 
     /// Values of the label `kind`, in the order of the variants.
-    pub(crate) const WORDS: [&'static str; 17] = [
+    pub(crate) const WORDS: [&'static str; 18] = [
         "messages",
         "bytes",
         "overload",
@@ -153,5 +159,6 @@ impl Limited {
         "timers_per_tenant",
         "timers_per_user",
         "receipts",
+        "fair_share",
     ];
 }

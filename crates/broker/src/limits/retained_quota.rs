@@ -12,6 +12,9 @@ use mqtt_codec::Publication;
 use crate::limits::refusal::Limited;
 use crate::limits::usage::{FRESH, Quota, StorageQuotas};
 
+/// The precision with which sizes are compared while room is lacking, in bytes.
+const SIZE_STEP: u64 = 64;
+
 /// User or tenant that a retained message or a timer is counted for, with its limits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Owner {
@@ -111,9 +114,12 @@ impl StorageQuotas<'_> {
         }
     }
 
-    /// Whether the message replaces one of at least the same size.
+    /// Whether the message replaces one of about the same size, as "off" replaces "on". Sizes are
+    /// rounded up to fixed steps, so that a value cannot grow little by little.
     pub(crate) fn replaces_retained(&self, publication: &Publication) -> bool {
-        self.excess("", publication) == Amount::default()
+        let replaced = self.amount(&Measure::retained("", publication.topic().as_str()));
+        let room = replaced.bytes.next_multiple_of(SIZE_STEP).max(2 * SIZE_STEP);
+        replaced.count > 0 && amount_of(publication).bytes <= room
     }
 
     /// The amount by which a message raises the usage of a quota. Far below the limit, every

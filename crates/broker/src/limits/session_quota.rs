@@ -170,7 +170,7 @@ mod tests {
         let (_files, node) = node().await;
         let room = SessionQuota::default();
         let ask = |is_persistent| {
-            let short = node.refuses_persistence().filter(|_| is_persistent);
+            let short = node.refuses_state().filter(|_| is_persistent);
             room.ask(&node.cluster, &Limits::default(), None, short).map(drop)
         };
         assert_eq!([ask(true), ask(false)], [Ok(()), Ok(())]);

@@ -141,6 +141,6 @@ fn replaced_by(message: NewTimer<'_>, kind: Kind) -> Option<Measure> {
         topic: message.publication.topic().as_str().to_owned(),
         timer: timer.id.clone(),
         kind: kind.into(),
-        owner: String::new(),
+        ..Measure::default()
     })
 }

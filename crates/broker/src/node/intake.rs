@@ -3,8 +3,9 @@
 //! - `take_timer` turns a message to `$delayed/60/a` into one to `a` with a timer of 60 s. A timer
 //!   with a key replaces the earlier one with the same topic and key.
 //! - `complete` adds the broker's properties and the expiry.
-//! - `may_store` checks disk, memory and quotas. Retained messages and timers count against the
-//!   quotas of their owner: the publisher's tenant or user. A deletion is never refused.
+//! - `may_store` checks the quotas, and the room for retained messages and timers. These count
+//!   against the quotas of their owner: the publisher's tenant or user. A deletion is never
+//!   refused.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,7 +13,7 @@ use cluster::proto::{Measure, Timer};
 use config::Limits;
 use mqtt_codec::{Publication, QoS};
 
-use super::Node;
+use super::{Node, size_of_state};
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::limits::timer_quota::NewTimer;
@@ -42,7 +43,7 @@ impl LiveMessage {
     }
 
     /// Returns true if the message deletes a retained one, or cancels a timer. [MQTT-3.3.1-6]
-    fn frees_room(&self) -> bool {
+    pub(crate) fn frees_room(&self) -> bool {
         self.publication.payload_len() == 0
             && self
                 .timer
@@ -141,16 +142,14 @@ impl Node {
     /// decide on these messages.
     pub(crate) fn uncounted(&self, messages: &[&LiveMessage], owner: &Owner) -> Vec<Measure> {
         let limits = &self.live().limits;
-        let lacks_memory = self.overload.refuses_persistence();
+        let lacks_room = self.refuses_state().is_some();
         let retained = messages.iter().filter(|message| message.gets_retained());
         let retained: smallvec::SmallVec<[_; 1]> = retained.map(|message| &message.publication).collect();
         let timers: Vec<_> = messages.iter().filter_map(|message| message.as_timer()).collect();
         let quotas = self.storage_quotas(limits);
         let may_retain = timers.iter().any(|new| new.timer.retain);
-        let is_tight = lacks_memory
-            || self.cluster.is_short_of_disk()
-            || may_retain && !quotas.has_spare_retained(&retained, owner);
-        let mut uncounted = quotas.uncounted_retained(&retained, owner, lacks_memory);
+        let is_tight = lacks_room || may_retain && !quotas.has_spare_retained(&retained, owner);
+        let mut uncounted = quotas.uncounted_retained(&retained, owner, lacks_room);
         uncounted.extend(quotas.uncounted_timers(&timers, owner, is_tight));
         uncounted
     }
@@ -166,13 +165,12 @@ impl Node {
             return Ok(());
         }
         let has_receipts = message.timer.is_none() && self.dispatcher.tracked.covers(message);
-        // Refusing to replace a timer would make it fire.
-        let room = if self.cluster.is_short_of_disk() && !self.replaces_timer(message) {
-            Err(Limited::Disk)
-        } else if has_receipts && !self.quotas.receipts.has_room(&self.cluster) {
+        let room = if has_receipts && !self.quotas.receipts.has_room(&self.cluster) {
             Err(Limited::Receipts)
         } else {
-            owner.map_or(Ok(()), |owner| self.may_keep(message, owner))
+            owner.map_or(Ok(()), |owner| {
+                self.may_keep(message, owner, self.refuses_state())
+            })
         };
         room.inspect_err(|limited| self.metrics.limited(*limited))
     }
@@ -182,29 +180,48 @@ impl Node {
         message.as_timer().and_then(replaced).is_some()
     }
 
-    /// Checks a message against the quotas for timers and retained messages.
-    pub(crate) fn may_keep(&self, message: &LiveMessage, owner: &Owner) -> Result<(), Limited> {
+    /// Checks a message against the quotas for timers and retained messages. While a resource is
+    /// `lacking`, it may only replace another one.
+    pub(crate) fn may_keep(
+        &self,
+        message: &LiveMessage,
+        owner: &Owner,
+        lacking: Option<Limited>,
+    ) -> Result<(), Limited> {
         let live = self.live();
         let quotas = self.storage_quotas(&live.limits);
-        let lacks_memory = self.overload.refuses_persistence();
         if let Some(timer) = message.as_timer()
             && !message.frees_room()
         {
-            if lacks_memory && !self.replaces_timer(message) {
-                return Err(Limited::Overload);
+            // Refusing to replace a timer would make it fire.
+            if let Some(limited) = lacking
+                && !self.replaces_timer(message)
+            {
+                return Err(limited);
             }
             quotas.admit_timer(timer, owner)?;
         }
         let publication = &message.publication;
         if message.gets_retained() && publication.payload_len() > 0 {
-            if lacks_memory && message.retain && !quotas.replaces_retained(publication) {
-                return Err(Limited::Overload);
+            if let Some(limited) = lacking
+                && message.retain
+                && !quotas.replaces_retained(publication)
+            {
+                return Err(limited);
             }
             let room = quotas.admit_retained(publication, owner);
             let renews = |timer| quotas.renews_retaining(timer);
             if room.is_err() && !message.as_timer().is_some_and(renews) {
                 return room;
             }
+        }
+        if message.has_owner() {
+            let mut size = size_of_state(publication.size());
+            // A replacement adds no memory, and neither does a timer's content.
+            if lacking.is_some() || message.timer.is_some() {
+                size.memory_bytes = size_of_state(0).memory_bytes;
+            }
+            self.cluster.room().charge(size);
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 pub(crate) mod drain;
 mod intake;
+mod room;
 pub(crate) mod sys_topics;
 
 use std::sync::Arc;
@@ -25,7 +26,6 @@ use crate::auth::Authenticator;
 use crate::limits::crowd::Crowd;
 use crate::limits::overload::Overload;
 use crate::limits::quotas::Quotas;
-use crate::limits::refusal::Limited;
 use crate::limits::tenants::{Tenants, TopicBounds};
 use crate::net::certificates::Certificates;
 use crate::node::drain::Drain;
@@ -39,6 +39,8 @@ use crate::routing::registry::Registry;
 use crate::routing::router::Router;
 use crate::routing::sender_properties::SenderProperties;
 use crate::routing::timer::WallOffset;
+
+pub(crate) use room::{SMALL_WILL_BYTES, size_of_filter, size_of_state};
 
 /// Settings that a reload may change.
 #[derive(Debug)]
@@ -180,14 +182,6 @@ impl Node {
     pub(crate) fn server_reference(&self) -> Option<ByteString> {
         let reference = &self.config.cluster.server_reference;
         (!reference.is_empty()).then(|| reference.as_str().into())
-    }
-
-    /// The resource that is short, so that persistent sessions and their subscriptions are refused.
-    pub(crate) fn refuses_persistence(&self) -> Option<Limited> {
-        if self.cluster.is_short_of_disk() {
-            return Some(Limited::Disk);
-        }
-        self.overload.refuses_persistence().then_some(Limited::Overload)
     }
 
     /// Limits for topics and filters with the tenant's name in front.

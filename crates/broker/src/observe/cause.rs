@@ -8,7 +8,7 @@ use cluster::RefusalKind as Kind;
 use mqtt_codec::{Limit, ReasonCode};
 use mqtt_session::ProtocolError;
 
-use crate::limits::refusal::{Limited, Rejected, SHORT_OF_DISK};
+use crate::limits::refusal::{ABOVE_FAIR_SHARE, Limited, Rejected, SHORT_OF_DISK};
 use crate::net::websocket::Failed;
 use crate::net::{handshakes, tls};
 
@@ -19,8 +19,12 @@ pub(crate) const HAS_LEFT: &str = "this node has left the cluster";
 pub(crate) const LOGIN_REQUIRED: &str = "anonymous access has ended: log in with a user name and password";
 pub(crate) const UNDECIDED: &str = "the login service has not decided on a topic";
 const CHECK_CREDENTIALS: &str = "check the client's user name and its password, token or certificate";
-const FREE_MEMORY: &str = "give the node more memory (overload.memory_max), or add nodes";
-const FREE_DISK: &str = "enlarge the disk, or delete sessions and retained messages";
+const FREE_MEMORY: &str = "give the nodes more memory (overload.memory_max), add nodes, or delete stored data; `flotilla ctl \
+    overview` shows what takes it";
+const FREE_DISK: &str =
+    "enlarge the disks, or delete stored data; `flotilla ctl overview` shows what takes them";
+pub(crate) const FREE_QUEUES: &str =
+    "enlarge the nodes, or delete sessions that `flotilla ctl clients behind` lists";
 const FIX_CLIENT: &str =
     "check the client's MQTT settings; `flotilla ctl trace --client ID` shows its packets";
 
@@ -212,7 +216,8 @@ impl Cause {
     pub(crate) fn limited(limited: Limited) -> Self {
         let (reason, advice) = match limited {
             Limited::Disk => return Self::rejected(Rejected::Disk, SHORT_OF_DISK),
-            Limited::Overload => return Self::rejected(Rejected::Overload, "this node is short of memory"),
+            Limited::Overload => return Self::rejected(Rejected::Overload, "a node is short of memory"),
+            Limited::FairShare => (ABOVE_FAIR_SHARE, FREE_QUEUES),
             Limited::Subscriptions => (
                 "too many subscriptions of this client",
                 "raise limits.subscriptions_per_client_max",

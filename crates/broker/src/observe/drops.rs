@@ -14,6 +14,7 @@ use mqtt_codec::QoS;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::observe::cause::FREE_QUEUES;
 use crate::observe::refusals::beginning;
 
 /// Maximum number of clients, and of streams, that are kept for each reason.
@@ -34,11 +35,13 @@ pub(crate) enum Loss {
     Congested,
     /// The publisher of a delayed message was banned. This loss is recorded for the publisher.
     Banned,
+    /// Room was tight, and the absent receiver held more than its fair share.
+    NoRoom,
 }
 
 impl Loss {
     /// All reasons, in the order of the variants.
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::QueueFull,
         Self::Expired,
         Self::SessionEnded,
@@ -48,6 +51,7 @@ impl Loss {
         Self::RateLimited,
         Self::Congested,
         Self::Banned,
+        Self::NoRoom,
     ];
 
     /// The reason if a receiver has no room for a message of this QoS.
@@ -75,6 +79,7 @@ impl Loss {
             Self::RateLimited => "rate_limited",
             Self::Congested => "qos0_congested",
             Self::Banned => "banned",
+            Self::NoRoom => "no_room",
         }
     }
 
@@ -115,6 +120,10 @@ impl Loss {
             Self::Banned => (
                 "their publisher was banned when the timers fell due",
                 "set the timers again after the ban if they are still needed",
+            ),
+            Self::NoRoom => (
+                "room was tight, and the absent receiver had used up its share",
+                FREE_QUEUES,
             ),
         }
     }

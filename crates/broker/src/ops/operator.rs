@@ -304,7 +304,7 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         admin_address: node.config.admin.bind.to_string(),
         unready: !node.cluster.is_ready(),
         is_damaged: node.cluster.is_damaged(),
-        resources: Some(resources(node)),
+        resources: Some(Box::new(resources(node))),
         is_admin_encrypted: node.config.admin.cert.is_some(),
         certificate_notices: node.certificates.notices(),
         busy_groups: node.cluster.streams().busy_here(),
@@ -316,6 +316,7 @@ fn resources(node: &Node) -> NodeResources {
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     let (memory_used_bytes, memory_budget_bytes) = *node.overload.memory.lock();
     let (disk_free_bytes, disk_total_bytes) = node.cluster.disk_space().unwrap_or_default();
+    let (disk, memory) = node.cluster.room().outlooks();
     NodeResources {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cpu_ms: (cpu.tv_sec * 1000 + cpu.tv_nsec / 1_000_000) as u64,
@@ -324,6 +325,8 @@ fn resources(node: &Node) -> NodeResources {
         memory_budget_bytes,
         disk_free_bytes,
         disk_total_bytes,
+        disk,
+        memory,
     }
 }
 

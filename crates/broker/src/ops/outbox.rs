@@ -10,6 +10,7 @@
 //! ones overtake it.
 
 mod overtaking;
+mod pacing;
 mod permission;
 mod stages;
 
@@ -145,7 +146,7 @@ impl OutboxSender<'_> {
             fault!(node.cluster.faults(), repeats_timers => repeat_timers(node, &self.lane, &messages).await);
             tokio::select! {
                 biased;
-                sent = self.send_batch(messages, terms) => sent?,
+                sent = self.send_in_parts(messages, terms) => sent?,
                 // The batch may wait for a shard that has been lost meanwhile.
                 () = lost_shards_change(shards, &lost) => {}
             }
@@ -156,6 +157,21 @@ impl OutboxSender<'_> {
                 shards.await_renewal().await;
             }
         }
+    }
+
+    /// Sends a batch in parts for which the cluster has room. Usually, it is one part.
+    async fn send_in_parts(
+        &mut self,
+        mut messages: Vec<OutboxMessage>,
+        terms: BatchTerms,
+    ) -> Result<(), ProposeError> {
+        while !messages.is_empty() {
+            let count = pacing::wait_for_part(self.node, &messages).await;
+            let rest = messages.split_off(count.ok_or(ProposeError::Busy)?);
+            self.send_batch(std::mem::replace(&mut messages, rest), terms)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Decides how a batch is sent. Returns `None` if there is nothing to send.

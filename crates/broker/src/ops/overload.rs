@@ -8,13 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{BEAT, next_tick};
+use cluster::{BEAT, MemoryUse, next_tick};
 use memory::Use;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
 use crate::limits::overload::MEMORY_CHECK_INTERVAL;
-use crate::limits::overload::account::{Account, Accountant};
+use crate::limits::overload::account::{Account, Accountant, MemoryKind};
 use crate::node::Node;
 use crate::ops::shedding::Shedding;
 
@@ -30,6 +30,8 @@ const WAITING_MAX: u64 = 90;
 /// The lowest and the highest limit for cached data, in percent of the budget.
 const CACHED_MIN: u64 = 5;
 const CACHED_MAX: u64 = 25;
+/// The estimated memory of a connection, with its socket.
+const CONNECTION_BYTES: u64 = 10 << 10;
 
 /// Checks memory regularly until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -43,7 +45,10 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = node.stopping.cancelled() => return,
         }
         let held = known_usage(&node);
-        let account = accountant.update(node.live().memory_max.get(), held.all);
+        let account = match node.live().memory_max.get() {
+            budget @ 1.. if cluster::is_simulated() => Some(estimated_account(&node, &held, budget)),
+            memory_max => accountant.update(memory_max, held.all),
+        };
         due = next_tick(check_interval(
             last_held.replace(held.all) == Some(held.all),
             account,
@@ -62,10 +67,27 @@ pub(crate) async fn run(node: Arc<Node>) {
         let reserved = node.cluster.shards().checkpoint_reserve_bytes();
         let cached_max = cache_limit(held.cached, account.in_use + reserved, account.budget);
         node.cluster.shards().limit_cache(cached_max);
+        node.cluster.room().set_memory_use(MemoryUse {
+            budget: account.budget,
+            in_use: account.in_use,
+            reserved,
+            cache: held.cached,
+            spare_cache: held.cached.saturating_sub(account.budget / 100 * CACHED_MIN),
+            connections: held.in_transit + node.registry.len() as u64 * CONNECTION_BYTES,
+        });
         node.overload
             .surplus
             .update(account.in_use, held.references, account.budget);
         update_level(&node, &account, reserved);
+    }
+}
+
+/// The account of a simulated node, which shares its process with the others.
+fn estimated_account(node: &Node, held: &KnownUsage, budget: u64) -> Account {
+    Account {
+        kind: MemoryKind::Resident,
+        in_use: held.in_transit + held.cached + node.cluster.room().replica_memory_bytes(),
+        budget,
     }
 }
 
@@ -127,6 +149,8 @@ struct KnownUsage {
     cached: u64,
     /// Queue entries of persistent sessions, without payloads.
     references: u64,
+    /// Messages that are only in memory.
+    in_transit: u64,
     /// Cached data, queue entries, retained messages, and messages that are only in memory.
     all: u64,
 }
@@ -143,6 +167,7 @@ fn known_usage(node: &Node) -> KnownUsage {
     KnownUsage {
         cached,
         references,
+        in_transit,
         all: in_transit + cached + references + totals.retained_bytes,
     }
 }
@@ -154,7 +179,7 @@ pub(crate) async fn shorten_queues(node: Arc<Node>) {
             () = sleep_until(next_tick(SHORTEN_INTERVAL)) => {}
             () = node.stopping.cancelled() => return,
         }
-        if !node.overload.refuses_persistence() {
+        if !node.overload.refuses() {
             continue;
         }
         let Some((thousandths, kept_bytes)) = node.overload.surplus.excess() else {
@@ -179,7 +204,6 @@ mod tests {
 
     use super::*;
     use crate::limits::overload::Level;
-    use crate::limits::overload::account::MemoryKind;
     use crate::routing::incoming::receive;
     use crate::testing::{grant, message, node, received, subscribe};
 

@@ -81,6 +81,7 @@ fn words(kind: ReceiptKind) -> (&'static str, Option<&'static str>) {
         ReceiptKind::Waiting => return ("waiting", None),
         ReceiptKind::Expired => "expired",
         ReceiptKind::QueueFull => "queue_full",
+        ReceiptKind::NoRoom => "no_room",
         ReceiptKind::SessionEnded => "session_ended",
         ReceiptKind::Denied => "denied",
         ReceiptKind::TooLarge => "too_large",

@@ -21,7 +21,7 @@ use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
-use crate::routing::proposal::ProposalResult;
+use crate::routing::proposal::{ProposalResult, Untaken, Uptake};
 use crate::routing::publisher::{Outgoing, Publisher};
 use crate::routing::router::Route;
 
@@ -53,8 +53,8 @@ pub(crate) struct RoutingResult {
     pub(crate) reason_code: ReasonCode,
     /// Number of shards and other nodes that store or receive it above QoS 0.
     pub(crate) destinations: usize,
-    /// Every matching queue is full.
-    pub(crate) without_room: bool,
+    /// The best result among the destinations.
+    pub(crate) uptake: Uptake,
 }
 
 /// Reason code of a permanent refusal: sending the message again would not help.
@@ -68,13 +68,22 @@ impl RoutingResult {
         Self {
             reason_code,
             destinations: 0,
-            without_room: false,
+            uptake: Uptake::Taken,
         }
     }
 
     /// Whether a message above QoS 0 reached nobody, because every matching queue is full.
     pub(crate) fn is_full(&self) -> bool {
-        self.without_room && self.destinations > 0 && !self.is_failed()
+        self.uptake() == Uptake::QueuesFull
+    }
+
+    /// The result for a message above QoS 0 that has not failed.
+    pub(crate) fn uptake(&self) -> Uptake {
+        if self.destinations == 0 || self.is_failed() {
+            Uptake::Taken
+        } else {
+            self.uptake
+        }
     }
 
     pub(crate) fn is_failed(&self) -> bool {
@@ -86,7 +95,7 @@ impl RoutingResult {
 struct DestinationAnswer {
     reason_code: ReasonCode,
     messages: SmallVec<[usize; 4]>,
-    without_room: SmallVec<[usize; 4]>,
+    untaken: Untaken<usize>,
 }
 
 /// Messages in flight and the destinations that have not answered yet.
@@ -252,8 +261,8 @@ fn route(
             ReasonCode::NoMatchingSubscribers
         },
         destinations: if qos == QoS::AtMostOnce { 0 } else { destinations },
-        // `Distribution::record` clears this as soon as one destination has room.
-        without_room: destinations > 0,
+        // `Distribution::record` raises this with each answer.
+        uptake: Uptake::QueuesFull,
     }
 }
 
@@ -278,7 +287,7 @@ impl Distribution {
             if answer.reason_code.is_error() && !hides_failure {
                 result.reason_code = answer.reason_code;
             }
-            result.without_room &= answer.without_room.contains(index);
+            result.uptake = result.uptake.max(Uptake::of(index, &answer.untaken));
         }
     }
 
@@ -304,8 +313,8 @@ fn send(
         let shared_later = Arc::clone(dispatcher);
         let mut acks = proposal.acks;
         let report = Box::new(move |result: Result<Vec<ShardResponse>, ProposeError>| {
-            let without_room = match &result {
-                Ok(responses) => acks.without_room(responses),
+            let untaken = match &result {
+                Ok(responses) => acks.untaken(responses),
                 Err(_) => SmallVec::new(),
             };
             let messages = acks.tickets.clone();
@@ -314,7 +323,7 @@ fn send(
                 drop(done.send(DestinationAnswer {
                     reason_code: reason_code(settled),
                     messages,
-                    without_room,
+                    untaken,
                 }));
             });
         });
@@ -333,7 +342,7 @@ fn send(
             drop(done.send(DestinationAnswer {
                 reason_code,
                 messages,
-                without_room: SmallVec::new(),
+                untaken: SmallVec::new(),
             }));
         });
     }

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use crate::auth::receive_filter::ReceiveFilter;
 use crate::limits::crowd::Urgency;
 use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
+use crate::routing::proposal::Untaken;
 
 pub(crate) use batch::{Arrival, BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
 
@@ -75,8 +76,8 @@ pub(crate) enum Event {
     Committed {
         packet_ids: SmallVec<[PacketId; 4]>,
         reason_code: ReasonCode,
-        /// Publishes that were dropped because the queues of all their receivers there are full.
-        without_room: SmallVec<[PacketId; 4]>,
+        /// Publishes that no queue there has taken.
+        untaken: Untaken<PacketId>,
         /// Time at which the publishes were read.
         began: Instant,
     },

@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cluster::proto::rejected::Reason;
-use cluster::proto::{ShardCommand, ShardResponse, shard_response::Response};
-use cluster::{ProposeError, ShardId};
+use cluster::proto::{ShardCommand, ShardResponse, Size, shard_response::Response};
+use cluster::{ProposeError, REFERENCE_BYTES, ShardId};
 use mqtt_codec::{QoS, ReasonCode};
 use smallvec::SmallVec;
 
@@ -22,6 +22,42 @@ pub(crate) struct Proposal<T> {
     pub(crate) shard: ShardId,
     pub(crate) commands: Vec<ShardCommand>,
     pub(crate) acks: AckTracker<T>,
+}
+
+/// The memory of a queued message without its body and its references.
+const MESSAGE_BYTES: u64 = 80;
+
+/// The result for a message at a destination. For several destinations, the highest counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Uptake {
+    /// The queues of all receivers are full.
+    QueuesFull,
+    /// No session has matched, or the answer is a repetition without details.
+    Unmatched,
+    /// No session has taken it, and an absent receiver was left out because room is tight.
+    AboveShare,
+    Taken,
+}
+
+/// The messages of a batch that a destination has not taken.
+pub(crate) type Untaken<T> = SmallVec<[(T, Uptake); 2]>;
+
+impl Uptake {
+    fn of_response(response: &ShardResponse) -> Self {
+        match &response.response {
+            Some(Response::Appended(appended)) if appended.sessions > 0 => Self::Taken,
+            Some(Response::Appended(appended)) if appended.above_share > 0 => Self::AboveShare,
+            Some(Response::Appended(appended)) if appended.dropped > 0 => Self::QueuesFull,
+            Some(Response::Appended(_)) => Self::Unmatched,
+            _ => Self::Taken,
+        }
+    }
+
+    /// The result of one message of a batch.
+    pub(crate) fn of<T: PartialEq>(ticket: &T, untaken: &[(T, Self)]) -> Self {
+        let found = untaken.iter().find(|(known, _)| known == ticket);
+        found.map_or(Self::Taken, |(_, uptake)| *uptake)
+    }
 }
 
 /// Assigns the shard's answers to the messages. A message may need several commands.
@@ -136,7 +172,13 @@ impl<T: Copy> AckTracker<T> {
         then: impl FnOnce(Result<ProposalResult, ProposeError>) + Send + 'static,
     ) {
         let Verdict { failed, to_hand_over } = match result {
-            Ok(responses) => self.evaluate(&responses),
+            Ok(responses) => {
+                dispatcher
+                    .cluster
+                    .room()
+                    .charge(Size::new(0, queued_memory(&responses)));
+                self.evaluate(&responses)
+            }
             Err(error) => {
                 dispatcher.metrics.dropped(QoS::AtMostOnce, self.unawaited);
                 return then(Err(error));
@@ -172,22 +214,27 @@ impl<T: Copy> AckTracker<T> {
         Verdict { failed, to_hand_over }
     }
 
-    /// Messages that the shard dropped because the queues of all their receivers are full, and that
-    /// do not go to any connection directly.
-    pub(crate) fn without_room(&self, responses: &[ShardResponse]) -> SmallVec<[T; 4]> {
-        let is_dropped = |response: &ShardResponse| match &response.response {
-            Some(Response::Appended(appended)) => appended.sessions == 0 && appended.dropped > 0,
-            _ => false,
-        };
-        let mut full = SmallVec::new();
+    /// Messages that the shard has not stored, and that do not go to any connection directly.
+    pub(crate) fn untaken(&self, responses: &[ShardResponse]) -> Untaken<T> {
+        let mut untaken = Untaken::new();
         for (ticket, (commands, is_direct)) in self.tickets.iter().zip(&self.parts) {
             let answers = responses.get(commands.clone()).unwrap_or_default();
-            if !is_direct && !answers.is_empty() && answers.iter().all(is_dropped) {
-                full.push(*ticket);
+            match answers.iter().map(Uptake::of_response).max() {
+                Some(uptake) if !is_direct && uptake != Uptake::Taken => untaken.push((*ticket, uptake)),
+                _ => {}
             }
         }
-        full
+        untaken
     }
+}
+
+/// The memory that the queued messages take. Only the shard knows how many receivers they have.
+fn queued_memory(responses: &[ShardResponse]) -> u64 {
+    let bytes = responses.iter().map(|response| match &response.response {
+        Some(Response::Appended(appended)) => MESSAGE_BYTES + u64::from(appended.sessions) * REFERENCE_BYTES,
+        _ => 0,
+    });
+    bytes.sum()
 }
 
 /// Whether the state machine refused a command.
@@ -203,7 +250,11 @@ mod tests {
 
     fn appended(sessions: u32, dropped: u32) -> ShardResponse {
         ShardResponse {
-            response: Some(Response::Appended(Appended { sessions, dropped })),
+            response: Some(Response::Appended(Appended {
+                sessions,
+                dropped,
+                above_share: 0,
+            })),
         }
     }
 
@@ -222,7 +273,10 @@ mod tests {
         first.append(second);
         let responses = [appended(1, 0), appended(0, 0), appended(0, 1)];
         assert_eq!(first.commands.len(), 3);
-        assert_eq!(first.acks.without_room(&responses).to_vec(), ['b', 'c']);
+        assert_eq!(
+            first.acks.untaken(&responses).to_vec(),
+            [('b', Uptake::QueuesFull), ('c', Uptake::QueuesFull)]
+        );
     }
 
     #[test]
@@ -248,7 +302,10 @@ mod tests {
             appended(1, 0),
             appended(0, 0),
         ];
-        assert_eq!(proposal.acks.without_room(&responses).to_vec(), [0]);
+        assert_eq!(
+            proposal.acks.untaken(&responses).to_vec(),
+            [(0, Uptake::QueuesFull), (4, Uptake::Unmatched)]
+        );
         assert!(!proposal.acks.evaluate(&responses).failed);
     }
 }

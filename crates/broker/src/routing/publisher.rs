@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use cluster::proto::{self, ShardCommand, Tracking, shard_command::Command};
+use cluster::proto::{self, ShardCommand, Size, Tracking, shard_command::Command};
 use cluster::{NodeId, ShardId, fault};
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
@@ -116,6 +116,8 @@ pub(crate) struct Publisher<T> {
     routes: RouteCache<2>,
     local: LocalBatch,
     outgoing: Outgoing<T>,
+    /// The size of the messages in the proposals of `outgoing`.
+    stored_bytes: usize,
     /// Other nodes have to confirm QoS 0 messages, too, because the next message may take another
     /// lane.
     awaits_qos_0: bool,
@@ -137,6 +139,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             routes: RouteCache::new(ROUTES_MAX),
             local: LocalBatch::default(),
             outgoing: Outgoing::new(),
+            stored_bytes: 0,
             awaits_qos_0: false,
             follows_backlog: false,
         }
@@ -235,8 +238,14 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         let mut pending = PendingRoute::new(message, ticket, source);
         let above_0 = pending.message.qos > QoS::AtMostOnce;
         if above_0 {
+            // If the only shard has no room, the message is refused, and not counted as dropped.
+            let is_only_destination = route.shards.len() == 1
+                && tracking == Tracking::None
+                && dispatcher.cluster.room().fair_share().is_some()
+                && route.has_only_queues()
+                && !pending.message.retain;
             for shard in &route.shards {
-                self.queue_in(dispatcher, &mut pending, *shard, tracking, false);
+                self.queue_in(dispatcher, &mut pending, *shard, tracking, is_only_destination);
             }
         }
         for node in route.nodes.iter().filter(|node| !(above_0 && node.qos_0_only)) {
@@ -249,7 +258,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             self.share(dispatcher, &mut pending, group, SmallVec::new());
         }
         let destinations = pending.shards.len() + pending.nodes.len();
-        if route.is_live || !pending.nodes.is_empty() || pending.is_taken {
+        // A retained message is stored even if no absent session has room for it.
+        let is_stored_apart = pending.message.retain && dispatcher.cluster.room().fair_share().is_some();
+        if route.is_live || !pending.nodes.is_empty() || pending.is_taken || is_stored_apart {
             for proposal in &mut self.outgoing.proposals {
                 if pending.shards.contains(&proposal.shard) {
                     proposal.mark_last_as_direct();
@@ -315,12 +326,12 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                     .cluster
                     .shards()
                     .uses_protocol(cluster::protocol::COPIES_PER_IDENTIFIER),
-            ..self.append(pending)
+            ..self.append(dispatcher, pending)
         }));
         self.propose(pending, shard, |_| Some(append));
     }
 
-    fn append(&self, pending: &PendingRoute<T>) -> proto::Append {
+    fn append(&self, dispatcher: &Dispatcher, pending: &PendingRoute<T>) -> proto::Append {
         let stored = to_stored(&pending.message, &self.client);
         proto::Append {
             publication: Some(self.local.position().stamp(stored)),
@@ -330,6 +341,11 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 .map_or(0, |source| cluster::source_number(source.number)),
             source_gaps: pending.source.and_then(OutboxId::source_gaps),
             allows_window: true,
+            // A message from an outbox was acknowledged earlier, so it has to be stored.
+            fair_share: match pending.source {
+                Some(_) => None,
+                None => dispatcher.cluster.room().fair_share().map(Box::new),
+            },
             ..proto::Append::default()
         }
     }
@@ -351,6 +367,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 proposals.push(Proposal::new(shard));
                 proposals.len() - 1
             });
+        self.stored_bytes += pending.message.publication.size();
         let proposal = &mut proposals[place];
         let command = command(proposal.commands.last_mut());
         proposal.commands.extend(command);
@@ -383,7 +400,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             return;
         }
         let is_qos_0 = pending.message.qos == QoS::AtMostOnce;
-        if is_qos_0 && (dispatcher.overload.sheds() || dispatcher.cluster.is_short_of_disk()) {
+        if is_qos_0 && (dispatcher.overload.sheds() || dispatcher.cluster.room().refuses_stream(stream.id)) {
             return dispatcher.metrics.dropped_overload.increment(1);
         }
         let mut appending =
@@ -485,6 +502,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     /// Adds a message for the queue of a member's persistent session.
     fn queue_for(
         &mut self,
+        dispatcher: &Dispatcher,
         pending: &mut PendingRoute<T>,
         shard: ShardId,
         client: ByteString,
@@ -496,7 +514,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             only_client: client.to_string(),
             share_filter: group.name.to_string(),
             source_floor: pending.source.map(OutboxId::source_floor),
-            ..self.append(pending)
+            ..self.append(dispatcher, pending)
         };
         let handover = self.handover(pending, group, Some(client));
         self.propose(pending, shard, |_| {
@@ -549,7 +567,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             };
             match chosen.route {
                 MemberRoute::Shard(shard) => {
-                    return self.queue_for(pending, shard, chosen.client, route);
+                    return self.queue_for(dispatcher, pending, shard, chosen.client, route);
                 }
                 MemberRoute::Local { mailbox, grant } => {
                     let delivery = Box::new(delivery_for(&pending.message, &grant, &group.name));
@@ -622,6 +640,10 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     /// sent.
     pub(crate) fn flush(&mut self, dispatcher: &Dispatcher) -> Outgoing<T> {
         self.local.flush(dispatcher, &self.client);
+        if self.stored_bytes > 0 {
+            let stored = Size::new(std::mem::take(&mut self.stored_bytes) as u64, 0);
+            dispatcher.cluster.room().charge(stored);
+        }
         if let Some(follows) = self.local.follows {
             for batch in &mut self.outgoing.forwards {
                 batch.follow(follows);

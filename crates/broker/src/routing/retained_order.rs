@@ -33,6 +33,7 @@ use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
+use crate::routing::proposal::Uptake;
 use crate::routing::proposal::is_rejected;
 use crate::routing::registry::Registry;
 
@@ -467,7 +468,7 @@ impl From<RoutingResult> for proto::RetainedAnswer {
         Self {
             reason_code: u32::from(result.reason_code as u8),
             destinations: u32::try_from(result.destinations).unwrap_or(u32::MAX),
-            without_room: result.without_room,
+            without_room: result.uptake == Uptake::QueuesFull,
         }
     }
 }
@@ -485,7 +486,11 @@ impl From<proto::RetainedAnswer> for RoutingResult {
         Self {
             reason_code,
             destinations: answer.destinations as usize,
-            without_room: answer.without_room,
+            uptake: if answer.without_room {
+                Uptake::QueuesFull
+            } else {
+                Uptake::Taken
+            },
         }
     }
 }

@@ -89,6 +89,36 @@ impl Route {
             .any(|stream| stream.is_growth_paused())
     }
 
+    /// The number of shards that store a message of this QoS for their sessions.
+    pub(crate) fn queue_copies(&self, qos: QoS) -> usize {
+        if qos == QoS::AtMostOnce {
+            0
+        } else {
+            self.shards.len()
+        }
+    }
+
+    /// The streams and backlogs that store a message of this QoS.
+    pub(crate) fn streams_for(&self, qos: QoS) -> impl Iterator<Item = &Arc<Stream>> {
+        let backlogs = self.groups.iter().filter_map(move |group| group.backlog_for(qos));
+        backlogs.chain(&self.streams)
+    }
+
+    /// Whether a shard may store a message of this QoS. A partial route knows all streams.
+    pub(crate) fn may_store(&self, qos: QoS) -> bool {
+        self.is_partial && qos > QoS::AtMostOnce
+            || self.queue_copies(qos) > 0
+            || self.streams_for(qos).next().is_some()
+    }
+
+    /// Whether a message above QoS 0 goes only to the queues of persistent sessions.
+    pub(crate) fn has_only_queues(&self) -> bool {
+        !self.is_live
+            && self.groups.is_empty()
+            && self.streams.is_empty()
+            && self.nodes.iter().all(|node| node.qos_0_only)
+    }
+
     pub(crate) fn has_subscribers(&self) -> bool {
         !self.subscribers.is_empty() || self.with_fleets.is_some()
     }

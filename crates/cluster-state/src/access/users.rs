@@ -5,9 +5,12 @@ use std::fmt;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use cluster_proto::{UserChange, UserRecord};
+use cluster_proto::{Size, UserChange, UserRecord};
 
 use super::{GROUPS_MAX, USERS_MAX, refusal};
+
+/// The estimated size of a user. The memory includes the state store's copy.
+const USER: Size = Size::new(200, 600);
 
 /// A user. `Debug` does not show the hashes.
 #[derive(Default)]
@@ -60,6 +63,17 @@ impl Users {
     /// Number of users.
     pub fn count(&self) -> usize {
         self.by_name.len()
+    }
+
+    /// The estimated size of all users.
+    pub fn size(&self) -> Size {
+        USER.times(self.count() as u64)
+    }
+
+    /// The estimated size of the users that these changes add.
+    pub fn growth(&self, changes: &[UserChange]) -> Size {
+        let is_new = |change: &&UserChange| change.exists != Some(true) && self.get(&change.name).is_none();
+        USER.times(changes.iter().filter(is_new).count() as u64)
     }
 
     /// Number of groups.

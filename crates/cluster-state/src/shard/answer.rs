@@ -21,7 +21,11 @@ pub(super) fn existed(existed: Vec<bool>) -> ShardResponse {
 }
 
 pub(super) fn appended(sessions: u32, dropped: u32) -> ShardResponse {
-    of(Response::Appended(Appended { sessions, dropped }))
+    of(Response::Appended(Appended {
+        sessions,
+        dropped,
+        above_share: 0,
+    }))
 }
 
 pub(super) fn rejected(reason: Reason) -> ShardResponse {

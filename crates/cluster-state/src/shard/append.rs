@@ -10,7 +10,10 @@
 
 use std::sync::Arc;
 
-use cluster_proto::{Append, Publication, ReceiptKind, ShardResponse, Tracking, rejected::Reason};
+use cluster_proto::{
+    Append, Appended, FairShare, Publication, ReceiptKind, ShardResponse, Tracking, rejected::Reason,
+    shard_response::Response,
+};
 
 use super::deadlines::Due;
 use super::messages::{is_past, size_of};
@@ -25,15 +28,6 @@ use super::{ApplyContext, DropReason, Effect, ShardState, answer, record};
 pub(crate) struct Match {
     session: SessionId,
     options: Options,
-}
-
-#[derive(Clone, Copy, Default)]
-struct AppendCounts {
-    /// Queued deliveries. A session counts once for each of its copies.
-    sessions: u32,
-    /// Deliveries dropped because a queue was full: new ones, or older ones that made room for
-    /// them.
-    dropped: u32,
 }
 
 impl ShardState {
@@ -76,6 +70,10 @@ impl ShardState {
             command.source_gaps.as_deref(),
             source_command,
         );
+        let above_share = match &command.fair_share {
+            Some(share) => self.above_share(&matches, size_of(&publication), share),
+            None => Vec::new(),
+        };
         let options = AppendOptions {
             share: (!all && !command.retained).then_some(command.share_filter.as_str()),
             retained: command.retained,
@@ -84,12 +82,18 @@ impl ShardState {
             copy_per_identifier: command.copy_per_identifier,
             times_waiting: command.times_waiting,
             tracking,
+            above_share: &above_share,
         };
         let counts = if command.is_only_destination && tracking != Tracking::None && matches.is_empty() {
             let id = context.message();
             self.messages.insert(id, publication, 0, effects);
             self.add_receipt(context, Arc::default(), id, ReceiptKind::NoSubscribers, effects);
-            AppendCounts::default()
+            Appended::default()
+        } else if command.is_only_destination && !matches.is_empty() && above_share.len() == matches.len() {
+            Appended {
+                above_share: above_share.len() as u32,
+                ..Appended::default()
+            }
         } else {
             // Sessions match in a different order on each replica, so receipts are collected and
             // sorted. That began with cluster protocol 6, which `allows_window` implies. Even an
@@ -100,7 +104,16 @@ impl ShardState {
             counts
         };
         self.matches = matches;
-        answer::appended(counts.sessions, counts.dropped)
+        answer::of(Response::Appended(counts))
+    }
+
+    /// The matching sessions that are above their share. They are found before any queue changes,
+    /// because that changes the shares, and each replica visits the sessions in another order.
+    fn above_share(&self, matches: &[Match], size: u64, share: &FairShare) -> Vec<SessionId> {
+        let sessions = matches.iter().map(|found| found.session);
+        sessions
+            .filter(|id| self.is_above_share(*id, size, share))
+            .collect()
     }
 
     /// Finds the non-shared subscriptions that match a message, grouped by session. The order of
@@ -139,9 +152,9 @@ impl ShardState {
         matches: &[Match],
         options: AppendOptions<'_>,
         effects: &mut Vec<Effect>,
-    ) -> AppendCounts {
+    ) -> Appended {
         let id = context.message();
-        let mut counts = AppendCounts::default();
+        let mut counts = Appended::default();
         // The sessions with a tracked delivery, and its sequence number or its outcome.
         let mut tracked = Vec::new();
         for of_session in matches.chunk_by(|one, other| one.session == other.session) {
@@ -159,6 +172,10 @@ impl ShardState {
             let queued = if is_past(publication.expires_at_ms, context.now_ms) {
                 self.count_dropped(session, DropReason::Expired, 1, effects);
                 Err(ReceiptKind::Expired)
+            } else if options.above_share.binary_search(&session).is_ok() {
+                self.count_dropped(session, DropReason::NoRoom, 1, effects);
+                counts.above_share += 1;
+                Err(ReceiptKind::NoRoom)
             } else {
                 self.enqueue(
                     context,
@@ -203,7 +220,7 @@ impl ShardState {
         of_session: &[Match],
         qos: u8,
         options: AppendOptions<'_>,
-        counts: &mut AppendCounts,
+        counts: &mut Appended,
         effects: &mut Vec<Effect>,
     ) -> Option<u64> {
         let id = of_session.first()?.session;
@@ -293,7 +310,7 @@ impl ShardState {
         id: SessionId,
         size: u64,
         options: AppendOptions<'_>,
-        counts: &mut AppendCounts,
+        counts: &mut Appended,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let Some(session) = self.sessions.get(id) else {
@@ -342,6 +359,8 @@ struct AppendOptions<'a> {
     times_waiting: bool,
     copy_per_identifier: bool,
     tracking: Tracking,
+    /// The sessions that are left out because of their fair share, sorted.
+    above_share: &'a [SessionId],
 }
 
 /// Subscription identifiers of all matching subscriptions. [MQTT-3.3.4-3]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use cluster_proto::Totals;
 
 use super::deadlines::Due;
+use super::fair_share::Holders;
 use super::messages::size_of;
 use super::session::StoredSession;
 use super::{MessageId, OutboxBody, ShardState};
@@ -27,6 +28,7 @@ impl ShardState {
         self.partitions.check()?;
         self.check_pinned_bytes()?;
         self.check_near_limit()?;
+        self.check_room()?;
         self.check_totals()
     }
 
@@ -198,6 +200,23 @@ impl ShardState {
         let counted = self.queues_near_limit();
         require(counted == expected, || {
             format!("{counted} queues near their limit, expected {expected}")
+        })
+    }
+
+    fn check_room(&self) -> Result<(), String> {
+        let mut holders = Holders::default();
+        for (client, ..) in self.sessions.iter().filter(|(.., session)| session.is_holder()) {
+            holders.add(client);
+        }
+        require(holders == *self.sessions.holders(), || {
+            format!("{:?} counted, expected {holders:?}", self.sessions.holders())
+        })?;
+        let bytes: u64 = self.messages.iter().map(|(_, stored)| stored.size).sum();
+        require(bytes == self.messages.bytes(), || {
+            format!(
+                "{} bytes of messages counted, expected {bytes}",
+                self.messages.bytes()
+            )
         })
     }
 

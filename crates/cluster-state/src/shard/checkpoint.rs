@@ -328,7 +328,7 @@ impl ShardState {
             .map_err(|detail| fault(key, detail))?;
         self.totals.queued_messages += session.queue.len() - messages_before;
         self.totals.queued_bytes += session.queue.bytes() - bytes_before;
-        self.sessions.count_near_limit(id);
+        self.sessions.count_queue(id);
         Ok(())
     }
 

@@ -214,6 +214,8 @@ pub enum DropReason {
     SessionEnded,
     /// The rules or the packet size of all members of a group forbid the message.
     Declined,
+    /// Room was tight, and the absent session held more than its fair share.
+    NoRoom,
 }
 
 impl DropReason {
@@ -224,6 +226,7 @@ impl DropReason {
             Self::Expired => "expired",
             Self::SessionEnded => "session_ended",
             Self::Declined => "declined",
+            Self::NoRoom => "no_room",
         }
     }
 }

@@ -61,6 +61,8 @@ pub(crate) fn size_of(publication: &Publication) -> u64 {
 #[derive(Default, Debug)]
 pub(crate) struct Messages {
     stored: RisingMap<MessageId, MessageInfo>,
+    /// The size of all stored messages.
+    bytes: u64,
     /// Highest id in the last checkpoint. Ids only increase.
     checkpointed: MessageId,
     /// Messages in the last checkpoint that were released since.
@@ -75,6 +77,15 @@ impl Messages {
 
     pub(crate) fn len(&self) -> usize {
         self.stored.len()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn store(&mut self, id: MessageId, stored: MessageInfo) {
+        self.bytes = self.bytes.saturating_add(stored.size);
+        self.stored.insert(id, stored);
     }
 
     pub(crate) fn last(&self) -> Option<MessageId> {
@@ -94,7 +105,7 @@ impl Messages {
             expires_at_ms: publication.expires_at_ms,
             references,
         };
-        self.stored.insert(id, stored);
+        self.store(id, stored);
         effects.push(Effect::MessageStored { id, publication });
     }
 
@@ -105,7 +116,7 @@ impl Messages {
             expires_at_ms: 0,
             references: 1,
         };
-        self.stored.insert(id, stored);
+        self.store(id, stored);
     }
 
     /// Removes one reference. The last one releases the message.
@@ -118,6 +129,7 @@ impl Messages {
         if stored.references > 0 {
             return;
         }
+        self.bytes = self.bytes.saturating_sub(stored.size);
         self.stored.remove(id);
         self.digests.forget(id);
         if id <= self.checkpointed {
@@ -152,7 +164,7 @@ impl Messages {
             expires_at_ms: record.expires_at_ms,
             references: 0,
         };
-        self.stored.insert(id, stored);
+        self.store(id, stored);
         self.checkpointed = self.checkpointed.max(id);
     }
 

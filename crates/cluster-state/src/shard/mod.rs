@@ -21,6 +21,8 @@ mod digests;
 mod downtime;
 mod effect;
 mod end;
+mod fair_share;
+mod footprint;
 mod inbound;
 mod messages;
 mod origins;
@@ -55,12 +57,13 @@ use mqtt_topic::FilterTree;
 pub use backup::{MessageCopy, SessionCopy};
 pub use connect::is_other_user;
 pub use effect::{DropReason, DropReceiver, Effect, EndReason, StreamDrop};
+pub use footprint::{FILTER_LEVEL, Footprint};
 pub use messages::MessageId;
 pub use origins::EntryKind;
 pub use outbox::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks};
 pub use partition::{Block, DeadLetters, Partition};
 pub use receipts::Receipt;
-pub use surplus::{REFERENCE_BYTES, Surplus, WorkLimit};
+pub use surplus::{QueueLengths, REFERENCE_BYTES, Surplus, WorkLimit};
 pub use timers::PendingTimer;
 pub use view::{OwnedSession, QueueItem, SessionView};
 
@@ -173,7 +176,11 @@ impl ShardState {
         let mut response = match self.repeated(context, &command) {
             Some(response) => response,
             None => {
-                let repeats_count = matches!(&command, Command::Partition(command) if command.repeats_count);
+                let repeats_count = match &command {
+                    Command::Partition(command) => command.repeats_count,
+                    Command::Append(append) => append.fair_share.is_some(),
+                    _ => false,
+                };
                 let response = self.apply_new(context, command, effects);
                 self.origins.note(context.command, &response, repeats_count);
                 response

@@ -159,6 +159,10 @@ impl Partition {
         }
     }
 
+    pub(super) fn block_count(&self) -> u64 {
+        self.blocks.len() + self.dead_letters.blocks.len()
+    }
+
     /// The size of the stored messages and dead letters.
     pub fn bytes(&self) -> u64 {
         self.blocks.bytes + self.dead_letters.blocks.bytes

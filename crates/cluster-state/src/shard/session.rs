@@ -14,6 +14,7 @@ use cluster_proto::{
 use prost::Message;
 
 use super::MessageId;
+use super::fair_share::Holders;
 use super::queue::Queue;
 use super::record;
 use super::small_map::SmallMap;
@@ -109,6 +110,8 @@ pub(crate) struct StoredSession {
     pub(crate) limits: QueueLimits,
     /// Whether `Sessions::near_limit` counts this session.
     pub(crate) is_counted_near_limit: bool,
+    /// Whether `Sessions::holders` counts this session.
+    pub(crate) is_counted_holder: bool,
     /// The most deliveries that can be in flight, or 0 if that is unknown.
     pub(crate) window: u32,
     pub(crate) subscriptions: SmallMap<Arc<str>, Options>,
@@ -170,6 +173,11 @@ impl StoredSession {
         let is_near = |has: u64, max: u64| max != 0 && has > max - max.div_ceil(5);
         is_near(self.queue.len(), self.limits.messages_max)
             || is_near(self.queue.bytes(), self.limits.bytes_max)
+    }
+
+    /// Whether the client is absent, and messages wait for it.
+    pub(crate) fn is_holder(&self) -> bool {
+        !self.connected && self.queue.len() > 0
     }
 
     /// Sets the window for a new connection. While deliveries of an earlier one are in flight, the
@@ -290,7 +298,7 @@ fn encode_options(options: &Options) -> Vec<u8> {
 }
 
 /// The part of a client id before the first slash, which is the tenant's name if there are tenants.
-fn space_of(client: &str) -> Option<&str> {
+pub(super) fn space_of(client: &str) -> Option<&str> {
     client.split_once('/').map(|(space, _)| space)
 }
 
@@ -313,6 +321,7 @@ pub(crate) struct Sessions {
     gone: Changes,
     will_bytes: u64,
     near_limit: u64,
+    holders: Holders,
 }
 
 impl Sessions {
@@ -406,6 +415,9 @@ impl Sessions {
         self.free.push(id);
         self.will_bytes -= session.will_bytes();
         self.near_limit -= u64::from(session.is_counted_near_limit);
+        if session.is_counted_holder {
+            self.holders.remove(&client);
+        }
         session.records(&client, true, &mut self.gone);
         Some((client, session))
     }
@@ -428,19 +440,36 @@ impl Sessions {
         self.near_limit
     }
 
-    /// Updates `near_limit`, the number of nearly full queues, after a queue or its limits changed.
-    pub(crate) fn count_near_limit(&mut self, id: SessionId) {
-        let Some((_, session)) = self.get_mut(id) else {
+    pub(crate) fn holders(&self) -> &Holders {
+        &self.holders
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.names.len() as u64
+    }
+
+    /// Updates `near_limit` and `holders`, after a session, its queue or its limits changed.
+    pub(crate) fn count_queue(&mut self, id: SessionId) {
+        let Some((client, session)) = self.slots.get_mut(id.0 as usize).and_then(Option::as_deref_mut) else {
             return;
         };
         let is_near = session.is_near_limit();
         let was_near = std::mem::replace(&mut session.is_counted_near_limit, is_near);
         self.near_limit = self.near_limit + u64::from(is_near) - u64::from(was_near);
+        let is_holder = session.is_holder();
+        match (
+            std::mem::replace(&mut session.is_counted_holder, is_holder),
+            is_holder,
+        ) {
+            (false, true) => self.holders.add(client),
+            (true, false) => self.holders.remove(client),
+            _ => {}
+        }
     }
 
     /// Records a change of the queue, or of the QoS 2 messages from the client.
     pub(crate) fn queue_changed(&mut self, id: SessionId) {
-        self.count_near_limit(id);
+        self.count_queue(id);
         if let Some((_, session)) = self.get_mut(id)
             && !session.dirty.listed
         {

@@ -40,6 +40,8 @@ macro_rules! flags {
 }
 
 flags! {
+    /// Nothing is refused or slowed down for lack of room.
+    ignores_room,
     /// SUBACK does not wait until the other nodes have applied the subscription's route.
     no_route_wait,
     /// A new holder of keyed routes answers without reading the existing ones.

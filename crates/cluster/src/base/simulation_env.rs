@@ -21,7 +21,9 @@ pub fn simulate(seed: Option<u64>) {
     SEEDED.set(seed.map(SmallRng::seed_from_u64));
 }
 
-fn is_simulated() -> bool {
+/// Whether this thread runs a simulation.
+#[doc(hidden)]
+pub fn is_simulated() -> bool {
     SEEDED.with_borrow(Option::is_some)
 }
 

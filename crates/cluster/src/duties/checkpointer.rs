@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::damage::may_repair;
 use super::wiping::Wiping;
 use crate::base::{fault, protocol, simulation_env};
-use crate::local::{Disk, LocalNode};
+use crate::local::{Disk, LocalNode, kept_free};
 use crate::meta::{Meta, MetaGroup};
 use crate::raft::{LogStore, RaftGroup};
 use crate::shard::{Shard, Shards};
@@ -22,6 +22,10 @@ use crate::time::Ticks;
 /// All groups are checkpointed when the entries in no checkpoint yet exceed the disk's size divided
 /// by this number. A checkpoint copies messages out of the log, so it needs as much space again.
 const UNWRITTEN_PART_OF_DISK: u64 = 16;
+/// The same holds when they exceed this part of the space that is left until the disk is full.
+const UNWRITTEN_PART_OF_ROOM: u64 = 8;
+/// The longest time between checkpoints while the disk is tight, so that deletions free it soon.
+const TIGHT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A single node syncs the entries that nobody waits for at this interval.
 const LATE_SYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -73,10 +77,10 @@ impl Checkpointer<'_> {
             self.raise_layout().await;
             self.meta.group.drop_stale_snapshot();
             let are_all_due = last_full_pass.elapsed() >= config.checkpoint_interval
-                || self.is_space_due()
+                || self.is_space_due(last_full_pass.elapsed())
                 || wiping.is_due();
             let progress = self.shards.progress();
-            let has_borrowed = self.local.is_alone() && self.local.disk.borrow_reserve().await;
+            let has_borrowed = self.local.disk.borrow_reserve().await;
             let mut purged = false;
             for replica in self.shards.replicas() {
                 replica.drop_stale_snapshot();
@@ -89,7 +93,7 @@ impl Checkpointer<'_> {
                 || pinning_groups.contains(&self.meta.group.id)
                 || self.meta.group.machine.has_much_unsaved()
             {
-                checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
+                checkpoint_meta(&self.local.disk, &self.meta.group).await;
             }
             if are_all_due {
                 self.wipe(&mut wiping, progress).await;
@@ -104,17 +108,28 @@ impl Checkpointer<'_> {
             if purged {
                 pinning_groups = collect_garbage(self.shards.log.clone()).await;
             }
+            if are_all_due && self.shards.room.is_own_disk_tight() {
+                shrink_log(self.shards.log.clone()).await;
+            }
         }
     }
 
     /// Whether the disk needs checkpoints: only they give back the space of the log and of
     /// finished messages.
-    fn is_space_due(&self) -> bool {
-        let space = *self.local.disk.space.lock();
-        let replicas = self.shards.replicas();
-        let unwritten_bytes: u64 = replicas.map(|replica| replica.machine.unwritten_bytes()).sum();
+    fn is_space_due(&self, since_last: Duration) -> bool {
+        let Some(space) = *self.local.disk.space.lock() else {
+            return false;
+        };
+        let room = space.free_bytes.saturating_sub(kept_free(space));
+        let unwritten_max = (space.total_bytes / UNWRITTEN_PART_OF_DISK).min(room / UNWRITTEN_PART_OF_ROOM);
+        let logged: u64 = self
+            .shards
+            .replicas()
+            .map(|replica| replica.machine.log_bytes())
+            .sum();
         self.local.disk.is_short()
-            || space.is_some_and(|space| unwritten_bytes > space.total_bytes / UNWRITTEN_PART_OF_DISK)
+            || self.shards.unwritten_bytes().max(logged) > unwritten_max
+            || since_last >= TIGHT_INTERVAL && self.shards.room.is_own_disk_tight()
     }
 
     /// Checkpoints every group once, before the node stops.
@@ -123,7 +138,7 @@ impl Checkpointer<'_> {
         for replica in self.shards.replicas() {
             self.checkpoint_shard(&replica).await;
         }
-        checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
+        checkpoint_meta(&self.local.disk, &self.meta.group).await;
     }
 
     /// Switches the data directory to a newer file format, once no member can be downgraded to a
@@ -150,12 +165,7 @@ impl Checkpointer<'_> {
     /// replica is gone.
     async fn checkpoint_shard(&self, group: &RaftGroup<Shard>) -> bool {
         let bytes = group.machine.unwritten_state_bytes();
-        let Some(_room) = self
-            .local
-            .disk
-            .room_for_checkpoint(self.local.is_alone(), bytes)
-            .await
-        else {
+        let Some(_room) = self.local.disk.room_for_checkpoint(bytes).await else {
             return false;
         };
         match group.checkpoint().await {
@@ -184,12 +194,7 @@ impl Checkpointer<'_> {
 
     /// Gives back the disk space of records that were removed from the checkpoints.
     async fn shrink_state_store(&self) {
-        let Some(_room) = self
-            .local
-            .disk
-            .room_for_checkpoint(self.local.is_alone(), 0)
-            .await
-        else {
+        let Some(_room) = self.local.disk.room_for_checkpoint(0).await else {
             return;
         };
         let kv = self.shards.context.kv.clone();
@@ -201,8 +206,8 @@ impl Checkpointer<'_> {
     }
 }
 
-async fn checkpoint_meta(disk: &Disk, is_alone: bool, meta: &RaftGroup<Meta>) {
-    let Some(_room) = disk.room_for_checkpoint(is_alone, 0).await else {
+async fn checkpoint_meta(disk: &Disk, meta: &RaftGroup<Meta>) {
+    let Some(_room) = disk.room_for_checkpoint(meta.machine.unwritten_bytes()).await else {
         return;
     };
     match meta.checkpoint().await {
@@ -219,4 +224,10 @@ async fn collect_garbage(log: Arc<RaftLog>) -> Vec<GroupId> {
         Err(error) => tracing::error!(%error, "removing old files of the Raft log panicked"),
     }
     Vec::new()
+}
+
+async fn shrink_log(log: Arc<RaftLog>) {
+    if let Ok(Err(error)) = simulation_env::blocking(move || log.shrink()).await {
+        tracing::warn!(%error, "removing spare files of the Raft log failed");
+    }
 }

@@ -5,11 +5,11 @@
 //! each shard's replicas belong. Each pass compares the state with the goal and takes one step, so
 //! the next pass or leader repeats a step that has failed. For example, a dead node is declared
 //! down after `down_after`. After `replace_after` it is *absent*, and its shards move one at a
-//! time.
+//! time, as far as the other nodes have room for them.
 
 use std::collections::BTreeSet;
 
-use cluster_proto::{Incarnation, Member, NodeDown, NodeId, Place, meta_command::Command};
+use cluster_proto::{Incarnation, Member, NodeDown, NodeId, Place, Size, meta_command::Command};
 use cluster_state::spread_around;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -20,6 +20,7 @@ use crate::health::{Health, symptom_name};
 use crate::local::LocalNode;
 use crate::membership::Membership;
 use crate::meta::{META_TIMEOUT, MetaGroup};
+use crate::room::{Room, Step};
 use crate::time::Ticks;
 
 /// Number of passes to wait for all founding nodes before shards are placed. Otherwise the shards
@@ -35,11 +36,19 @@ struct PlacementInput {
     factor: usize,
 }
 
+/// The last plan for the placement. Planning takes long in a large cluster, and is not repeated.
+struct Plan {
+    input: PlacementInput,
+    wanted: Vec<Vec<u64>>,
+    is_lack_logged: bool,
+}
+
 pub(crate) struct MetaDuties<'a> {
     pub(crate) local: &'a LocalNode,
     pub(crate) meta: &'a MetaGroup,
     pub(crate) health: &'a Health,
     pub(crate) membership: &'a Membership,
+    pub(crate) room: &'a Room,
 }
 
 impl MetaDuties<'_> {
@@ -47,7 +56,7 @@ impl MetaDuties<'_> {
     pub(crate) async fn run(&self) {
         let mut passes = Ticks::new(BEAT);
         let mut waited = 0;
-        let mut settled = None;
+        let mut plan = None;
         loop {
             tokio::select! {
                 biased;
@@ -71,7 +80,7 @@ impl MetaDuties<'_> {
             self.meta.group.finish_abandoned_change().await;
             self.reconcile_voters().await;
             if self.meta.uses_protocol(protocol::OLDEST) {
-                waited = self.place_shards(waited, &mut settled).await;
+                waited = self.place_shards(waited, &mut plan).await;
             }
         }
     }
@@ -228,9 +237,8 @@ impl MetaDuties<'_> {
     }
 
     /// Places all shards at first, then moves them one at a time. The shards' leaders carry out the
-    /// changes. Returns the number of passes spent waiting for founding nodes. `settled` is the
-    /// last input that needed no move: planning takes long in a large cluster, and is not repeated.
-    async fn place_shards(&self, waited: u32, settled: &mut Option<PlacementInput>) -> u32 {
+    /// changes. Returns the number of passes spent waiting for founding nodes.
+    async fn place_shards(&self, waited: u32, last_plan: &mut Option<Plan>) -> u32 {
         let (members, placed, shards) = self.meta.read(|state| {
             let members: Vec<Member> = state.members().cloned().collect();
             let placed: Vec<Vec<u64>> = (0..state.shards())
@@ -263,25 +271,61 @@ impl MetaDuties<'_> {
             absent: absent.iter().map(|member| member.node).collect(),
             factor: agreed.replication_factor,
         };
-        if settled.as_ref() == Some(&input) {
-            return 0;
-        }
-        let wanted = spread_around(&input.placed, &input.usable, &input.absent, input.factor);
-        let mut changed = 0;
-        for (shard, nodes) in (0u32..).zip(wanted) {
-            let known = &input.placed[shard as usize];
-            if *known == nodes || nodes.is_empty() {
-                continue;
+        last_plan.take_if(|plan| plan.input != input);
+        let plan = last_plan.get_or_insert_with(|| Plan {
+            wanted: spread_around(&input.placed, &input.usable, &input.absent, input.factor),
+            input,
+            is_lack_logged: false,
+        });
+        if is_first_placement {
+            for (shard, nodes) in plan.wanted.iter().enumerate() {
+                if *nodes != plan.input.placed[shard] && !nodes.is_empty() {
+                    self.place(shard, nodes.clone()).await;
+                }
             }
-            let place = Place { shard, nodes };
-            let _ = self.meta.propose(Command::Place(place), META_TIMEOUT).await;
-            changed += 1;
-            // After the first placement, only one shard is moved in a pass.
-            if !is_first_placement {
-                break;
-            }
+        } else if plan.wanted == plan.input.placed {
+            self.room.set_missing(Size::default());
+        } else {
+            self.move_one_shard(plan).await;
         }
-        *settled = (changed == 0).then_some(input);
         0
+    }
+
+    /// Takes the next step of a plan, if a node has room for it.
+    async fn move_one_shard(&self, plan: &mut Plan) {
+        let PlacementInput {
+            usable,
+            absent,
+            factor,
+            ..
+        } = &plan.input;
+        let ledger = self.room.ledger();
+        // A node reports its room within a second after it has joined.
+        let is_unknown = |member: &Member| !member.down && !ledger.has_report(member.node);
+        if self.meta.uses_protocol(protocol::ROOM) && usable.iter().any(is_unknown) {
+            return;
+        }
+        match ledger.next_step(&plan.wanted, usable, absent, *factor) {
+            Step::Place(shard, nodes) => self.place(shard, nodes).await,
+            Step::Wait { missing, planned } => {
+                self.room.set_missing(missing);
+                if !planned.is_zero() && !std::mem::replace(&mut plan.is_lack_logged, true) {
+                    let lacking = if missing.is_zero() { planned } else { missing };
+                    warn!(
+                        "some shards stay where they are, because other nodes lack {lacking} for them: \
+                           delete stored data, enlarge these nodes, or add one"
+                    );
+                }
+            }
+        }
+    }
+
+    /// If the proposal fails, the next pass repeats it.
+    async fn place(&self, shard: usize, nodes: Vec<u64>) {
+        let shard = shard as u32;
+        let _ = self
+            .meta
+            .propose(Command::Place(Place { shard, nodes }), META_TIMEOUT)
+            .await;
     }
 }

@@ -62,7 +62,7 @@ impl Checkpointer<'_> {
                 self.run_wipe(move || log.wipe()).await;
                 *wiping = Wiping::new(self.local.config.wipe_after.1);
             }
-        } else if self.local.disk.is_short() && began >= not_before && progress != last_progress {
+        } else if self.shards.room.is_own_disk_tight() && began >= not_before && progress != last_progress {
             self.wipe_shards(false).await;
             // The pass may have made room for checkpoints that store further deletions.
             let is_stored = self
@@ -82,8 +82,7 @@ impl Checkpointer<'_> {
     }
 
     async fn run_wipe(&self, work: impl FnOnce() -> Result<(), StorageError> + Send + 'static) {
-        // Passing `true` demands free space even in a cluster: a wipe is not worth a full disk.
-        let Some(_room) = self.local.disk.room_for_checkpoint(true, 0).await else {
+        let Some(_room) = self.local.disk.room_for_checkpoint(0).await else {
             return;
         };
         if self.local.lifecycle.stop.is_cancelled() {

@@ -1,16 +1,18 @@
-//! Behaviour while the disk is nearly full. A node that runs alone refuses new data and goes on
-//! with everything else until there is room. A node with peers stops when its disk is full, and the
-//! other replicas take over.
+//! The last free space of this node's disk, which only checkpoints and the log may take.
 //!
-//! The *reserve* is space that a single node occupies in advance, so that it can still start and
-//! write checkpoints when the disk is full.
+//! The *reserve* is space that the node occupies in advance, so that it can still start and write
+//! checkpoints when the disk is full.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use storage::{DiskReserve, DiskSpace};
+use storage::{DiskReserve, DiskSpace, OwnFiles};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::base::simulation_env;
+
+/// Space that a start needs before it can remove anything, for the state store's page table and new
+/// log files.
+pub(crate) const RESERVE_BYTES: u64 = 16 << 20;
 
 /// Free space that must remain after a checkpoint. A small disk gets a smaller margin, because the
 /// checkpoints that free its space have to fit into `kept_free`.
@@ -26,6 +28,8 @@ pub(crate) fn kept_free(space: DiskSpace) -> u64 {
 pub(crate) struct Disk {
     pub(crate) reserve: DiskReserve,
     is_short: AtomicBool,
+    /// Whether the files have much deleted data, which checkpoints would remove.
+    has_garbage: AtomicBool,
     /// The result of the last check.
     pub(crate) space: parking_lot::Mutex<Option<DiskSpace>>,
     /// Held while a checkpoint is written or the reserve is extended.
@@ -37,6 +41,7 @@ impl Disk {
         Self {
             reserve,
             is_short: AtomicBool::new(false),
+            has_garbage: AtomicBool::new(false),
             space: parking_lot::Mutex::default(),
             room: Mutex::default(),
         }
@@ -51,17 +56,29 @@ impl Disk {
         self.is_short.store(is_short, Ordering::Relaxed);
     }
 
+    /// Compares the files beside the log with the size of the stored data.
+    pub(crate) fn note_files(&self, own: OwnFiles, stored_bytes: u64) {
+        let has_garbage = own.all_bytes > own.log_bytes + stored_bytes + 2 * RESERVE_BYTES;
+        self.has_garbage.store(has_garbage, Ordering::Relaxed);
+    }
+
     /// Permission to extend the reserve. Returns `None` while a checkpoint is being written.
     pub(crate) fn try_room(&self) -> Option<MutexGuard<'_, ()>> {
         self.room.try_lock().ok()
     }
 
     /// Borrows from the reserve if checkpoints lack room, since only they can free the space of
-    /// deleted data. Borrows nothing below 64 KiB of free space: another program is then filling
-    /// the disk, and would take the loan. Returns false if nothing was borrowed.
+    /// deleted data. Below 64 KiB of free space, another program may be filling the disk, and would
+    /// take the loan: that risk is taken only if much can be freed. Returns false if nothing was
+    /// borrowed.
     pub(crate) async fn borrow_reserve(&self) -> bool {
+        let free_min = if self.has_garbage.load(Ordering::Relaxed) {
+            0
+        } else {
+            64 << 10
+        };
         let lacks_room =
-            |space: DiskSpace| (64 << 10..checkpoint_margin(space) * 3 / 2).contains(&space.free_bytes);
+            |space: DiskSpace| (free_min..checkpoint_margin(space) * 3 / 2).contains(&space.free_bytes);
         if !self.space.lock().is_some_and(lacks_room) {
             return false;
         }
@@ -76,13 +93,9 @@ impl Disk {
     }
 
     /// Permission to write a checkpoint of this size. Returns `None` if the disk has no room for
-    /// it. Running out of space would make the state store fail. A node that is not alone may take
-    /// that risk, since others have its data.
-    pub(crate) async fn room_for_checkpoint(&self, is_alone: bool, bytes: u64) -> Option<MutexGuard<'_, ()>> {
+    /// it. Running out of space would make the state store fail.
+    pub(crate) async fn room_for_checkpoint(&self, bytes: u64) -> Option<MutexGuard<'_, ()>> {
         let room = self.room.lock().await;
-        if !is_alone {
-            return Some(room);
-        }
         let reserve = self.reserve.clone();
         let space = simulation_env::blocking(move || reserve.space()).await;
         let is_full = matches!(space, Ok(Ok(space)) if space.free_bytes < checkpoint_margin(space).saturating_add(bytes));

@@ -73,6 +73,11 @@ impl Membership {
             unready: NodeId::encode_all(&heartbeats.unready()),
             findings,
             marks: self.local.volume.marks(),
+            room: Some(Box::new(
+                self.shards
+                    .room
+                    .exchange(request.node_id(), request.room.as_deref()),
+            )),
             ..Granted::default()
         };
         self.local.clock.add_time(&self.nodes_with_clocks(), &mut lease);

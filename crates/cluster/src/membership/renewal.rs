@@ -99,6 +99,11 @@ impl Membership {
             return LeaseAnswer::Refused;
         }
         self.draining.apply_lease(lease);
+        if !self.meta.group.leads() {
+            self.shards
+                .room
+                .learn(lease.room.as_deref().cloned().unwrap_or_default());
+        }
         self.compare_volumes(self.local.id, &lease.marks);
         self.check_data();
         // A node that has started alone serves without a catch-up, which would end the check
@@ -127,6 +132,7 @@ impl Membership {
             volume_count: self.local.volume.count(),
             health: Some(self.health.report()),
             awaited: NodeId::encode_all(&std::mem::take(&mut *self.awaited.lock())),
+            room: self.shards.room.own_report().map(Box::new),
             ..RenewLease::default()
         };
         self.local.clock.add_own_clocks(&mut request);

@@ -38,12 +38,16 @@ pub(crate) const APPLIED: &[u8] = b"a";
 const ROUTES_PER_BATCH: usize = 1_000;
 /// Number of changed routes that makes a checkpoint due immediately.
 const UNSAVED_MAX: usize = 50_000;
+/// The size of log entries that does the same.
+const UNSAVED_BYTES_MAX: u64 = 8 << 20;
 
 /// State machine of the meta group.
 pub(crate) struct Meta {
     node: NodeId,
     memory: RwLock<AppliedState>,
     checkpointed: Mutex<Option<proto::Applied>>,
+    /// Bytes of the entries applied since the last checkpoint.
+    unsaved_bytes: AtomicU64,
     store: Mutex<StateStore>,
     kv: SharedKv,
     observer: Arc<dyn Observer>,
@@ -126,6 +130,7 @@ impl Meta {
             node,
             memory: RwLock::new(memory),
             checkpointed: Mutex::new(checkpointed),
+            unsaved_bytes: AtomicU64::new(0),
             store: Mutex::new(store),
             kv,
             observer,
@@ -143,7 +148,16 @@ impl Meta {
 
     /// Whether so much has changed that the next checkpoint must not wait for its interval.
     pub(crate) fn has_much_unsaved(&self) -> bool {
-        self.read(MetaState::unsaved) >= UNSAVED_MAX
+        self.read(MetaState::unsaved) >= UNSAVED_MAX || self.unsaved_bytes() >= UNSAVED_BYTES_MAX
+    }
+
+    /// The estimated size of the next checkpoint. The state store writes a large one twice.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        2 * self.unsaved_bytes()
+    }
+
+    fn unsaved_bytes(&self) -> u64 {
+        self.unsaved_bytes.load(Ordering::Relaxed)
     }
 
     /// Removes the routes of nodes that are down. They are already *hidden* from look-ups. The
@@ -317,6 +331,8 @@ impl Machine for Meta {
         let meta = match payload {
             None => None,
             Some(payload) => {
+                self.unsaved_bytes
+                    .fetch_add(payload.len() as u64, Ordering::Relaxed);
                 let command = MetaCommand::decode(payload).map_err(io::Error::other)?;
                 if command.command.is_none() {
                     return Err(io::Error::other(
@@ -364,10 +380,12 @@ impl Machine for Meta {
 
     fn checkpoint(&self) -> Result<proto::Applied, StorageError> {
         let mut store = self.store.lock();
+        let saved_bytes = self.unsaved_bytes();
         let (changes, applied) = self.take_dirty();
         let place = (APPLIED.to_vec(), Some(applied.encode_to_vec()));
         store.apply(changes.into_iter().chain([place]))?;
         self.kv.checkpoint()?;
+        self.unsaved_bytes.fetch_sub(saved_bytes, Ordering::Relaxed);
         *self.checkpointed.lock() = Some(applied.clone());
         Ok(applied)
     }

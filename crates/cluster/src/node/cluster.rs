@@ -14,6 +14,7 @@ use super::Node;
 use crate::base::FaultInjection;
 use crate::membership::Hold;
 use crate::ops::Ops;
+use crate::room::Room;
 use crate::routes::Routes;
 use crate::sessions::Sessions;
 use crate::shard::Shards;
@@ -130,10 +131,10 @@ impl Cluster {
         self.0.meta.protocol()
     }
 
-    /// Whether the node refuses new data because its disk is nearly full. Always false unless the
-    /// node is alone.
-    pub fn is_short_of_disk(&self) -> bool {
-        self.0.local.is_short_of_disk()
+    /// The disk space and memory that the cluster has left for stored data.
+    #[inline]
+    pub fn room(&self) -> &Room {
+        &self.0.shards.room
     }
 
     /// Free and total bytes of the data directory's volume, as of the last check.

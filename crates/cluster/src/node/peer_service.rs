@@ -547,7 +547,10 @@ fn raft_failure(error: ReplicaError) -> call_response::Body {
         return failed(Reason::NoReplica, None);
     }
     let detail = error.to_string();
-    warn!(detail, "handling a raft request failed");
+    // The sender repeats a snapshot often, and the full disk is in the log already.
+    if !matches!(error, ReplicaError::NoRoom) {
+        warn!(detail, "handling a raft request failed");
+    }
     call_response::Body::Failed(unknown(detail))
 }
 

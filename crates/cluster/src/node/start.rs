@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use cluster_proto::{Incarnation, Introduction, NodeId, ShardId};
+use cluster_proto::{Incarnation, Introduction, NodeId, ShardId, Size};
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
@@ -18,7 +18,8 @@ use crate::base::{
 };
 use crate::duties::damage;
 use crate::local::{
-    Disk, Lease, Lifecycle, Links, LocalNode, NodeIdentity, Volume, first_series, open_data_dir,
+    Disk, Lease, Lifecycle, Links, LocalNode, NodeIdentity, RESERVE_BYTES, Volume, first_series, kept_free,
+    open_data_dir,
 };
 use crate::membership::{OtherCluster, other_cluster};
 use crate::meta::{Meta, MetaGroup};
@@ -78,7 +79,7 @@ impl Cluster {
         };
         started.map_err(|error| match error {
             StartError::Damaged(damage) => damage::request_repair(&data_dir, &config, damage, refusal),
-            error => error,
+            error => with_lack_of_disk(error, &config),
         })
     }
 
@@ -116,6 +117,10 @@ impl Cluster {
 fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartError> {
     let reserve = DiskReserve::new(&config.files, data_dir.path());
     reserve.release().map_err(storage_failed)?;
+    let disk = reserve.space().map_err(storage_failed)?;
+    if disk.free_bytes < kept_free(disk) {
+        RaftLog::remove_spare_files(&config.files, &data_dir.path().join("log")).map_err(storage_failed)?;
+    }
     if data_dir
         .renew_if_released(config.shards)
         .map_err(storage_failed)?
@@ -129,7 +134,7 @@ fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartErr
             configured: config.shards,
         });
     }
-    let for_disk = LogOptions::for_disk(reserve.space().map_err(storage_failed)?.total_bytes);
+    let for_disk = LogOptions::for_disk(disk.total_bytes);
     let options = LogOptions {
         file_bytes: for_disk.file_bytes.min(config.log_file_bytes),
         collect_bytes: for_disk.collect_bytes.min(config.log_collect_bytes),
@@ -159,6 +164,20 @@ fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartErr
         kv,
         segments,
     })
+}
+
+/// Adds the space that the node lacks to an error of its files, if the disk is full.
+fn with_lack_of_disk(error: StartError, config: &Config) -> StartError {
+    if !matches!(error, StartError::Storage(_) | StartError::Group { .. }) {
+        return error;
+    }
+    match DiskReserve::new(&config.files, &config.data_dir).space() {
+        Ok(disk) if disk.free_bytes < kept_free(disk).min(RESERVE_BYTES) => {
+            let lacking = Size::new(kept_free(disk) + RESERVE_BYTES - disk.free_bytes, 0);
+            StartError::Storage(format!("{error}. This node lacks {lacking}"))
+        }
+        _ => error,
+    }
 }
 
 /// The damage behind a group's failure, if there is any. openraft passes on only its text.

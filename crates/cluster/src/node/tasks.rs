@@ -7,7 +7,7 @@ use tracing::{debug, error};
 
 use super::Node;
 use crate::base::simulation_env;
-use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Rejoin, Repair, ShardDuties, clock_record, pulse};
+use crate::duties::{Checkpointer, MetaDuties, Rejoin, Repair, RoomWatch, ShardDuties, clock_record, pulse};
 use crate::local::LifeEvent;
 use crate::shard::ShardTarget;
 use crate::ticket_keys::KeySharing;
@@ -48,7 +48,7 @@ impl Node {
         self.spawn_endless(async |node| node.health.run_watch(&node.shards).await);
         self.spawn(async |node| clock_record::run(&node.local, &node.meta).await);
         self.spawn(async |node| node.ops.run_measure().await);
-        self.spawn(async |node| node.disk_watch().run().await);
+        self.spawn(async |node| node.room_watch().run().await);
         self.spawn_endless(async |node| node.repair().run().await);
         self.spawn_endless(async |node| {
             let has_grown = || _ = node.membership.handle(LifeEvent::RoutesAnnounced);
@@ -83,9 +83,10 @@ impl Node {
         }
     }
 
-    fn disk_watch(&self) -> DiskWatch<'_> {
-        DiskWatch {
+    fn room_watch(&self) -> RoomWatch<'_> {
+        RoomWatch {
             local: &self.local,
+            meta: &self.meta,
             shards: &self.shards,
         }
     }
@@ -114,6 +115,7 @@ impl Node {
             meta: &self.meta,
             health: &self.health,
             membership: &self.membership,
+            room: &self.shards.room,
         }
     }
 

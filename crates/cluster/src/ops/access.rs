@@ -6,6 +6,7 @@ use cluster_proto::{ChangeAccess, meta_command::Command};
 
 use super::Ops;
 use crate::base::ProposeError;
+use crate::room::Resource;
 use crate::time::Clock;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -17,9 +18,9 @@ pub enum ChangeError {
     /// [`refusal`](cluster_state::access::refusal).
     #[error("{0}")]
     Refused(String),
-    /// A single node has no room for more users.
-    #[error("the disk is nearly full: free some space")]
-    DiskFull,
+    /// The cluster has no room for more users.
+    #[error("{}", .0.advice())]
+    NoRoom(Resource),
     /// The outcome is unknown.
     #[error("the change may or may not be stored ({0}): check `flotilla ctl cluster status`, and repeat it")]
     Unconfirmed(#[from] ProposeError),
@@ -32,10 +33,16 @@ impl Ops {
     /// # Errors
     /// The change was refused, or not confirmed in time.
     pub async fn change_access(&self, mut change: ChangeAccess) -> Result<(), ChangeError> {
-        // Access can still be taken away on a full disk.
-        let adds_users = change.users.iter().any(|user| user.exists != Some(true));
-        if adds_users && self.local.is_short_of_disk() {
-            return Err(ChangeError::DiskFull);
+        // Passwords can still be changed, and access taken away, while the cluster is full.
+        let growth = self
+            .meta
+            .read(|state| state.access().users().growth(&change.users));
+        if !growth.is_zero() {
+            self.shards
+                .room
+                .admit(growth)
+                .await
+                .map_err(ChangeError::NoRoom)?;
         }
         change.keeps_earlier_rules = true;
         change.now_ms = self.local.clock.now_ms();

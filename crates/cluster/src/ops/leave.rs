@@ -1,6 +1,6 @@
 //! Permanent removal of one node. `scale_in` removes several, one after the other.
 
-use cluster_proto::NodeId;
+use cluster_proto::{NodeId, Size};
 
 use super::Ops;
 use super::status::Status;
@@ -42,6 +42,11 @@ pub enum MemberRefusal {
         "{0} has no leader with a majority, or its voters are changing: start the nodes that are down, and try again"
     )]
     Unsettled(String),
+    /// The nodes that stay have no room for the copies.
+    #[error(
+        "the nodes that stay lack {0} for the shards' copies: delete stored data, enlarge them, or add a node"
+    )]
+    NoRoom(Size),
     /// Any other obstacle.
     #[error("{0}")]
     Other(String),
@@ -56,8 +61,19 @@ impl Ops {
     pub async fn leave(&self, node: NodeId, terms: LeaveTerms) -> Result<(), MemberRefusal> {
         let factor = self.meta.agreed().replication_factor;
         match check_leave(&self.status(), node, factor, terms)? {
-            LeaveState::Staying => self.request_leave(node).await,
+            LeaveState::Staying => {
+                self.require_room_without(&[node])?;
+                self.request_leave(node).await
+            }
             LeaveState::Leaving | LeaveState::Left => Ok(()),
+        }
+    }
+
+    /// Checks that the other nodes have room for the copies of these.
+    pub(super) fn require_room_without(&self, going: &[NodeId]) -> Result<(), MemberRefusal> {
+        match self.shards.room.missing_without(going) {
+            missing if missing.is_zero() => Ok(()),
+            missing => Err(MemberRefusal::NoRoom(missing)),
         }
     }
 

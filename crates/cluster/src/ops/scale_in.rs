@@ -52,7 +52,14 @@ impl Ops {
         }
         let status = self.status();
         let mut found = plan(&status, to, copies)?;
+        if found.state == ScaleInState::Ready {
+            self.require_room_without(&Vec::from_iter(found.going.iter().map(|member| member.node)))?;
+        }
         found.warning = lost_protection(&status, &found.going, factor);
+        let missing = self.shards.room.missing_for_copies();
+        if !missing.is_zero() && found.state == ScaleInState::Leaving {
+            found.warning = Some(MemberRefusal::NoRoom(missing).to_string());
+        }
         if found.state == ScaleInState::Done && !has_copies(&status, factor) {
             found.state = ScaleInState::Settling;
         }

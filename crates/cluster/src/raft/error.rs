@@ -10,7 +10,9 @@ use super::types::TypeConfig;
 pub(crate) enum ReplicaError {
     #[error("this replica has promised its leader to elect no other")]
     Promised,
-    #[error("the receiver's disk has no room for the snapshot: enlarge it, or empty its data directory")]
+    #[error(
+        "the receiver's disk has no room for the snapshot: enlarge it, remove other files, or delete stored data"
+    )]
     NoRoom,
     #[error(transparent)]
     Ended(#[from] Fatal<TypeConfig>),

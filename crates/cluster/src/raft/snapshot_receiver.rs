@@ -74,7 +74,7 @@ impl Receiver {
             unfinished.records.clear();
         }
         unfinished.last_chunk = now;
-        if let Err(error) = unfinished.require_room() {
+        if let Err(error) = unfinished.require_room(&chunk.bodies) {
             *slot = Some(unfinished);
             return Err(error);
         }
@@ -119,13 +119,15 @@ impl Unfinished {
         }
     }
 
-    /// Fails if the disk is nearly full, because the node's other shards need the rest.
-    fn require_room(&self) -> Result<(), ReplicaError> {
-        let Some(bodies) = &self.bodies else {
+    /// Fails if new bodies would take the space that the node's other shards need. They may
+    /// take half of what a full disk keeps free, since the snapshot replaces outdated messages.
+    fn require_room(&self, new: &[proto::Record]) -> Result<(), ReplicaError> {
+        let bytes: usize = new.iter().map(|body| body.value.len()).sum();
+        let (Some(bodies), 1..) = (&self.bodies, bytes) else {
             return Ok(());
         };
         let space = bodies.space()?;
-        if space.free_bytes < kept_free(space) {
+        if space.free_bytes < kept_free(space) / 2 + bytes as u64 {
             return Err(ReplicaError::NoRoom);
         }
         Ok(())

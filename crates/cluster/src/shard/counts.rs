@@ -41,6 +41,7 @@ impl Shards {
     pub(crate) fn shards_of_measure(&self, measure: &Measure) -> Range<u16> {
         match measure.topic.as_str() {
             "" => 0..self.count(),
+            _ if measure.kind() == Kind::Receivers => 0..self.count(),
             topic => self.shards_of_filter(topic),
         }
     }
@@ -84,6 +85,10 @@ impl Shards {
     fn amount_in(&self, shard: ShardId, machine: &Shard, measure: &Measure) -> Amount {
         let (count, bytes) = match (measure.kind(), measure.owner.as_str(), measure.topic.as_str()) {
             (_, "", "") => return measure.of_totals(&machine.totals()),
+            (Kind::Receivers, _, topic) => {
+                let share = self.room.fair_share();
+                return machine.read(|state| state.receivers(topic, measure.message_bytes, share.as_ref()));
+            }
             (Kind::Sessions, tenant, _) => (machine.read(|state| state.sessions_in(tenant)), 0),
             (Kind::Timers, owner, "") => return machine.read(|state| state.timers_of(owner)),
             (Kind::Retained, ..) if !measure.timer.is_empty() => (

@@ -109,12 +109,16 @@ impl Shards {
         })
     }
 
+    /// Whether this node can append entries. The time is known shortly after the start. On a full
+    /// disk, entries would pile up in the log's memory.
+    fn may_write(&self) -> bool {
+        self.local.clock.is_known() && !self.local.disk.reserve.is_waited_for()
+    }
+
     async fn take_own(&self, slot: &Slot, entry: ProposedEntry) {
         let proposer = slot.proposer.clone();
         let number = entry.number;
-        // Do not propose while the disk is full: entries would pile up in the log's memory.
-        let may_write = self.local.clock.is_known() && !self.local.disk.reserve.is_waited_for();
-        let (Some(group), true) = (slot.led_here(), may_write) else {
+        let (Some(group), true) = (slot.led_here(), self.may_write()) else {
             return proposer.finished(number, Err(()));
         };
         let is_transient = entry
@@ -147,8 +151,8 @@ impl Shards {
         if !group.leads() {
             return reply.send(failed(Reason::NotLeader, group.leader()));
         }
-        if !self.local.clock.is_known() {
-            // The time is known shortly after the start. The other node tries again.
+        if !self.may_write() {
+            // The other node tries again.
             return reply.send(slot.refusal(Reason::NoQuorum));
         }
         let payload = Payload {

@@ -23,6 +23,7 @@ mod stopped;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod unwritten;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -45,6 +46,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use storage::{GroupId, GroupLog, SegmentDir, SegmentKey, Segments, SharedKv, StorageError};
 use tokio::sync::watch;
+use unwritten::EntrySize;
 
 use bodies::BodyReader;
 use checkpoint::Disk;
@@ -121,8 +123,10 @@ pub(crate) struct Shard {
     dead_bytes_max: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
     log_bytes: AtomicU64,
-    /// The part of `log_bytes` that is message bodies.
+    /// The part of `log_bytes` that is stored message bodies.
     body_bytes: AtomicU64,
+    /// The estimated size of the changes of the state since the last checkpoint.
+    state_bytes: AtomicU64,
     /// Bytes of message bodies that the last checkpoint refers to, and that are only in the log.
     unspilled_bytes: AtomicU64,
     /// [`ShardState::pinned_bytes`] as of the last complete checkpoint.
@@ -203,6 +207,7 @@ impl Shard {
             dead_bytes_max: AtomicU64::new(u64::MAX),
             log_bytes: AtomicU64::new(0),
             body_bytes: AtomicU64::new(0),
+            state_bytes: AtomicU64::new(0),
             has_effects: AtomicBool::new(false),
             leads: AtomicBool::new(false),
             ticked_ms: AtomicU64::new(0),
@@ -239,18 +244,6 @@ impl Shard {
 
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Maximum size of the next checkpoint: entries since the last one, and older message bodies
-    /// that are only in the log.
-    pub(crate) fn unwritten_bytes(&self) -> u64 {
-        self.log_bytes() + self.unspilled_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Maximum size of the next checkpoint without message bodies, which can wait in the log.
-    pub(crate) fn unwritten_state_bytes(&self) -> u64 {
-        self.log_bytes()
-            .saturating_sub(self.body_bytes.load(Ordering::Relaxed))
     }
 
     /// Reads the state together with the index of the last applied entry.
@@ -417,7 +410,6 @@ impl Shard {
                 continue;
             };
             let bytes = publication.payload.len();
-            self.body_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             // A timer's body is not needed soon.
             if publication.timer.is_some() {
                 continue;
@@ -629,6 +621,7 @@ impl Shard {
             now_ms,
             shard: self.id.0,
         };
+        let mut size = EntrySize::new(bytes, &commands);
         for mut command in commands {
             detach_from_entry(&self.node.bodies, &mut command, bytes);
             responses.push(memory.state.apply(&context, command, &mut effects));
@@ -636,6 +629,8 @@ impl Shard {
         }
         memory.state.end_entry(&context, &mut effects);
         fault!(self.node.faults, corrupts_shards => memory.state.break_invariant());
+        size.add_results(&responses, &effects);
+        self.note_unwritten(size);
         // Store the bodies before the lock is released: readers of the queues need them.
         self.keep_bodies(&mut effects, bytes);
         self.node.note_filters(self.id, &memory.state);
@@ -648,7 +643,6 @@ impl Shard {
         readers::add_owners(&mut readers, &effects);
         fault!(self.node.faults, forgets_readers => readers = Readers::Only(Vec::new()));
         self.note_outbox(outbox_marks);
-        self.log_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.deliver(effects);
         Responses {
             index,

@@ -215,11 +215,13 @@ impl Streams {
         partition: usize,
         records: Vec<(RestoreRecord, StreamRecord)>,
     ) -> Result<u64, StreamError> {
-        if self.local.is_short_of_disk() {
-            return Err(StreamError::Conflict(
-                "the disk is nearly full: free some space".to_owned(),
-            ));
-        }
+        let bytes: usize = records.iter().map(|(_, record)| record.publication.len()).sum();
+        let admitted = self
+            .shards
+            .room
+            .admit(cluster_proto::Size::new(bytes as u64, 0))
+            .await;
+        admitted.map_err(|lacking| StreamError::Conflict(lacking.advice().to_owned()))?;
         let command = |(mut restore, record): (RestoreRecord, StreamRecord)| {
             restore.has_failure = restore.dead_letter.is_some();
             let failures = Vec::from_iter(restore.dead_letter.take());

@@ -43,7 +43,7 @@ pub(super) struct Samples {
     busy: Mutex<Vec<u64>>,
 }
 
-/// The facts of a partition. Its blocks are listed only if a limit may apply, since that takes time.
+/// The facts of a partition. Listing its blocks takes time, and is done only if a limit may apply.
 fn facts_with_order(partition: &Partition, may_be_trimmed: bool) -> PartitionFacts {
     let order = if may_be_trimmed {
         partition.trim_order()
@@ -180,7 +180,7 @@ impl Streams {
         others.chain([self.local_facts()]).collect()
     }
 
-    /// Lets deleted messages stay in the files only as far as the disk budget has room for them.
+    /// Lets deleted messages stay in the files only as far as the disk and its budget have room.
     fn limit_files(&self, facts: &NodeStreams) {
         // The node has not measured its volume yet.
         if facts.bytes_max == 0 {
@@ -188,7 +188,11 @@ impl Streams {
         }
         let used: u64 = facts.partitions.iter().map(|facts| facts.bytes).sum();
         let free = facts.bytes_max.saturating_sub(used);
-        let room = free.max(facts.bytes_max / DELETED_BYTES_DIVISOR);
+        let room = if self.shards.room.is_own_disk_tight() {
+            0
+        } else {
+            free.max(facts.bytes_max / DELETED_BYTES_DIVISOR)
+        };
         let replicas: Vec<_> = self.shards.replicas().collect();
         for replica in &replicas {
             replica.machine.limit_dead_bytes(room / replicas.len() as u64);

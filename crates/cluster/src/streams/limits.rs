@@ -28,7 +28,7 @@ const KEEPING_UP_MS: u64 = 3000;
 /// Small backlogs may together take the budget divided by this, even at the ceiling. So a few long
 /// jobs do not make a group refuse messages.
 const SMALL_BACKLOGS_DIVISOR: u64 = 16;
-/// A refusal that has lapsed already. A `Trim` with it neither drops nor refuses unfinished messages.
+/// A refusal that has lapsed. A `Trim` with it neither drops nor refuses unfinished messages.
 const LAPSED_REFUSAL_MS: u64 = 1;
 /// A stream counts as being at its limit if it lacks at most the limit divided by this, or a block.
 const AT_LIMIT_DIVISOR: u64 = 8;
@@ -112,10 +112,6 @@ impl Sizes<'_> {
 
     /// The ids of the streams that further messages do not enlarge, because they are at a limit and
     /// drop their oldest messages there. That has to hold for each of a stream's partitions.
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "the verdict on room does not use it yet")
-    )]
     pub(super) fn rotating(&self) -> Vec<u64> {
         let nearly = |limit: u64| limit.saturating_sub((limit / AT_LIMIT_DIVISOR).max(Block::BYTES));
         let mut full = self.above_own_limit(&self.led(), &|facts| facts.bytes, nearly);

@@ -138,6 +138,7 @@ impl Streams {
             now_ms: self.local.clock.now_ms(),
             faults: self.faults(),
         };
+        self.shards.room.set_rotating(sizes.rotating());
         let trims = sizes.trims(ceiling);
         let commands = trims.into_iter().filter_map(|((stream, shard), trim)| {
             let command = Action::Trim(trim).command(stream, 0, None);

@@ -62,8 +62,8 @@ fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
     (new != old).then_some(new)
 }
 
-/// The keys of a block whose values the stream does not have. Omitted keys count with their default,
-/// unless they stand for the stream's present value.
+/// The keys of a block whose values the stream does not have. Omitted keys count with their
+/// default, unless they stand for the stream's present value.
 pub(super) fn differences(block: &Stream, present: &proto::Stream) -> Vec<ConfigDifference> {
     let mut block = block.clone();
     block.name.clone_from(&present.name);

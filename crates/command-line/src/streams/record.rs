@@ -20,8 +20,8 @@ pub(super) struct DeclaredBlocks {
 }
 
 impl DeclaredBlocks {
-    /// Reads the file. Without it, the `configured` blocks count as declared, so that they change no
-    /// existing stream.
+    /// Reads the file. Without it, the `configured` blocks count as declared, so that they change
+    /// no existing stream.
     pub(super) async fn load(data_dir: &Path, configured: Blocks) -> Self {
         let path = data_dir.join(FILE_NAME);
         let source = path.clone();

@@ -41,7 +41,9 @@ pub(super) struct Inbound<'a> {
 
 /// Whether the received messages wait for space on the disk.
 pub(super) fn waits_for_disk(context: &Context) -> bool {
-    context.operator.cluster().is_short_of_disk() && context.health.failure_of(Source::Inbound).is_some()
+    let verdict = context.operator.cluster().room().verdict();
+    let lacks_room = verdict.refuses_messages.is_some() || verdict.fair_share.is_some();
+    lacks_room && context.health.failure_of(Source::Inbound).is_some()
 }
 
 impl<'a> Inbound<'a> {

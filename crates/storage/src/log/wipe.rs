@@ -3,24 +3,43 @@
 //! The engine itself removes files only from a large log, and keeps them for reuse. So the live
 //! entries are copied to a new file, and all others are deleted.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use raft_engine::internals::LogQueue;
 
 use super::RaftLog;
 use super::truncation::{LogFileName, Queue};
-use crate::StorageError;
 use crate::files::failed;
+use crate::{Files, StorageError};
 
 /// Free space that must remain beside the copies. The engine cannot give up in the middle.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
+fn is_kept_for_reuse(path: &Path) -> bool {
+    path.extension().is_some_and(|end| end == "reserved")
+}
+
 impl RaftLog {
+    /// Deletes the files that a closed log keeps for reuse, to make room for a start.
+    pub fn remove_spare_files(files: &Files, directory: &Path) -> Result<(), StorageError> {
+        let mount = files.mount();
+        if !mount.exists(directory) {
+            return Ok(());
+        }
+        let mut spare = mount.list(directory).map_err(failed(directory))?;
+        spare.retain(|path| is_kept_for_reuse(path));
+        spare.sort();
+        for path in &spare {
+            mount.remove(path).map_err(failed(path))?;
+        }
+        mount.sync_directory(directory)
+    }
+
     /// Leaves no purged entry in the files. Writes go on meanwhile. Do not call it during
     /// [`Self::collect_garbage`]. May block for long.
     pub fn wipe(&self) -> Result<(), StorageError> {
         // The next file must not be an old one with its content.
-        self.erase_spare_files()?;
+        self.erase_spare_files(0)?;
         let directory = self.files.directory();
         if self.files.mount().space(directory)?.free_bytes < 2 * self.size_on_disk() + FREE_BYTES_MIN {
             return Err(StorageError::NoSpace {
@@ -28,7 +47,13 @@ impl RaftLog {
             });
         }
         self.writer.guard(|| self.copy_live_entries())?;
-        self.erase_spare_files()
+        self.erase_spare_files(0)
+    }
+
+    /// Deletes the spare files that a burst has left behind, down to [`Self::steady_bytes`]. Do not
+    /// call it during [`Self::collect_garbage`]. Blocks.
+    pub fn shrink(&self) -> Result<(), StorageError> {
+        self.erase_spare_files(self.steady_bytes())
     }
 
     fn copy_live_entries(&self) -> Result<(), StorageError> {
@@ -54,18 +79,25 @@ impl RaftLog {
         })
     }
 
-    /// Deletes the files that the engine keeps for reuse, the oldest first.
-    fn erase_spare_files(&self) -> Result<(), StorageError> {
-        let directory = self.files.directory();
+    /// Deletes the files that the engine keeps for reuse, the oldest first, while the log takes more
+    /// than `kept_bytes`.
+    fn erase_spare_files(&self, kept_bytes: u64) -> Result<(), StorageError> {
+        let (mount, directory) = (self.files.mount(), self.files.directory());
         let spare = self.writer.between_writes(|| {
             let (first, _) = self.engine.file_span(LogQueue::Append);
             let is_spare = |path: &PathBuf| match LogFileName::parse(path) {
                 Some(name) => name.queue == Queue::Append && name.number < first,
-                None => path.extension().is_some_and(|end| end == "reserved"),
+                None => is_kept_for_reuse(path),
             };
-            let mut spare = self.files.mount().list(directory)?;
+            let mut spare = mount.list(directory)?;
             spare.retain(is_spare);
             spare.sort();
+            let mut bytes = mount.allocated_bytes(directory);
+            spare.retain(|path| {
+                let is_surplus = bytes >= kept_bytes;
+                bytes = bytes.saturating_sub(mount.allocated_bytes(path));
+                is_surplus
+            });
             self.files.keep_from_reuse(&spare);
             Ok(spare)
         });

@@ -11,6 +11,7 @@ use rand::rngs::SmallRng;
 use super::content::Content;
 use super::names::{FileNumber, Names};
 use super::trees::{Batch, Trees};
+use crate::DiskSpace;
 
 /// The error number ENOSPC.
 const NO_SPACE: i32 = 28;
@@ -27,6 +28,8 @@ pub(super) struct Disk {
     pub(super) power_fails_at: Option<u64>,
     pub(super) fail_next_sync: bool,
     pub(super) full: bool,
+    /// The size of the disk. Without one, it is too large to be filled.
+    pub(super) capacity: Option<u64>,
     pub(super) refused: u64,
     pub(super) forgetful: bool,
     pub(super) before_sync: Option<Arc<dyn Fn() + Send + Sync>>,
@@ -48,6 +51,7 @@ impl Disk {
             power_fails_at: None,
             fail_next_sync: false,
             full: false,
+            capacity: None,
             refused: 0,
             forgetful: false,
             before_sync: None,
@@ -96,16 +100,44 @@ impl Disk {
         !self.dead
     }
 
-    fn require_space(&mut self) -> io::Result<()> {
-        self.refused += u64::from(self.full);
-        if self.full {
+    /// The size of the files and stores below a directory.
+    pub(super) fn allocated_bytes(&self, directory: &Path) -> u64 {
+        let files = self.names.files_below(directory);
+        let contents = files.filter_map(|file| self.contents.get(&file));
+        let stores = self.stores.iter().filter(|(path, _)| path.starts_with(directory));
+        contents.map(|content| content.length() as u64).sum::<u64>()
+            + stores.map(|(_, trees)| trees.bytes()).sum::<u64>()
+    }
+
+    pub(super) fn space(&self) -> DiskSpace {
+        let total_bytes = self.capacity.unwrap_or(1 << 40);
+        let used_bytes = match self.capacity {
+            _ if self.full => total_bytes,
+            Some(_) => self.allocated_bytes(Path::new("")),
+            None => 0,
+        };
+        DiskSpace {
+            free_bytes: total_bytes.saturating_sub(used_bytes),
+            total_bytes,
+        }
+    }
+
+    /// Whether the capacity has room for more bytes.
+    pub(super) fn can_hold(&self, more: usize) -> bool {
+        self.capacity.is_none() || self.space().free_bytes >= more as u64
+    }
+
+    /// Fails if the disk is full, or has no room for `more` bytes.
+    fn require_space(&mut self, more: usize) -> io::Result<()> {
+        if self.full || more > 0 && !self.can_hold(more) {
+            self.refused += 1;
             return Err(io::Error::from_raw_os_error(NO_SPACE));
         }
         Ok(())
     }
 
     pub(super) fn create(&mut self, path: &Path) -> io::Result<FileNumber> {
-        self.require_space()?;
+        self.require_space(1)?;
         let file = match self.names.get(path) {
             Some(file) => {
                 self.content_mut(file)?.set_length(0);
@@ -168,7 +200,7 @@ impl Disk {
     }
 
     pub(super) fn write(&mut self, file: FileNumber, offset: usize, bytes: &[u8]) -> io::Result<()> {
-        self.require_space()?;
+        self.require_space((offset + bytes.len()).saturating_sub(self.content(file)?.length()))?;
         self.content_mut(file)?.write(offset, bytes);
         self.count();
         Ok(())
@@ -200,7 +232,7 @@ impl Disk {
     }
 
     pub(super) fn apply(&mut self, store: &Path, batch: Batch) -> io::Result<()> {
-        self.require_space()?;
+        self.require_space(1)?;
         self.stores.entry(store.to_path_buf()).or_default().apply(batch);
         self.count();
         Ok(())

@@ -85,14 +85,12 @@ impl Mounted {
         self.with(|disk| disk.read(path))
     }
 
-    /// Returns the free space: all of the disk, or none if it is full.
     pub(crate) fn space(&self) -> DiskSpace {
-        let total_bytes = 1 << 40;
-        let free_bytes = if self.disk.0.lock().full { 0 } else { total_bytes };
-        DiskSpace {
-            free_bytes,
-            total_bytes,
-        }
+        self.disk.0.lock().space()
+    }
+
+    pub(crate) fn allocated_bytes(&self, path: &Path) -> u64 {
+        self.disk.0.lock().allocated_bytes(path)
     }
 
     pub(crate) fn list(&self, directory: &Path) -> Vec<PathBuf> {
@@ -252,7 +250,9 @@ impl WriteExt for SimulatedFile {
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        if offset + size > self.length()? {
+        let more = (offset + size).saturating_sub(self.length()?);
+        // The engine ignores a failure, so a disk that is too small allocates nothing.
+        if more > 0 && self.mounted.disk.0.lock().can_hold(more) {
             self.set_length(offset + size)
         } else {
             Ok(())

@@ -41,6 +41,14 @@ impl Names {
         below.cloned().collect()
     }
 
+    pub(super) fn files_below(&self, directory: &Path) -> impl Iterator<Item = FileNumber> {
+        let below = self
+            .current
+            .iter()
+            .filter(move |(path, _)| path.starts_with(directory));
+        below.map(|(_, file)| *file)
+    }
+
     pub(super) fn create(&mut self, path: &Path, file: FileNumber) {
         self.push(file, None, Some(path));
     }

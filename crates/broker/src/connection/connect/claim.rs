@@ -589,7 +589,7 @@ async fn ask_for_session<'a>(
         &node.cluster,
         limits,
         tenant,
-        node.refuses_persistence().filter(|_| is_persistent),
+        node.refuses_state().filter(|_| is_persistent),
     )
 }
 

@@ -14,16 +14,13 @@ use super::{Origin, PendingConnection, Refusal, SHORT_OF_MEMORY, rejection_of};
 use crate::auth::author;
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::connection::asking;
-use crate::limits::refusal::Rejected;
+use crate::limits::refusal::{Limited, Rejected, SHORT_OF_DISK};
 use crate::net::Stream;
-use crate::node::Node;
+use crate::node::{Node, SMALL_WILL_BYTES, size_of_state};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::to_owned;
 use crate::routing::position::Position;
 use crate::routing::sender_properties::Sender;
-
-/// Maximum size of a persistent session's will while memory is short.
-const BYTES_WHILE_SHORT: usize = 1024;
 
 pub(super) struct CheckedWill {
     /// The topic that access rules apply to.
@@ -87,19 +84,21 @@ async fn check(
     // The expiry starts when the will is published.
     message.expires_at = None;
     node.count(node.uncounted(&[&message], &owner)).await;
-    if let Err(limited) = node.may_keep(&message, &owner) {
+    if let Err(limited) = node.may_keep(&message, &owner, None) {
         node.metrics.limited(limited);
         return Err(refuse(ReasonCode::QuotaExceeded, limited.lack_of_room()));
     }
     let is_persistent = handshake.session_expiry_interval > 0;
-    if is_persistent && node.overload.refuses_persistence() && message.publication.size() > BYTES_WHILE_SHORT
-    {
-        return Err(Refusal::new(
-            Rejected::Overload,
-            version,
-            ReasonCode::ServerBusy,
-            SHORT_OF_MEMORY,
-        ));
+    if let Err(limited) = admit_size(node, &message, is_persistent).await {
+        return Err(match limited {
+            Limited::Disk => Refusal::new(Rejected::Disk, version, ReasonCode::QuotaExceeded, SHORT_OF_DISK),
+            _ => Refusal::new(
+                Rejected::Overload,
+                version,
+                ReasonCode::ServerBusy,
+                SHORT_OF_MEMORY,
+            ),
+        });
     }
     let stored = proto::Will {
         publication: Some(Position::WILL.stamp(to_owned(&message, client, &owner))),
@@ -113,6 +112,20 @@ async fn check(
         topic: will.publication.topic().clone(),
         stored,
     })))
+}
+
+/// Checks that there is room for a will that is not small. One that ends with its connection, and
+/// leaves nothing behind, needs only the cluster's room, whatever this node's own load.
+async fn admit_size(node: &Node, will: &LiveMessage, is_persistent: bool) -> Result<(), Limited> {
+    let bytes = will.publication.size();
+    if bytes <= SMALL_WILL_BYTES {
+        return Ok(());
+    }
+    if (is_persistent || will.has_owner()) && node.overload.refuses_persistence() {
+        return Err(Limited::Overload);
+    }
+    // Boxed, because few connections get here.
+    Ok(Box::pin(node.cluster.room().admit(size_of_state(bytes))).await?)
 }
 
 /// Returns false if the client connects without its will.

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use cluster::ProposeError;
-use cluster::proto::ShardResponse;
+use cluster::proto::{ShardResponse, Size};
 use mqtt_codec::{PacketId, ReasonCode};
+use mqtt_session::ProtocolError;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -18,10 +19,11 @@ use super::{HeldPublish, Publishing};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
+use crate::limits::refusal::Limited;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute;
 use crate::routing::mailbox::{Event, Mailbox};
-use crate::routing::proposal::AckTracker;
+use crate::routing::proposal::{AckTracker, Uptake};
 use crate::routing::publisher::Outgoing;
 
 /// A publish that waits for several destinations, or for a shard to report that it has no receiver.
@@ -29,8 +31,8 @@ pub(super) struct PartialAck {
     packet_id: PacketId,
     missing: usize,
     worst: ReasonCode,
-    /// Whether at least one destination had room for the message.
-    has_room: bool,
+    /// The best result of the destinations that have answered.
+    uptake: Uptake,
 }
 
 impl PartialAck {
@@ -40,7 +42,7 @@ impl PartialAck {
             packet_id,
             missing,
             worst: code,
-            has_room: false,
+            uptake: Uptake::QueuesFull,
         }
     }
 }
@@ -89,7 +91,7 @@ impl Publishing {
                     mailbox.answer(Event::Committed {
                         packet_ids,
                         reason_code,
-                        without_room: SmallVec::new(),
+                        untaken: SmallVec::new(),
                         began,
                     });
                 },
@@ -104,7 +106,7 @@ impl Publishing {
         client: &mut Client,
         packet_ids: &[PacketId],
         reason_code: ReasonCode,
-        without_room: &[PacketId],
+        untaken: &[(PacketId, Uptake)],
         began: Instant,
     ) -> Result<(), End> {
         self.work.batches_under_way -= 1;
@@ -123,7 +125,7 @@ impl Publishing {
             return Err(End::Unavailable);
         }
         for packet_id in packet_ids {
-            self.answered(client, *packet_id, reason_code, !without_room.contains(packet_id));
+            self.answered(client, *packet_id, reason_code, Uptake::of(packet_id, untaken))?;
         }
         Ok(())
     }
@@ -135,25 +137,30 @@ impl Publishing {
         client: &mut Client,
         packet_id: PacketId,
         mut code: ReasonCode,
-        mut has_room: bool,
-    ) {
+        mut uptake: Uptake,
+    ) -> Result<(), End> {
         let parts = &mut self.work.parts;
         if let Some(place) = parts.iter().position(|part| part.packet_id == packet_id) {
             let part = &mut parts[place];
             part.missing -= 1;
-            part.has_room |= has_room;
+            part.uptake = part.uptake.max(uptake);
             if code.is_error() {
                 part.worst = code;
             }
             if part.missing > 0 {
-                return;
+                return Ok(());
             }
             code = part.worst;
-            has_room = part.has_room;
+            uptake = part.uptake;
             parts.swap_remove(place);
         }
-        let is_full = !has_room && code == ReasonCode::Success;
+        if uptake == Uptake::AboveShare && code == ReasonCode::Success {
+            client.node.metrics.limited(Limited::FairShare);
+            return refuse_to_store(client, Some(packet_id), "", Limited::FairShare);
+        }
+        let is_full = uptake == Uptake::QueuesFull && code == ReasonCode::Success;
         conclude(client, Some(packet_id), code, is_full, "");
+        Ok(())
     }
 
     /// Keeps a QoS 2 message in the publisher's shard until its PUBREL: the same shard then sends
@@ -166,13 +173,15 @@ impl Publishing {
         self.order.note_kept(packet_id, topic, self.has_released());
         self.follows_backlog(&handle.node, &publish.message);
         let publication = publish.position.stamp(publish.stored(handle.client()));
+        let size = Size::new(publish.message.publication.size() as u64, 0);
+        handle.node.cluster.room().charge(size);
         let command = inbound_command(handle, publication, packet_id);
         self.work.batches_under_way += 1;
         let began = Instant::now();
         handle.propose(command, self.patience.role(), move |_| Event::Committed {
             packet_ids: SmallVec::from_iter([packet_id]),
             reason_code: ReasonCode::Success,
-            without_room: SmallVec::new(),
+            untaken: SmallVec::new(),
             began,
         });
     }
@@ -240,6 +249,19 @@ pub(super) fn refuse(
     Ok(())
 }
 
+/// Refuses a message because of a limit, and records that.
+pub(super) fn refuse_to_store(
+    client: &mut Client,
+    packet_id: Option<PacketId>,
+    topic: &str,
+    limited: Limited,
+) -> Result<(), End> {
+    client.record_message(Failure::NotStored(limited), topic);
+    let code = ReasonCode::QuotaExceeded;
+    let end = End::Protocol(ProtocolError::new(code, limited.lack_of_room()));
+    refuse(client, packet_id, code, end)
+}
+
 pub(super) fn acknowledge(client: &mut Client, packet_id: Option<PacketId>, reason_code: ReasonCode) {
     if let Some(packet_id) = packet_id {
         client
@@ -256,8 +278,8 @@ fn answer(
     result: Result<Vec<ShardResponse>, ProposeError>,
     began: Instant,
 ) {
-    let without_room = match &result {
-        Ok(responses) => acks.without_room(responses),
+    let untaken = match &result {
+        Ok(responses) => acks.untaken(responses),
         Err(_) => SmallVec::new(),
     };
     let packet_ids = std::mem::take(&mut acks.tickets);
@@ -265,7 +287,7 @@ fn answer(
         mailbox.answer(Event::Committed {
             packet_ids,
             reason_code: distribute::reason_code(settled),
-            without_room,
+            untaken,
             began,
         });
     });

@@ -21,7 +21,6 @@ use std::sync::atomic::AtomicU64;
 
 use cluster::proto;
 use mqtt_codec::{PacketId, Publication, Publish, QoS, ReasonCode};
-use mqtt_session::ProtocolError;
 use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
 
@@ -36,10 +35,9 @@ use crate::routing::publisher::Publisher;
 use crate::routing::router::Route;
 use crate::routing::sender_properties::Sender;
 
-use super::client::Failure;
 use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
-use answers::{PartialAck, acknowledge, refuse};
+use answers::{PartialAck, acknowledge, refuse_to_store};
 pub(super) use authorization::AskedPublish;
 use held::Wait;
 use order::Order;
@@ -277,26 +275,47 @@ impl Publishing {
             .node
             .complete(&mut publish.message, sender, publish.owner.as_ref());
         publish.is_kept = publish.message.qos == QoS::ExactlyOnce && client.session.is_durable();
-        if let Some(owner) = &publish.owner {
-            let uncounted = client.node.uncounted(&[&publish.message], owner);
-            if !uncounted.is_empty() {
-                let node = Arc::clone(&client.node);
-                operation.start(async move {
-                    node.count(uncounted).await;
-                    Answer::Counted(Box::new(publish))
-                });
-                operation.hold_message(false);
-                return Ok(());
-            }
+        let waits_for_room =
+            !client.node.has_ample_room(&publish.message) && self.needs_room(client, &publish);
+        let is_uncounted = |owner| !client.node.uncounted(&[&publish.message], owner).is_empty();
+        if waits_for_room || publish.owner.as_ref().is_some_and(is_uncounted) {
+            let has_own_answer = publish.packet_id.is_some();
+            operation.start(prepare(
+                Arc::clone(&client.node),
+                Box::new(publish),
+                waits_for_room,
+            ));
+            operation.hold_message(waits_for_room && has_own_answer);
+            return Ok(());
         }
-        self.admit(client, publish)
+        self.admit(client, publish, Ok(()))
     }
 
-    /// Checks that there is room for a message, and stores or routes it.
+    /// Whether a message has to wait for room, as far as this node knows its route.
+    #[cold]
+    fn needs_room(&mut self, client: &Client, publish: &HeldPublish) -> bool {
+        let message = &publish.message;
+        let route = self
+            .work
+            .publisher(client)
+            .route(&client.node.dispatcher, message.publication.topic());
+        client.node.needs_room(message, &route, publish.is_kept)
+    }
+
+    /// Checks the quotas for a message, and stores or routes it. `room` is the result of its wait
+    /// for room.
     #[inline(always)]
-    pub(super) fn admit(&mut self, client: &mut Client, mut publish: HeldPublish) -> Result<(), End> {
-        if let Err(limited) = client.node.may_store(&publish.message, publish.owner.as_ref()) {
-            return refuse_to_store(client, &publish, limited);
+    pub(super) fn admit(
+        &mut self,
+        client: &mut Client,
+        mut publish: HeldPublish,
+        room: Result<(), Limited>,
+    ) -> Result<(), End> {
+        if let Err(limited) =
+            room.and_then(|()| client.node.may_store(&publish.message, publish.owner.as_ref()))
+        {
+            let topic = publish.message.publication.topic().as_str();
+            return refuse_to_store(client, publish.packet_id, topic, limited);
         }
         self.order.place(&client.handle, &mut publish);
         if publish.is_kept && !publish.follows_qos_0 && self.work.held.is_empty() {
@@ -405,6 +424,18 @@ impl Publishing {
     }
 }
 
+/// Waits for room, and lets other nodes count what the quotas of a message depend on.
+async fn prepare(node: Arc<Node>, publish: Box<HeldPublish>, waits_for_room: bool) -> Answer {
+    let mut room = Ok(());
+    if waits_for_room {
+        room = node.wait_for_room(&publish.message, publish.is_kept).await;
+    }
+    if let (Ok(()), Some(owner)) = (room, &publish.owner) {
+        node.count(node.uncounted(&[&publish.message], owner)).await;
+    }
+    Answer::Prepared(publish, room)
+}
+
 impl HeldPublish {
     #[inline]
     pub(super) fn new(publication: Publication, qos: QoS, retain: bool, packet_id: Option<PacketId>) -> Self {
@@ -437,12 +468,4 @@ impl HeldPublish {
             None => to_stored(&self.message, client_id),
         }
     }
-}
-
-fn refuse_to_store(client: &mut Client, publish: &HeldPublish, limited: Limited) -> Result<(), End> {
-    let topic = publish.message.publication.topic().as_str();
-    client.record_message(Failure::NotStored(limited), topic);
-    let code = ReasonCode::QuotaExceeded;
-    let end = End::Protocol(ProtocolError::new(code, limited.lack_of_room()));
-    refuse(client, publish.packet_id, code, end)
 }

@@ -9,6 +9,7 @@ use super::Subscriptions;
 use crate::auth::client_access::Denied;
 use crate::connection::Client;
 use crate::limits::refusal::Limited;
+use crate::node::size_of_filter;
 use crate::observe::cause::Cause;
 
 /// Checks the access rules, then puts the subscription into the tenant's topic space.
@@ -85,7 +86,7 @@ impl Subscriptions {
         let limited = if self.by_name.len() + new >= limits.subscriptions_per_client_max as usize {
             Limited::Subscriptions
         } else if client.session.is_durable()
-            && let Some(short) = client.node.refuses_persistence()
+            && let Some(short) = client.node.refuses_state()
         {
             short
         } else if tenant.is_some_and(|tenant| !tenant.admits_subscription(new)) {
@@ -93,6 +94,13 @@ impl Subscriptions {
         } else if subscription.name.len() > usize::from(limits.topic_bytes_max) {
             return Err(client.refuse_long_filter(&subscription.name, Limit::TopicBytes));
         } else {
+            if client.session.is_durable() {
+                client
+                    .node
+                    .cluster
+                    .room()
+                    .charge(size_of_filter(&subscription.name));
+            }
             return Ok(true);
         };
         client.node.metrics.limited(limited);

@@ -22,6 +22,7 @@ use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult}
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, qos_of, to_owned};
 use crate::routing::position::Position;
+use crate::routing::proposal::Uptake;
 use crate::routing::receipts::id_of;
 use crate::routing::retained_order::{self, RetainedPublish};
 use crate::routing::sender_properties::{ADDED_MAX, Sender};
@@ -282,6 +283,16 @@ impl Operator {
                     self.owner_of(message)
                 }
             };
+            let all_bytes = messages
+                .iter()
+                .flatten()
+                .map(|message| message.publication.size() as u64);
+            let are_ample = node.cluster.room().is_ample(all_bytes.sum());
+            let rooms = messages
+                .iter()
+                .flatten()
+                .map(|message| self.wait_for_room(source, message, are_ample));
+            let mut rooms = join_all(rooms).await.into_iter();
             let mut by_owner = BTreeMap::new();
             for message in messages.iter().flatten().filter(|message| message.has_owner()) {
                 let owner = owner_of(message);
@@ -293,25 +304,39 @@ impl Operator {
                 .map(|(owner, owned)| node.count(node.uncounted(owned, owner)))
                 .collect();
             join_all(counts).await;
-            let admit = |message: LiveMessage| {
-                let room = node.may_store(&message, message.has_owner().then(|| owner_of(&message)).as_ref());
-                room.map(|()| message).map_err(|limited| match limited {
-                    Limited::Receipts => Outcome::Failed(Cause::limited(limited).to_string()),
-                    Limited::Disk if matches!(source, Source::Bridge(_)) => {
-                        Outcome::Failed(Cause::limited(limited).to_string())
-                    }
-                    _ => Outcome::Refused(Cause::limited(limited).to_string()),
-                })
+            let mut admit = |message: LiveMessage| {
+                let owner = message.has_owner().then(|| owner_of(&message));
+                let room = rooms.next().unwrap_or(Ok(()));
+                let room = room.and_then(|()| node.may_store(&message, owner.as_ref()));
+                room.map(|()| message)
+                    .map_err(|limited| outcome_of_limit(limited, source))
             };
-            let validated =
-                messages.into_iter().map(
-                    |message| match message.map_err(Outcome::Refused).and_then(admit) {
-                        Ok(live) => (Some(live), Outcome::Done(true)),
-                        Err(outcome) => (None, outcome),
-                    },
-                );
+            let validated = messages.into_iter().map(|message| {
+                match message.map_err(Outcome::Refused).and_then(&mut admit) {
+                    Ok(live) => (Some(live), Outcome::Done(true)),
+                    Err(outcome) => (None, outcome),
+                }
+            });
             validated.unzip()
         })
+    }
+
+    /// `are_ample`: there is room for all messages of the request together.
+    async fn wait_for_room(
+        &self,
+        source: Source<'_>,
+        message: &LiveMessage,
+        are_ample: bool,
+    ) -> Result<(), Limited> {
+        if are_ample && self.node.has_ample_room(message) || message.frees_room() {
+            Ok(())
+        } else if source == Source::Restore {
+            // It is not delivered, so only its retained copy counts.
+            let size = proto::Size::new(message.publication.size() as u64, 0);
+            Ok(self.node.cluster.room().wait_for_turn(size).await?)
+        } else {
+            Box::pin(self.node.wait_for_room(message, false)).await
+        }
     }
 
     fn live_message(&self, source: Source<'_>, message: NewMessage) -> Result<LiveMessage, String> {
@@ -436,6 +461,15 @@ fn is_retained(message: &Option<LiveMessage>) -> bool {
     message.as_ref().is_some_and(|message| message.retain)
 }
 
+/// A bridge can wait for room, so for it that is a failure, which it repeats.
+fn outcome_of_limit(limited: Limited, source: Source<'_>) -> Outcome {
+    let cause = Cause::limited(limited).to_string();
+    match (limited, source) {
+        (Limited::Receipts, _) | (Limited::Disk, Source::Bridge(_)) => Outcome::Failed(cause),
+        _ => Outcome::Refused(cause),
+    }
+}
+
 fn outcome_of(result: &RoutingResult, publisher: &str) -> Outcome {
     // A bridge repeats a failed message, so one absent device would hold up all others.
     let lasting = if publisher == PUBLISHER {
@@ -445,6 +479,9 @@ fn outcome_of(result: &RoutingResult, publisher: &str) -> Outcome {
     };
     let failure = match result.reason_code {
         _ if result.is_full() => return lasting(Cause::queues_full().to_string()),
+        _ if result.uptake() == Uptake::AboveShare => {
+            return Outcome::Failed(Cause::limited(Limited::FairShare).to_string());
+        }
         ReasonCode::Success => return Outcome::Done(true),
         ReasonCode::NoMatchingSubscribers => return Outcome::Done(false),
         REFUSED => return lasting("refused by the shard of its topic".to_owned()),

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use cluster::proto::{
     RestoreLimits, RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, ShareMember,
-    Tracking, rejected::Reason, session_part::Part, shard_command::Command, shard_response::Response,
+    Size, Tracking, rejected::Reason, session_part::Part, shard_command::Command, shard_response::Response,
 };
 use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced};
 use foldhash::HashMap;
@@ -20,6 +20,7 @@ use mqtt_topic::{SubscriptionFilter, TopicName};
 use super::Operator;
 use super::publish::explain;
 use crate::limits::queue_memory::LARGE_BYTES;
+use crate::node::{size_of_filter, size_of_state};
 use crate::routing::message::from_stored;
 
 /// Size from which a log entry gets no further commands.
@@ -62,6 +63,23 @@ struct Entry {
     /// The messages that the commands name by their digests.
     bodies: Vec<NamedBody>,
     bytes: usize,
+}
+
+impl Entry {
+    /// The room that its sessions and messages take.
+    fn size(&self) -> Size {
+        let memory = self.commands.iter().map(|command| match &command.command {
+            Some(Command::RestoreSession(session)) => {
+                let filters = session
+                    .subscriptions
+                    .iter()
+                    .map(|one| size_of_filter(&one.filter));
+                size_of_state(0) + filters.sum()
+            }
+            _ => Size::new(0, COMMAND_BYTES as u64),
+        });
+        Size::new(self.bytes as u64, 0) + memory.sum()
+    }
 }
 
 impl Operator {
@@ -107,11 +125,15 @@ impl Operator {
         let indexes = entries.iter().flat_map(|entry| entry.indexes.iter().copied());
         let mut outcomes = Vec::new();
         for entry in entries {
-            match self.commit(entry).await {
+            let committed = match self.node.cluster.room().admit(entry.size()).await {
+                Ok(()) => self.commit(entry).await.map_err(|error| error.to_string()),
+                Err(lacking) => Err(lacking.advice().to_owned()),
+            };
+            match committed {
                 Ok(committed) => outcomes.extend(committed),
-                Err(error) => {
+                Err(reason) => {
                     // Later entries would miss the sessions of this one, so they fail with it.
-                    outcomes.resize(indexes.clone().count(), Restored::Failed(error.to_string()));
+                    outcomes.resize(indexes.clone().count(), Restored::Failed(reason));
                     break;
                 }
             }

@@ -87,6 +87,8 @@ impl Operator {
             Err("the filter exceeds limits.topic_bytes_max or limits.topic_levels_max")
         } else if is_new && session.facts.subscriptions >= limits.subscriptions_per_client_max.into() {
             Err("the client has reached limits.subscriptions_per_client_max")
+        } else if is_new && let Some(lacking) = self.node.cluster.room().refuses_state() {
+            Err(lacking.advice())
         } else {
             Ok(())
         }

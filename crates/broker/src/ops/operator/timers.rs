@@ -6,7 +6,7 @@ use cluster::{ProposeError, ShardId};
 use futures_util::future::{join_all, try_join_all};
 
 use super::{Operator, Restored};
-use crate::limits::refusal::SHORT_OF_DISK;
+use crate::node::size_of_state;
 use crate::routing::timer;
 
 impl Operator {
@@ -49,8 +49,9 @@ impl Operator {
 
     async fn restore_timer(&self, publication: Publication) -> Restored {
         let cluster = &self.node.cluster;
-        if cluster.is_short_of_disk() {
-            return Restored::Failed(SHORT_OF_DISK.to_owned());
+        let size = size_of_state(0) + cluster::proto::Size::new(publication.payload.len() as u64, 0);
+        if let Err(lacking) = cluster.room().admit(size).await {
+            return Restored::Failed(lacking.advice().to_owned());
         }
         if mqtt_topic::TopicName::parse(publication.topic.as_str().into())
             .is_ok_and(|topic| topic.is_reserved())

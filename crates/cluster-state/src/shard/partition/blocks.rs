@@ -74,6 +74,10 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
+    pub(super) fn len(&self) -> u64 {
+        self.by_first.len() as u64
+    }
+
     pub(super) fn restore(end: u64, open_from: u64) -> Self {
         Self {
             end,

@@ -163,7 +163,7 @@ mod tests {
     fn response(number: usize) -> ShardResponse {
         let response = Some(Response::Appended(Appended {
             sessions: number as u32,
-            dropped: 0,
+            ..Appended::default()
         }));
         ShardResponse { response }
     }

@@ -186,6 +186,7 @@ impl Shard {
                 return (part.changes, None);
             }
             self.log_bytes.store(0, Ordering::Relaxed);
+            self.state_bytes.store(0, Ordering::Relaxed);
             let logged = self.body_bytes.swap(0, Ordering::Relaxed);
             self.unspilled_bytes.fetch_add(logged, Ordering::Relaxed);
             let prepared = Prepared {
@@ -289,11 +290,11 @@ impl Shard {
         if ids.is_empty() {
             return Ok(up_to);
         }
-        // Leave room for the acknowledgements and the later checkpoint that will free space.
+        // Leave room for the acknowledgements and the later checkpoint that will free space. All
+        // that was accepted has to fit: a body that stays in the log keeps all later files in use.
         let space = self.node.segments.space()?;
-        let mut room = space
-            .free_bytes
-            .saturating_sub(kept_free(space) + checkpoint_margin(space));
+        let left_free = (kept_free(space) / 2).max(checkpoint_margin(space) * 3 / 2);
+        let mut room = space.free_bytes.saturating_sub(left_free);
         let fits = |body: &Result<(MessageId, Vec<u8>), StorageError>| {
             let Ok((id, body)) = body else { return true };
             let left = room.checked_sub(body.len() as u64 + RECORD_BYTES);

@@ -1,0 +1,83 @@
+//! Limits the queues of absent sessions to a fair share while the cluster's room is tight.
+//!
+//! A command names what all these queues may hold together. That is divided equally among the
+//! tenants, and then among each tenant's *holders*: absent sessions that have messages. For example,
+//! with 90 MB and three tenants, a tenant's ten holders may have 3 MB each. A session above its share
+//! gets no more messages, and keeps what it has.
+
+use std::collections::BTreeMap;
+
+use cluster_proto::{Amount, FairShare};
+
+use super::ShardState;
+use super::session::{SessionId, space_of};
+
+/// The number of holders, in all and by tenant.
+#[derive(Default, PartialEq, Debug)]
+pub(crate) struct Holders {
+    all: u64,
+    /// By the part of the client id before the first slash, or "" without one.
+    by_space: BTreeMap<Box<str>, u64>,
+}
+
+impl Holders {
+    pub(crate) fn add(&mut self, client: &str) {
+        self.all += 1;
+        let space = space_of(client).unwrap_or_default();
+        match self.by_space.get_mut(space) {
+            Some(count) => *count += 1,
+            None => drop(self.by_space.insert(space.into(), 1)),
+        }
+    }
+
+    pub(crate) fn remove(&mut self, client: &str) {
+        self.all -= 1;
+        let space = space_of(client).unwrap_or_default();
+        match self.by_space.get_mut(space) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.by_space.remove(space)),
+        }
+    }
+
+    /// The number of equal parts of which this client gets one. `is_new`: it is no holder yet.
+    fn parts(&self, client: &str, is_new: bool, has_tenants: bool) -> u64 {
+        if !has_tenants {
+            return self.all + u64::from(is_new);
+        }
+        let tenants = self.by_space.len() as u64;
+        match self.by_space.get(space_of(client).unwrap_or_default()) {
+            Some(holders) => tenants * (holders + u64::from(is_new)),
+            None => tenants + 1,
+        }
+    }
+}
+
+impl ShardState {
+    /// Whether a session is absent, and would exceed its share with a message of this size.
+    pub(super) fn is_above_share(&self, id: SessionId, size: u64, share: &FairShare) -> bool {
+        let Some((client, session)) = self.sessions.entry(id) else {
+            return false;
+        };
+        if session.connected {
+            return false;
+        }
+        let holders = self.sessions.holders();
+        let parts = holders.parts(client, !session.is_holder(), share.has_tenants);
+        session.queue.bytes() + size > share.bytes / parts || session.queue.len() >= share.messages / parts
+    }
+
+    /// Counts the subscriptions that queue messages of a topic. The bytes are those that the queues
+    /// within their share would take of a message of this size.
+    pub fn receivers(&self, topic: &str, size: u64, share: Option<&FairShare>) -> Amount {
+        let mut amount = Amount::default();
+        self.filters.for_each_match(topic, |subscribers| {
+            for (id, _) in subscribers.iter().filter(|(_, options)| options.qos > 0) {
+                amount.count += 1;
+                if share.is_none_or(|share| !self.is_above_share(id, size, share)) {
+                    amount.bytes += size;
+                }
+            }
+        });
+        amount
+    }
+}

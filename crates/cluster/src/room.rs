@@ -1,0 +1,308 @@
+//! Room: the disk space and memory that the cluster has left for stored data.
+//!
+//! Each node measures its own, and reports it with the renewals of its lease. The leader of the meta
+//! group passes all reports on with the leases, so each node comes to the same `Verdict`. The broker
+//! asks for it wherever data enters. Replicas never do, so applying an entry stays deterministic.
+//!
+//! A report takes over a second to reach all nodes. `Pace` limits what a node accepts meanwhile.
+
+mod outlook;
+mod pace;
+mod placement;
+mod space;
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, Guard};
+use cluster_proto::{ClusterRoom, FairShare, NodeId, RoomOutlook, RoomReport, Size};
+use cluster_state::MetaState;
+use parking_lot::Mutex;
+
+use crate::base::{fault, protocol};
+use crate::local::LocalNode;
+use crate::meta::MetaGroup;
+use pace::Pace;
+use verdict::Layout;
+
+pub(crate) use outlook::Trend;
+pub(crate) use placement::{Ledger, Step};
+pub use space::MemoryUse;
+pub(crate) use space::{disk_space, memory_space};
+pub use verdict::{Resource, Verdict};
+
+/// The last report of each node, by its id.
+type Reports = BTreeMap<u64, RoomReport>;
+
+/// The room of the cluster, as this node knows it.
+pub struct Room {
+    local: Arc<LocalNode>,
+    meta: Arc<MetaGroup>,
+    known: Mutex<Known>,
+    verdict: ArcSwap<Verdict>,
+    pace: Pace,
+}
+
+#[derive(Default)]
+struct Known {
+    reports: Reports,
+    rotating_streams: Vec<u64>,
+    missing: Size,
+    memory_use: Option<MemoryUse>,
+    /// The outlook for this node's disk, and for its memory.
+    outlooks: (Option<RoomOutlook>, Option<RoomOutlook>),
+}
+
+impl Room {
+    pub(crate) fn new(local: &Arc<LocalNode>, meta: &Arc<MetaGroup>) -> Self {
+        Self {
+            local: local.clone(),
+            meta: meta.clone(),
+            known: Mutex::default(),
+            verdict: ArcSwap::default(),
+            pace: Pace::new(local.config.shards),
+        }
+    }
+
+    /// What the cluster refuses now.
+    #[inline]
+    pub fn verdict(&self) -> Guard<Arc<Verdict>> {
+        self.verdict.load()
+    }
+
+    /// The resource that is lacking for new sessions, subscriptions, retained messages, timers and
+    /// users. Not all of them can wait for their turn, so a burst far above the pace is refused, too.
+    pub fn refuses_state(&self) -> Option<Resource> {
+        let verdict = self.verdict();
+        verdict
+            .refuses_state
+            .or_else(|| self.pace.overdrawn(verdict.allowance))
+    }
+
+    /// The limit on the queues of absent sessions, while room is tight.
+    #[inline]
+    pub fn fair_share(&self) -> Option<FairShare> {
+        self.verdict().fair_share
+    }
+
+    /// Whether a message of this size may be stored without a closer look, even in every shard.
+    #[inline]
+    pub fn is_ample(&self, message_bytes: u64) -> bool {
+        self.pace.is_ample(message_bytes)
+    }
+
+    /// Counts data that this node has accepted, until the reports include it.
+    #[inline]
+    pub fn charge(&self, size: Size) {
+        self.pace.charge(size);
+    }
+
+    /// Waits until this node may accept data of this size, and counts it.
+    ///
+    /// # Errors
+    /// The resource that it does not fit into, or that it has waited for in vain.
+    pub async fn wait_for_turn(&self, size: Size) -> Result<(), Resource> {
+        if size.disk_bytes > self.verdict().disk_bytes_max {
+            return Err(Resource::Disk);
+        }
+        self.pace.wait_for_turn(size).await
+    }
+
+    /// Like `wait_for_turn`, for new state, which a full cluster refuses.
+    ///
+    /// # Errors
+    /// The resource that is lacking.
+    pub async fn admit(&self, size: Size) -> Result<(), Resource> {
+        self.verdict().refuses_state.map_or(Ok(()), Err)?;
+        self.wait_for_turn(size).await?;
+        self.verdict().refuses_state.map_or(Ok(()), Err)
+    }
+
+    /// Waits until this node may store small messages that were accepted earlier. They pass even if
+    /// other files have exhausted a disk.
+    ///
+    /// # Errors
+    /// The resource that is lacking for now.
+    pub async fn wait_for_small(&self, size: Size) -> Result<(), Resource> {
+        if self.verdict().is_exhausted_by_data {
+            return Err(Resource::Disk);
+        }
+        self.pace.wait_for_turn(size).await
+    }
+
+    /// Whether a stream drops an old message for each new one, and so does not grow.
+    pub fn is_rotating(&self, stream: u64) -> bool {
+        self.known.lock().rotating_streams.contains(&stream)
+    }
+
+    /// Whether there is no room for new messages in a stream.
+    pub fn refuses_stream(&self, stream: u64) -> bool {
+        let verdict = self.verdict();
+        verdict.is_exhausted || verdict.refuses_messages.is_some() && !self.is_rotating(stream)
+    }
+
+    /// The room that the nodes lack for the copies that shards are missing.
+    pub fn missing_for_copies(&self) -> Size {
+        self.known.lock().missing
+    }
+
+    /// The most room that the other nodes would lack for the copies of any one node.
+    pub fn missing_after_a_loss(&self) -> Size {
+        let ledger = self.ledger();
+        let members = self.meta.members().into_iter().filter(|member| !member.down);
+        let missing = members.map(|member| self.missing_in(ledger.clone(), &[member.node]));
+        missing.fold(Size::default(), Size::larger)
+    }
+
+    /// The room that the other nodes lack for the copies of these.
+    pub(crate) fn missing_without(&self, going: &[NodeId]) -> Size {
+        self.missing_in(self.ledger(), &NodeId::encode_all(going))
+    }
+
+    fn missing_in(&self, ledger: Ledger, going: &[u64]) -> Size {
+        let members = self.meta.members();
+        let staying = members
+            .iter()
+            .filter(|member| !member.leaving && !going.contains(&member.node));
+        let (down, up): (Vec<_>, Vec<_>) = staying.partition(|member| member.down);
+        let [down, up] = [down, up].map(|members| Vec::from_iter(members.iter().map(|member| member.node)));
+        ledger.missing_among(&up, &down, self.meta.agreed().replication_factor)
+    }
+
+    /// The nodes whose last report had a full disk, with the bytes of other programs' files on it.
+    pub fn full_disks(&self) -> Vec<(NodeId, u64)> {
+        let known = self.known.lock();
+        let disks = known
+            .reports
+            .iter()
+            .filter_map(|(node, report)| Some((NodeId(*node), report.disk?)));
+        let full = disks.filter(|(_, disk)| disk.used >= disk.full);
+        full.map(|(node, disk)| (node, disk.foreign)).collect()
+    }
+
+    /// The sizes of the shards, and the room of the nodes once all placed copies have arrived.
+    pub(crate) fn ledger(&self) -> Ledger {
+        let layout = self.meta.read(|state| self.layout(state));
+        Ledger::new(&self.known.lock().reports, layout.placed, &layout.down)
+    }
+
+    /// The outlook for this node's disk, and for its memory.
+    pub fn outlooks(&self) -> (Option<RoomOutlook>, Option<RoomOutlook>) {
+        self.known.lock().outlooks.clone()
+    }
+
+    /// Records the broker's last measurement of this node's memory.
+    pub fn set_memory_use(&self, memory: MemoryUse) {
+        self.known.lock().memory_use = Some(memory);
+    }
+
+    /// The estimated memory of this node's replicas.
+    pub fn replica_memory_bytes(&self) -> u64 {
+        let replicas = self.own_report().unwrap_or_default().replicas;
+        replicas
+            .iter()
+            .flat_map(|replica| replica.size)
+            .sum::<Size>()
+            .memory_bytes
+    }
+
+    /// The last measurement of this node's memory.
+    pub fn memory_use(&self) -> Option<MemoryUse> {
+        self.known.lock().memory_use
+    }
+
+    pub(crate) fn set_outlooks(&self, disk: RoomOutlook, memory: Option<RoomOutlook>) {
+        self.known.lock().outlooks = (Some(disk), memory);
+    }
+
+    pub(crate) fn set_rotating(&self, streams: Vec<u64>) {
+        self.known.lock().rotating_streams = streams;
+    }
+
+    pub(crate) fn set_missing(&self, missing: Size) {
+        self.known.lock().missing = missing;
+    }
+
+    pub(crate) fn own_report(&self) -> Option<RoomReport> {
+        self.known.lock().reports.get(&self.local.id.0).cloned()
+    }
+
+    /// Whether this node's disk is tight or full.
+    pub(crate) fn is_own_disk_tight(&self) -> bool {
+        let known = self.known.lock();
+        let disk = known.reports.get(&self.local.id.0).and_then(|report| report.disk);
+        disk.is_some_and(|disk| disk.used >= disk.tight)
+    }
+
+    pub(crate) fn set_own_report(&self, report: RoomReport) {
+        self.known.lock().reports.insert(report.node, report);
+        self.judge();
+    }
+
+    /// Takes a node's report as the meta group's leader, and returns the answer for its lease.
+    pub(crate) fn exchange(&self, node: NodeId, report: Option<&RoomReport>) -> ClusterRoom {
+        let members: Vec<u64> = self
+            .meta
+            .read(|state| state.members().map(|one| one.node).collect());
+        let mut known = self.known.lock();
+        known
+            .reports
+            .retain(|id, _| *id == self.local.id.0 || members.contains(id));
+        match report {
+            _ if node == self.local.id => {}
+            Some(report) => drop(known.reports.insert(node.0, report.clone())),
+            None => drop(known.reports.remove(&node.0)),
+        }
+        let room = ClusterRoom {
+            reports: known.reports.values().cloned().collect(),
+            rotating_streams: known.rotating_streams.clone(),
+            missing: Some(known.missing),
+        };
+        drop(known);
+        if node == self.local.id {
+            self.judge();
+        }
+        room
+    }
+
+    /// Takes what came with this node's lease. A leader of version 0.5.0 sends nothing.
+    pub(crate) fn learn(&self, room: ClusterRoom) {
+        let mut known = self.known.lock();
+        known.reports.retain(|node, _| *node == self.local.id.0);
+        for report in room.reports {
+            known.reports.entry(report.node).or_insert(report);
+        }
+        known.rotating_streams = room.rotating_streams;
+        known.missing = room.missing.unwrap_or_default();
+        drop(known);
+        self.judge();
+    }
+
+    /// Renews the verdict and the pace.
+    fn judge(&self) {
+        fault!(self.local.config.faults, ignores_room => return);
+        let layout = self.meta.read(|state| self.layout(state));
+        // The lock also keeps an older verdict from replacing a newer one.
+        let known = self.known.lock();
+        let verdict = Verdict::of(&known.reports, &layout);
+        self.pace.renew(&verdict);
+        if **self.verdict() != verdict {
+            self.verdict.store(Arc::new(verdict));
+        }
+    }
+
+    fn layout(&self, state: &MetaState) -> Layout {
+        let is_up = |member: &&cluster_proto::Member| !member.down || member.node == self.local.id.0;
+        let (up, down): (Vec<_>, Vec<_>) = state.members().partition(is_up);
+        Layout {
+            placed: (0..state.shards())
+                .map(|shard| state.replicas(shard).to_vec())
+                .collect(),
+            up: up.iter().map(|member| member.node).collect(),
+            down: down.iter().map(|member| member.node).collect(),
+            has_fair_shares: state.protocol() >= protocol::ROOM,
+            has_tenants: state.has_tenants(),
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The marks at which a node's disk and memory are tight, closed to absent sessions, and full.
+
+use cluster_proto::Space;
+use storage::{DiskSpace, OwnFiles};
+
+use crate::local::kept_free;
+
+/// The distance between two marks of a disk is this part of the space for data, up to `STEP_MAX`.
+const STEP_PART: u64 = 16;
+const STEP_MAX: u64 = 1 << 30;
+/// At most this many steps are kept for the growth of the log.
+const LOG_STEPS_MAX: u64 = 3;
+
+/// The marks of the memory, in percent of its budget. New state is refused before the queues are
+/// closed, because a queued message takes little memory.
+const MEMORY_TIGHT: u64 = 75;
+const MEMORY_FULL: u64 = 80;
+const MEMORY_CLOSED: u64 = 85;
+/// Stored data takes at most this many times its estimate. Memory beyond that is foreign.
+const ESTIMATE_FACTOR_MAX: u64 = 4;
+
+/// A measurement of a node's memory, in bytes.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct MemoryUse {
+    /// The memory that the node may use.
+    pub budget: u64,
+    /// The memory in use.
+    pub in_use: u64,
+    /// The memory that the next checkpoint will need.
+    pub reserved: u64,
+    /// The part of `in_use` that is a cache of the disk.
+    pub cache: u64,
+    /// The part of `cache` that is given up when memory is needed.
+    pub spare_cache: u64,
+    /// The part of `in_use` that connections and their messages take.
+    pub connections: u64,
+}
+
+/// The report on a disk. `unwritten_bytes` are in the log, and the next checkpoint writes them
+/// again. `log_bytes_max` is the size that the log reaches before it reuses its files.
+pub(crate) fn disk_space(
+    disk: DiskSpace,
+    own: OwnFiles,
+    unwritten_bytes: u64,
+    log_bytes_max: u64,
+    was_full: bool,
+) -> Space {
+    let capacity = disk.total_bytes;
+    let taken = capacity.saturating_sub(disk.free_bytes);
+    let foreign = taken.saturating_sub(own.all_bytes);
+    let kept = kept_free(disk);
+    let full = capacity - kept;
+    let step = (full.saturating_sub(foreign) / STEP_PART).min(STEP_MAX);
+    let log_growth = log_bytes_max
+        .saturating_sub(own.log_bytes)
+        .min(LOG_STEPS_MAX * step);
+    let closed = full - log_growth - step;
+    Space {
+        capacity,
+        used: taken + unwritten_bytes,
+        foreign,
+        tight: closed - step,
+        closed,
+        full: if was_full { full - kept / 4 } else { full },
+    }
+}
+
+/// The report on a node's memory. `stored_bytes` is the estimate for its stored data.
+pub(crate) fn memory_space(memory: MemoryUse, stored_bytes: u64, was_full: bool) -> Space {
+    let percent = |part| memory.budget / 100 * part;
+    let used = (memory.in_use + memory.reserved).saturating_sub(memory.spare_cache);
+    let unexplained = used.saturating_sub(ESTIMATE_FACTOR_MAX * stored_bytes + memory.reserved);
+    Space {
+        capacity: memory.budget,
+        used,
+        foreign: memory.connections.max(unexplained).min(used),
+        tight: percent(MEMORY_TIGHT),
+        closed: percent(MEMORY_CLOSED),
+        full: percent(if was_full { MEMORY_TIGHT } else { MEMORY_FULL }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The free MiB at the marks of a disk whose log has reached its size.
+    fn free_at_marks(total_mib: u64, foreign_mib: u64, was_full: bool) -> [u64; 3] {
+        let disk = DiskSpace {
+            free_bytes: (total_mib - foreign_mib) << 20,
+            total_bytes: total_mib << 20,
+        };
+        let space = disk_space(disk, OwnFiles::default(), 0, 0, was_full);
+        [space.tight, space.closed, space.full].map(|mark| (space.capacity - mark) >> 20)
+    }
+
+    #[test]
+    fn a_large_disk_is_used_to_nearly_its_end() {
+        assert_eq!(free_at_marks(1 << 20, 0, false), [2304, 1280, 256]);
+    }
+
+    #[test]
+    fn a_disk_stays_full_until_there_is_some_margin() {
+        assert_eq!(free_at_marks(200, 0, false), [33, 21, 10]);
+        assert_eq!(free_at_marks(200, 0, true), [33, 21, 12]);
+    }
+
+    #[test]
+    fn the_margins_of_a_shared_disk_follow_the_part_that_is_left_for_data() {
+        assert_eq!(free_at_marks(32 << 10, (32 << 10) - 416, false), [276, 266, 256]);
+    }
+
+    #[test]
+    fn room_is_kept_for_the_next_checkpoint_and_for_the_growth_of_the_log() {
+        let disk = DiskSpace {
+            free_bytes: 900 << 20,
+            total_bytes: 1000 << 20,
+        };
+        let own = OwnFiles {
+            log_bytes: 20 << 20,
+            all_bytes: 100 << 20,
+        };
+        let grown = disk_space(disk, own, 0, 20 << 20, false);
+        let growing = disk_space(disk, own, 7 << 20, 120 << 20, false);
+        assert_eq!((grown.used >> 20, growing.used >> 20), (100, 107));
+        assert_eq!((grown.closed - growing.closed) >> 20, 100);
+    }
+
+    #[test]
+    fn memory_that_stored_data_cannot_explain_is_foreign() {
+        let memory = MemoryUse {
+            budget: 1000,
+            in_use: 900,
+            cache: 150,
+            spare_cache: 100,
+            connections: 50,
+            ..MemoryUse::default()
+        };
+        let foreign = |stored| memory_space(memory, stored, false).foreign;
+        assert_eq!([0, 100, 400].map(foreign), [800, 400, 50]);
+    }
+}
