@@ -27,11 +27,11 @@ mod world;
 
 pub use dial::{connect, connect_at_last, dial_any, look, open};
 pub use faults::{Damage, Fault, trouble};
-pub use load::{Features, Load, QueueLimits, patterns_are_found, subscribe_to_many};
+pub use load::{Features, Flood, Load, QueueLimits, patterns_are_found, subscribe_to_many};
 pub use log::RecordedLog;
 pub use machine::Setup;
 pub use operator::{Procedure, Sickness, operate};
 pub use recorder::{Counts, METRICS, NodeRecorder};
 pub use seeds::{for_seeds, for_seeds_up_to, is_caught, print_logs};
-pub use simulation::{Options, run, run_and_end_nodes, run_and_tell};
+pub use simulation::{MachineSize, Options, run, run_and_end_nodes, run_and_tell};
 pub use world::{World, wait_until};

@@ -4,6 +4,7 @@ mod backlog;
 mod commands;
 mod expiry;
 mod export;
+mod flood;
 mod gateway;
 mod group;
 mod limits;
@@ -34,6 +35,7 @@ pub(crate) use commands::configure_commands;
 use expiry::Expiry;
 use export::Export;
 pub(crate) use export::Warehouse;
+pub use flood::Flood;
 use gateway::Gateway;
 use group::GroupLoad;
 use limits::Limits;
@@ -93,10 +95,12 @@ pub struct Features {
     pub slow_devices: bool,
     /// A gateway sends bursts of retained and plain messages, a few of them large.
     pub gateway: bool,
+    /// Absent devices are sent more files than the smallest disk holds.
+    pub flood: bool,
 }
 
 impl Features {
-    /// All features.
+    /// All features that fit any cluster.
     pub const ALL: Self = Self {
         workers: true,
         wills: true,
@@ -116,6 +120,8 @@ impl Features {
         commands: true,
         slow_devices: true,
         gateway: true,
+        // It needs small machines.
+        flood: false,
     };
 }
 
@@ -141,6 +147,7 @@ pub struct Load {
     commands: Option<Commands>,
     slow_devices: Option<SlowDevices>,
     gateway: Option<Gateway>,
+    flood: Option<Flood>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -222,6 +229,9 @@ impl Load {
             gateway: start_if(features.gateway, Gateway::start(world, name))
                 .await
                 .context("subscribing the back ends")?,
+            flood: start_if(features.flood, Flood::start(world, name))
+                .await
+                .context("subscribing the displays")?,
             visits: features.visits.then(|| Visits::start(world)),
             twins: features.twins.then(|| Twins::start(world, name)),
         })
@@ -268,6 +278,7 @@ impl Load {
             async { OptionFuture::from(self.patterns.map(Patterns::judge)).await.transpose() },
             async { OptionFuture::from(self.slow_devices.map(SlowDevices::judge)).await.transpose() },
             async { OptionFuture::from(self.gateway.map(Gateway::judge)).await.transpose() },
+            async { OptionFuture::from(self.flood.map(Flood::judge)).await.transpose() },
         )?;
         let (acknowledged, received) = run.history().totals();
         self.world

@@ -29,7 +29,7 @@ use crate::clock::SimulatedClock;
 use crate::firewall::Firewall;
 use crate::load::{Warehouse, configure_commands};
 use crate::net::SimulatedNet;
-use crate::simulation::Options;
+use crate::simulation::{MachineSize, Options};
 use crate::slow_line;
 use crate::uplink::Uplink;
 
@@ -97,6 +97,7 @@ pub(crate) type Job = Box<dyn FnOnce(Cluster) -> BoxFuture<'static, ()> + Send>;
 /// The parts of a node that survive its crashes, and its state as tests see it.
 pub(crate) struct Machine {
     pub(crate) number: usize,
+    pub(crate) size: Option<MachineSize>,
     options: Options,
     warehouse: Arc<Warehouse>,
     pub(crate) setup: Mutex<Setup>,
@@ -134,6 +135,7 @@ impl Machine {
     ) -> Self {
         let machine = Self {
             number,
+            size: options.size_of(number),
             options: options.clone(),
             warehouse,
             setup: Mutex::new(Setup::first(number, options)),
@@ -166,6 +168,9 @@ impl Machine {
         let wipes = self.wipes.fetch_add(1, Ordering::Relaxed);
         let disk = SimulatedDisk::new(self.options.seed ^ (self.number as u64) << 32 ^ wipes << 48);
         disk.set_forgetful(self.options.forgetful_disks);
+        if let Some(size) = self.size {
+            disk.set_capacity(size.disk_mib << 20);
+        }
         *self.disk.lock() = disk;
     }
 
@@ -309,6 +314,9 @@ impl Machine {
         config.node.data_dir = PathBuf::from(DATA_DIR);
         config.storage.shards = self.options.shards.into();
         config.durability.ack = self.options.ack;
+        if let Some(size) = self.size {
+            config.overload.memory_max = config::ByteSize::from_mib(size.memory_mib);
+        }
         config.mqtt.shared_prefer_connected = self.options.prefers_connected;
         if let Some(messages) = self.options.in_flight_min {
             config.limits.in_flight_min = messages;

@@ -69,6 +69,8 @@ pub struct Options {
     pub in_flight_min: Option<u16>,
     /// The limits of queues and streams.
     pub queues: QueueLimits,
+    /// The disks and memory budgets of the machines, in turn. Without any, they are never filled.
+    pub sizes: &'static [MachineSize],
     /// The features that a [`Load`](crate::Load) uses.
     pub features: Features,
     /// Pause between two messages of each of its publishers.
@@ -83,7 +85,21 @@ pub struct Options {
     pub faults: FaultInjection,
 }
 
+/// The size of a machine.
+#[derive(Clone, Copy, Debug)]
+pub struct MachineSize {
+    /// The size of its disk.
+    pub disk_mib: u64,
+    /// The node's memory budget. The node counts as killed at ten ninths of it.
+    pub memory_mib: u64,
+}
+
 impl Options {
+    /// The size of the machine with this number.
+    pub(crate) fn size_of(&self, number: usize) -> Option<MachineSize> {
+        self.sizes.iter().cycle().nth(number - 1).copied()
+    }
+
     /// Three or five nodes without fault injection.
     pub fn new(seed: u64) -> Self {
         Self {
@@ -106,6 +122,7 @@ impl Options {
             prefers_connected: true,
             in_flight_min: None,
             queues: QueueLimits::default(),
+            sizes: &[],
             features: Features::default(),
             pause: Duration::from_millis(40),
             forgetful_disks: false,
@@ -247,6 +264,17 @@ fn check_invariants(world: &World, node: usize) -> Result<()> {
 }
 
 fn failure(machine: &Arc<Machine>) -> Option<String> {
+    if let Some(size) = machine.size
+        && let Some(cluster) = &*machine.cluster.lock()
+        && let Some(memory) = cluster.room().memory_use()
+        && memory.in_use > (size.memory_mib << 20) / 9 * 10
+    {
+        return Some(format!(
+            "{} is killed: it uses {} bytes",
+            name(machine.number),
+            memory.in_use
+        ));
+    }
     let reason = machine.failure.lock().clone()?;
     Some(format!("{}: its storage failed: {reason}", name(machine.number)))
 }

@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use simulator::Procedure::{self, ChangeFactor, Grow, PowerLoss, Suffer, Trouble};
 use simulator::Sickness::{self, *};
 use simulator::{
-    Damage, Features, Options, QueueLimits, for_seeds, for_seeds_up_to, is_caught, operate, run,
+    Damage, Features, MachineSize, Options, QueueLimits, for_seeds, for_seeds_up_to, is_caught, operate, run,
 };
 
 use crate::common::{REPORT_PAUSE, sound};
@@ -49,6 +49,22 @@ const FOUNDERS: [usize; 11] = [1, 3, 5, 1, 3, 7, 3, 1, 3, 5, 3];
 /// The zones of the machines: none, even ones, and one that has most nodes.
 const ZONES: [&str; 3] = ["", "abcabca", "abcaaab"];
 
+/// The first machine has the smallest disk, so that all others have room for its data.
+const SIZES: [MachineSize; 3] = [
+    MachineSize {
+        disk_mib: 48,
+        memory_mib: 256,
+    },
+    MachineSize {
+        disk_mib: 64,
+        memory_mib: 96,
+    },
+    MachineSize {
+        disk_mib: 160,
+        memory_mib: 128,
+    },
+];
+
 fn everything(seed: u64) -> Result<()> {
     let mut random = SmallRng::seed_from_u64(seed ^ 0xe7e1);
     let founders = FOUNDERS[seed as usize % FOUNDERS.len()];
@@ -77,7 +93,10 @@ fn everything(seed: u64) -> Result<()> {
             commands: seed % 7 != 4,
             slow_devices: seed % 5 != 4,
             gateway: seed % 6 != 5,
+            // With more machines, the operator's procedures would be refused for lack of room.
+            flood: machines == 3 && seed % 5 != 1,
         },
+        sizes: &SIZES,
         wipe_interval: Duration::from_secs([3600, 7, 20, 7][seed as usize % 4]),
         line_mbit: [None, Some(10), Some(100), None, Some(20)][seed as usize % 5],
         // A quiet cluster has faults of its own: nothing repeats a lost wake-up.

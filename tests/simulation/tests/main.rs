@@ -27,6 +27,7 @@ mod quick_restarts;
 mod remote_queues;
 mod retained;
 mod retained_filters;
+mod room;
 mod rounds;
 mod routes;
 mod shared;

@@ -1,0 +1,186 @@
+//! No node stops, is killed, or fails to start because of data that the cluster has accepted. The
+//! simulation itself checks that. `room` in `tests/cluster` fills real volumes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cluster::{LeaveTerms, MemberRefusal, Resource};
+use harness::{ConnectOptions, Message};
+use mqtt_codec::ReasonCode;
+use simulator::{
+    Fault, Flood, MachineSize, Options, World, connect_at_last, for_seeds_up_to, is_caught, run, wait_until,
+};
+
+use crate::common::{START, accepted_everywhere, sound};
+
+const SMALL: MachineSize = MachineSize {
+    disk_mib: 40,
+    memory_mib: 128,
+};
+const LARGE: MachineSize = MachineSize {
+    disk_mib: 400,
+    memory_mib: 1024,
+};
+const LITTLE_MEMORY: MachineSize = MachineSize {
+    disk_mib: 400,
+    memory_mib: 24,
+};
+
+fn options(seed: u64, nodes: usize, sizes: &'static [MachineSize]) -> Options {
+    Options {
+        nodes,
+        sizes,
+        replace_after: Duration::from_secs(10),
+        ..sound(seed, 41_000)
+    }
+}
+
+async fn lose_power(world: &World) -> Result<()> {
+    world.nodes().for_each(|node| world.fault(Fault::Crash(node)));
+    wait_until("the power is off", START, || {
+        !world.nodes().any(|node| world.is_ready(node))
+    })
+    .await?;
+    world.nodes().for_each(|node| world.fault(Fault::Restart(node)));
+    world.settled(START).await
+}
+
+async fn has_room_again(world: &World) -> Result<()> {
+    let is_open = |node| {
+        let verdict = world.cluster(node).map(|cluster| **cluster.room().verdict());
+        verdict.is_some_and(|verdict| verdict.refuses_state.is_none() && verdict.fair_share.is_none())
+    };
+    wait_until("there is room again", START, || world.nodes().all(is_open)).await?;
+    accepted_everywhere(1, "afterwards").await
+}
+
+async fn flood_the_smallest_disk(world: Arc<World>) -> Result<()> {
+    world.settled(START).await?;
+    let mut flood = Flood::start(&world, 0).await?;
+    let bytes = flood.until_refused().await?;
+    ensure!(
+        bytes > (SMALL.disk_mib << 20) / 2,
+        "refused after only {bytes} bytes"
+    );
+    accepted_everywhere(2, "connected").await?;
+    lose_power(&world).await?;
+    flood.judge().await?;
+    has_room_again(&world).await
+}
+
+#[test]
+fn absent_devices_fill_no_disk_and_get_all_that_was_acknowledged() {
+    for_seeds_up_to(
+        1,
+        "absent_devices_fill_no_disk_and_get_all_that_was_acknowledged",
+        |seed| run(&options(seed, 3, &[LARGE, LARGE, SMALL]), flood_the_smallest_disk),
+    );
+}
+
+#[test]
+fn a_cluster_that_fills_a_disk_is_caught() {
+    is_caught("its storage failed", |seed| {
+        let mut options = options(seed, 3, &[LARGE, LARGE, SMALL]);
+        options.faults.ignores_room = true;
+        run(&options, flood_the_smallest_disk)
+    });
+}
+
+/// The publisher's own node has plenty of memory.
+async fn retain_until_refused(world: Arc<World>) -> Result<()> {
+    world.settled(START).await?;
+    let picture = |number: u32, bytes| {
+        Message::new(&format!("cameras/{number}"), vec![1; bytes])
+            .qos(1)
+            .retain()
+    };
+    let mut camera = connect_at_last(1, ConnectOptions::v5("camera")).await?;
+    let mut count = 0;
+    while camera.publish(picture(count, 64 << 10)).await? != ReasonCode::QuotaExceeded {
+        count += 1;
+    }
+    let refusal = || {
+        world
+            .cluster(1)
+            .and_then(|cluster| cluster.room().refuses_state())
+    };
+    ensure!(
+        refusal() == Some(Resource::Memory),
+        "refused after {count} pictures: {:?}",
+        refusal()
+    );
+    ensure!(
+        !camera.publish(picture(0, 64 << 10)).await?.is_error(),
+        "a replacement adds nothing"
+    );
+    lose_power(&world).await?;
+    let mut camera = connect_at_last(1, ConnectOptions::v5("camera")).await?;
+    for number in 0..count {
+        ensure!(!camera.publish(picture(number, 0)).await?.is_error());
+    }
+    has_room_again(&world).await
+}
+
+#[test]
+fn retained_messages_through_a_large_node_kill_no_small_one() {
+    for_seeds_up_to(
+        1,
+        "retained_messages_through_a_large_node_kill_no_small_one",
+        |seed| {
+            run(
+                &options(seed, 3, &[LARGE, LARGE, LITTLE_MEMORY]),
+                retain_until_refused,
+            )
+        },
+    );
+}
+
+#[test]
+fn a_cluster_that_fills_the_memory_of_a_node_is_caught() {
+    is_caught("is killed", |seed| {
+        let mut options = options(seed, 3, &[LARGE, LARGE, LITTLE_MEMORY]);
+        options.faults.ignores_room = true;
+        run(&options, retain_until_refused)
+    });
+}
+
+#[test]
+fn copies_that_do_not_fit_are_not_made_and_their_size_is_named() {
+    for_seeds_up_to(
+        1,
+        "copies_that_do_not_fit_are_not_made_and_their_size_is_named",
+        |seed| {
+            run(&options(seed, 4, &[SMALL]), |world| async move {
+                world.settled(START).await?;
+                let mut flood = Flood::start(&world, 0).await?;
+                flood.until_refused().await?;
+                let leave = |cluster: cluster::Cluster| async move {
+                    cluster
+                        .ops()
+                        .leave(cluster.node_id(), LeaveTerms::default())
+                        .await
+                };
+                let refused = world.command(4, leave).await;
+                ensure!(
+                    matches!(refused, Ok(Err(MemberRefusal::NoRoom(_)))),
+                    "{refused:?}"
+                );
+
+                world.fault(Fault::Crash(4));
+                let lacks = |node| {
+                    world
+                        .cluster(node)
+                        .is_some_and(|one| !one.room().missing_for_copies().is_zero())
+                };
+                wait_until("all nodes know what is missing", START, || (1..=3).all(lacks)).await?;
+                accepted_everywhere(1, "connected").await?;
+
+                world.fault(Fault::Restart(4));
+                world.settled(START).await?;
+                flood.judge().await?;
+                has_room_again(&world).await
+            })
+        },
+    );
+}
