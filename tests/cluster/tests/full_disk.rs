@@ -4,8 +4,6 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use harness::{
@@ -17,41 +15,9 @@ use tempfile::TempDir;
 use test_cluster::*;
 use tokio::task::block_in_place;
 
-const DISK: &str = "size=200m";
+use crate::small_disk::SmallDisk;
 
-/// A small file system in memory, unmounted when dropped.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(at: &Path) -> Result<SmallDisk> {
-        std::fs::create_dir_all(at)?;
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", DISK, "tmpfs"]).arg(at);
-        let mounted = mount.output()?;
-        ensure!(mounted.status.success(), "{mounted:?}");
-        Ok(SmallDisk(at.to_owned()))
-    }
-
-    fn ballast(&self) -> PathBuf {
-        self.0.join("ballast")
-    }
-
-    /// Fills the file system completely.
-    fn fill(&self) -> Result<()> {
-        let mut file = File::create(self.ballast())?;
-        for size in [1 << 20, 4096, 1] {
-            while file.write_all(&vec![1; size]).is_ok() {}
-        }
-        Ok(())
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // A lazy unmount: a process that was just killed may still hold a file.
-        Command::new("umount").arg("-l").arg(&self.0).status().ok();
-    }
-}
+const DISK_MIB: u64 = 200;
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
@@ -59,7 +25,7 @@ async fn a_node_with_a_full_disk_loses_nothing_and_affects_no_other_node() -> Re
     // Declared first, dropped last: the disk is unmounted after the cluster has ended.
     let disk;
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
-    disk = SmallDisk::mount(&cluster.data_dir(0))?;
+    disk = SmallDisk::mount(&cluster.data_dir(0), DISK_MIB)?;
     block_in_place(|| cluster.launch_all(RECOVERY))?;
     let load = Load::start(&cluster, &[0, 1, 2]).await?;
     load.progress(300, RECOVERY).await?;
@@ -114,7 +80,7 @@ async fn expect_reads_only(broker: &Broker) -> Result<()> {
 async fn a_single_node_serves_reads_on_a_full_disk_and_recovers_with_free_space() -> Result<()> {
     let files = TempDir::with_prefix("flotilla-test-")?;
     let data_dir = files.path().join("data");
-    let disk = SmallDisk::mount(&data_dir)?;
+    let disk = SmallDisk::mount(&data_dir, DISK_MIB)?;
     let options = BrokerOptions {
         data_dir: Some(data_dir),
         ..BrokerOptions::default()
@@ -157,9 +123,9 @@ async fn a_single_node_serves_reads_on_a_full_disk_and_recovers_with_free_space(
 #[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
 async fn a_stream_that_gets_more_than_the_volume_holds_rotates_and_leaves_room() -> Result<()> {
     let files = TempDir::with_prefix("flotilla-test-")?;
-    let disk = SmallDisk::mount(&files.path().join("data"))?;
+    let disk = SmallDisk::mount(&files.path().join("data"), DISK_MIB)?;
     let options = BrokerOptions {
-        data_dir: Some(disk.0.clone()),
+        data_dir: Some(disk.path().to_owned()),
         config: Some("[[streams]]\nname = 'all'\nfilters = ['kept']".to_owned()),
         ..BrokerOptions::alone()
     };
@@ -183,12 +149,12 @@ async fn a_stream_that_gets_more_than_the_volume_holds_rotates_and_leaves_room()
 #[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
 async fn a_bridge_sends_its_backlog_from_a_full_disk_and_loses_no_incoming_message() -> Result<()> {
     let files = TempDir::with_prefix("flotilla-test-")?;
-    let disk = SmallDisk::mount(&files.path().join("data"))?;
+    let disk = SmallDisk::mount(&files.path().join("data"), DISK_MIB)?;
     let remote = block_in_place(|| Broker::start(BrokerOptions::alone()))?;
     let link = Link::to(remote.mqtt_addr())?;
     let keys = "kind = 'mqtt'\nfrom = ['up']\nsubscribe = ['down']\nmessages_per_second_max = 20";
     let options = BrokerOptions {
-        data_dir: Some(disk.0.clone()),
+        data_dir: Some(disk.path().to_owned()),
         config: Some(format!("[integrations.out]\n{keys}\nurl = '{}'", link.address())),
         ..BrokerOptions::alone()
     };
@@ -224,7 +190,7 @@ async fn a_bridge_sends_its_backlog_from_a_full_disk_and_loses_no_incoming_messa
 async fn deleting_a_part_of_the_small_retained_messages_frees_a_full_disk() -> Result<()> {
     let files = TempDir::with_prefix("flotilla-test-")?;
     let data_dir = files.path().join("data");
-    let disk = SmallDisk::mount(&data_dir)?;
+    let disk = SmallDisk::mount(&data_dir, DISK_MIB)?;
     let options = BrokerOptions {
         data_dir: Some(data_dir),
         ..BrokerOptions::default()
@@ -247,16 +213,54 @@ async fn deleting_a_part_of_the_small_retained_messages_frees_a_full_disk() -> R
         ballast.write_all(&vec![1; before / 8])?;
         wait_for(async || free() != before, RECOVERY).await?;
     }
-    ensure!(publish(&broker, state(1)).await? == ReasonCode::QuotaExceeded);
+    ensure!(publish(&broker, state(30_001)).await? == ReasonCode::QuotaExceeded);
 
     block_in_place(|| harness::ctl(broker.admin_addr(), "retained delete --filter 'sites/0/#'", ""))?;
     let accepts = async || {
-        publish(&broker, state(1))
+        publish(&broker, state(30_001))
             .await
             .is_ok_and(|code| !code.is_error())
     };
     wait_for(accepts, RECOVERY).await?;
     // The gauge is sampled at intervals, so it may still show the middle of the deletion.
     let retained = || broker.metric("flotilla_retained_messages").ok();
-    wait_for(async || retained() == Some(20_000.0), RECOVERY).await
+    wait_for(async || retained() == Some(20_001.0), RECOVERY).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
+async fn fetching_a_queue_frees_a_disk_without_a_free_byte() -> Result<()> {
+    let files = TempDir::with_prefix("flotilla-test-")?;
+    let disk = SmallDisk::mount(&files.path().join("data"), DISK_MIB)?;
+    let options = BrokerOptions {
+        data_dir: Some(disk.path().to_owned()),
+        ..BrokerOptions::alone()
+    };
+    let mut broker = block_in_place(|| Broker::start(options))?;
+    let reader = || ConnectOptions::v5("reader").persistent();
+    Client::connect(broker.mqtt_addr(), reader())
+        .await?
+        .subscribe("kept", 1)
+        .await?;
+    let file = || Message::new("kept", vec![7; 100_000]).qos(1);
+    for _ in 0..600 {
+        ensure!(publish(&broker, file()).await? == ReasonCode::Success);
+    }
+    block_in_place(|| broker.restart())?;
+    let reserve = disk.path().join("RESERVE");
+    wait_for(async || reserve.exists(), LIMIT).await?;
+    block_in_place(|| disk.fill())?;
+    let is_refused = async || publish(&broker, file()).await.ok() == Some(ReasonCode::QuotaExceeded);
+    wait_for(async || broker.log().contains("the disk is nearly full"), LIMIT).await?;
+    wait_for(is_refused, LIMIT).await?;
+
+    let mut reader = Client::connect(broker.mqtt_addr(), reader()).await?;
+    for _ in 0..600 {
+        reader.receive().await?;
+    }
+    wait_for(
+        async || publish(&broker, file()).await.ok() == Some(ReasonCode::Success),
+        RECOVERY,
+    )
+    .await
 }
