@@ -4052,8 +4052,8 @@ pub struct NodeNumbers {
     /// The node has not caught up, or holds no lease.
     #[prost(bool, tag = "11")]
     pub unready: bool,
-    #[prost(message, optional, boxed, tag = "12")]
-    pub resources: ::core::option::Option<::prost::alloc::boxed::Box<NodeResources>>,
+    #[prost(message, optional, tag = "12")]
+    pub resources: ::core::option::Option<NodeResources>,
     /// The admin listener serves HTTPS.
     #[prost(bool, tag = "13")]
     pub is_admin_encrypted: bool,

@@ -32,7 +32,6 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .boxed(".flotilla.v1.Append.fair_share")
         .boxed(".flotilla.v1.RenewLease.room")
         .boxed(".flotilla.v1.Lease.room")
-        .boxed(".flotilla.v1.NodeNumbers.resources")
         .boxed(".flotilla.v1.SetTimer.source_gaps")
         .boxed(".flotilla.v1.Append.source_gaps")
         .boxed(".flotilla.v1.Retain.source_gaps")

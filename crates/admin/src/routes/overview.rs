@@ -67,7 +67,7 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
                 subscriptions: numbers.subscriptions,
                 dashboard_url: dashboard_url(&numbers.admin_address, peer_address(node), own_address)
                     .map(|url| format!("{scheme}{url}")),
-                resources: numbers.resources.map(|resources| resources_view(*resources)),
+                resources: numbers.resources.map(resources_view),
             }
         })
         .collect();

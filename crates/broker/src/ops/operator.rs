@@ -304,7 +304,7 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         admin_address: node.config.admin.bind.to_string(),
         unready: !node.cluster.is_ready(),
         is_damaged: node.cluster.is_damaged(),
-        resources: Some(Box::new(resources(node))),
+        resources: Some(resources(node)),
         is_admin_encrypted: node.config.admin.cert.is_some(),
         certificate_notices: node.certificates.notices(),
         busy_groups: node.cluster.streams().busy_here(),
