@@ -234,7 +234,7 @@ pub struct Size {
     #[prost(uint64, tag = "2")]
     pub memory_bytes: u64,
 }
-/// The disk or the memory of a node, in bytes. The last three fields are marks for `used`.
+/// The disk or the memory of a node, in bytes. `tight`, `closed` and `full` are marks for `used`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Space {
     #[prost(uint64, tag = "1")]
@@ -254,6 +254,9 @@ pub struct Space {
     /// From here on, growth is refused.
     #[prost(uint64, tag = "6")]
     pub full: u64,
+    /// The estimated part of `used` that queues and streams take. Only for memory.
+    #[prost(uint64, tag = "7")]
+    pub messages: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RoomReport {

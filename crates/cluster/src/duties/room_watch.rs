@@ -124,7 +124,10 @@ impl RoomWatch<'_> {
     fn report(&self, disk: DiskSpace, own: OwnFiles, [disk_trend, memory_trend]: &mut [Trend; 2]) {
         let room = &self.shards.room;
         let before = room.own_report().unwrap_or_default();
-        let (replicas, kinds) = self.stored();
+        let (replicas, footprint) = self.stored();
+        let mut kinds = footprint.kinds().to_vec();
+        kinds.push(("users", self.meta.read(|state| state.access().users().size())));
+        let message_bytes = (footprint.queues + footprint.streams).memory_bytes;
         let stored: Size = kinds.iter().map(|(_, size)| *size).sum();
         let unwritten_bytes = self.shards.unwritten_bytes();
         let space = disk_space(
@@ -135,8 +138,8 @@ impl RoomWatch<'_> {
             is_full(before.disk),
         );
         let memory_use = room.memory_use().filter(|memory| memory.budget < u64::MAX);
-        let memory =
-            memory_use.map(|memory| memory_space(memory, stored.memory_bytes, is_full(before.memory)));
+        let memory = memory_use
+            .map(|memory| memory_space(memory, stored.memory_bytes, message_bytes, is_full(before.memory)));
         self.local.disk.set_short(is_full(Some(space)));
         self.local.disk.note_files(own, stored.disk_bytes);
         *self.local.disk.space.lock() = Some(disk);
@@ -155,8 +158,8 @@ impl RoomWatch<'_> {
         room.set_outlooks(disk, memory);
     }
 
-    /// The size of each replica on this node, and of all its data by kind.
-    fn stored(&self) -> (Vec<ReplicaSize>, Vec<(&'static str, Size)>) {
+    /// The size of each replica on this node, and of all together.
+    fn stored(&self) -> (Vec<ReplicaSize>, Footprint) {
         let mut replicas = Vec::new();
         let mut all = Footprint::default();
         for slot in &self.shards.slots {
@@ -168,9 +171,7 @@ impl RoomWatch<'_> {
                 size: Some(footprint.total()),
             });
         }
-        let mut kinds = all.kinds().to_vec();
-        kinds.push(("users", self.meta.read(|state| state.access().users().size())));
-        (replicas, kinds)
+        (replicas, all)
     }
 }
 

@@ -62,11 +62,18 @@ pub(crate) fn disk_space(
         tight: closed - step,
         closed,
         full: if was_full { full - kept / 4 } else { full },
+        messages: 0,
     }
 }
 
-/// The report on a node's memory. `stored_bytes` is the estimate for its stored data.
-pub(crate) fn memory_space(memory: MemoryUse, stored_bytes: u64, was_full: bool) -> Space {
+/// The report on a node's memory. `stored_bytes` is the estimate for its stored data, and
+/// `message_bytes` the part of it in queues and streams.
+pub(crate) fn memory_space(
+    memory: MemoryUse,
+    stored_bytes: u64,
+    message_bytes: u64,
+    was_full: bool,
+) -> Space {
     let percent = |part| memory.budget / 100 * part;
     let used = (memory.in_use + memory.reserved).saturating_sub(memory.spare_cache);
     let unexplained = used.saturating_sub(ESTIMATE_FACTOR_MAX * stored_bytes + memory.reserved);
@@ -77,6 +84,7 @@ pub(crate) fn memory_space(memory: MemoryUse, stored_bytes: u64, was_full: bool)
         tight: percent(MEMORY_TIGHT),
         closed: percent(MEMORY_CLOSED),
         full: percent(if was_full { MEMORY_TIGHT } else { MEMORY_FULL }),
+        messages: message_bytes,
     }
 }
 
@@ -136,7 +144,7 @@ mod tests {
             connections: 50,
             ..MemoryUse::default()
         };
-        let foreign = |stored| memory_space(memory, stored, false).foreign;
+        let foreign = |stored| memory_space(memory, stored, 0, false).foreign;
         assert_eq!([0, 100, 400].map(foreign), [800, 400, 50]);
     }
 }

@@ -114,6 +114,7 @@ struct Gauge {
     tight: i64,
     closed: i64,
     full: i64,
+    messages: i64,
     replicas: i64,
 }
 
@@ -129,6 +130,7 @@ impl Gauge {
             tight: signed(space.tight),
             closed: signed(space.closed),
             full: signed(space.full),
+            messages: signed(space.messages),
             replicas: report.replicas.len().max(1) as i64,
         }
     }
@@ -146,6 +148,12 @@ impl Gauge {
     /// The bytes until half of the space that a full disk keeps free is gone.
     fn until_exhausted(self) -> i64 {
         (self.full + self.capacity) / 2 - self.used
+    }
+
+    /// The memory that is left for messages. They keep a small part, whatever else has filled it.
+    fn left_for_messages(self) -> i64 {
+        let kept = self.capacity / PASSING_PART_OF_MEMORY - self.messages;
+        (self.capacity / 100 * MEMORY_FOR_MESSAGES - self.used).max(kept)
     }
 
     /// One shard's part of `whole`. It shrinks to nothing between the marks `tight` and `closed`.
@@ -230,8 +238,7 @@ impl Verdict {
         };
         let disk_left = disk.lowest(|gauge| gauge.full - gauge.used);
         let memory_left = memory.lowest(|gauge| gauge.full - gauge.used);
-        let memory_for_messages =
-            memory.lowest_for_data(|gauge| gauge.capacity / 100 * MEMORY_FOR_MESSAGES - gauge.used);
+        let memory_for_messages = memory.lowest_for_data(Gauge::left_for_messages);
         let disk_bytes_max = disk.lowest(Gauge::until_exhausted).max(0) as u64 / DISK_COPIES;
         let memory_bytes_max = memory.lowest(|gauge| {
             (gauge.full - gauge.used).max(0) / MEMORY_COPIES + gauge.capacity / PASSING_PART_OF_MEMORY
@@ -263,12 +270,12 @@ fn fair_share(disk: &Gauges<'_>, memory: &Gauges<'_>, layout: &Layout) -> Option
     };
     let bytes = disk.lowest(|gauge| if_tight(gauge, gauge.shrinking_part(gauge.closed - gauge.foreign)));
     let entry_bytes = memory.lowest(|gauge| {
-        if_tight(
-            gauge,
-            gauge
-                .of_data()
-                .shrinking_part(gauge.capacity / QUEUE_PART_OF_MEMORY),
-        )
+        let shrinking = gauge
+            .of_data()
+            .shrinking_part(gauge.capacity / QUEUE_PART_OF_MEMORY);
+        // Half of the part that messages always keep. The other half is for connected clients.
+        let kept = gauge.capacity / PASSING_PART_OF_MEMORY / 2 / gauge.replicas;
+        if_tight(gauge, shrinking.max(kept))
     });
     (layout.has_fair_shares && bytes.min(entry_bytes) < i64::MAX).then_some(FairShare {
         bytes: bytes as u64,
@@ -297,6 +304,7 @@ mod tests {
             tight: mark(75),
             closed: mark(85),
             full: mark(if resource == Resource::Disk { 95 } else { 80 }),
+            messages: data * MIB,
         };
         RoomReport {
             node,
@@ -390,6 +398,25 @@ mod tests {
         assert_eq!(refusals((100, 79, 0)), (false, false));
         assert_eq!(refusals((100, 81, 0)), (true, false));
         assert_eq!(refusals((100, 91, 0)), (true, true));
+    }
+
+    #[test]
+    fn messages_keep_a_part_of_a_memory_that_other_data_has_filled() {
+        let refuses = |message_mib| {
+            let mut report = report(0, Resource::Memory, (100, 97, 0));
+            report.memory.as_mut().unwrap().messages = message_mib * MIB;
+            let layout = Layout {
+                up: vec![0],
+                ..Layout::default()
+            };
+            let verdict = Verdict::of(&[(0, report)].into(), &layout);
+            assert_eq!(
+                verdict.fair_share.unwrap().messages,
+                5 * MIB / 2 / REFERENCE_BYTES
+            );
+            verdict.refuses_messages.is_some()
+        };
+        assert_eq!([4, 6].map(refuses), [false, true]);
     }
 
     #[test]
