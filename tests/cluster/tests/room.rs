@@ -458,3 +458,29 @@ async fn timers_that_multiply_beyond_the_disks_fire_as_their_receivers_make_room
     let results = results.with_context(|| small.ctl("overview").unwrap_or_default())?;
     results.into_iter().collect()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
+async fn an_import_of_too_many_users_stops_no_node() -> Result<()> {
+    let mut small = SmallCluster::start()?;
+    let name = |number: usize| format!("{number:0200}");
+    let rows: String = (0..400_000)
+        .map(|number| format!("{},{number:032}\n", name(number)))
+        .collect();
+    let file = small.cluster.files().join("users.csv");
+    std::fs::write(&file, format!("name,password\n{rows}"))?;
+    let import = format!("users import --fast-hash '{}'", file.display());
+    let refusal = small.ctl(&import).err().context("they fitted")?;
+    ensure!(
+        refusal.to_string().contains("the disk is nearly full"),
+        "{refusal}"
+    );
+
+    small.restart_with("users", 1 << 20).await?;
+    let admin = small.cluster.admin_addr(0);
+    block_in_place(|| harness::ctl(admin, &format!("users passwd {}", name(0)), "another password"))?;
+    small.ctl(&format!("users remove {} {}", name(1), name(2)))?;
+    let device = ConnectOptions::v5("device").credentials(&name(0), b"another password");
+    ensure!(admitted(&small.cluster, 0, device).await?.is_some());
+    Ok(())
+}
