@@ -24,6 +24,8 @@ use crate::time::Ticks;
 const UNWRITTEN_PART_OF_DISK: u64 = 16;
 /// The same holds when they exceed this part of the space that is left until the disk is full.
 const UNWRITTEN_PART_OF_ROOM: u64 = 8;
+/// With half of the memory in use, changes of the state may take this part of its budget.
+const UNWRITTEN_PART_OF_MEMORY: u64 = 32;
 /// The longest time between checkpoints while the disk is tight, so that deletions free it soon.
 const TIGHT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -78,6 +80,7 @@ impl Checkpointer<'_> {
             self.meta.group.drop_stale_snapshot();
             let are_all_due = last_full_pass.elapsed() >= config.checkpoint_interval
                 || self.is_space_due(last_full_pass.elapsed())
+                || self.is_memory_due()
                 || wiping.is_due();
             let progress = self.shards.progress();
             let has_borrowed = self.local.disk.borrow_reserve().await;
@@ -130,6 +133,19 @@ impl Checkpointer<'_> {
         self.local.disk.is_short()
             || self.shards.unwritten_bytes().max(logged) > unwritten_max
             || since_last >= TIGHT_INTERVAL && self.shards.room.is_own_disk_tight()
+    }
+
+    /// Whether the next checkpoints would take much of the memory that is left. They have to run
+    /// while the data grows, so that the verdict on room includes their cost.
+    fn is_memory_due(&self) -> bool {
+        let Some(memory) = self.shards.room.memory_use() else {
+            return false;
+        };
+        let replicas = self.shards.replicas();
+        let unwritten: u64 = replicas
+            .map(|replica| replica.machine.unwritten_state_bytes())
+            .sum();
+        memory.in_use > memory.budget / 2 && unwritten > memory.budget / UNWRITTEN_PART_OF_MEMORY
     }
 
     /// Checkpoints every group once, before the node stops.

@@ -407,6 +407,7 @@ mod tests {
             report.memory.as_mut().unwrap().messages = message_mib * MIB;
             let layout = Layout {
                 up: vec![0],
+                has_fair_shares: true,
                 ..Layout::default()
             };
             let verdict = Verdict::of(&[(0, report)].into(), &layout);

@@ -2,16 +2,15 @@
 //! is short.
 //!
 //! Queue entries are also called references, since they point to payloads that are stored apart.
-//! For example, 94 % of the budget is in use, and entries take 40 %. Dropping a quarter of them
-//! leads back to 84 %. This is the last resort: fair shares stop the queues from growing earlier.
+//! For example, 90 % of the budget is in use, and entries take 60 %. Dropping a quarter of them
+//! leads back to 75 %. This is the last resort: fair shares stop the queues from growing earlier.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Part of the budget, in percent, that queue entries may always use.
 const REFERENCES_MIN: u64 = 25;
-/// Memory use, in percent of the budget, down to which queues are cut. Connections are admitted
-/// again there.
-const IN_USE_MAX: u64 = 84;
+/// Memory use, in percent of the budget, down to which queues are cut. Overload begins above it.
+const IN_USE_MAX: u64 = 75;
 
 /// Part of the queue entries that exceeds their share of memory.
 #[derive(Default, Debug)]
@@ -54,8 +53,8 @@ mod tests {
     #[test]
     fn surplus_frees_memory_but_keeps_a_quarter_of_the_budget() {
         let of = |in_use: u64, references: u64| thousandths(in_use * 1_000, references * 1_000, 100_000);
-        assert_eq!(of(84, 70), 0);
-        assert_eq!(of(91, 70), 100);
+        assert_eq!(of(75, 70), 0);
+        assert_eq!(of(82, 70), 100);
         assert_eq!(of(95, 25), 0, "something else uses the memory");
         assert_eq!(of(95, 30), 167);
         assert_eq!(thousandths(u64::MAX, u64::MAX, 0), 1000);
