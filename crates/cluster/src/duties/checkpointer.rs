@@ -24,7 +24,7 @@ use crate::time::Ticks;
 const UNWRITTEN_PART_OF_DISK: u64 = 16;
 /// The same holds when they exceed this part of the space that is left until the disk is full.
 const UNWRITTEN_PART_OF_ROOM: u64 = 8;
-/// With half of the memory in use, changes of the state may take this part of its budget.
+/// With half of the memory in use, unwritten queue entries may take this part of its budget.
 const UNWRITTEN_PART_OF_MEMORY: u64 = 32;
 /// The longest time between checkpoints while the disk is tight, so that deletions free it soon.
 const TIGHT_INTERVAL: Duration = Duration::from_secs(5);
@@ -135,15 +135,15 @@ impl Checkpointer<'_> {
             || since_last >= TIGHT_INTERVAL && self.shards.room.is_own_disk_tight()
     }
 
-    /// Whether the next checkpoints would take much of the memory that is left. They have to run
-    /// while the data grows, so that the verdict on room includes their cost.
+    /// Whether writing the new queue entries would take much of the memory that is left. No memory
+    /// is reserved for that, so it has to happen while they grow, and the verdict can see its cost.
     fn is_memory_due(&self) -> bool {
         let Some(memory) = self.shards.room.memory_use() else {
             return false;
         };
         let replicas = self.shards.replicas();
         let unwritten: u64 = replicas
-            .map(|replica| replica.machine.unwritten_state_bytes())
+            .map(|replica| replica.machine.unwritten_reference_bytes())
             .sum();
         memory.in_use > memory.budget / 2 && unwritten > memory.budget / UNWRITTEN_PART_OF_MEMORY
     }

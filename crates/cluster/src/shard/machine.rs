@@ -127,6 +127,8 @@ pub(crate) struct Shard {
     body_bytes: AtomicU64,
     /// The estimated size of the changes of the state since the last checkpoint.
     state_bytes: AtomicU64,
+    /// The part of `state_bytes` that is entries of queues.
+    reference_bytes: AtomicU64,
     /// Bytes of message bodies that the last checkpoint refers to, and that are only in the log.
     unspilled_bytes: AtomicU64,
     /// [`ShardState::pinned_bytes`] as of the last complete checkpoint.
@@ -208,6 +210,7 @@ impl Shard {
             log_bytes: AtomicU64::new(0),
             body_bytes: AtomicU64::new(0),
             state_bytes: AtomicU64::new(0),
+            reference_bytes: AtomicU64::new(0),
             has_effects: AtomicBool::new(false),
             leads: AtomicBool::new(false),
             ticked_ms: AtomicU64::new(0),

@@ -187,6 +187,7 @@ impl Shard {
             }
             self.log_bytes.store(0, Ordering::Relaxed);
             self.state_bytes.store(0, Ordering::Relaxed);
+            self.reference_bytes.store(0, Ordering::Relaxed);
             let logged = self.body_bytes.swap(0, Ordering::Relaxed);
             self.unspilled_bytes.fetch_add(logged, Ordering::Relaxed);
             let prepared = Prepared {

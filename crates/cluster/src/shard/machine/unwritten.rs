@@ -62,6 +62,12 @@ impl Shard {
         self.log_bytes.fetch_add(entry.whole, Relaxed);
         self.body_bytes.fetch_add(entry.stored, Relaxed);
         self.state_bytes.fetch_add(commands + entry.references, Relaxed);
+        self.reference_bytes.fetch_add(entry.references, Relaxed);
+    }
+
+    /// The size of the queue entries that were added since the last checkpoint.
+    pub(crate) fn unwritten_reference_bytes(&self) -> u64 {
+        self.reference_bytes.load(Relaxed)
     }
 
     /// The size of the next checkpoint: changes of the state, and message bodies that are only in
