@@ -245,13 +245,13 @@ pub struct Space {
     /// The part of `used` that is not the cluster's data, such as other files or connections.
     #[prost(uint64, tag = "3")]
     pub foreign: u64,
-    /// From here on, the queues of absent sessions are limited to a fair share.
+    /// The use from which the queues of absent sessions are limited to a fair share.
     #[prost(uint64, tag = "4")]
     pub tight: u64,
-    /// Here that share has shrunk to nothing.
+    /// The use at which that share has shrunk to its minimum.
     #[prost(uint64, tag = "5")]
     pub closed: u64,
-    /// From here on, growth is refused.
+    /// The use from which growth is refused.
     #[prost(uint64, tag = "6")]
     pub full: u64,
     /// The estimated part of `used` that queues and streams take. Only for memory.

@@ -56,7 +56,7 @@ impl Sum for Size {
     }
 }
 
-/// For example "12 MiB of disk space and 3 MiB of memory". It rounds up.
+/// Writes the size rounded up, such as "12 MiB of disk space and 3 MiB of memory".
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (

@@ -65,7 +65,7 @@ impl Room {
         }
     }
 
-    /// What the cluster refuses now.
+    /// The present verdict, which says what the cluster refuses.
     #[inline]
     pub fn verdict(&self) -> Guard<Arc<Verdict>> {
         self.verdict.load()

@@ -16,7 +16,7 @@ use super::session::{SessionId, space_of};
 #[derive(Default, PartialEq, Debug)]
 pub(crate) struct Holders {
     all: u64,
-    /// By the part of the client id before the first slash, or "" without one.
+    /// The holders by the part of their client id before the first slash, or "" without one.
     by_space: BTreeMap<Box<str>, u64>,
 }
 

@@ -24,7 +24,7 @@ use crate::time::Ticks;
 const UNWRITTEN_PART_OF_DISK: u64 = 16;
 /// The same holds when they exceed this part of the space that is left until the disk is full.
 const UNWRITTEN_PART_OF_ROOM: u64 = 8;
-/// With half of the memory in use, unwritten queue entries may take this part of its budget.
+/// Unwritten queue entries may take this part of the memory budget, once half of it is in use.
 const UNWRITTEN_PART_OF_MEMORY: u64 = 32;
 /// The longest time between checkpoints while the disk is tight, so that deletions free it soon.
 const TIGHT_INTERVAL: Duration = Duration::from_secs(5);

@@ -33,7 +33,7 @@ pub(super) struct Pace {
     renewed: Notify,
 }
 
-/// What is left of the allowance of one resource.
+/// The unused part of the allowance of one resource.
 struct Credit {
     left: AtomicI64,
     history: Mutex<History>,

@@ -8,7 +8,7 @@ use crate::local::kept_free;
 /// The distance between two marks of a disk is this part of the space for data, up to `STEP_MAX`.
 const STEP_PART: u64 = 16;
 const STEP_MAX: u64 = 1 << 30;
-/// At most this many steps are kept for the growth of the log.
+/// The most room that is kept for the growth of the log, in distances between two marks.
 const LOG_STEPS_MAX: u64 = 3;
 
 /// The marks of the memory, in percent of its budget. New state is refused before the queues are

@@ -26,7 +26,7 @@ const DISK_COPIES: u64 = 2;
 /// The same holds for memory, while collections grow and checkpoints are prepared.
 const MEMORY_COPIES: i64 = 2;
 
-/// What a node needs for stored data.
+/// A resource that stored data takes on a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Resource {
     /// The volume of the data directory.
@@ -185,7 +185,7 @@ impl<'a> Gauges<'a> {
             gauge.capacity < smallest - smallest / 16
                 && layout.placed.iter().any(|nodes| nodes.contains(&gauge.node))
         });
-        // Such a node has to store what its shards have gained when it returns.
+        // When a smaller node returns, it has to store the data that its shards have gained.
         for gauge in &mut down {
             let sizes = shard_sizes(reports, &layout.down);
             for replica in &reports[&gauge.node].replicas {
