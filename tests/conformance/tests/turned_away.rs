@@ -28,7 +28,7 @@ async fn a_drained_node_resets_plain_tcp_and_closes_tls_in_order() -> Result<()>
     let refused = answer_to(TcpStream::connect(broker.mqtt_addr()).await?, "").await?;
     ensure!(refused == Ok(4), "a refusing CONNACK was followed by {refused:?}");
 
-    ctl(broker.admin_addr(), "drain", "")?;
+    ctl(broker.admin_addr(), "drain --wait --within 30s", "")?;
     let plain = answer_to(TcpStream::connect(broker.mqtt_addr()).await?, "plain").await?;
     ensure!(plain == Err(ErrorKind::ConnectionReset), "{plain:?}");
 
