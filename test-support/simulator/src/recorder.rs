@@ -54,7 +54,8 @@ impl Recorder for NodeRecorder {
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        self.counter(key).map_or_else(Counter::noop, Counter::from_arc)
+        self.counter(key)
+            .map_or_else(Counter::noop, |count| Counter::from_arc(count))
     }
 
     fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
@@ -63,6 +64,6 @@ impl Recorder for NodeRecorder {
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
         let samples = self.counter(key).map(SampleCount).map(Arc::new);
-        samples.map_or_else(Histogram::noop, Histogram::from_arc)
+        samples.map_or_else(Histogram::noop, |samples| Histogram::from_arc(samples))
     }
 }

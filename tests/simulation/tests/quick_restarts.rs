@@ -42,15 +42,6 @@ fn a_quickly_restarted_leader_overwrites_no_entry() {
     }
 }
 
-#[test]
-fn a_restarted_leader_that_keeps_its_old_term_is_caught() {
-    is_caught("Lost(Arrival", |seed| {
-        let mut options = sound(seed, 0);
-        options.faults.leads_on = true;
-        flickers(&options)
-    });
-}
-
 /// Nodes return just before their peers report them as unreachable.
 fn returns_late(options: &Options) -> anyhow::Result<()> {
     run(options, async |world| {

@@ -56,8 +56,6 @@ flags! {
     no_numbers,
     /// The newest proposal is logged first.
     newest_first,
-    /// A restarted leader goes on leading in its old term.
-    leads_on,
     /// A session is taken over without closing its previous connection.
     no_kicks,
     /// A node that cannot be reached is assumed to lose its lease, although it may renew it.

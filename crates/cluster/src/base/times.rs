@@ -19,9 +19,6 @@ const fn is_shorter(one: Duration, other: Duration) -> bool {
 
 /// The interval of heartbeats. Other periods are multiples of it, so their timers expire together.
 pub const BEAT: Duration = ms(250);
-/// The interval of openraft's own heartbeats, which it sends until `duties::pulse` takes over.
-/// Slightly less than two of its ticks, so that every second tick sends one.
-pub(crate) const OPENRAFT_BEAT: Duration = BEAT.saturating_sub(ms(10));
 /// A follower gets no heartbeat if it has acknowledged a request that is this recent. Heartbeats of
 /// busy groups cannot share a call, and would all delay the entries at the same moment.
 pub(crate) const RECENT_REQUEST: Duration = ms(100);

@@ -1,7 +1,7 @@
 //! One timer for all Raft groups of a node, instead of one for each group. Leaders send their
 //! heartbeats at the same moment, so that the heartbeats for one peer share a call.
 //!
-//! A follower *rests* while such heartbeats arrive: its openraft timer is stopped. This task wakes
+//! A follower *rests* while such heartbeats arrive: its election timer is stopped. This task wakes
 //! when the first rest ends, and starts that timer again, so that the follower can campaign.
 
 use futures_util::future::{join, join_all};
@@ -13,7 +13,7 @@ use crate::meta::MetaGroup;
 use crate::shard::Shards;
 use crate::time::Ticks;
 
-/// Paces the groups until the node stops. Before and afterwards, each uses its own timer.
+/// Paces the groups until the node stops. Before and afterwards, each uses its own timers.
 pub(crate) async fn run(meta: &MetaGroup, shards: &Shards, stop: &CancellationToken) {
     let mut beats = Ticks::new(BEAT);
     let mut first_rest_end: Option<Instant> = None;
@@ -30,11 +30,11 @@ pub(crate) async fn run(meta: &MetaGroup, shards: &Shards, stop: &CancellationTo
             () = beats.tick() => send_heartbeats(meta, shards).await,
             () = rest_end => {}
         }
-        let rest_ends = shards.replicas().filter_map(|replica| replica.pace_timer());
-        first_rest_end = rest_ends.chain(meta.group.pace_timer()).min();
+        let rest_ends = shards.replicas().filter_map(|replica| replica.pace_timers());
+        first_rest_end = rest_ends.chain(meta.group.pace_timers()).min();
     }
-    meta.group.resume_timer();
-    shards.replicas().for_each(|replica| replica.resume_timer());
+    meta.group.resume_timers();
+    shards.replicas().for_each(|replica| replica.resume_timers());
 }
 
 async fn send_heartbeats(meta: &MetaGroup, shards: &Shards) {

@@ -176,7 +176,8 @@ impl ShardDuties<'_> {
         fault!(self.local.config.faults, trusts_old_placement => is_current = true);
         let placed: BTreeSet<NodeId> = self.meta.placement(slot.id).into_iter().collect();
         let members = group.members();
-        if placed.is_empty() || members.is_joint || !is_current {
+        // openraft refuses a change until the leader has committed an entry of its own term.
+        if placed.is_empty() || members.is_joint || !is_current || !group.is_established_leader() {
             return;
         }
         let is_live = |node: NodeId| self.meta.is_live(node);

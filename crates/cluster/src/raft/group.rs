@@ -6,7 +6,7 @@
 //!   back. Its vote could elect a leader without them, so `may_vote` restricts it.
 //! - A follower may answer a heartbeat without openraft. It then *promises* to elect no other
 //!   leader for the length of a lease, which keeps the leader's lease reads correct.
-//! - A follower of an idle group *rests*: openraft's timer is off while the same heartbeat repeats.
+//! - A follower of an idle group *rests*: its elections are off while the same heartbeat repeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -22,7 +22,7 @@ use cluster_proto::{
 use openraft::async_runtime::WatchReceiver;
 use openraft::error::Fatal;
 use openraft::impls::BasicNode;
-use openraft::raft::{AppendEntriesResponse, ReadPolicy};
+use openraft::raft::ReadPolicy;
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
 use storage::{GroupId, GroupLog, Note};
 use tokio::sync::watch;
@@ -50,8 +50,6 @@ const CHANGE_MAX: Duration = Duration::from_secs(20);
 /// A replica counts as caught up if it lacks at most this many entries. Only then it may become a
 /// voter or the leader.
 const CAUGHT_UP_LAG_MAX: u64 = 64;
-/// The longest time that openraft's timer needs to start again after a rest.
-const TIMER_START: Duration = Duration::from_millis(50);
 
 /// The reason why a node whose data is newer than its leader's stops.
 const DIVERGED: &str = "this node has applied entries that a majority has lost, as after a restore of older \
@@ -116,7 +114,6 @@ impl<M: Machine> RaftGroup<M> {
             enable_elect: refill_index == 0,
             ..config(id)
         };
-        fault!(faults, leads_on => config.enable_leader_restore = Some(true));
         fault!(faults, no_reversion => config.allow_log_reversion = Some(false));
         let config = config.validate().map_err(|error| failed(error.to_string()))?;
         let machine_users = watch::Sender::new(());
@@ -127,7 +124,8 @@ impl<M: Machine> RaftGroup<M> {
         };
         let vote_pause = Arc::new(VotePause::begin(&log, times::LEADER_LEASE));
         let kept_log = Arc::new(KeptLog::new(id, log.clone()));
-        let heartbeats = Arc::new(heartbeat_answers());
+        let election_timeouts = times::ELECTION_MIN..times::ELECTION_MAX;
+        let heartbeats = Arc::new(HeartbeatAnswers::new(times::LEADER_LEASE, election_timeouts));
         let log_store = LogStore::new(log.clone());
         let notices = log_store.notices.clone();
         let network = Network {
@@ -196,7 +194,7 @@ impl<M: Machine> RaftGroup<M> {
         let index = self.refill_index.load(Ordering::Acquire);
         if index != 0 && has_index(&self.log, index) {
             self.refill_index.store(0, Ordering::Release);
-            self.raft.runtime_config().elect(true);
+            self.switch_elections(true);
         }
     }
 
@@ -238,19 +236,19 @@ impl<M: Machine> RaftGroup<M> {
         let is_repeatable = is_heartbeat && !self.pauses_votes();
         let mut repeatable = is_repeatable.then(|| request.clone());
         let request = rpc::append(request)?;
+        let range = rpc::RequestRange::of(&request);
         let mut appending = pin!(self.raft.append_entries(request));
-        let appended = match end {
+        let mut answer = match end {
             Some(end) if is_heartbeat => match timeout(times::HEARTBEAT_WAIT, &mut appending).await {
-                Ok(appended) => appended,
+                Ok(appended) => range.encode(&appended?),
                 Err(_) if heartbeats.promise(end, || self.vote()) => {
                     repeatable = None;
-                    Ok(AppendEntriesResponse::Success)
+                    rpc::accepted()
                 }
-                Err(_) => appending.await,
+                Err(_) => range.encode(&appending.await?),
             },
-            _ => appending.await,
+            _ => range.encode(&appending.await?),
         };
-        let mut answer = rpc::appended_to_proto(&appended?);
         let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
         if is_accepted && let Some(end) = end {
             heartbeats.acknowledged(end);
@@ -269,19 +267,38 @@ impl<M: Machine> RaftGroup<M> {
         self.failure().is_none() && self.heartbeats.repeat(heartbeat, || self.vote())
     }
 
-    /// Stops openraft's timer while this replica leads or rests, and starts it otherwise. Returns
-    /// the end of the rest. The caller must call this again by then, and send a leader's
+    /// Stops openraft's heartbeat timer, and its election timer while this replica leads or rests.
+    /// Returns the end of the rest. The caller must call this again by then, and send a leader's
     /// heartbeats.
-    pub(crate) fn pace_timer(&self) -> Option<Instant> {
+    pub(crate) fn pace_timers(&self) -> Option<Instant> {
         let rests_until = self.heartbeats.rests_until();
-        let is_needed = rests_until.is_none() && !self.leads();
-        self.raft.runtime_config().tick(is_needed);
+        self.switch_heartbeats(false);
+        // A leader would campaign when its transfer times out, although it is meant to step down.
+        self.switch_elections(rests_until.is_none() && !self.leads());
         rests_until
     }
 
-    /// Leaves heartbeats and elections to openraft's timer again.
-    pub(crate) fn resume_timer(&self) {
-        self.raft.runtime_config().tick(true);
+    /// Leaves heartbeats and elections to openraft's timers again.
+    pub(crate) fn resume_timers(&self) {
+        self.switch_heartbeats(true);
+        self.switch_elections(true);
+    }
+
+    /// Setting a switch wakes the group, so only a change does it.
+    fn switch_heartbeats(&self, is_on: bool) {
+        let switches = self.raft.runtime_config();
+        if switches.is_tick_enabled() != is_on {
+            switches.tick(is_on);
+        }
+    }
+
+    /// Like `switch_heartbeats`. Elections stay off until a refill has ended.
+    fn switch_elections(&self, is_wanted: bool) {
+        let is_on = is_wanted && self.refill_index.load(Ordering::Acquire) == 0;
+        let switches = self.raft.runtime_config();
+        if switches.is_elect_enabled() != is_on {
+            switches.elect(is_on);
+        }
     }
 
     /// Sends a heartbeat to each follower, if this replica leads and has any.
@@ -345,7 +362,10 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Tells a candidate whether it would get this replica's vote.
     pub(crate) async fn grant_pre_vote(&self, request: &RequestVote) -> Result<VoteAnswer, ReplicaError> {
-        let answer = self.raft.pre_vote(rpc::vote_request(request)).await?;
+        let answer = self
+            .raft
+            .pre_vote(rpc::vote_request(request, self.vote()))
+            .await?;
         let candidate = request.vote.and_then(|vote| vote.leader).unwrap_or_default();
         if answer.vote_granted && NodeId(candidate.node) < self.node {
             self.rival_term.fetch_max(candidate.term, Ordering::Relaxed);
@@ -361,7 +381,7 @@ impl<M: Machine> RaftGroup<M> {
             .heartbeats
             .ballot(ends_promise)
             .ok_or(ReplicaError::Promised)?;
-        let answer = self.raft.vote(rpc::vote_request(request)).await?;
+        let answer = self.raft.vote(rpc::vote_request(request, self.vote())).await?;
         Ok(rpc::voted_to_proto(&answer))
     }
 
@@ -522,7 +542,7 @@ impl<M: Machine> RaftGroup<M> {
         let membership = metrics.membership_config.membership();
         Members {
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             is_joint: membership.get_joint_config().len() > 1 || !is_membership_committed(&metrics),
             index: membership_index(&metrics),
         }
@@ -633,7 +653,7 @@ impl<M: Machine> RaftGroup<M> {
     /// it would remove this leader. The former voters stay as learners.
     pub(crate) async fn finish_abandoned_change(&self) {
         fault!(self.faults, leaves_changes_joint => return);
-        if !self.has_quorum() {
+        if !self.has_quorum() || !self.is_established_leader() {
             return;
         }
         let Some(voters) = self.abandoned_change() else {
@@ -741,11 +761,6 @@ impl<M: Machine> RaftGroup<M> {
     }
 }
 
-fn heartbeat_answers() -> HeartbeatAnswers {
-    let timeouts = times::ELECTION_MIN - TIMER_START..times::ELECTION_MAX - TIMER_START;
-    HeartbeatAnswers::new(times::LEADER_LEASE, timeouts)
-}
-
 fn has_index(log: &GroupLog, index: u64) -> bool {
     log.state().last.is_some_and(|last| last.index >= index)
 }
@@ -769,9 +784,9 @@ async fn in_time<T, E: ToString>(change: impl Future<Output = Result<T, E>>) -> 
 
 /// The configuration of openraft. It differs from the defaults in two ways that matter for safety.
 ///
-/// `enable_leader_restore` is off. A leader sends entries to its followers while it still writes
-/// them itself, so after a restart it may have fewer entries of its own term than its followers
-/// have committed. It must not continue in that term, but be elected again in a new one.
+/// `enable_leader_restore` is off. With it, a restarted leader campaigns at once, and its followers
+/// vote in spite of their lease. It may have lost unsynced entries, and has to wait for its
+/// `VotePause` like any other replica.
 ///
 /// `allow_log_reversion` is on for every `durability.ack`. A follower may have lost entries that it
 /// acknowledged: unsynced ones in a power failure (`quorum`, `received`), or all recent ones if its
@@ -782,7 +797,7 @@ async fn in_time<T, E: ToString>(change: impl Future<Output = Result<T, E>>) -> 
 fn config(id: GroupId) -> openraft::Config {
     openraft::Config {
         cluster_name: format!("group-{id}"),
-        heartbeat_interval: times::OPENRAFT_BEAT.as_millis() as u64,
+        heartbeat_interval: times::BEAT.as_millis() as u64,
         heartbeat_min_interval: Some(times::RECENT_REQUEST.as_millis() as u64),
         election_timeout_min: times::ELECTION_MIN.as_millis() as u64,
         election_timeout_max: times::ELECTION_MAX.as_millis() as u64,

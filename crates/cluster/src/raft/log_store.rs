@@ -7,6 +7,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use futures_util::stream::{Stream, TryStreamExt, iter, try_unfold};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
@@ -14,7 +15,7 @@ use storage::{Flushed, GroupLog, SyncTime};
 
 use super::commit_notices::CommitNotices;
 use super::convert;
-use super::types::{Entry, LogId, TypeConfig, VoteOf};
+use super::types::{Entry, LogId, Payload, TypeConfig, VoteOf};
 use crate::base::simulation_env;
 
 /// Maximum number of entries sent to a replica at once.
@@ -27,6 +28,9 @@ const APPLIED_ENTRIES_MAX: u64 = 1024;
 /// Maximum size of the entries in memory while a range is applied, unless the first entry alone is
 /// larger.
 const APPLIED_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of the payloads that a range carries to the state machine. openraft keeps a whole
+/// range in memory, and up to 1,024 further ones. `Payloads` reads the other payloads in pieces.
+const CARRIED_BYTES_MAX: usize = 16 << 10;
 
 /// The log of one group.
 #[derive(Clone)]
@@ -79,6 +83,19 @@ impl LogStore {
         self.log.state().purged.map_or(0, |purged| purged.index + 1)
     }
 
+    /// The first entries of a range that is applied. Fails if they have been purged.
+    async fn first_piece(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+        let end = range.end.min(range.start.saturating_add(APPLIED_ENTRIES_MAX));
+        let piece = self.first_entries(range.start..end, APPLIED_BYTES_MAX).await?;
+        if self.first_index() > range.start {
+            return Err(io::Error::other(format!(
+                "entry {} of the log was purged before it was read",
+                range.start
+            )));
+        }
+        Ok(piece)
+    }
+
     /// The entries of a range, in pieces of limited size. A piece is read when the previous one has
     /// been consumed.
     fn pieces(&self, range: Range<u64>) -> impl Stream<Item = io::Result<Vec<Entry>>> + use<> {
@@ -86,17 +103,46 @@ impl LogStore {
         // a gap.
         let start = range.start.max(self.first_index());
         try_unfold((self.clone(), start..range.end), |(log, range)| async move {
-            let end = range.end.min(range.start.saturating_add(APPLIED_ENTRIES_MAX));
-            let piece = log.first_entries(range.start..end, APPLIED_BYTES_MAX).await?;
-            if log.first_index() > range.start {
-                return Err(io::Error::other(format!(
-                    "entry {} of the log was purged before it was read",
-                    range.start
-                )));
-            }
+            let piece = log.first_piece(range.clone()).await?;
             let next = piece.last().map(|last| last.log_id.index + 1);
             Ok(next.map(|next| (piece, (log, next..range.end))))
         })
+    }
+}
+
+/// Reads the payloads that `entries_stream` has left in the log, one piece at a time.
+pub(super) struct Payloads<'a> {
+    log: &'a GroupLog,
+    piece: std::vec::IntoIter<Entry>,
+}
+
+impl<'a> Payloads<'a> {
+    pub(super) fn new(log: &'a GroupLog) -> Self {
+        Self {
+            log,
+            piece: Vec::new().into_iter(),
+        }
+    }
+
+    /// The bytes of a committed entry. The calls must follow the order of the log.
+    pub(super) async fn bytes(&mut self, id: LogId, payload: Payload) -> io::Result<Bytes> {
+        let Some(end) = payload.unread_until else {
+            return Ok(payload.bytes);
+        };
+        if let Some(bytes) = self.take(id) {
+            return Ok(bytes);
+        }
+        let store = LogStore::new(self.log.clone());
+        self.piece = store.first_piece(id.index..end).await?.into_iter();
+        let missing = || io::Error::other(format!("the committed entry {id} is missing from the log"));
+        self.take(id).ok_or_else(missing)
+    }
+
+    fn take(&mut self, id: LogId) -> Option<Bytes> {
+        match self.piece.find(|entry| entry.log_id == id)?.payload {
+            EntryPayload::Normal(payload) => Some(payload.bytes),
+            _ => None,
+        }
     }
 }
 
@@ -112,10 +158,20 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let pieces = self.pieces(bounds(&range));
-        pieces
-            .map_ok(|piece| iter(piece.into_iter().map(Ok)))
-            .try_flatten()
+        let range = bounds(&range);
+        let pieces = self.pieces(range.clone());
+        let entries = pieces.map_ok(|piece| iter(piece.into_iter().map(Ok)));
+        let mut range_bytes = 0;
+        entries.try_flatten().map_ok(move |mut entry: Entry| {
+            if let EntryPayload::Normal(payload) = &mut entry.payload {
+                range_bytes += payload.bytes.len();
+                if range_bytes > CARRIED_BYTES_MAX {
+                    payload.bytes = Bytes::new();
+                    payload.unread_until = Some(range.end);
+                }
+            }
+            entry
+        })
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -219,7 +275,7 @@ mod tests {
                 leader: Some(proto::LeaderId { term: 1, node: 1 }),
                 index,
             }),
-            payload: Some(proto::entry::Payload::Normal(vec![0; bytes].into())),
+            payload: Some(proto::entry::Payload::Normal(vec![index as u8; bytes].into())),
         }
     }
 
@@ -287,6 +343,25 @@ mod tests {
         );
         let indexes = pieces.iter().flatten().map(|entry| entry.log_id.index);
         assert!(indexes.eq(0..200), "every entry comes once and in order");
+    }
+
+    #[tokio::test]
+    async fn a_collected_range_leaves_its_payloads_in_the_log() {
+        let files = tempfile::tempdir().unwrap();
+        let (_log, mut store) = log_on_disk(&files, 100).await;
+        let entries: Vec<Entry> = store.entries_stream(0..100).await.try_collect().await.unwrap();
+        assert_eq!(entries.len(), 100);
+        assert!(entries.iter().map(payload_bytes).sum::<usize>() <= CARRIED_BYTES_MAX);
+
+        let mut payloads = Payloads::new(&store.log);
+        for entry in entries {
+            let EntryPayload::Normal(payload) = entry.payload else {
+                panic!("the log has only commands");
+            };
+            let bytes = payloads.bytes(entry.log_id, payload).await.unwrap();
+            assert!(bytes == vec![entry.log_id.index as u8; ENTRY_BYTES]);
+            assert!(payloads.piece.len() * ENTRY_BYTES <= APPLIED_BYTES_MAX);
+        }
     }
 
     #[tokio::test]

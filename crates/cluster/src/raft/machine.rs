@@ -20,10 +20,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::convert;
-use super::log_store::LogStore;
+use super::log_store::{LogStore, Payloads};
 use super::long_work::LongTurn;
 use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
-use super::types::{LogId, Payload, Responses, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use super::types::{LogId, Responses, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::simulation_env;
 
 /// A replica that has applied entries for this long yields to other tasks.
@@ -212,6 +212,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut busy_since = Instant::now();
+        let mut payloads = Payloads::new(&self.log);
         while let Some(entry) = entries.next().await {
             if busy_since.elapsed() > BUSY_MAX {
                 tokio::task::yield_now().await;
@@ -221,7 +222,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let log_id = convert::log_id_to_proto(&entry.log_id);
             let (membership, payload) = match entry.payload {
                 EntryPayload::Blank => (None, None),
-                EntryPayload::Normal(Payload { bytes, .. }) => (None, Some(bytes)),
+                EntryPayload::Normal(payload) => (None, Some(payloads.bytes(entry.log_id, payload).await?)),
                 EntryPayload::Membership(members) => (Some(convert::membership_to_proto(&members)), None),
             };
             let applied = Applied { log_id, membership };

@@ -15,8 +15,8 @@ use futures_util::stream::{BoxStream, Stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend};
 use prost::Message;
@@ -38,7 +38,7 @@ use crate::local::Volume;
 const SMALL_BYTES_MAX: usize = 16 << 10;
 const PROMISED: &str = "this replica has promised its leader not to campaign";
 
-type AppendAnswers<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendAnswers<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Creates the connections of one group.
 #[derive(Clone)]
@@ -86,7 +86,7 @@ impl Replica {
             let repeated = self.peers()?.repeat_heartbeat(self.target, last, within);
             if repeated.await.map_err(rpc_error)? {
                 self.repeatable = Some(request);
-                return Ok(rpc::appended_to_proto(&AppendEntriesResponse::Success));
+                return Ok(rpc::accepted());
             }
         }
         let asked = self.peers()?.ask_within(self.target, request.clone(), within);
@@ -186,8 +186,9 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.check_volume()?;
+        let range = rpc::RequestRange::of(&request);
         let last_outside_round = self.network.last_outside_round.load(Ordering::Relaxed);
         let request = rpc::append_to_proto(self.network.group, request, last_outside_round);
         let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
@@ -197,7 +198,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             1..=SMALL_BYTES_MAX => self.ask(ShardEntries(request)).await,
             _ => self.append_in_parts(request).await,
         };
-        rpc::appended(&answer?).ok_or_else(|| unreachable("the peer sent an empty answer").into())
+        let result = range.decode(&answer?);
+        result.ok_or_else(|| unreachable("the peer sent an empty answer").into())
     }
 
     fn stream_append<'s, S>(
@@ -221,10 +223,11 @@ impl RaftNetworkV2<TypeConfig> for Replica {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // A transfer needs no check: the old leader has ended its lease, and this replica has that
         // leader's log.
-        if !request.leadership_transfer {
+        let is_transfer = request.leadership_transfer_from.is_some();
+        if !is_transfer {
             self.check_campaign()?;
         }
-        let ballot = self.network.heartbeats.ballot(request.leadership_transfer);
+        let ballot = self.network.heartbeats.ballot(is_transfer);
         let _ballot = ballot.ok_or_else(|| unreachable(PROMISED))?;
         let request = rpc::vote_request_to_proto(self.network.group, &request);
         Ok(rpc::voted(&self.ask(request).await?))

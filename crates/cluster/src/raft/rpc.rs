@@ -2,18 +2,19 @@
 
 use std::io;
 
+use cluster_proto::raft::Vote;
 use cluster_proto::{
     AppendEntries, AppendEntriesAnswer, Empty, NodeId, RequestVote, TransferLeader, VoteAnswer,
     append_entries_answer::Answer,
 };
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use storage::SyncTime;
 
 use super::convert::{entry, entry_to_proto, log_id, log_id_to_proto, vote, vote_to_proto};
-use super::types::TypeConfig;
+use super::types::{LogId, TypeConfig};
 
 /// Encodes a request. `last_outside_round` is the index of the last entry whose sync must not wait.
 /// If all entries are later, the follower may delay their sync for a group commit.
@@ -51,29 +52,55 @@ pub(crate) fn append(request: AppendEntries) -> io::Result<AppendEntriesRequest<
     })
 }
 
-pub(crate) fn appended_to_proto(response: &AppendEntriesResponse<TypeConfig>) -> AppendEntriesAnswer {
-    let answer = match response {
-        AppendEntriesResponse::Success => Answer::Success(Empty {}),
-        // A partial success without a position is a conflict.
-        AppendEntriesResponse::PartialSuccess(None) | AppendEntriesResponse::Conflict => {
-            Answer::Conflict(Empty {})
-        }
-        AppendEntriesResponse::PartialSuccess(Some(id)) => Answer::Partial(log_id_to_proto(id)),
-        AppendEntriesResponse::HigherVote(higher) => Answer::HigherVote(vote_to_proto(higher)),
-    };
+/// The answer to a request that the follower has accepted completely.
+pub(crate) fn accepted() -> AppendEntriesAnswer {
     AppendEntriesAnswer {
-        answer: Some(answer),
+        answer: Some(Answer::Success(Empty {})),
         is_repeatable: false,
     }
 }
 
-pub(crate) fn appended(answer: &AppendEntriesAnswer) -> Option<AppendEntriesResponse<TypeConfig>> {
-    Some(match answer.answer.as_ref()? {
-        Answer::Success(_) => AppendEntriesResponse::Success,
-        Answer::Partial(id) => AppendEntriesResponse::PartialSuccess(Some(log_id(id))),
-        Answer::Conflict(_) => AppendEntriesResponse::Conflict,
-        Answer::HigherVote(higher) => AppendEntriesResponse::HigherVote(vote(higher)),
-    })
+/// The positions before and at the end of a request. Answers on the wire do not repeat them.
+pub(crate) struct RequestRange {
+    previous: Option<LogId>,
+    last: Option<LogId>,
+}
+
+impl RequestRange {
+    pub(crate) fn of(request: &AppendEntriesRequest<TypeConfig>) -> Self {
+        let last = request.entries.last().map(|entry| entry.log_id);
+        Self {
+            previous: request.prev_log_id,
+            last: last.or(request.prev_log_id),
+        }
+    }
+
+    /// Encodes the follower's result. Without openraft's hint on a conflict, the leader finds the
+    /// last common entry by a binary search.
+    pub(crate) fn encode(&self, result: &AppendResult<TypeConfig>) -> AppendEntriesAnswer {
+        let answer = match result {
+            Ok(matched) if *matched == self.last => return accepted(),
+            Ok(Some(matched)) => Answer::Partial(log_id_to_proto(matched)),
+            Ok(None) | Err(AppendError::Conflict { .. }) => Answer::Conflict(Empty {}),
+            Err(AppendError::HigherVote(higher)) => Answer::HigherVote(vote_to_proto(higher)),
+        };
+        AppendEntriesAnswer {
+            answer: Some(answer),
+            is_repeatable: false,
+        }
+    }
+
+    /// Decodes the follower's answer. Returns `None` if it is empty.
+    pub(crate) fn decode(&self, answer: &AppendEntriesAnswer) -> Option<AppendResult<TypeConfig>> {
+        Some(match (answer.answer.as_ref()?, self.previous) {
+            (Answer::Success(_), _) => Ok(self.last),
+            (Answer::Partial(matched), _) => Ok(Some(log_id(matched))),
+            (Answer::Conflict(_), Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+            // The start of a log conflicts with nothing, so the follower has stored no entry.
+            (Answer::Conflict(_), None) => Ok(None),
+            (Answer::HigherVote(higher), _) => Err(AppendError::HigherVote(vote(higher))),
+        })
+    }
 }
 
 pub(crate) fn vote_request_to_proto(group: u64, request: &VoteRequest<TypeConfig>) -> RequestVote {
@@ -81,15 +108,22 @@ pub(crate) fn vote_request_to_proto(group: u64, request: &VoteRequest<TypeConfig
         group,
         vote: Some(vote_to_proto(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_proto),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(crate) fn vote_request(request: &RequestVote) -> VoteRequest<TypeConfig> {
+/// Decodes a request for the replica whose vote is `own`. The wire does not say which leader has
+/// begun a transfer, so a transfer ends the lease of any. That is safe: a leader that was elected
+/// since has at least the candidate's term, and its followers refuse the candidate for that.
+pub(crate) fn vote_request(request: &RequestVote, own: Option<Vote>) -> VoteRequest<TypeConfig> {
     VoteRequest {
         vote: vote(&request.vote.unwrap_or_default()),
         last_log_id: request.last.as_ref().map(log_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: if request.leadership_transfer {
+            own.as_ref().map(vote)
+        } else {
+            None
+        },
     }
 }
 
@@ -124,4 +158,34 @@ pub(crate) fn transfer(request: &TransferLeader) -> TransferLeaderRequest<TypeCo
         NodeId(request.to),
         request.last.as_ref().map(log_id),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::VoteOf;
+
+    fn id(index: u64) -> LogId {
+        log_id(&cluster_proto::raft::LogId { leader: None, index })
+    }
+
+    #[test]
+    fn the_leader_decodes_the_result_of_the_follower() {
+        let range = |previous, last| RequestRange { previous, last };
+        let conflict = AppendError::Conflict {
+            log_id: id(4),
+            hint: None,
+        };
+        let higher = AppendError::HigherVote(VoteOf::new(7, NodeId(2)));
+        for (range, result) in [
+            (range(Some(id(4)), Some(id(9))), Ok(Some(id(9)))),
+            (range(Some(id(4)), Some(id(9))), Ok(Some(id(6)))),
+            (range(Some(id(4)), Some(id(9))), Err(conflict)),
+            (range(Some(id(4)), Some(id(4))), Err(higher)),
+            (range(None, Some(id(9))), Ok(None)),
+            (range(None, None), Ok(None)),
+        ] {
+            assert_eq!(range.decode(&range.encode(&result)), Some(result));
+        }
+    }
 }

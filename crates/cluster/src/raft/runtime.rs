@@ -11,7 +11,6 @@ use openraft_rand::SeedableRng;
 use openraft_rand::rngs::SmallRng;
 
 use crate::base::simulation_env;
-use crate::base::times::BEAT;
 
 /// The shortest timeout of openraft's calls. It exceeds our own deadlines for heartbeats and votes.
 const TIMEOUT_MIN: Duration = Duration::from_secs(3);
@@ -48,17 +47,14 @@ impl AsyncRuntime for Runtime {
         Either::Left(TokioRuntime::sleep(duration))
     }
 
-    /// Delays the ticks of all groups to common times, so that they wake the node once instead of
-    /// once for each group. Skips the pause between writes: any timer would hold up their commit
-    /// for a millisecond or more.
+    /// Skips the pause between writes: any timer would hold up their commit for a millisecond or
+    /// more.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
         let wait = deadline.saturating_duration_since(Self::Instant::now());
-        let now = tokio::time::Instant::now();
-        match simulation_env::align(now + wait, BEAT / 2) {
-            Some(_) if wait <= WRITE_PAUSE => Either::Right(ready(())),
-            Some(due) => Self::sleep(due - now),
-            None => Self::sleep(wait),
+        if wait <= WRITE_PAUSE {
+            return Either::Right(ready(()));
         }
+        Self::sleep(wait)
     }
 
     /// openraft uses this for its calls. It would drop the answer to a heartbeat after one

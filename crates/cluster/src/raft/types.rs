@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cluster_proto::{MetaResponse, NodeId, ShardResponse};
 use openraft::impls::{BasicNode, BoxedErrorSource, InlineBatch, Vote, leader_id_std::LeaderId};
 use openraft::raft::responder::Responder;
-use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+use openraft::{ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig};
 use storage::SyncTime;
 
 use super::Readers;
@@ -24,7 +24,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId<u64, NodeId>;
     type Vote = Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Payload, NodeId, BasicNode>;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<NodeId, BasicNode>;
+    type Payload = EntryPayload<Payload, Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
@@ -54,6 +56,8 @@ pub(crate) struct Payload {
     pub(crate) sync_time: SyncTime,
     /// Whether only followers that wait for the entry learn of its commit at once. Not stored.
     pub(crate) delays_notices: bool,
+    /// Set if `bytes` were left in the log to save memory: the end of the range that is applied.
+    pub(crate) unread_until: Option<u64>,
 }
 
 impl From<Bytes> for Payload {
@@ -62,6 +66,7 @@ impl From<Bytes> for Payload {
             bytes,
             sync_time: SyncTime::AtOnce,
             delays_notices: false,
+            unread_until: None,
         }
     }
 }

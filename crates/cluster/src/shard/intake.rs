@@ -131,6 +131,7 @@ impl Shards {
                 sync_time_of(entry.may_wait)
             },
             delays_notices: entry.is_for_leader || self.delays_notices(entry.may_wait),
+            unread_until: None,
             bytes: stamped(
                 &entry.encoded,
                 self.local.clock.dated_now_ms(),
@@ -158,6 +159,7 @@ impl Shards {
         let payload = Payload {
             sync_time: sync_time_of(propose.may_wait),
             delays_notices: propose.is_for_leader || self.delays_notices(propose.may_wait),
+            unread_until: None,
             bytes: stamped(
                 &propose.entry,
                 self.local.clock.dated_now_ms(),
