@@ -94,7 +94,7 @@ pub(crate) struct CurrentAccess(Arc<watch::Sender<Access>>);
 #[derive(Clone)]
 pub(crate) struct AccessWatch {
     access: watch::Receiver<Access>,
-    peer: IpAddr,
+    peer: Peer,
     headers: HeaderMap,
 }
 
@@ -132,9 +132,19 @@ impl AccessWatch {
     }
 }
 
-/// Remote address of a request.
+/// The remote end of a request's connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Peer(pub(crate) SocketAddr);
+pub(crate) struct Peer {
+    pub(crate) address: SocketAddr,
+    /// The connection began with a PROXY protocol header.
+    pub(crate) is_proxied: bool,
+}
+
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.address.fmt(f)
+    }
+}
 
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -155,7 +165,7 @@ impl Access {
     }
 
     /// Determines the role of a request, or the reason for refusing it.
-    fn check(&self, peer: IpAddr, headers: &HeaderMap) -> Result<Granted, AdminError> {
+    fn check(&self, peer: Peer, headers: &HeaderMap) -> Result<Granted, AdminError> {
         if self.has_tokens() {
             let token = bearer(headers).ok_or(AdminError::Unauthorized(
                 "a token is required: Authorization: Bearer TOKEN",
@@ -206,11 +216,11 @@ impl Access {
 /// Middleware that checks the access of each request, and writes changes to the audit log.
 pub(crate) async fn guard(
     State(current): State<CurrentAccess>,
-    ConnectInfo(Peer(peer)): ConnectInfo<Peer>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let checked = current.0.borrow().check(peer.ip(), request.headers());
+    let checked = current.0.borrow().check(peer, request.headers());
     let granted = match checked {
         Ok(granted) => granted,
         Err(refused) => return refused.into_response(),
@@ -230,7 +240,7 @@ pub(crate) async fn guard(
     if !changes {
         let watch = AccessWatch {
             access: current.0.subscribe(),
-            peer: peer.ip(),
+            peer,
             headers: request.headers().clone(),
         };
         request.extensions_mut().insert(watch);
@@ -247,14 +257,14 @@ pub(crate) async fn guard(
 }
 
 /// Checks that a request comes directly from a program on this machine.
-fn check_local(peer: IpAddr, headers: &HeaderMap) -> Result<(), &'static str> {
+fn check_local(peer: Peer, headers: &HeaderMap) -> Result<(), &'static str> {
     // Sidecars relay remote callers from other loopback addresses, such as Istio's 127.0.0.6. Local
     // programs connect from 127.0.0.1, even to a node that is bound to one of those.
-    let peer = peer.to_canonical();
-    if peer != Ipv4Addr::LOCALHOST && peer != Ipv6Addr::LOCALHOST {
+    let address = peer.address.ip().to_canonical();
+    if address != Ipv4Addr::LOCALHOST && address != Ipv6Addr::LOCALHOST {
         return Err("only requests from the node's own machine (127.0.0.1 or ::1) are accepted");
     }
-    if PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
+    if peer.is_proxied || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
         return Err("requests through a proxy are refused");
     }
     // Protects from DNS rebinding: a web page whose host name resolves to this machine still sends
@@ -336,7 +346,11 @@ mod tests {
         peer: &str,
         lines: &[(&'static str, &'static str)],
     ) -> Result<Role, u16> {
-        let granted = access.check(peer.parse().unwrap(), &headers(lines));
+        let peer = Peer {
+            address: SocketAddr::new(peer.parse().unwrap(), 4711),
+            is_proxied: false,
+        };
+        let granted = access.check(peer, &headers(lines));
         granted
             .map(|granted| granted.role)
             .map_err(|error| error.into_response().status().as_u16())

@@ -44,15 +44,38 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
+    pub(crate) opening: Arc<Opening>,
+}
+
+/// Facts about the bytes before a connection's first request.
+#[derive(Debug, Default)]
+pub(crate) struct Opening {
     /// The listener has a certificate, and the connection has made no TLS handshake.
-    pub(crate) lacks_tls: Arc<AtomicBool>,
+    pub(crate) lacks_tls: AtomicBool,
+    /// The connection began with a PROXY protocol header. The address in it is not trusted.
+    pub(crate) is_proxied: AtomicBool,
+}
+
+/// Reads the bytes before the first request. Load balancers that send a PROXY protocol header to
+/// the MQTT listeners may send one with their health checks, too.
+async fn open(
+    mut socket: TcpStream,
+    tls: Option<TlsAcceptor>,
+    opening: Arc<Opening>,
+) -> io::Result<Box<dyn Stream>> {
+    let is_proxied = broker::proxy_protocol::skip_header(&mut socket).await?;
+    opening.is_proxied.store(is_proxied, Ordering::Relaxed);
+    match tls {
+        Some(acceptor) => tls::accept(acceptor, socket, &opening.lacks_tls).await,
+        None => Ok(Box::new(socket)),
+    }
 }
 
 impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
     fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> Self {
         Self {
             address: *stream.remote_addr(),
-            lacks_tls: Arc::clone(&stream.io().lacks_tls),
+            opening: Arc::clone(&stream.io().opening),
         }
     }
 }
@@ -101,13 +124,11 @@ impl LimitedListener {
             active_ms: Arc::clone(&active_ms),
             keep_open,
         });
-        let lacks_tls = Arc::new(AtomicBool::new(self.tls.is_some()));
+        let opening = Arc::new(Opening::default());
+        opening.lacks_tls.store(self.tls.is_some(), Ordering::Relaxed);
         Connection {
-            stream: match self.tls.clone() {
-                Some(acceptor) => maybe_done(Box::pin(tls::accept(acceptor, stream, Arc::clone(&lacks_tls)))),
-                None => MaybeDone::Done(Ok(Box::new(stream) as Box<dyn Stream>)),
-            },
-            lacks_tls,
+            stream: maybe_done(Box::pin(open(stream, self.tls.clone(), Arc::clone(&opening)))),
+            opening,
             idle: Box::pin(tokio::time::sleep(IDLE_LIMIT)),
             started: self.started,
             active_ms,
@@ -137,9 +158,9 @@ impl Listener for LimitedListener {
 }
 
 pub(crate) struct Connection {
-    /// The TLS handshake runs with the first read, so that the limits apply to it, too.
+    /// `open` runs with the first read, so that the limits apply to the TLS handshake, too.
     stream: MaybeDone<BoxFuture<'static, io::Result<Box<dyn Stream>>>>,
-    lacks_tls: Arc<AtomicBool>,
+    opening: Arc<Opening>,
     idle: Pin<Box<Sleep>>,
     started: Instant,
     active_ms: Arc<AtomicU64>,

@@ -90,7 +90,7 @@ fn read((chain, key): &(PathBuf, PathBuf)) -> Result<CertifiedKey, PemError> {
 pub(crate) async fn accept(
     acceptor: TlsAcceptor,
     socket: TcpStream,
-    lacks_tls: Arc<AtomicBool>,
+    lacks_tls: &AtomicBool,
 ) -> io::Result<Box<dyn Stream>> {
     let mut first = [0];
     socket.peek(&mut first).await?;
@@ -109,7 +109,7 @@ pub(crate) async fn guard(
     mut request: Request,
     next: Next,
 ) -> Response {
-    if caller.lacks_tls.load(Ordering::Relaxed) && !HEALTH_PATHS.contains(&request.uri().path()) {
+    if caller.opening.lacks_tls.load(Ordering::Relaxed) && !HEALTH_PATHS.contains(&request.uri().path()) {
         // Alerts link to runbooks without knowing the scheme.
         let path = request.uri().path();
         if path.starts_with("/runbooks/")
@@ -120,6 +120,10 @@ pub(crate) async fn guard(
         let reason = "this port serves HTTPS: use https://, or pass --ca-file to `flotilla ctl`";
         return AdminError::Invalid(reason.to_owned()).into_response();
     }
-    request.extensions_mut().insert(ConnectInfo(Peer(caller.address)));
+    let peer = Peer {
+        address: caller.address,
+        is_proxied: caller.opening.is_proxied.load(Ordering::Relaxed),
+    };
+    request.extensions_mut().insert(ConnectInfo(peer));
     next.run(request).await
 }

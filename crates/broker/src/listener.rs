@@ -402,7 +402,7 @@ impl AcceptedSocket<'_> {
         match self
             .shared
             .proxy
-            .read_proxy_header(self.listener, stream, peer, limit)
+            .read_proxy_header(self.listener, stream, &self.slot, peer, limit)
             .await
         {
             Ok(Some(header)) => {
@@ -532,6 +532,7 @@ mod tests {
         let (stream, _) = bound.socket.accept().await.unwrap();
         let options = SockRef::from(&stream);
         assert!(options.tcp_nodelay().unwrap() && !options.keepalive().unwrap());
+        #[cfg(target_os = "linux")]
         assert_eq!(
             options.tcp_user_timeout().unwrap(),
             Some(Duration::from_secs(100))

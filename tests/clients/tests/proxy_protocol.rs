@@ -1,13 +1,17 @@
 //! PROXY protocol headers on every kind of listener: which ones the broker accepts, and what it
 //! does with the others.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 const LINE: &[u8] = b"PROXY TCP4 192.0.2.7 127.0.0.1 4711 1883\r\n";
+const PATIENCE: Duration = Duration::from_secs(60);
 const MALFORMED: &[u8] = b"PROXY TCP4 192.0.2.7\r\n";
 
 /// Header of version 2: client 198.51.100.9, port 4712, with a verified certificate for `device-7`.
@@ -153,5 +157,60 @@ async fn the_header_comes_before_tls_and_before_http() -> Result<()> {
     let mut status = [0; 12];
     stream.read_exact(&mut status).await?;
     ensure!(&status == b"HTTP/1.1 101", "{}", String::from_utf8_lossy(&status));
+    Ok(())
+}
+
+/// Sends a request to the admin listener behind these bytes. Returns the answer's status.
+async fn admin_status(broker: &Broker, first: &[u8], request: &str) -> Result<u16> {
+    let mut stream = TcpStream::connect(broker.admin_addr()).await?;
+    let request = format!("{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
+    stream.write_all(&[first, request.as_bytes()].concat()).await?;
+    let mut status = [0; 12];
+    timeout(PATIENCE, stream.read_exact(&mut status)).await??;
+    Ok(std::str::from_utf8(&status[9..])?.parse()?)
+}
+
+#[tokio::test]
+async fn probes_pass_behind_a_header_and_never_count_as_local() -> Result<()> {
+    let broker = broker()?;
+    let from_loopback = b"PROXY TCP4 127.0.0.1 127.0.0.1 4711 9100\r\n";
+    for header in [LOCAL, LINE, &binary(), from_loopback] {
+        ensure!(admin_status(&broker, header, "GET /readyz").await? == 200);
+        ensure!(admin_status(&broker, header, "GET /api/v1/config").await? == 403);
+        ensure!(admin_status(&broker, header, "POST /api/v1/config/reload").await? == 403);
+    }
+    ensure!(admin_status(&broker, b"", "GET /api/v1/config").await? == 200);
+    ensure!(admin_status(&broker, b"", "POST /api/v1/config/reload").await? == 200);
+    Ok(())
+}
+
+/// A broker whose only listener requires a header, with these keys of `[limits]`.
+fn balanced(limits: &str) -> Result<Broker> {
+    Broker::with_config(format!(
+        "[limits]\n{limits}\n[[listeners]]\nname = \"mqtt\"\nbind = \"127.0.0.1:0\"\n\
+         allow_anonymous = true\nproxy_protocol = \"required\"\n"
+    ))
+}
+
+#[tokio::test]
+async fn a_header_is_awaited_as_long_as_a_connect() -> Result<()> {
+    let broker = balanced("connect_timeout = \"7s\"")?;
+    let began = Instant::now();
+    let mut silent = TcpStream::connect(broker.mqtt_addr()).await?;
+    // Both a clean end and a reset are fine.
+    let _ = timeout(PATIENCE, silent.read(&mut [0])).await?;
+    ensure!(began.elapsed() >= Duration::from_secs(7), "{:?}", began.elapsed());
+    ensure!(rejected(&broker, "late")? == 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn connections_without_a_header_make_room_for_clients() -> Result<()> {
+    let broker = balanced("connect_timeout = \"5m\"\nhandshakes_max = 4")?;
+    let mut silent = Vec::new();
+    for _ in 0..4 {
+        silent.push(TcpStream::connect(broker.mqtt_addr()).await?);
+    }
+    ensure!(accepted(&broker, "mqtt", LINE, "device").await?);
     Ok(())
 }

@@ -154,7 +154,7 @@ fn refuse_objections(objections: &[String]) -> Result<(), AdminError> {
 }
 
 /// Password hashes can be cracked offline, so reading them takes the write role and is audited.
-fn permit_hashes(granted: &Granted, Peer(peer): Peer) -> Result<(), AdminError> {
+fn permit_hashes(granted: &Granted, peer: Peer) -> Result<(), AdminError> {
     if granted.role != Role::Write {
         return Err(AdminError::Forbidden(
             "password hashes need a write token".to_owned(),

@@ -46,7 +46,7 @@ pub(super) fn routes() -> Routes {
 )]
 async fn trace(
     this: ThisNode,
-    ConnectInfo(Peer(peer)): ConnectInfo<Peer>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
     Extension(granted): Extension<Granted>,
     Extension(access): Extension<AccessWatch>,
     Query(query): Query<TraceQuery>,

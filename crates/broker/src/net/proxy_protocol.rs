@@ -11,6 +11,7 @@ mod read;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 pub(crate) use arrival::{ProxyCheck, Rejection};
+pub use read::skip_header;
 
 /// First bytes of every header of version 2.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
@@ -115,7 +116,7 @@ pub fn parse(bytes: &[u8]) -> Result<Progress, Malformed> {
     Err(Malformed::NoHeader)
 }
 
-/// Whether a header can start with this byte. MQTT, TLS and HTTP requests never do.
+/// Whether a header can start with this byte. MQTT, TLS and WebSocket requests never do.
 pub(crate) fn may_begin_with(byte: u8) -> bool {
     byte == SIGNATURE[0] || byte == LINE_START[0]
 }
@@ -139,14 +140,10 @@ fn parse_line(bytes: &[u8]) -> Result<Progress, Malformed> {
         .and_then(|rest| rest.strip_suffix("\r\n"));
     let words: Vec<&str> = words.ok_or(Malformed::Line)?.split(' ').collect();
     let source = match words[..] {
-        ["TCP4", source, destination, source_port, destination_port] => {
-            address::<Ipv4Addr>(destination, destination_port)?;
-            Some(address::<Ipv4Addr>(source, source_port)?)
-        }
-        ["TCP6", source, destination, source_port, destination_port] => {
-            address::<Ipv6Addr>(destination, destination_port)?;
-            Some(address::<Ipv6Addr>(source, source_port)?)
-        }
+        // The destination is not used. nginx writes it in another family if it has passed on the
+        // client's address from an earlier proxy.
+        ["TCP4", source, _, source_port, _] => Some(address::<Ipv4Addr>(source, source_port)?),
+        ["TCP6", source, _, source_port, _] => Some(address::<Ipv6Addr>(source, source_port)?),
         // The specification requires ignoring the rest of the line.
         ["UNKNOWN", ..] => None,
         _ => return Err(Malformed::Line),

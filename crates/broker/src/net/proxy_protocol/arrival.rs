@@ -11,12 +11,11 @@ use tokio::net::TcpStream;
 use tracing::{debug, warn};
 
 use crate::limits::log_limit::LogLimit;
+use crate::net::handshakes::{HandshakeSlot, was_evicted};
 
 use super::read::{self, ReadError};
 use super::{Header, Malformed, may_begin_with};
 
-/// Time limit for the header, which a proxy sends at once; `limits.connect_timeout` may be longer.
-const HEADER_WAIT: Duration = Duration::from_secs(5);
 /// Interval between two log lines about refused connections.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -73,10 +72,14 @@ impl ProxyCheck {
 
     /// Reads the header. A connection that may omit it and does so gets an empty one. Returns
     /// `Ok(None)` if the connection was closed first, as by a TCP health check.
+    ///
+    /// Some load balancers send the header only with the client's first bytes. So a connection
+    /// without a header gets the same time as any silent client, and can be evicted like one.
     pub(crate) async fn read_proxy_header(
         &self,
         listener: &Listener,
         stream: &mut TcpStream,
+        slot: &HandshakeSlot,
         peer: SocketAddr,
         limit: Duration,
     ) -> Result<Option<Header>, Rejection> {
@@ -90,9 +93,11 @@ impl ProxyCheck {
                 Ok(Some(Header::default()))
             };
         }
-        let outcome = timeout_despite_stall(limit.min(HEADER_WAIT), async {
-            let Some(byte) = read::first_byte(stream).await else {
-                return Ok(None);
+        let outcome = timeout_despite_stall(limit, async {
+            let byte = match slot.peek_first_byte(stream).await {
+                Ok(Some(byte)) => byte,
+                Err(error) if was_evicted(&error) => return Err(Rejection::Late),
+                Ok(None) | Err(_) => return Ok(None),
             };
             if !may_begin_with(byte) {
                 if required {

@@ -5,7 +5,7 @@ use std::io;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use super::{Header, LINE_MAX, Malformed, Progress, parse};
+use super::{Header, LINE_MAX, LINE_START, Malformed, Progress, parse};
 
 /// Reason why no header was read.
 #[derive(Debug)]
@@ -22,12 +22,22 @@ impl From<io::Error> for ReadError {
     }
 }
 
-/// Peeks at the first byte. `None` if the connection was closed without one.
-pub(super) async fn first_byte(stream: &TcpStream) -> Option<u8> {
-    let mut byte = [0];
-    match stream.peek(&mut byte).await {
-        Ok(1) => Some(byte[0]),
-        _ => None,
+/// Drops the header before an HTTP request or a TLS handshake. Returns whether there was one. The
+/// caller has to limit the time.
+///
+/// # Errors
+/// The socket has failed, or the header is invalid.
+pub async fn skip_header(stream: &mut TcpStream) -> io::Result<bool> {
+    // One byte is not enough, because POST and PUT start like a header of version 1.
+    let mut start = [0; LINE_START.len()];
+    let seen = stream.peek(&mut start).await?;
+    if seen < 2 || parse(&start[..seen]).is_err() {
+        return Ok(false);
+    }
+    match header(stream).await {
+        Ok(_) => Ok(true),
+        Err(ReadError::Gone) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Err(ReadError::Malformed(why)) => Err(io::Error::new(io::ErrorKind::InvalidData, why)),
     }
 }
 

@@ -53,6 +53,9 @@ fn text_header_has_the_client_address() {
             Some("192.168.0.7:56324"),
         ),
         ("PROXY TCP6 fd00::7 fd00::1 1 65535\r\n", Some("[fd00::7]:1")),
+        ("PROXY TCP6 fd00::7 10.0.0.1 1 1883\r\n", Some("[fd00::7]:1")),
+        ("PROXY TCP4 10.0.0.7 ::1 1 1883\r\n", Some("10.0.0.7:1")),
+        ("PROXY TCP4 10.0.0.7 unix:/run/mqtt 1 0\r\n", Some("10.0.0.7:1")),
         ("PROXY UNKNOWN\r\n", None),
         ("PROXY UNKNOWN ffff::1 whatever 7\r\n", None),
     ] {
