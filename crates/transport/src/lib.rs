@@ -47,7 +47,7 @@ pub use error::PeerError;
 pub use lane::ForwardDone;
 pub use limits::{
     CALL_BYTES_MAX, CALLS_MAX, FULL_LINE_WAIT_MAX, LANE_BYTES_MAX, LANE_BYTES_REFUSED, LANE_MESSAGES_MAX,
-    LANES, MESSAGE_BYTES_MAX,
+    LANES, MEMBERS_MAX, MESSAGE_BYTES_MAX,
 };
 pub use line::Line;
 pub use memory::{MemoryNet, MemoryNode};

@@ -41,9 +41,11 @@ pub(crate) const JOIN_MESSAGES_MAX: usize = 512;
 /// removed.
 pub(crate) const RECEIVED_MAX: usize = 4096;
 
-/// Connections from peers, each of which opens up to nine. At the limit, others wait in the
-/// operating system's queue.
-pub(crate) const CONNECTIONS_MAX: usize = 1024;
+/// The most members of a cluster.
+pub const MEMBERS_MAX: usize = 128;
+/// Connections from peers. Each opens up to nine, and after a network failure it opens them again
+/// before the old ones have timed out. At the limit, others wait in the operating system's queue.
+pub(crate) const CONNECTIONS_MAX: usize = MEMBERS_MAX * 9 * 2;
 /// Concurrent TLS handshakes. At the limit, others wait in the operating system's queue.
 pub(crate) const HANDSHAKES_MAX: usize = 64;
 /// Streams per connection. A peer needs one; the others allow for calls that overlap with the end

@@ -15,13 +15,11 @@ use cluster_proto::{
 };
 use tracing::info;
 
+use transport::MEMBERS_MAX;
+
 use super::Membership;
 use crate::base::fault;
 use crate::meta::META_TIMEOUT;
-
-/// The most members of a cluster. A node accepts 1,024 connections from its peers, and each of them
-/// opens up to eight.
-const MEMBERS_MAX: usize = 128;
 
 /// Whether a node may join. One that returns, also with an empty disk, needs no room.
 fn has_room_for(node: &Member, members: &[Member]) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cluster_proto::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use transport::{Channel, MemoryNet, Net, Received, TcpNet};
+use transport::{Channel, MEMBERS_MAX, MemoryNet, Net, Received, TcpNet};
 
 use crate::fake::{AMPLE, Fake, Running, answer, peers, question};
 
@@ -49,4 +49,24 @@ async fn a_silent_connection_is_closed() {
     let mut rest = Vec::new();
     let ended = tokio::time::timeout(AMPLE, client.read_to_end(&mut rest)).await;
     assert!(ended.is_ok(), "the connection is still open");
+}
+
+#[tokio::test]
+async fn the_connections_of_the_largest_cluster_leave_room_for_new_ones() {
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let net = MemoryNet::default();
+    let fake = Fake::new(NodeId(2));
+    let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
+    let mut open = Vec::new();
+    for number in 0..MEMBERS_MAX * 9 {
+        let mut client = net.at("other:1").connect("two:1").await.unwrap();
+        client.write_all(PREFACE).await.unwrap();
+        let answer = tokio::time::timeout(AMPLE, client.read_u8()).await;
+        assert!(matches!(answer, Ok(Ok(_))), "connection {number} is not served");
+        open.push(client);
+    }
+    let peers = peers(Arc::new(net.at("one:1")));
+    peers.set_address(NodeId(2), "two:1");
+    let answered = peers.call(NodeId(2), Channel::Data, question(1), AMPLE).await;
+    assert_eq!(answered, Ok(answer(1)));
 }
