@@ -16,6 +16,11 @@ use super::{DAY_S, Directory, Entry, date};
 /// Validity starts this many days in the past, for devices whose clock is behind.
 const BACKDATED_DAYS: i64 = 1;
 
+/// A new key on the curve P-256, which small devices verify quickly. rcgen's default may change.
+pub(super) fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 /// The content of a certificate to be signed.
 pub(super) struct Request {
     pub(super) subject: String,
@@ -87,7 +92,7 @@ impl<'a> Authority<'a> {
                 directory.certificate(entry).display()
             );
         }
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let request = Request::for_authority(entry, &key, days);
         let certificate = parameters(entry, &request, now)?.self_signed(&key)?;
         directory.write_pair(entry, &key, &certificate.pem())

@@ -6,11 +6,10 @@ use std::path::Path;
 use anyhow::{Result, anyhow, ensure};
 use config::Node;
 use pem_file::quoted;
-use rcgen::KeyPair;
 use time::OffsetDateTime;
 
 use super::arguments::{self, CreateArguments};
-use super::authority::{Authority, Request};
+use super::authority::{Authority, Request, new_key};
 use super::directory::{create_folder, is_present};
 use super::{Directory, Entry, print, report};
 use access_lists::users;
@@ -136,7 +135,7 @@ fn add(
     let key = if has_key {
         directory.read_key(entry)?
     } else {
-        KeyPair::generate()?
+        new_key()?
     };
     let request = Request {
         subject: entry.short_name().to_owned(),

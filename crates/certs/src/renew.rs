@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, btree_map};
 
 use anyhow::{Result, ensure};
 use pem_file::{CertificateFields, PemFile};
-use rcgen::KeyPair;
 use time::OffsetDateTime;
 
 use super::arguments::RenewArguments;
-use super::authority::{Authority, Request};
+use super::authority::{Authority, Request, new_key};
 use super::directory::{is_present, write_public};
 use super::{Directory, Entry, print, report, revoke};
 
@@ -88,7 +87,7 @@ fn renew(
 ) -> Result<()> {
     let mut request = Request::from(fields);
     request.days = arguments.days.unwrap_or(request.days);
-    let key = arguments.new_keys.then(KeyPair::generate).transpose()?;
+    let key = arguments.new_keys.then(new_key).transpose()?;
     if let Some(key) = &key {
         request.public_key = key.public_key_raw().to_vec();
     }

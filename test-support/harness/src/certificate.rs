@@ -75,12 +75,12 @@ pub fn write_client_certificate(directory: &Path, common_name: &str) -> Result<(
 
 /// Writes a certificate with its key, and the certificate of a new authority that signs it.
 fn write_signed(directory: &Path, ca: &str, name: &str, params: rcgen::CertificateParams) -> Result<()> {
-    let authority_key = rcgen::KeyPair::generate()?;
+    let authority_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let root = authority.self_signed(&authority_key)?;
     let issuer = rcgen::Issuer::new(authority, authority_key);
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.signed_by(&key, &issuer)?;
     std::fs::write(directory.join(ca), root.pem())?;
     std::fs::write(directory.join(format!("{name}.pem")), certificate.pem())?;
@@ -93,7 +93,10 @@ pub fn revocation_list() -> Result<String> {
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     authority.key_usages = vec![rcgen::KeyUsagePurpose::CrlSign];
-    let issuer = rcgen::Issuer::new(authority, rcgen::KeyPair::generate()?);
+    let issuer = rcgen::Issuer::new(
+        authority,
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     let list = rcgen::CertificateRevocationListParams {
         this_update: rcgen::date_time_ymd(2024, 1, 1),
         next_update: rcgen::date_time_ymd(2100, 1, 1),

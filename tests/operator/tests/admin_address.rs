@@ -31,9 +31,11 @@ fn check(admin: &str, trusted: Option<&Certificate>, failure: Option<&str>) -> R
 
 async fn tls_proxy(certificate: &Certificate, node: SocketAddr) -> Result<SocketAddr> {
     let chain = vec![CertificateDer::from_pem_file(&certificate.chain_path)?];
-    let config = rustls::ServerConfig::builder()
-        .with_no_client_auth()
-        .with_single_cert(chain, PrivateKeyDer::from_pem_file(&certificate.key_path)?)?;
+    let config =
+        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, PrivateKeyDer::from_pem_file(&certificate.key_path)?)?;
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;

@@ -11,7 +11,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::net::IpAddr;
@@ -79,6 +78,7 @@ pub(crate) struct HandshakeSlot {
     handshakes: Arc<Handshakes>,
     id: SlotId,
     state: Arc<Mutex<HandshakeState>>,
+    taken: Instant,
     /// The permit from `Handshakes::slots`, which `await_cluster` may give back early.
     turn: Option<Turn>,
 }
@@ -148,6 +148,7 @@ impl Handshakes {
             handshakes: Arc::clone(self),
             id,
             state,
+            taken: Instant::now(),
             turn: Some(turn),
         })
     }
@@ -179,23 +180,6 @@ impl HandshakeSlot {
         has_room
     }
 
-    /// Waits for the first byte, and leaves it in the socket. The connection can be evicted
-    /// meanwhile. Returns `None` if the client has closed it.
-    pub(crate) async fn peek_first_byte(&self, stream: &TcpStream) -> io::Result<Option<u8>> {
-        let mut byte = [0];
-        let peeking = poll_fn(|context| {
-            let peeked = stream.poll_peek(context, &mut ReadBuf::new(&mut byte));
-            let mut state = self.state.lock();
-            if peeked.is_pending() {
-                return state.await_data(stream, context);
-            }
-            state.received();
-            peeked
-        });
-        let seen = peeking.await?;
-        Ok((seen > 0).then_some(byte[0]))
-    }
-
     /// Wraps the connection's socket, to detect when the client is silent.
     pub(crate) fn watch(&self, stream: TcpStream) -> HandshakeSocket {
         HandshakeSocket {
@@ -217,13 +201,12 @@ impl HandshakeSlot {
         limit: Duration,
         handshake: impl Future<Output = T>,
     ) -> Option<T> {
-        let began = Instant::now();
         let deadline = || {
             let for_bytes = Duration::from_secs_f64(self.bytes() as f64 / SLOWEST_LINE);
-            began + (limit + for_bytes).min(limit * EXTENSION_MAX)
+            self.taken + (limit + for_bytes).min(limit * EXTENSION_MAX)
         };
         let mut handshake = pin!(handshake);
-        let mut unextended = Deadline::despite_stall(began, limit);
+        let mut unextended = Deadline::despite_stall(self.taken, limit);
         if let Ok(done) = unextended.run(&mut handshake).await {
             return Some(done);
         }
@@ -310,18 +293,6 @@ impl HandshakeState {
         self.has_sent = true;
     }
 
-    /// Notes a read that has found no data. Fails if the connection is evicted.
-    fn await_data<T>(&mut self, stream: &TcpStream, context: &Context<'_>) -> Poll<io::Result<T>> {
-        if self.close_if_silent {
-            if is_silent(stream) {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, ClosedForRoom)));
-            }
-            self.received();
-        }
-        self.pending_read = Some(context.waker().clone());
-        Poll::Pending
-    }
-
     fn replied(&mut self) {
         if std::mem::take(&mut self.awaits_reply) && self.replies < REPLIES_MAX {
             self.replies += 1;
@@ -347,16 +318,6 @@ fn close_silent<'a>(states: impl Iterator<Item = &'a Arc<Mutex<HandshakeState>>>
         }
     }
     !overdue.is_empty()
-}
-
-/// Whether the kernel has no data to read. It may have some that the runtime has not reported yet.
-fn is_silent(stream: &TcpStream) -> bool {
-    peek(stream) == Err(io::ErrorKind::WouldBlock)
-}
-
-fn peek(stream: &TcpStream) -> Result<usize, io::ErrorKind> {
-    let peeked = SockRef::from(stream).peek(&mut [MaybeUninit::uninit()]);
-    peeked.map_err(|error| error.kind())
 }
 
 /// Error of a connection that was closed because it was silent while the limit was reached.
@@ -415,15 +376,26 @@ impl HandshakeSocket {
         }
     }
 
+    /// Whether the kernel has no data to read. It may have some that the runtime has not reported
+    /// yet.
+    fn is_silent(&self) -> bool {
+        self.peek() == Err(io::ErrorKind::WouldBlock)
+    }
+
     /// Whether the client has closed the connection, and all its data has been read.
     pub(crate) fn is_closed(&self) -> bool {
-        !matches!(peek(&self.stream), Ok(1..) | Err(io::ErrorKind::WouldBlock))
+        !matches!(self.peek(), Ok(1..) | Err(io::ErrorKind::WouldBlock))
+    }
+
+    fn peek(&self) -> Result<usize, io::ErrorKind> {
+        let peeked = SockRef::from(&self.stream).peek(&mut [MaybeUninit::uninit()]);
+        peeked.map_err(|error| error.kind())
     }
 
     /// Reads from the kernel without waiting for the runtime to report data.
     #[cold]
     fn read_unreported(&self, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if is_silent(&self.stream) {
+        if self.is_silent() {
             return Poll::Pending;
         }
         let socket = SockRef::from(&self.stream);
@@ -456,7 +428,14 @@ impl AsyncRead for HandshakeSocket {
             state.received();
             return read;
         }
-        state.await_data(&self.stream, context)
+        if state.close_if_silent {
+            if self.is_silent() {
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, ClosedForRoom)));
+            }
+            state.received();
+        }
+        state.pending_read = Some(context.waker().clone());
+        Poll::Pending
     }
 }
 
