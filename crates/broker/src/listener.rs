@@ -1,8 +1,8 @@
 //! Listeners: accept sockets, and run the handshakes before MQTT: PROXY protocol, TLS, WebSocket.
 //!
-//! Each accepted socket gets a task. The task waits for a handshake slot, runs the handshakes that
-//! the listener has, and processes CONNECT. Then it frees the slot, and a new task serves the
-//! client. The slots bound the work on unfinished connections in a reconnect storm.
+//! Each accepted socket gets a task. The task reads any PROXY header, waits for a handshake slot,
+//! runs the other handshakes, and processes CONNECT. Then it frees the slot, and a new task serves
+//! the client. The slots bound the work on unfinished connections in a reconnect storm.
 
 pub(crate) mod streams;
 
@@ -30,7 +30,7 @@ use crate::limits::refusal::{Limited, Rejected};
 use crate::net::ListenerError;
 use crate::net::forwarded::ForwardedFor;
 use crate::net::handshakes::{HandshakeSlot, HandshakeSocket, Handshakes, was_evicted};
-use crate::net::proxy_protocol::ProxyCheck;
+use crate::net::proxy_protocol::{Header, ProxyCheck, Rejection};
 use crate::net::tls::ListenerTls;
 use crate::net::websocket::{self, Failed};
 use crate::net::websocket_frames;
@@ -169,8 +169,21 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
 }
 
 /// Waits for a slot, and runs the handshakes of a connection.
-async fn admit(shared: Arc<ListenerState>, stream: TcpStream, origin: Origin) {
+async fn admit(shared: Arc<ListenerState>, mut stream: TcpStream, mut origin: Origin) {
     let ListenerState { node, listener, .. } = &*shared;
+    let mut awaits_address = listener.trusts_forwarded_for(origin.peer.ip());
+    let mut is_reencrypted = listener.client_certificate == ClientCertificate::Proxy;
+    if listener.proxy_protocol != ProxyProtocol::Off {
+        let Some(header) = Box::pin(read_proxy_header(&shared, &mut stream, &origin)).await else {
+            return;
+        };
+        let name = header.certificate_name();
+        origin.certificate = name.map(|name| Arc::new(Certificate::from_proxy(name)));
+        origin.peer = header.source.unwrap_or(origin.peer);
+        // The proxy may not read HTTP, so `X-Forwarded-For` may come from the client.
+        awaits_address &= header.source.is_none();
+        is_reencrypted |= header.tls.is_some();
+    }
     shared.handshakes.await_first_bytes(&stream).await;
     let Some(slot) = take_slot(node, &shared.handshakes, &origin).await else {
         return;
@@ -179,8 +192,8 @@ async fn admit(shared: Arc<ListenerState>, stream: TcpStream, origin: Origin) {
         node,
         listener,
         shared: &shared,
-        awaits_address: listener.trusts_forwarded_for(origin.peer.ip()),
-        is_reencrypted: listener.client_certificate == ClientCertificate::Proxy,
+        awaits_address,
+        is_reencrypted,
         origin,
         slot,
     };
@@ -190,6 +203,28 @@ async fn admit(shared: Arc<ListenerState>, stream: TcpStream, origin: Origin) {
         // A new task, because this one is large and the connection may be idle for years.
         tokio::spawn(connection::serve(accepted));
     }
+}
+
+/// Reads the PROXY protocol header. Returns `None` if the connection has ended or is refused.
+async fn read_proxy_header(
+    shared: &ListenerState,
+    stream: &mut TcpStream,
+    origin: &Origin,
+) -> Option<Header> {
+    let ListenerState { node, listener, .. } = shared;
+    let limit = node.live().limits.connect_timeout.get();
+    let reading = shared.proxy.read_proxy_header(listener, stream, origin.peer);
+    let rejection = match shared.handshakes.await_header(limit, reading).await {
+        Some(Ok(header)) => return header,
+        Some(Err(rejection)) => rejection,
+        None => Rejection::Late,
+    };
+    node.metrics.proxy_rejected(rejection);
+    shared.proxy.report(&listener.name, origin.peer, rejection);
+    let advice = "connect through the proxy, or check proxy_protocol and proxy_trusted";
+    let cause = Cause::new(RefusalKind::Proxy, rejection.to_string(), advice);
+    node.audit.refusals.note(Refused::connect(origin, cause));
+    None
 }
 
 /// Waits for a slot. Without one, the connection is counted as refused.
@@ -264,14 +299,9 @@ struct AcceptedSocket<'a> {
 
 impl AcceptedSocket<'_> {
     /// Runs the handshakes and processes CONNECT. Returns the connection if it is accepted.
-    async fn run(&mut self, mut stream: TcpStream) -> Option<Box<Connection<BoxedStream>>> {
+    async fn run(&mut self, stream: TcpStream) -> Option<Box<Connection<BoxedStream>>> {
         let limit = self.node.live().limits.connect_timeout.get();
         let mut deadline = Deadline::despite_stall(Instant::now(), limit);
-        if self.listener.proxy_protocol != ProxyProtocol::Off
-            && !Box::pin(self.read_proxy_header(&mut stream, limit)).await
-        {
-            return None;
-        }
         if !self.awaits_address && !self.count_for_address() {
             return None;
         }
@@ -394,35 +424,6 @@ impl AcceptedSocket<'_> {
             self.record_refusal(cause);
         }
         None
-    }
-
-    /// Reads the PROXY protocol header. Returns true if the connection may continue.
-    async fn read_proxy_header(&mut self, stream: &mut TcpStream, limit: Duration) -> bool {
-        let peer = self.origin.peer;
-        match self
-            .shared
-            .proxy
-            .read_proxy_header(self.listener, stream, &self.slot, peer, limit)
-            .await
-        {
-            Ok(Some(header)) => {
-                let name = header.certificate_name();
-                self.origin.certificate = name.map(|name| Arc::new(Certificate::from_proxy(name)));
-                self.origin.peer = header.source.unwrap_or(peer);
-                // The proxy may not read HTTP, so `X-Forwarded-For` may come from the client.
-                self.awaits_address &= header.source.is_none();
-                self.is_reencrypted |= header.tls.is_some();
-                true
-            }
-            Ok(None) => false,
-            Err(rejection) => {
-                self.node.metrics.proxy_rejected(rejection);
-                self.shared.proxy.report(&self.listener.name, peer, rejection);
-                let advice = "connect through the proxy, or check proxy_protocol and proxy_trusted";
-                self.record_refusal(Cause::new(RefusalKind::Proxy, rejection.to_string(), advice));
-                false
-            }
-        }
     }
 
     /// Takes the certificate of the TLS handshake as the client's, unless it is that of a proxy.

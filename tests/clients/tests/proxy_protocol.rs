@@ -205,12 +205,16 @@ async fn a_header_is_awaited_as_long_as_a_connect() -> Result<()> {
 }
 
 #[tokio::test]
-async fn connections_without_a_header_make_room_for_clients() -> Result<()> {
+async fn silent_connections_with_or_without_a_header_make_room_for_clients() -> Result<()> {
     let broker = balanced("connect_timeout = \"5m\"\nhandshakes_max = 4")?;
     let mut silent = Vec::new();
-    for _ in 0..4 {
-        silent.push(TcpStream::connect(broker.mqtt_addr()).await?);
+    for first in [&b""[..], LINE] {
+        for _ in 0..4 {
+            let mut stream = TcpStream::connect(broker.mqtt_addr()).await?;
+            stream.write_all(first).await?;
+            silent.push(stream);
+        }
+        ensure!(accepted(&broker, "mqtt", LINE, "device").await?);
     }
-    ensure!(accepted(&broker, "mqtt", LINE, "device").await?);
     Ok(())
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use access::backoff::Key;
 use admission::{HANDSHAKE_WAIT, PATIENCE, Priority, Queue, Turn, TurnedAway};
-use cluster::Deadline;
+use cluster::{Deadline, timeout_despite_stall};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -58,8 +58,8 @@ const EXTENSION_MAX: u32 = 6;
 /// The unfinished connections of one listener.
 pub(crate) struct Handshakes {
     slots: Queue,
-    /// Places for connections that wait for their first bytes while no slot is free. Only
-    /// afterwards do they queue for a slot.
+    /// Places for connections that wait for a PROXY header, or for their first bytes while no slot
+    /// is free. Only afterwards do they queue for a slot.
     lobby: Queue,
     next: AtomicU64,
     unfinished: Mutex<BTreeMap<SlotId, Arc<Mutex<HandshakeState>>>>,
@@ -78,7 +78,6 @@ pub(crate) struct HandshakeSlot {
     handshakes: Arc<Handshakes>,
     id: SlotId,
     state: Arc<Mutex<HandshakeState>>,
-    taken: Instant,
     /// The permit from `Handshakes::slots`, which `await_cluster` may give back early.
     turn: Option<Turn>,
 }
@@ -117,6 +116,22 @@ impl Handshakes {
         })
     }
 
+    /// Waits for a PROXY header, without a slot. Some load balancers send it only with the client's
+    /// first bytes. If the lobby is full, it has to come at once. Returns `None` on a timeout.
+    pub(crate) async fn await_header<T>(
+        &self,
+        limit: Duration,
+        header: impl Future<Output = T>,
+    ) -> Option<T> {
+        let place = self.lobby.try_turn();
+        let limit = if place.is_some() {
+            limit
+        } else {
+            FIRST_BYTES_TIMEOUT
+        };
+        timeout_despite_stall(limit, header).await.ok()
+    }
+
     /// Gives a connection time for its first bytes, if no slot is free. A device that is slow to
     /// begin would otherwise get a slot only to be evicted by the next one.
     pub(crate) async fn await_first_bytes(&self, stream: &TcpStream) {
@@ -148,7 +163,6 @@ impl Handshakes {
             handshakes: Arc::clone(self),
             id,
             state,
-            taken: Instant::now(),
             turn: Some(turn),
         })
     }
@@ -201,12 +215,13 @@ impl HandshakeSlot {
         limit: Duration,
         handshake: impl Future<Output = T>,
     ) -> Option<T> {
+        let began = Instant::now();
         let deadline = || {
             let for_bytes = Duration::from_secs_f64(self.bytes() as f64 / SLOWEST_LINE);
-            self.taken + (limit + for_bytes).min(limit * EXTENSION_MAX)
+            began + (limit + for_bytes).min(limit * EXTENSION_MAX)
         };
         let mut handshake = pin!(handshake);
-        let mut unextended = Deadline::despite_stall(self.taken, limit);
+        let mut unextended = Deadline::despite_stall(began, limit);
         if let Ok(done) = unextended.run(&mut handshake).await {
             return Some(done);
         }

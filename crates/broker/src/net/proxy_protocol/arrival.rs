@@ -5,13 +5,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster::timeout_despite_stall;
 use config::{Listener, ProxyProtocol};
 use tokio::net::TcpStream;
 use tracing::{debug, warn};
 
 use crate::limits::log_limit::LogLimit;
-use crate::net::handshakes::{HandshakeSlot, was_evicted};
 
 use super::read::{self, ReadError};
 use super::{Header, Malformed, may_begin_with};
@@ -71,17 +69,13 @@ impl ProxyCheck {
     }
 
     /// Reads the header. A connection that may omit it and does so gets an empty one. Returns
-    /// `Ok(None)` if the connection was closed first, as by a TCP health check.
-    ///
-    /// Some load balancers send the header only with the client's first bytes. So a connection
-    /// without a header gets the same time as any silent client, and can be evicted like one.
+    /// `Ok(None)` if the connection was closed first, as by a TCP health check. The caller has to
+    /// limit the time.
     pub(crate) async fn read_proxy_header(
         &self,
         listener: &Listener,
         stream: &mut TcpStream,
-        slot: &HandshakeSlot,
         peer: SocketAddr,
-        limit: Duration,
     ) -> Result<Option<Header>, Rejection> {
         let required = listener.proxy_protocol == ProxyProtocol::Required;
         if !listener.trusts_proxy(peer.ip()) {
@@ -93,25 +87,20 @@ impl ProxyCheck {
                 Ok(Some(Header::default()))
             };
         }
-        let outcome = timeout_despite_stall(limit, async {
-            let byte = match slot.peek_first_byte(stream).await {
-                Ok(Some(byte)) => byte,
-                Err(error) if was_evicted(&error) => return Err(Rejection::Late),
-                Ok(None) | Err(_) => return Ok(None),
-            };
-            if !may_begin_with(byte) {
-                if required {
-                    return Err(Rejection::Missing);
-                }
-                return Ok(Some(Header::default()));
+        let Some(byte) = read::first_byte(stream).await else {
+            return Ok(None);
+        };
+        if !may_begin_with(byte) {
+            if required {
+                return Err(Rejection::Missing);
             }
-            match read::header(stream).await {
-                Ok(header) => Ok(Some(header)),
-                Err(ReadError::Gone) => Ok(None),
-                Err(ReadError::Malformed(why)) => Err(Rejection::Malformed(why)),
-            }
-        });
-        outcome.await.unwrap_or(Err(Rejection::Late))
+            return Ok(Some(Header::default()));
+        }
+        match read::header(stream).await {
+            Ok(header) => Ok(Some(header)),
+            Err(ReadError::Gone) => Ok(None),
+            Err(ReadError::Malformed(why)) => Err(Rejection::Malformed(why)),
+        }
     }
 
     /// Logs a refused connection, at a limited rate.

@@ -22,6 +22,15 @@ impl From<io::Error> for ReadError {
     }
 }
 
+/// Peeks at the first byte. `None` if the connection was closed without one.
+pub(super) async fn first_byte(stream: &TcpStream) -> Option<u8> {
+    let mut byte = [0];
+    match stream.peek(&mut byte).await {
+        Ok(1) => Some(byte[0]),
+        _ => None,
+    }
+}
+
 /// Drops the header before an HTTP request or a TLS handshake. Returns whether there was one. The
 /// caller has to limit the time.
 ///
