@@ -4,8 +4,6 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::Context;
-use nix::time::ClockId;
-use nix::unistd::Pid;
 
 /// Resource use of a process at one time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,9 +41,15 @@ pub(crate) fn sample(pid: u32) -> anyhow::Result<ProcessSample> {
 }
 
 /// The process's CPU clock. `/proc` counts in steps of 10 ms, which is too coarse for short phases.
+#[cfg(target_os = "linux")]
 fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
-    let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into()?))?;
-    Ok(clock.now()?.into())
+    let pid = nix::unistd::Pid::from_raw(pid.try_into()?);
+    Ok(nix::time::ClockId::pid_cpu_clock_id(pid)?.now()?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn cpu_time(_: u32) -> anyhow::Result<Duration> {
+    anyhow::bail!("`flotilla bench` measures processes only on Linux: run it there")
 }
 
 /// The number in the line with this name.

@@ -7,12 +7,16 @@ use tracing::warn;
 
 use crate::config::Loaded;
 
+/// The limit to ask for if there is no hard one, as on macOS. Every version of it allows this many.
+const WITHOUT_HARD_LIMIT: u64 = 10_240;
+
 /// Raises the limit, and warns if it is still too low for `limits.connections_max`.
 pub(crate) fn raise(loaded: &Loaded, is_interactive: bool) {
     let limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
+    let wanted = limit.maximum.or(Some(WITHOUT_HARD_LIMIT));
+    if limit.current.is_some() && limit.current < wanted {
         let raised = Rlimit {
-            current: limit.maximum,
+            current: wanted,
             maximum: limit.maximum,
         };
         if let Err(error) = setrlimit(Resource::Nofile, raised) {

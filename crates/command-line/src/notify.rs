@@ -5,6 +5,7 @@
 
 use std::ffi::OsStr;
 use std::io;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -68,8 +69,9 @@ impl Notifier {
 /// Connects to a socket by its path, or by its abstract name if it starts with `@`.
 fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
     let address = match name.as_bytes() {
+        #[cfg(target_os = "linux")]
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
-        _ => SocketAddr::from_pathname(name)?,
+        path => SocketAddr::from_pathname(OsStr::from_bytes(path))?,
     };
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&address)?;
@@ -89,6 +91,7 @@ fn watchdog_limit(variable: impl Fn(&str) -> Option<String>, process: u32) -> Op
 mod tests {
     use super::*;
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn socket_names_are_paths_or_abstract() {
         let files = tempfile::tempdir().unwrap();

@@ -161,8 +161,8 @@ section! {
         /// Bytes delivered to a client per second, limited in the same way. 0B: no limit.
         deliver_bytes_per_second_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(64);
         /// Time from accept to a complete CONNECT, including a WebSocket handshake. The connection
-        /// is closed when it is over. A TLS handshake has the same time for itself, and up to six
-        /// times as much over a slow line while bytes arrive.
+        /// is closed when it is over. A PROXY header has the same time for itself. So has a TLS
+        /// handshake, and up to six times as much over a slow line while bytes arrive.
         connect_timeout: TimeSpan = TimeSpan::from_secs(10), TimeSpan::from_millis(10) => TimeSpan::from_secs(600);
         /// Largest packet accepted from a client (Maximum Packet Size in CONNACK). A larger one
         /// closes the connection with 0x95 (packet too large). 16 MiB is the maximum, since a
@@ -437,9 +437,8 @@ impl Node {
 
     /// Name of the node in logs and the dashboard: the configured one, or the host name.
     pub fn shown_name(&self) -> String {
-        let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let name = if self.name.is_empty() {
-            host()
+            rustix::system::uname().nodename().to_string_lossy().into_owned()
         } else {
             self.name.clone()
         };

@@ -2,16 +2,10 @@
 
 mod dial;
 mod names;
+mod options;
 mod sent;
 
 pub use dial::{connect, connect_from, http_address};
 pub use names::resolve;
+pub use options::{acknowledge_now, limit_unsent, set_user_timeout};
 pub use sent::poll_sent;
-
-/// Limits the bytes that the kernel accepts for a socket without sending them, so that urgent data
-/// does not wait behind megabytes. A failure is only logged, since the socket still works.
-pub fn limit_unsent(socket: &impl std::os::fd::AsFd, bytes: u32) {
-    if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
-        tracing::debug!(%error, "limiting the unsent bytes of a socket failed");
-    }
-}

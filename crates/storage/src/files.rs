@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Advice, fadvise, statvfs};
+use rustix::fs::statvfs;
 use tracing::info;
 
 use crate::simulated::{Mounted, SimulatedDisk, SimulatedLock};
@@ -185,8 +185,11 @@ impl Mount {
         for path in self.list(directory).unwrap_or_default() {
             if path.is_dir() {
                 self.drop_cached(&path);
-            } else if let Ok(file) = File::open(path) {
-                let _ = fadvise(file, 0, None, Advice::DontNeed);
+                continue;
+            }
+            #[cfg(target_os = "linux")]
+            if let Ok(file) = File::open(path) {
+                let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
             }
         }
     }

@@ -101,7 +101,7 @@ impl TcpProbes {
         if self.inherits_timeout {
             return Ok(());
         }
-        socket.set_tcp_user_timeout(self.user_timeout)
+        sockets::set_user_timeout(&*socket, self.user_timeout)
     }
 }
 

@@ -85,8 +85,7 @@ impl Connection {
     /// show the line's progress.
     pub fn limit_unsent(&mut self, bytes: u32) {
         self.unsent_max = Some(bytes as usize);
-        // A broken socket fails at the next read.
-        let _ = socket2::SockRef::from(self.stream.socket()).set_tcp_notsent_lowat(bytes);
+        sockets::limit_unsent(self.stream.socket(), bytes);
     }
 
     /// Encodes a packet for the next flush.
@@ -228,8 +227,7 @@ impl Connection {
     /// Sends TCP's delayed acknowledgement now. A broker with Nagle's algorithm, such as Mosquitto,
     /// waits 40 ms for it before it sends further small packets.
     pub fn hurry(&self) {
-        // A broken socket fails at the next read.
-        let _ = self.stream.socket().set_quickack(true);
+        sockets::acknowledge_now(self.stream.socket());
     }
 
     /// Closes the sending direction.

@@ -45,6 +45,11 @@ impl StartReport {
             }
             security::log_network_risks(config);
         }
+        if cfg!(not(target_os = "linux")) {
+            warn!(
+                "this system is not for production: a power cut can lose acknowledged messages, and memory is not watched; run Flotilla on Linux"
+            );
+        }
         for warning in loaded.warnings() {
             warn!("{warning}");
         }
