@@ -13,6 +13,7 @@ mod files_limit;
 #[cfg(fuzzing)]
 pub mod fuzz;
 mod health;
+mod journal;
 mod log;
 mod man;
 mod metrics;
@@ -97,11 +98,11 @@ pub fn main_with(build: BuildInfo, on_start: fn(SharedBroker)) -> ExitCode {
     match result {
         Ok(code) => code,
         Err(error) if error.is::<config::Mistakes>() => {
-            eprintln!("flotilla: {error}");
+            journal::print_error(&error.to_string());
             ExitCode::from(EXIT_WRONG_CONFIGURATION)
         }
         Err(error) => {
-            eprintln!("flotilla: {error:#}");
+            journal::print_error(&format!("{error:#}"));
             let refused = error.downcast_ref::<ctl::Refused>();
             refused.map_or(ExitCode::FAILURE, ctl::Refused::exit_code)
         }

@@ -9,11 +9,14 @@ use broker::config::{Log, LogFormat};
 use text_file::needs_escape;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::ParseError;
-use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FormatFields, MakeWriter};
+
+use crate::journal;
 
 /// Changes the log level at run time.
 pub(crate) struct LogControl {
@@ -42,7 +45,7 @@ impl LogControl {
 /// Starts logging for the whole process.
 pub(crate) fn init(config: &Log) -> anyhow::Result<LogControl> {
     let subscriber = tracing_subscriber::fmt()
-        .with_writer(io::stderr)
+        .with_writer(Output(config.format))
         // Reporting a failed write to the same stream would panic, and so end the node.
         .log_internal_errors(false)
         .with_env_filter(filter(&config.level).context("log.level")?);
@@ -61,12 +64,7 @@ pub(crate) fn init(config: &Log) -> anyhow::Result<LogControl> {
             let colours = io::stderr().is_terminal();
             start!(subscriber.with_ansi(colours).fmt_fields(Fields))
         }
-        LogFormat::Json => start!(
-            subscriber
-                .json()
-                .flatten_event(true)
-                .with_writer(|| JsonLines(io::stderr()))
-        ),
+        LogFormat::Json => start!(subscriber.json().flatten_event(true)),
     };
     Ok(LogControl {
         level: Mutex::new(config.level.clone()),
@@ -137,19 +135,38 @@ impl<W: Write> Write for WithoutControls<W> {
     }
 }
 
-/// Escapes the control characters and direction marks that JSON permits as they are. Each write is
-/// a whole line.
-struct JsonLines<W>(W);
+/// Standard error, for a log in this format.
+struct Output(LogFormat);
 
-impl<W: io::Write> io::Write for JsonLines<W> {
+impl MakeWriter<'_> for Output {
+    type Writer = EventWriter;
+
+    fn make_writer(&self) -> EventWriter {
+        EventWriter(self.0, Level::INFO)
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> EventWriter {
+        EventWriter(self.0, *event.level())
+    }
+}
+
+/// Writes an event of this format and level. Each write is a whole line.
+struct EventWriter(LogFormat, Level);
+
+impl io::Write for EventWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = String::from_utf8_lossy(line);
-        self.0.write_all(terminal::plain_lines(&text).as_bytes())?;
+        let Self(format, level) = *self;
+        let mut text = String::from_utf8_lossy(line);
+        if format == LogFormat::Json {
+            // JSON permits some control characters and direction marks as they are.
+            text = terminal::plain_lines(&text).into_owned().into();
+        }
+        io::stderr().write_all(journal::with_priority(level, &text).as_bytes())?;
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        io::stderr().flush()
     }
 }
 

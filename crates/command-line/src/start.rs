@@ -30,7 +30,7 @@ use crate::log::LogControl;
 use crate::notify::Notifier;
 use crate::reload::{self, Reloader, Stamps, read_integrations};
 use crate::tokens;
-use crate::{config, files_limit, log, metrics};
+use crate::{config, files_limit, journal, log, metrics};
 use report::StartReport;
 
 /// Password hashing frees its memory after one to two of these periods without use.
@@ -44,7 +44,7 @@ const DECLARE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) fn run(flags: &ConfigFlags, build: BuildInfo, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
     run_node(flags, build, on_start).inspect_err(|_| {
         if let Some(hint) = config::system_file_hint(flags) {
-            eprintln!("flotilla: {hint}");
+            journal::print_error(&hint);
         }
     })
 }
@@ -58,6 +58,8 @@ fn run_node(flags: &ConfigFlags, build: BuildInfo, on_start: fn(SharedBroker)) -
     panics::exit_on_panic();
     let report = StartReport::begin(flags, &loaded, build);
     files_limit::raise(&loaded, report.is_interactive);
+    #[cfg(target_os = "linux")]
+    refuse_huge_pages();
     let runtime = runtime(loaded.config.node.worker_threads)?;
     let flags = ConfigFlags {
         config: loaded.file.clone(),
@@ -100,6 +102,15 @@ fn restart() -> io::Error {
         .arg0(arguments.next().unwrap_or_default())
         .args(arguments)
         .exec()
+}
+
+/// Switches transparent huge pages off for this process. Otherwise each thread's first allocation
+/// can take 2 MiB, and an empty node on a large host takes hundreds of MiB.
+#[cfg(target_os = "linux")]
+fn refuse_huge_pages() {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        debug!(%error, "cannot switch transparent huge pages off");
+    }
 }
 
 fn runtime(worker_threads: u16) -> anyhow::Result<Runtime> {

@@ -10,6 +10,7 @@ mod dashboard;
 mod devices;
 mod drain;
 mod five_nodes;
+mod host;
 mod insight;
 mod large_backup;
 mod publish;
