@@ -12,8 +12,6 @@ use openraft_rand::rngs::SmallRng;
 
 use crate::base::simulation_env;
 
-/// The shortest timeout of openraft's calls. It exceeds our own deadlines for heartbeats and votes.
-const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// openraft pauses this long between two completed writes of a log.
 const WRITE_PAUSE: Duration = Duration::from_micros(1);
 
@@ -57,14 +55,13 @@ impl AsyncRuntime for Runtime {
         Self::sleep(wait)
     }
 
-    /// openraft uses this for its calls. It would drop the answer to a heartbeat after one
-    /// heartbeat interval, so a leader on a slower link would never have a quorum. `network` sets
-    /// the deadlines instead.
+    /// openraft only logs when one of its calls is late, and awaits the answer. `network` sets the
+    /// deadlines.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(TIMEOUT_MIN), future)
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
