@@ -16,7 +16,7 @@ jobs:
       matrix:
         part: [long, variants, seeds, five-nodes, upgrade, kubernetes, kafka, libraries, packages, browser, hostile, year, field, fleet, fuzz]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with:

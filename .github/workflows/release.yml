@@ -19,13 +19,15 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
-      - name: Install llvm-profdata, and the compilers for arm64
+      - name: Install llvm-profdata, and the tools for arm64
         run: |
           rustup update stable
           rustup component add llvm-tools
           rustup target add aarch64-unknown-linux-gnu
           sudo apt-get update
-          sudo apt-get install --yes g++-aarch64-linux-gnu libc6-dev-arm64-cross
+          sudo apt-get install --yes binutils-aarch64-linux-gnu libc6-arm64-cross qemu-user
+          # The release's trial of name modules needs user namespaces.
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: cargo xtask release --only archive,deb,image,chart --tag "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:

@@ -15,6 +15,7 @@ fn main() {
         "ip",
         "kubernetes",
         "kubernetes-validate",
+        "mmdebstrap",
         "mosquitto_pub",
         "mount",
         "nginx",
@@ -23,6 +24,7 @@ fn main() {
         "openssl",
         "prometheus",
         "promtool",
+        "qemu-system-x86_64",
         "readme-generator",
         "systemd-analyze",
     ]);

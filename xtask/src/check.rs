@@ -15,6 +15,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
+use test_tools::cargo::OTHER_PROGRAM;
 
 use self::job::{EndedJob, Job};
 pub(crate) use self::lints::fix;
@@ -22,7 +23,7 @@ pub(crate) use self::plan::UPGRADES;
 use self::plan::{CI, FULL, Load, Part, PartKind};
 use self::report::Report;
 use self::tests::Executable;
-use crate::{fuzz, measure, step, tools, upgrade};
+use crate::{fuzz, measure, release, step, tools, upgrade};
 
 /// CPU time of the fuzzer in `cargo xtask full`.
 const FUZZ_SECONDS: u64 = 300;
@@ -105,6 +106,15 @@ fn run_part(part: &Part) -> Result<()> {
                 .arg("--include-ignored")
                 .env(upgrade::OLD_PROGRAM, &program)
                 .env(upgrade::OLD_COMMIT, upgrade::LAST_RELEASE);
+        }
+    }
+    if part.kind == PartKind::Emulation {
+        let program = release::emulated_program(&tests::optimized_options())?;
+        for job in jobs
+            .iter_mut()
+            .filter(|job| job.suite.ends_with(plan::ON_AARCH64))
+        {
+            job.command.arg("--include-ignored").env(OTHER_PROGRAM, &program);
         }
     }
     step::all_of([installed, run(jobs, Vec::new(), true)])

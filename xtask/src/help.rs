@@ -84,11 +84,11 @@ users [--flotilla FILE]
 release [--only archive,deb,image,chart] [--out FOLDER]
     [--compression 1..9] [--tag vVERSION]
     [--program FILE [--cross-program FILE]]
-  Builds the last commit as a static archive, a Debian package and an image, for
+  Builds the last commit as an archive, a Debian package and an image, for
   this machine and for aarch64. With --program, it packages that binary instead.
 
 pgo [--features LIST]
-  Builds the working tree as a static, profile-guided binary for this machine.";
+  Builds the working tree as a profile-guided binary for this machine.";
 
 /// Prints the overview, or the options of the named command.
 pub(crate) fn run(args: &[String]) -> Result<()> {

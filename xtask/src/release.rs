@@ -1,4 +1,4 @@
-//! `cargo xtask release`: builds the last commit as a static binary for each architecture. Each
+//! `cargo xtask release`: builds the last commit as one binary for each architecture. Each
 //! binary becomes an archive, a Debian package and a container image, with a bill of materials.
 
 mod archive;
@@ -19,7 +19,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{flags, step, tools};
 use binary::Binary;
-pub(crate) use build::export;
+pub(crate) use build::{emulated_program, export};
 use components::Components;
 use contents::Contents;
 use files::Packer;
@@ -108,7 +108,6 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     let binaries = binaries.collect::<Result<Vec<_>>>()?;
     let native = &binaries[0];
     let contents = Contents::read(source, &native.path)?;
-    trial::run(&native.path)?;
 
     let mut made = Vec::new();
     for binary in &binaries {
@@ -161,6 +160,10 @@ fn package(binary: &Binary, contents: &Contents, packer: &Packer, formats: &[&st
     }
     if formats.contains(&"image") {
         made.push(image::make(binary, contents, &licenses, packer)?);
+    }
+    // The first file is the bill of materials.
+    for file in &made[1..] {
+        trial::run(file, binary).with_context(|| format!("{} has failed its trial", file.display()))?;
     }
     Ok(made)
 }

@@ -126,7 +126,7 @@ fn in_own_folder(name: &str) -> Result<()> {
     result.with_context(|| format!("{name} could not be installed"))
 }
 
-fn python_package(package: &str, folder: &Path) -> Result<()> {
+fn python_package(packages: &str, folder: &Path) -> Result<()> {
     step::output_of(
         Command::new("python3")
             .args(["-m", "venv", "--clear"])
@@ -135,7 +135,7 @@ fn python_package(package: &str, folder: &Path) -> Result<()> {
     .context("Python cannot make a virtual environment; as root, run: apt-get install python3-venv")?;
     let mut pip = Command::new(folder.join("bin/python"));
     pip.args("-m pip install --quiet --disable-pip-version-check --no-input --no-compile".split(' '));
-    step::run(package, pip.arg(package))
+    step::run(packages, pip.args(packages.split(' ')))
 }
 
 /// These packages have no build script. So pip only unpacks them, and then reports an error.

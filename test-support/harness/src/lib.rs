@@ -39,6 +39,6 @@ pub use mqtt_codec::{
 };
 pub use options::{ConnectOptions, Message};
 pub use process::Process;
-pub use program::{flotilla, program};
+pub use program::{built_program, flotilla, program};
 pub use users::{Scram, passwd};
 pub use wait::wait_for;

@@ -8,10 +8,15 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use test_tools::cargo::{self, PROGRAM_IS_BUILT};
+use test_tools::cargo::{self, OTHER_PROGRAM, PROGRAM_IS_BUILT};
 
-/// Path of the `flotilla` program. The first call builds it, unless it is up to date.
+/// Path of the program under test: the one in `FLOTILLA_TEST_PROGRAM`, or else the built one.
 pub fn program() -> Result<PathBuf> {
+    std::env::var_os(OTHER_PROGRAM).map_or_else(built_program, |path| Ok(path.into()))
+}
+
+/// Path of this tree's `flotilla` program. The first call builds it, unless it is up to date.
+pub fn built_program() -> Result<PathBuf> {
     static PROGRAM: OnceLock<Result<PathBuf>> = OnceLock::new();
     match PROGRAM.get_or_init(build_beside_test) {
         Ok(program) => Ok(program.clone()),

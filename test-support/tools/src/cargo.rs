@@ -4,6 +4,8 @@ use std::process::Command;
 
 /// Environment variable by which `cargo xtask` tells tests that it has built `flotilla` for them.
 pub const PROGRAM_IS_BUILT: &str = "XTASK_PROGRAM_IS_BUILT";
+/// Environment variable with the path of a program that tests start instead of the built one.
+pub const OTHER_PROGRAM: &str = "FLOTILLA_TEST_PROGRAM";
 
 /// The Cargo that started this process.
 pub fn command() -> Command {

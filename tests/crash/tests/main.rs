@@ -1,4 +1,5 @@
 //! Real processes are killed under load, and must keep every promise to their clients.
 
+mod architectures;
 mod one_node;
 mod three_nodes;

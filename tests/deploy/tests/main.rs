@@ -14,6 +14,7 @@ mod machines;
 mod mounted;
 mod packages;
 mod pitfalls;
+mod power_cuts;
 mod prometheus;
 mod proxy;
 mod runbooks;

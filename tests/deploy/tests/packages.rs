@@ -1,16 +1,13 @@
 //! The archive and the Debian package that `cargo xtask release` makes of the test build.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use harness::program;
+use harness::{built_program, program};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::{names, read, run, run_with};
-
-/// Environment variable with the path of a binary to package instead of the test build.
-const STATIC_BINARY: &str = "FLOTILLA_STATIC";
 
 /// The output folder of `cargo xtask release`, which is removed with this value.
 pub(crate) struct Release(TempDir);
@@ -18,13 +15,11 @@ pub(crate) struct Release(TempDir);
 impl Release {
     /// Packages the broker in one format. The strict umask must not affect the result.
     pub(crate) fn make(format: &str) -> Result<Self> {
-        let binary = std::env::var_os(STATIC_BINARY)
-            .map(PathBuf::from)
-            .map_or_else(program, Ok)?;
+        let binary = program()?;
         let out = TempDir::with_prefix("release with spaces ")?;
         let script =
             format!(r#"umask 077 && "$0" release --only {format} --compression 1 --program "$1" --out "$2""#);
-        let xtask = program()?.with_file_name("xtask");
+        let xtask = built_program()?.with_file_name("xtask");
         let arguments = [Path::new("-c"), script.as_ref(), &xtask, &binary, out.path()];
         let environment = [
             ("SOURCE_DATE_EPOCH", "1700000000"),

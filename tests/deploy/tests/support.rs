@@ -2,6 +2,7 @@
 //! chart.
 
 mod api;
+pub(crate) mod debian;
 pub(crate) mod kubernetes;
 pub(crate) mod manual;
 pub(crate) mod sandbox;

@@ -24,6 +24,8 @@ pub(crate) enum PartKind {
     Tests,
     /// The tests get the program and the commit of the last release, and also run if ignored.
     Upgrade,
+    /// The repeated tests get the program for aarch64 in an emulator, and also run if ignored.
+    Emulation,
     /// It runs the measurement of its name instead of tests, with these arguments.
     Measurement(&'static [&'static str]),
     /// It runs the fuzzer instead of tests.
@@ -49,6 +51,9 @@ const EMPTY: Part = Part {
     repeats: &[],
     kind: PartKind::Tests,
 };
+
+/// The title of the repetition that runs in an emulator.
+pub(crate) const ON_AARCH64: &str = "on aarch64";
 
 const BROKEN_VARIANTS: &str = "tests/simulation::*_caught";
 
@@ -180,9 +185,18 @@ pub(crate) static FULL: [Part; 15] = [
     Part {
         name: "packages",
         tools: "dpkg ip ps mosquitto_pub systemd-analyze dockerd docker-compose hadolint helm checkov \
-                openapi-spec-validator",
+                openapi-spec-validator mmdebstrap qemu-system-x86_64 qemu-aarch64 aarch64-libc",
+        repeats: &[Repeat {
+            title: ON_AARCH64,
+            tests: &["tests/conformance::", "tests/crash::"],
+            except: &[],
+            env: &[],
+            load: None,
+        }],
+        kind: PartKind::Emulation,
         tests: &[
             "tests/deploy::packages::",
+            "tests/deploy::power_cuts::",
             "tests/deploy::image::",
             "tests/deploy::around::hadolint_",
             "tests/deploy::around::compose_accepts_",
@@ -243,7 +257,7 @@ pub(crate) enum Load {
 }
 
 /// The load of all tests that are not light. The first pattern counts.
-const LOADS: [(&str, Load); 13] = [
+const LOADS: [(&str, Load); 14] = [
     ("tests/simulation::", Load::Background),
     ("tests/conformance::", Load::SharedBroker),
     ("tests/clients::fleet::", Load::Cluster),
@@ -251,6 +265,7 @@ const LOADS: [(&str, Load); 13] = [
     ("tests/crash::", Load::Cluster),
     ("tests/deploy::kubernetes::", Load::Cluster),
     ("tests/deploy::machines::", Load::Cluster),
+    ("tests/deploy::power_cuts::", Load::Cluster),
     ("tests/hostile::", Load::Cluster),
     ("tests/integrations::", Load::Cluster),
     ("tests/upgrade::", Load::Cluster),

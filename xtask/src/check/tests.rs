@@ -93,14 +93,21 @@ pub(crate) fn build(targets: &[Target], features: &[&str]) -> Result<Vec<Executa
 
 /// The options of Cargo. Tests of the first tier share their build with `cargo test`.
 fn build_options(targets: &[Target], features: &[&str]) -> Vec<String> {
-    let mut options = vec!["--locked".to_owned()];
-    options.extend(features.iter().map(|feature| format!("--features={feature}")));
-    if targets
+    let is_first_tier = targets
         .iter()
-        .all(|target| plan::is_default_member(&target.folder))
-    {
-        return options;
-    }
+        .all(|target| plan::is_default_member(&target.folder));
+    let mut options = if is_first_tier {
+        vec!["--locked".to_owned()]
+    } else {
+        optimized_options()
+    };
+    options.extend(features.iter().map(|feature| format!("--features={feature}")));
+    options
+}
+
+/// The options of Cargo that also optimize the large crates.
+pub(crate) fn optimized_options() -> Vec<String> {
+    let mut options = vec!["--locked".to_owned()];
     let mut settings = vec!["opt-level=1"];
     // CI uses its build only once, so it needs no quick rebuilds.
     if std::env::var_os("CI").is_some() {

@@ -1,4 +1,4 @@
-//! The archive for any Linux: binary, manual, completions and the files for systemd.
+//! The archive for Linux with glibc: binary, manual, completions and the files for systemd.
 
 use std::path::PathBuf;
 

@@ -1,19 +1,24 @@
-//! Compiles the static binaries of a release, for this machine and for aarch64.
+//! Compiles the binaries of a release, for this machine and for aarch64.
+//!
+//! They are linked dynamically, because a static glibc crashes when it loads a module that
+//! `/etc/nsswitch.conf` names. Zig compiles their C code and links them for an old glibc, so that
+//! they run on systems that are older than this machine.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{binary, profile};
+use super::binary::{self, Glibc};
+use super::{files, profile};
 use crate::step::{self, cargo};
+use crate::tools;
 
 const CROSS_TARGET: &str = "aarch64-unknown-linux-gnu";
-const CROSS_COMPILER: &str = "aarch64-linux-gnu-gcc";
-const CROSS_CXX: &str = "aarch64-linux-gnu-g++";
-/// The compiler keeps unused code in an instrumented binary. Some of it names versioned symbols
-/// that a static glibc lacks, so the linker has to drop it.
-const INSTRUMENTATION: &[&str] = &["-Cprofile-generate", "-Clink-arg=-Wl,--gc-sections"];
+/// The tools that package and try a binary for `CROSS_TARGET`.
+const CROSS_TOOLS: [&str; 3] = ["aarch64-linux-gnu-strip", "aarch64-libc", "qemu-aarch64"];
+/// The oldest glibc that a release supports: that of RHEL 8.
+const GLIBC_MIN: Glibc = Glibc(2, 28);
 /// The features of published builds.
 pub(super) const FEATURES: &str = "flotilla/kafka-static";
 
@@ -47,17 +52,64 @@ pub(super) fn missing_cross_tools() -> Option<String> {
     if cfg!(target_arch = "aarch64") {
         return None;
     }
-    let prints_path = |program, arguments: &[&str]| {
-        step::output(program, arguments).is_ok_and(|path| Path::new(&path).exists())
-    };
     let mut commands = Vec::new();
-    if !prints_path("rustc", &["--print", "target-libdir", "--target", CROSS_TARGET]) {
+    if !has_cross_target() {
         commands.push(format!("rustup target add {CROSS_TARGET}"));
     }
-    if !prints_path(CROSS_CXX, &["-print-file-name=libc.a"]) {
-        commands.push("sudo apt install g++-aarch64-linux-gnu libc6-dev-arm64-cross".to_owned());
+    if CROSS_TOOLS.iter().any(|tool| tools::find(tool).is_none()) {
+        commands.push(format!("cargo xtask tools {}", CROSS_TOOLS.join(" ")));
     }
     (!commands.is_empty()).then(|| commands.join(" && "))
+}
+
+fn has_cross_target() -> bool {
+    let libraries = step::output("rustc", &["--print", "target-libdir", "--target", CROSS_TARGET]);
+    libraries.is_ok_and(|path| Path::new(&path).exists())
+}
+
+/// Builds the working tree for aarch64, with these options of Cargo. Returns a script that runs it
+/// in an emulator.
+pub(crate) fn emulated_program(options: &[String]) -> Result<PathBuf> {
+    if !has_cross_target() {
+        step::run(
+            "rustup",
+            Command::new("rustup").args(["target", "add", CROSS_TARGET]),
+        )?;
+    }
+    step::run(CROSS_TARGET, zigbuild(CROSS_TARGET)?.args(options))?;
+    let folder = step::target_dir().join(CROSS_TARGET).join("debug");
+    let emulator = binary::emulator("aarch64").join(" ");
+    let script = folder.join("emulated.sh");
+    files::write(
+        &script,
+        format!("#!/bin/sh\nexec {emulator} \"${{0%/*}}/flotilla\" \"$@\"\n"),
+    )?;
+    step::output_of(Command::new("chmod").arg("+x").arg(&script))?;
+    Ok(script)
+}
+
+/// The command that builds the program for a target and `GLIBC_MIN`.
+fn zigbuild(target: &str) -> Result<Command> {
+    let tool = tools::installed("cargo-zigbuild")?;
+    let mut command = cargo();
+    // Cargo finds its subcommand there, and that finds Zig.
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    let first = tool.parent().map(Path::to_owned);
+    let path = std::env::join_paths(first.into_iter().chain(std::env::split_paths(&folders)))?;
+    // The `configure` of librdkafka knows only `CC` and `CXX`.
+    let zig_target = format!("{}.{GLIBC_MIN}", target.replace("-unknown", ""));
+    for (variable, compiler) in [("CC", "cc"), ("CXX", "c++")] {
+        command.env(
+            variable,
+            format!("cargo-zigbuild zig {compiler} -- -target {zig_target}"),
+        );
+        command.env(format!("HOST_{variable}"), compiler);
+    }
+    command
+        .env("PATH", path)
+        .args(["zigbuild", "--package", "flotilla"])
+        .args(["--target", &format!("{target}.{GLIBC_MIN}")]);
+    Ok(command)
 }
 
 /// Exports a commit, so that uncommitted files have no effect.
@@ -94,28 +146,34 @@ impl Build<'_> {
             "releases are built on Linux with glibc, not on {host}"
         );
         let merge_tool = profile::merge_tool()?;
-        let instrumented = self.compile(cargo(), &host, "instrumented", INSTRUMENTATION)?;
+        // Zig cannot link the profiler. Symbols, and so the profile, do not depend on the linker.
+        let mut plain = cargo();
+        plain.args(["build", "--package", "flotilla", "--target", &host]);
+        let instrumented = self.compile(plain, &host, "instrumented", &["-Cprofile-generate"])?;
         let profile = profile::record(&instrumented, &merge_tool)?;
         let flag = format!("-Cprofile-use={}", profile.display());
-        self.compile(cargo(), &host, "static", &[&flag])
+        self.for_publication(&host, &[&flag])
     }
 
     /// Builds without a profile: the binary cannot run here, and the host's symbols differ.
     fn for_aarch64(&self) -> Result<PathBuf> {
-        let mut command = cargo();
-        command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", CROSS_COMPILER);
-        // The `configure` of librdkafka knows only these variables.
-        command.envs([
-            ("CC", CROSS_COMPILER),
-            ("CXX", CROSS_CXX),
-            ("HOST_CC", "cc"),
-            ("HOST_CXX", "c++"),
-        ]);
-        self.compile(command, CROSS_TARGET, "static", &[])
+        self.for_publication(CROSS_TARGET, &[])
     }
 
-    /// Links glibc statically. The explicit target keeps the flags away from build scripts and
-    /// macros. Local paths are removed from the binary.
+    /// Builds a binary that runs on `GLIBC_MIN`.
+    fn for_publication(&self, target: &str, pgo_flags: &[&str]) -> Result<PathBuf> {
+        let built = self.compile(zigbuild(target)?, target, "published", pgo_flags)?;
+        let needed = Glibc::needed_by(&built)?;
+        ensure!(
+            needed <= GLIBC_MIN,
+            "{} needs glibc {needed}, but a release has to run on {GLIBC_MIN}",
+            built.display()
+        );
+        Ok(built)
+    }
+
+    /// Compiles into a folder below `target`. The explicit target keeps the flags away from build
+    /// scripts and macros. Local paths are removed from the binary.
     fn compile(&self, mut cargo: Command, target: &str, folder: &str, pgo_flags: &[&str]) -> Result<PathBuf> {
         let folder = step::target_dir().join(folder);
         let home = std::env::var_os("CARGO_HOME")
@@ -123,28 +181,27 @@ impl Build<'_> {
             .or_else(|| Some(std::env::home_dir()?.join(".cargo")))
             .context("Cargo's home folder is unknown: set CARGO_HOME")?;
         let mut flags = vec![
-            "-Ctarget-feature=+crt-static".to_owned(),
             format!("--remap-path-prefix={}=flotilla", self.source.display()),
             format!("--remap-path-prefix={}=target", folder.display()),
             format!("--remap-path-prefix={}=cargo", home.display()),
         ];
         flags.extend(pgo_flags.iter().copied().map(str::to_owned));
         cargo
-            .args(["build", "--release", "--locked", "--bin", "flotilla"])
-            .args(["--features", self.features])
-            .args(["--target", target, "--target-dir"])
+            .args([
+                "--release",
+                "--locked",
+                "--features",
+                self.features,
+                "--target-dir",
+            ])
             .arg(&folder)
             .current_dir(self.source)
             // Unlike RUSTFLAGS, this variable allows spaces in paths.
             .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
+            // Asked to strip debug information, Zig would also strip the symbols.
+            .env("CARGO_PROFILE_RELEASE_STRIP", "none")
             .env("FLOTILLA_COMMIT", self.commit);
         step::run(target, &mut cargo)?;
-        let built = folder.join(target).join("release/flotilla");
-        ensure!(
-            binary::is_static(&built)?,
-            "{} is not linked statically",
-            built.display()
-        );
-        Ok(built)
+        Ok(folder.join(target).join("release/flotilla"))
     }
 }

@@ -69,7 +69,7 @@ pub(super) fn make(binary: &Binary, contents: &Contents, licenses: &str, packer:
         .replace("${architecture}", binary.architecture)
         .replace("${maintainer}", &maintainer)
         .replace("${size}", &size_kib(&root)?.to_string())
-        .replace("${libraries}", &library_dependencies(binary)?);
+        .replace("${libraries}", &library_dependencies(binary));
     files::write(&root.join("DEBIAN/control"), control)?;
 
     step::output_of(Command::new("chmod").args(["-R", files::MODES]).arg(&root))?;
@@ -127,16 +127,17 @@ fn size_kib(root: &Path) -> Result<u64> {
     files::list(root)?.iter().map(size).sum()
 }
 
-/// The end of the field `Depends`. Empty for a static binary.
-fn library_dependencies(binary: &Binary) -> Result<String> {
-    if binary.libraries.is_empty() {
-        return Ok(String::new());
+/// The end of the field `Depends`. A binary that Zig has linked needs no libgcc.
+fn library_dependencies(binary: &Binary) -> String {
+    let mut packages = format!(", libc6 (>= {})", binary.glibc);
+    if binary
+        .libraries
+        .iter()
+        .any(|(file, _)| file.ends_with("libgcc_s.so.1"))
+    {
+        packages += ", libgcc-s1";
     }
-    let glibc = step::output("getconf", &["GNU_LIBC_VERSION"])?;
-    Ok(format!(
-        ", libc6 (>= {}), libgcc-s1",
-        glibc.trim_start_matches("glibc ")
-    ))
+    packages
 }
 
 /// The maintainer from the variables that Debian's tools use, or else the last committer.

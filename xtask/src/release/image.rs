@@ -68,8 +68,8 @@ pub(super) fn make(binary: &Binary, contents: &Contents, licenses: &str, packer:
 /// `deploy/Dockerfile.binary`.
 pub(super) fn write_root(binary: &Binary, root: &Path) -> Result<()> {
     files::copy_program(&binary.path, &root.join("usr/bin/flotilla"))?;
-    for library in &binary.libraries {
-        files::copy_program(Path::new(library), &root.join(library.trim_start_matches('/')))?;
+    for (library, path) in &binary.libraries {
+        files::copy_program(library, &root.join(path))?;
     }
     write_authorities(root).context("the image needs certificate authorities: install ca-certificates")?;
     Ok(std::fs::create_dir_all(root.join("var/lib/flotilla"))?)
