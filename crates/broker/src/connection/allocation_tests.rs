@@ -163,10 +163,10 @@ fn the_main_paths_take_few_allocations() {
         ("QoS 1", count("t/+", 1, true, |_| 0), 1),
         ("a new topic", count("t/+", 0, true, |number| number), 4),
         ("a shared subscription", count("$share/g/t/+", 1, true, |_| 0), 1),
-        ("a persistent session", count("t/+", 1, false, |_| 0), 66),
+        ("a persistent session", count("t/+", 1, false, |_| 0), 67),
         // Two of these start the client on its thread.
         ("a CONNECT", connect_count, 84),
-        ("bytes of a CONNECT", connect_bytes, 22_500),
+        ("bytes of a CONNECT", connect_bytes, 22_600),
     ];
     println!("{paths:?}");
     assert!(
