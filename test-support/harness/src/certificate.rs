@@ -22,13 +22,16 @@ impl Certificate {
     /// Creates a key and a certificate for `localhost` and 127.0.0.1 in `directory`.
     pub fn create(directory: &Path) -> Result<Certificate> {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let made = rcgen::generate_simple_self_signed(names).context("creating a certificate")?;
+        let key = new_key()?;
+        let signed = rcgen::CertificateParams::new(names)?
+            .self_signed(&key)
+            .context("creating a certificate")?;
         let certificate = Certificate {
             chain_path: directory.join("cert.pem"),
             key_path: directory.join("key.pem"),
         };
-        std::fs::write(&certificate.chain_path, made.cert.pem())?;
-        std::fs::write(&certificate.key_path, made.signing_key.serialize_pem())?;
+        std::fs::write(&certificate.chain_path, signed.pem())?;
+        std::fs::write(&certificate.key_path, key.serialize_pem())?;
         Ok(certificate)
     }
 
@@ -75,12 +78,12 @@ pub fn write_client_certificate(directory: &Path, common_name: &str) -> Result<(
 
 /// Writes a certificate with its key, and the certificate of a new authority that signs it.
 fn write_signed(directory: &Path, ca: &str, name: &str, params: rcgen::CertificateParams) -> Result<()> {
-    let authority_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let authority_key = new_key()?;
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let root = authority.self_signed(&authority_key)?;
     let issuer = rcgen::Issuer::new(authority, authority_key);
-    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let key = new_key()?;
     let certificate = params.signed_by(&key, &issuer)?;
     std::fs::write(directory.join(ca), root.pem())?;
     std::fs::write(directory.join(format!("{name}.pem")), certificate.pem())?;
@@ -93,10 +96,7 @@ pub fn revocation_list() -> Result<String> {
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     authority.key_usages = vec![rcgen::KeyUsagePurpose::CrlSign];
-    let issuer = rcgen::Issuer::new(
-        authority,
-        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
-    );
+    let issuer = rcgen::Issuer::new(authority, new_key()?);
     let list = rcgen::CertificateRevocationListParams {
         this_update: rcgen::date_time_ymd(2024, 1, 1),
         next_update: rcgen::date_time_ymd(2100, 1, 1),
@@ -106,4 +106,9 @@ pub fn revocation_list() -> Result<String> {
         key_identifier_method: rcgen::KeyIdMethod::Sha256,
     };
     Ok(list.signed_by(&issuer)?.pem()?)
+}
+
+/// A key on the curve P-256, as `flotilla certs` makes it. Measurements of TLS depend on the curve.
+fn new_key() -> Result<rcgen::KeyPair> {
+    Ok(rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)
 }

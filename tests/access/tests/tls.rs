@@ -32,9 +32,11 @@ fn listeners(limits: &str) -> Result<(World, Certificate)> {
     };
     let others = (0..100).map(|number| format!("another-name-{number}.example"));
     let names: Vec<_> = std::iter::once("localhost".to_owned()).chain(others).collect();
-    let made = rcgen::generate_simple_self_signed(names)?;
-    std::fs::write(&certificate.chain_path, made.cert.pem())?;
-    std::fs::write(&certificate.key_path, made.signing_key.serialize_pem())?;
+    // `client_hello` offers no other curve for signatures.
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let signed = rcgen::CertificateParams::new(names)?.self_signed(&key)?;
+    std::fs::write(&certificate.chain_path, signed.pem())?;
+    std::fs::write(&certificate.key_path, key.serialize_pem())?;
     let listener = |name: &str, more: &str| {
         format!(
             "[[listeners]]\nname = '{name}'\nprotocol = 'tls'\nbind = '127.0.0.1:0'\ncert = 'FILES/own.pem'\n\
