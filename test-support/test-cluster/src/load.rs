@@ -29,12 +29,18 @@ impl Load {
     /// Starts subscribers and publishers on these nodes, and a publisher of retained messages. They
     /// use TLS if the cluster has it.
     pub async fn start(cluster: &Cluster, nodes: &[usize]) -> Result<Load> {
+        Self::start_paced(cluster, nodes, Duration::from_millis(1)).await
+    }
+
+    /// Like `start`, with this pause between two messages of a publisher.
+    pub async fn start_paced(cluster: &Cluster, nodes: &[usize], pause: Duration) -> Result<Load> {
         let homes: Vec<_> = nodes
             .iter()
             .map(|node| watch::channel(address(cluster, *node)).0)
             .collect();
         let (stop, over) = watch::channel(false);
         let mut run = Run::new(homes[0].subscribe(), over);
+        run.pause = pause;
         if let Some(certificate) = cluster.certificate() {
             run.dial = over_tls(certificate)?;
         }

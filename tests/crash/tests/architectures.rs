@@ -9,6 +9,8 @@ use tokio::task::block_in_place;
 
 /// An emulated node needs about ten times as long to replay its log and to catch up.
 const EMULATED_RECOVERY: Duration = Duration::from_secs(300);
+/// The pause of each publisher. At full speed, two native nodes outrun an emulated one for good.
+const PAUSE: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a program for another processor: cargo xtask full packages"]
@@ -22,8 +24,8 @@ async fn each_node_changes_its_processor_and_no_acknowledged_message_is_lost() -
     let mut cluster = Cluster::prepare_for(&native, options)?;
     cluster.set_program(0, &emulated);
     block_in_place(|| cluster.launch_all(EMULATED_RECOVERY))?;
-    let load = Load::start(&cluster, &cluster.all()).await?;
-    load.progress(300, EMULATED_RECOVERY).await?;
+    let load = Load::start_paced(&cluster, &cluster.all(), PAUSE).await?;
+    load.progress(100, EMULATED_RECOVERY).await?;
 
     // A stop leaves a checkpoint to the other processor, and a kill leaves a log.
     for (node, program, is_killed) in [
@@ -41,7 +43,7 @@ async fn each_node_changes_its_processor_and_no_acknowledged_message_is_lost() -
             cluster.set_program(node, program);
             cluster.launch_ready(&[node], EMULATED_RECOVERY)
         })?;
-        load.progress(300, EMULATED_RECOVERY).await?;
+        load.progress(100, EMULATED_RECOVERY).await?;
     }
     load.judge(&cluster).await
 }
