@@ -151,7 +151,7 @@ fn package(binary: &Binary, contents: &Contents, packer: &Packer, formats: &[&st
     let bill = binary.folder.join(format!("{}.cdx.json", contents.name(binary)));
     files::write(&bill, format!("{:#}\n", components.cyclonedx(&packer.rfc3339()?)))?;
     let licenses = components.licenses()?;
-    let mut made = vec![bill];
+    let mut made = Vec::new();
     if formats.contains(&"archive") {
         made.push(archive::make(binary, contents, &licenses, packer)?);
     }
@@ -161,10 +161,10 @@ fn package(binary: &Binary, contents: &Contents, packer: &Packer, formats: &[&st
     if formats.contains(&"image") {
         made.push(image::make(binary, contents, &licenses, packer)?);
     }
-    // The first file is the bill of materials.
-    for file in &made[1..] {
+    for file in &made {
         trial::run(file, binary).with_context(|| format!("{} has failed its trial", file.display()))?;
     }
+    made.insert(0, bill);
     Ok(made)
 }
 

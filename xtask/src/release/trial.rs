@@ -36,10 +36,9 @@ struct Program(Vec<OsString>);
 
 impl Program {
     fn command(&self) -> Command {
-        let mut command = Command::new("env");
-        let path = std::env::var("PATH").unwrap_or_default();
-        command.args(["--ignore-environment", &format!("PATH={path}")]);
-        command.args(&self.0);
+        let mut command = Command::new(&self.0[0]);
+        command.args(&self.0[1..]).env_clear();
+        command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command
     }
 }
