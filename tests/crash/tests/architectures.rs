@@ -7,9 +7,9 @@ use harness::{Cluster, ClusterOptions, built_program, program};
 use test_cluster::Load;
 use tokio::task::block_in_place;
 
-/// An emulated node needs about ten times as long to replay its log and to catch up.
+/// Time limit for an emulated node, which is slow to replay its log and to catch up.
 const EMULATED_RECOVERY: Duration = Duration::from_secs(300);
-/// The pause of each publisher. At full speed, two native nodes outrun an emulated one for good.
+/// The pause of each publisher. Under full load, an emulated node does not catch up.
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread")]

@@ -45,7 +45,7 @@ systemctl --root=root mask getty.target serial-getty@ttyS0.service e2scrub_reap.
 echo 'APT::Get::Assume-Yes "true";' >root/etc/apt/apt.conf.d/yes
 echo machine >root/etc/hostname
 echo '127.0.0.1 localhost machine' >root/etc/hosts
-# Without this, the kernel would soon write what a node has not synced, and hide the fault.
+# Switch periodic writeback off. It would save unsynced data, and so hide a missing sync.
 echo 'vm.dirty_writeback_centisecs = 0' >root/etc/sysctl.d/unsynced.conf
 
 cp -L root/vmlinuz root/initrd.img .

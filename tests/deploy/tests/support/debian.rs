@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{run, tool};
 
-/// Time limit for a boot or a command. An emulated processor is slow, and other tests run beside it.
+/// Time limit for a boot or a command. The emulator is slow, and shares the CPU with other tests.
 pub(crate) const SLOW: Duration = Duration::from_secs(600);
 /// The guest's port to which `DebianMachine::mqtt` leads.
 pub(crate) const MQTT_PORT: u16 = 1884;
