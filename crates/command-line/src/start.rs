@@ -38,6 +38,8 @@ const HASH_MEMORY_IDLE: Duration = Duration::from_secs(5);
 /// A thread takes every third task from the runtime's common queue. Raft groups wait there after
 /// each write of their log, and tokio's default would starve it on a busy node.
 const COMMON_QUEUE_INTERVAL: u32 = 3;
+/// Each thread takes about 150 KiB at rest, most of it in the allocator.
+const DEFAULT_THREADS_MAX: usize = 128;
 /// Time for which the start waits until new integrations collect messages.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -113,10 +115,19 @@ fn refuse_huge_pages() {
     }
 }
 
+/// The number of worker threads. `None` leaves it to tokio, which starts one for each core.
+fn thread_count(configured: u16, cores: usize) -> Option<usize> {
+    if configured > 0 {
+        return Some(configured.into());
+    }
+    (cores > DEFAULT_THREADS_MAX).then_some(DEFAULT_THREADS_MAX)
+}
+
 fn runtime(worker_threads: u16) -> anyhow::Result<Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if worker_threads > 0 {
-        builder.worker_threads(usize::from(worker_threads));
+    if let Some(threads) = thread_count(worker_threads, cores) {
+        builder.worker_threads(threads);
     }
     builder
         .global_queue_interval(COMMON_QUEUE_INTERVAL)
@@ -397,5 +408,17 @@ impl StopSignals {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_number_of_threads_is_limited() {
+        assert_eq!(thread_count(0, 64), None);
+        assert_eq!(thread_count(0, 512), Some(128));
+        assert_eq!(thread_count(512, 512), Some(512));
     }
 }

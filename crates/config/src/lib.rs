@@ -97,7 +97,7 @@ section! {
         /// Directory for the replicated log and its checkpoints; created if missing. Only one
         /// process can use it at a time; a second one waits for up to 30 seconds and then fails.
         data_dir: PathBuf = PathBuf::from("./flotilla-data");
-        /// Threads that serve connections. 0: one per core.
+        /// Threads that serve connections. 0: one per core, at most 128.
         worker_threads: u16 = 0, 0 => 1024;
         /// Polling interval for changed files: users, keys, rules, tokens, certificates and this
         /// configuration. A changed file is reloaded, as on SIGHUP, once it is the same on two
