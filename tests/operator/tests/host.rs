@@ -44,9 +44,9 @@ async fn log_of(config: &str, is_journal: bool, last: &str) -> Result<String> {
 #[tokio::test]
 async fn lines_have_their_priority_only_in_the_journal() -> Result<()> {
     for format in ["text", "json"] {
-        // The listener without TLS and passwords causes a warning.
-        let config =
-            format!("[log]\nformat = \"{format}\"\n[[listeners]]\nbind = \"0.0.0.0:0\"\ninsecure = true\n");
+        // This limit causes a warning.
+        let rest = "[limits]\nwill_delay_max = '0s'\n[[listeners]]\nbind = '127.0.0.1:0'";
+        let config = format!("[log]\nformat = '{format}'\n{rest}\n");
         let log = log_of(&config, true, "WARN").await?;
         for (level, priority) in [("INFO", "<6>"), ("WARN", "<4>")] {
             let line = log.lines().find(|line| line.contains(level));
