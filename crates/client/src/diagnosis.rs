@@ -104,27 +104,18 @@ fn of_tls(error: &rustls::Error) -> String {
 
 fn of_certificate(error: &CertificateError) -> String {
     use CertificateError::*;
+    let reason = pem_file::refusal_reason(error);
     match error {
         UnknownIssuer | BadSignature => "the broker's certificate is not signed by a trusted authority. \
             Pass the certificate of its authority with --cafile"
             .to_owned(),
         NotValidForNameContext { presented, .. } if presented.is_empty() => {
-            "the broker's certificate has no subject alternative name. \
-             Issue it again with one, or add --insecure to skip the check of the name"
-                .to_owned()
+            format!("the broker's certificate {reason}. Pass only that CA with --cafile, or add --insecure")
         }
-        Other(other) if other.0.downcast_ref() == Some(&webpki::Error::UnsupportedCertVersion) => {
-            "a certificate in the broker's chain has an X.509 version that is not supported there. \
-             Issue it again as version 3"
-                .to_owned()
-        }
-        NotValidForNameContext { .. } => {
-            format!("{error}. Use a subject alternative name of the certificate with -h, or add --insecure")
-        }
+        NotValidForNameContext { .. } => format!(
+            "the broker's certificate {reason}. Pass that with -h or --tls-server-name, or add --insecure"
+        ),
         ExpiredContext { .. } => "the broker's certificate has expired. Renew it".to_owned(),
-        NotValidYetContext { .. } => "the broker's certificate is not valid yet. Check the clock".to_owned(),
-        _ => {
-            format!("the broker's certificate is unusable: {error}. Issue a new server certificate")
-        }
+        _ => format!("the broker's certificate {reason}"),
     }
 }

@@ -9,8 +9,8 @@ use broker::config::Config;
 use terminal::EXIT_PROBLEM_FOUND;
 
 use crate::arguments::CheckConfigArguments;
-use crate::config;
 use crate::start::security::needs_cluster_users;
+use crate::{config, end_entities};
 
 pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
@@ -41,6 +41,9 @@ pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<ExitCode> 
             eprintln!("warning: {risk}");
         }
         for warning in access_lists::rule_warnings::of_files(&loaded.config) {
+            eprintln!("warning: {warning}");
+        }
+        for warning in end_entities::warnings(&loaded.config, usize::MAX) {
             eprintln!("warning: {warning}");
         }
         for risk in loaded.config.cluster.risks() {

@@ -9,6 +9,7 @@ mod check_config;
 mod completions;
 mod config;
 mod create_secret;
+mod end_entities;
 mod files_limit;
 #[cfg(fuzzing)]
 pub mod fuzz;

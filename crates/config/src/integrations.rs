@@ -101,6 +101,9 @@ section! {
         session_expiry: TimeSpan = TimeSpan::from_days(7), TimeSpan::ZERO => TimeSpan::from_days(3650);
         /// mqtt: protocol name to offer in the TLS handshake.
         alpn: Option<String> = None;
+        /// mqtt: name that the remote broker's certificate must have, such as the serial number of
+        /// an appliance. Not set: the host in `url`.
+        tls_server_name: Option<String> = None;
         /// mqtt: topic at the remote broker that retains `1` while the bridge is connected, and `0`
         /// otherwise.
         state_topic: Option<String> = None;

@@ -24,12 +24,18 @@ section! {
         bind: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1883));
         /// Certificate chain in PEM, for `tls` and `wss`.
         cert: Option<PathBuf> = None;
+        /// CA certificates in PEM that complete the chain in `cert`, such as `chain.pem` of Let's
+        /// Encrypt. Only the intermediate CAs of that chain are sent, and none becomes trusted.
+        cert_chain: Option<PathBuf> = None;
         /// Private key of the certificate in PEM, for `tls` and `wss`.
         key: Option<PathBuf> = None;
         /// CA certificates in PEM that client certificates are verified against. If set, clients
         /// are asked for a certificate. `auth.certificate_user` chooses the name in it that is the
         /// user name, and `auth.certificate_client_id` can bind it to a client id.
         client_ca: Option<PathBuf> = None;
+        /// Whether a client's chain has to end at a root CA in `client_ca` that is still valid, as
+        /// in Mosquitto. Otherwise, intermediate and expired CAs in that file are trusted, too.
+        client_ca_strict: bool = false;
         /// Whether clients have to present a certificate that `client_ca` verifies. With
         /// `optional`, a client without one authenticates in another way, or is anonymous where
         /// that is allowed. With `proxy`, a certificate is required, but belongs to a load balancer
@@ -232,9 +238,10 @@ impl Listener {
     }
 
     /// The TLS files, each with the name of its setting.
-    pub fn tls_files(&self) -> [(&'static str, &Option<PathBuf>); 4] {
+    pub fn tls_files(&self) -> [(&'static str, &Option<PathBuf>); 5] {
         [
             ("cert", &self.cert),
+            ("cert_chain", &self.cert_chain),
             ("key", &self.key),
             ("client_ca", &self.client_ca),
             ("client_crl", &self.client_crl),
@@ -263,6 +270,7 @@ impl Listener {
                 self.protocol.is_encrypted() && self.client_crl.is_some(),
             ),
             ("client_certificate", is_chosen),
+            ("client_ca_strict", self.client_ca_strict),
         ] {
             if is_set && self.client_ca.is_none() {
                 let message = "has no effect, since clients are not asked for a certificate: add `client_ca \

@@ -32,7 +32,6 @@ use std::path::Path;
 use super::Check;
 use super::findings::Findings;
 use super::output::{Destination, Output};
-use crate::defaults;
 use authentication::Authentication;
 use authorization::Authorization;
 use hashes::Algorithm;
@@ -98,7 +97,6 @@ fn with_configuration(
     limits::convert(&node.settings, &listeners, output, findings);
     limits::convert_delayed(&node.settings, output, findings);
     limits::convert_session_expiry(&listeners, output, findings);
-    defaults::report(defaults::OF_EMQX, &node.main, output, findings);
     auto_subscribe::convert(node, output, findings);
     integrations::convert(node, output, findings);
     let (checked, unchecked) = split_by_rules(node, listeners, output, findings);

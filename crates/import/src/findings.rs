@@ -1,12 +1,17 @@
 //! Findings of an import: settings that differ, are missing, or prevent the import, each with its
 //! lines.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
 /// Maximum number of keys and of line ranges listed in one finding.
 const SHOWN_MAX: usize = 12;
+
+/// The finding about a WebSocket listener that admitted pages of any origin.
+pub(super) const FOREIGN_PAGES: &str = "web pages from other hosts get 403, as do all pages behind a proxy that \
+    changes the `Host` header, such as nginx by default: add them to `allowed_origins` of the listener";
 
 /// A line of an imported file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -193,9 +198,9 @@ impl fmt::Display for SourceLine {
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The most serious ones come last, where they stay on the screen.
+        // The most serious ones come first.
         let mut sorted: Vec<&Finding> = self.0.iter().collect();
-        sorted.sort_by_key(|finding| finding.severity);
+        sorted.sort_by_key(|finding| Reverse(finding.severity));
         sorted.iter().try_for_each(|finding| writeln!(f, "{finding}"))
     }
 }
@@ -248,8 +253,8 @@ mod tests {
         findings.note(&SourceLine::new(other, 1), "log_facility", "to standard error");
         assert_eq!(
             findings.to_string(),
-            "main.conf:2: note: `log_dest`, `log_facility`: to standard error (also in line 7, 9-11, conf.d/a.conf:1)\n\
-             main.conf:3: warning: `connection`: no bridges (also in conf.d/a.conf)\n"
+            "main.conf:3: warning: `connection`: no bridges (also in conf.d/a.conf)\n\
+             main.conf:2: note: `log_dest`, `log_facility`: to standard error (also in line 7, 9-11, conf.d/a.conf:1)\n"
         );
         assert_eq!(findings.worst(), Some(Severity::Warning));
     }

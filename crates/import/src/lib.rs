@@ -6,7 +6,7 @@
 extern crate terminal;
 
 mod arguments;
-mod defaults;
+mod authorities;
 mod emqx;
 mod findings;
 mod mosquitto;
@@ -68,6 +68,12 @@ pub fn run(arguments: &ImportArguments, check: Check) -> anyhow::Result<ExitCode
              change only a copy of its configuration"
         );
         return Ok(ExitCode::from(EXIT_WRONG_CONFIGURATION));
+    }
+    if imported.output.is_some() {
+        eprintln!(
+            "note: some defaults always differ, such as the limits of queues, topics and sessions: see \
+             `docs/reference/import.md#defaults-that-differ`"
+        );
     }
     write(&mut imported, target, check)?;
     if imported.findings.worst() == Some(Severity::Warning) {

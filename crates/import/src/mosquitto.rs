@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use super::findings::{Findings, SourceLine, with_causes};
 use super::output::{Destination, Output};
-use crate::defaults;
 use access::Security;
 use bridge::Bridge;
 use line::Line;
@@ -80,13 +79,6 @@ pub(super) fn import(conf: &Path, destination: Destination) -> anyhow::Result<(O
     for bridge in import.bridges {
         bridge.finish(&mut import.output, &mut import.findings);
     }
-    let main = SourceLine::new(conf, 0);
-    defaults::report(
-        defaults::OF_MOSQUITTO,
-        &main,
-        &import.output,
-        &mut import.findings,
-    );
     Ok((import.output, import.findings))
 }
 

@@ -245,12 +245,6 @@ impl Output {
         }
     }
 
-    pub(super) fn has(&self, section: &str, key: &str) -> bool {
-        self.sections
-            .iter()
-            .any(|(name, lines)| *name == section && lines.get(key).is_some())
-    }
-
     pub(super) fn section(&mut self, name: &'static str) -> &mut Lines {
         let index = match self.sections.iter().position(|(known, _)| *known == name) {
             Some(index) => index,

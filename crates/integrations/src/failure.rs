@@ -148,23 +148,28 @@ impl From<Result<(), Failure>> for Outcome {
 pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
     let mut texts: Vec<String> = causes(error).map(ToString::to_string).collect();
     texts.dedup_by(|cause, effect| effect.ends_with(cause.as_str()));
-    texts.join(": ")
+    let text = texts.join(": ");
+    let Some(tls @ rustls::Error::InvalidCertificate(refused)) = tls_error(error) else {
+        return text;
+    };
+    let reason = format!("the target's certificate {}", pem_file::refusal_reason(refused));
+    text.replace(&tls.to_string(), &reason)
 }
 
 /// The kind of a failed connection attempt. A failure of TLS lasts until somebody acts.
 pub(crate) fn kind_of_connect(error: &(dyn Error + 'static)) -> Kind {
-    fn is_tls(error: &(dyn Error + 'static)) -> bool {
+    match tls_error(error) {
+        Some(_) => Kind::Blocked,
+        None => Kind::Unavailable,
+    }
+}
+
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    causes(error).find_map(|cause| match cause.downcast_ref::<std::io::Error>() {
         // `io::Error::source` skips the error that it wraps.
-        let wrapped = error
-            .downcast_ref::<std::io::Error>()
-            .and_then(std::io::Error::get_ref);
-        error.is::<rustls::Error>() || wrapped.is_some_and(|wrapped| is_tls(wrapped))
-    }
-    if causes(error).any(is_tls) {
-        Kind::Blocked
-    } else {
-        Kind::Unavailable
-    }
+        Some(wrapper) => tls_error(wrapper.get_ref()?),
+        None => cause.downcast_ref(),
+    })
 }
 
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {

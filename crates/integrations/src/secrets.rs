@@ -68,6 +68,7 @@ pub(crate) fn tls_options(entry: &Integration) -> TlsOptions {
         cert: entry.tls_cert.clone(),
         key: entry.tls_key.clone(),
         tls_alpn: entry.alpn.clone(),
+        tls_server_name: entry.tls_server_name.clone(),
         ..TlsOptions::default()
     }
 }
@@ -93,6 +94,7 @@ pub(crate) fn refuse_tls_keys(entry: &Integration, advice: &str) -> Result<(), M
         ("tls_ca", entry.tls_ca.is_some()),
         ("tls_cert", entry.tls_cert.is_some()),
         ("alpn", entry.alpn.is_some()),
+        ("tls_server_name", entry.tls_server_name.is_some()),
     ];
     match keys.into_iter().find(|(_, is_set)| *is_set) {
         Some((key, _)) => Err((key, format!("has no effect without TLS: {advice}"))),

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, RootCertStore};
+use rustls::{CertificateError, Side};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::prelude::X509Certificate;
 
 use crate::fields::parse;
-use crate::{CertificateFields, PemError, PemFile};
+use crate::{Authorities, CertificateFields, PemError, PemFile, Verifier, refusal_reason};
 
 /// A reason for the other side of a connection to refuse a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum Defect {
     OtherAuthority,
     /// The chain has a certificate with the name of the issuer, but with another key.
     WrongIssuerKey,
-    /// Any other reason, in the words of the TLS library.
+    /// Any other reason.
     Invalid(String),
 }
 
@@ -68,12 +68,9 @@ impl PemFile {
         let chain = self.certificates()?;
         let own = self.first_parsed(&chain)?;
         let mut defects = missing_usages(&own, false);
-        let mut issuers = RootCertStore::empty();
-        issuers.add_parsable_certificates(chain[1..].iter().cloned());
+        let issuers = Authorities::of_readable(chain[1..].to_vec());
         // Clients accept more than this library, so only a wrong signature is certain to fail.
-        if let Err(rustls::Error::InvalidCertificate(CertificateError::BadSignature)) =
-            verify_chain(&chain[..1], &own, &issuers)
-        {
+        if verify_chain(&chain[..1], &own, issuers) == Err(CertificateError::BadSignature) {
             defects.push(Defect::WrongIssuerKey);
         }
         Ok(defects)
@@ -87,19 +84,14 @@ impl PemFile {
         let chain = self.certificates()?;
         let own = self.first_parsed(&chain)?;
         let mut defects = missing_usages(&own, true);
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities.certificates()?);
-        match verify_chain(&chain, &own, &roots) {
+        match verify_chain(&chain, &own, authorities.authorities()?) {
             Ok(()) => {}
-            Err(rustls::Error::InvalidCertificate(error)) => match error {
-                CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                    defects.push(Defect::OtherAuthority);
-                }
-                CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {}
-                CertificateError::InvalidPurposeContext { .. } if !defects.is_empty() => {}
-                other => defects.push(Defect::Invalid(other.to_string())),
-            },
-            Err(other) => defects.push(Defect::Invalid(other.to_string())),
+            Err(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+                defects.push(Defect::OtherAuthority);
+            }
+            Err(CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. }) => {}
+            Err(CertificateError::InvalidPurpose) if !defects.is_empty() => {}
+            Err(other) => defects.push(Defect::Invalid(format!("it {}", refusal_reason(&other)))),
         }
         // An intermediate CA can restrict the purposes, too. `verify_chain` covers `serverAuth`.
         let mut issuers = chain[1..].iter().filter_map(|der| parse(der));
@@ -154,8 +146,8 @@ fn missing_usages(certificate: &X509Certificate<'_>, is_peer: bool) -> Vec<Defec
 fn verify_chain(
     chain: &[CertificateDer<'_>],
     own: &X509Certificate<'_>,
-    roots: &RootCertStore,
-) -> Result<(), rustls::Error> {
+    authorities: Authorities,
+) -> Result<(), CertificateError> {
     let starts = chain
         .iter()
         .filter_map(|der| Some(parse(der)?.validity().not_before));
@@ -164,7 +156,6 @@ fn verify_chain(
         .unwrap_or(own.validity().not_before)
         .min(own.validity().not_after);
     let at = UnixTime::since_unix_epoch(Duration::from_secs(at.timestamp().max(0).unsigned_abs()));
-    let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
-    let parsed = ParsedCertificate::try_from(&chain[0])?;
-    verify_server_cert_signed_by_trust_anchor(&parsed, roots, &chain[1..], at, algorithms.all)
+    Verifier::of_peers(authorities).verify_chain(chain, Side::Server, at)?;
+    Ok(())
 }

@@ -1,13 +1,19 @@
 //! Reads certificates, private keys and revocation lists from PEM files. Errors name the file, the
-//! cause and the command that fixes it.
+//! cause and the command that fixes it. Also verifies certificates against a file of CAs.
 
+mod authorities;
 mod blocks;
+mod chain;
 mod defects;
 mod fields;
 mod other_format;
 mod pair;
+mod refusal;
+mod rewritten;
+mod roles;
+pub mod signature;
 mod validity;
-pub mod version_1;
+mod verifier;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,11 +23,17 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyD
 use blocks::Block;
 use other_format::{convert, is_encrypted, refuse_binary};
 
+pub use authorities::{Authorities, CertificatePath};
+pub use chain::missing_issuers;
 pub use defects::{Defect, names_host};
 pub use fields::{CertificateFields, Revocation};
 pub use other_format::quoted;
 pub use pair::{certified_key, first_unsigned, is_version_1, version_3_command};
+pub use refusal::{certificate_error, refusal_reason};
+pub use rewritten::readable;
+pub use roles::Role;
 pub use validity::{Validity, date};
+pub use verifier::{HostCheck, Verifier};
 
 /// A file that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -119,7 +119,7 @@ fn latest_of_each(periods: Vec<(Owner, Validity)>) -> Vec<Validity> {
     latest.into_iter().map(|(_, validity)| validity).collect()
 }
 
-fn shown_name(name: &X509Name<'_>) -> String {
+pub(crate) fn shown_name(name: &X509Name<'_>) -> String {
     match common_name(name) {
         common if common.is_empty() => name.to_string(),
         common => format!("CN={common}"),

@@ -3,16 +3,14 @@
 
 use std::hash::BuildHasher;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use pem_file::{PemError, PemFile, certified_key, is_version_1, version_3_command};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use pem_file::{PemError, PemFile, Verifier, certified_key, is_version_1, version_3_command};
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig, Side};
+use rustls::{ClientConfig, ServerConfig, Side};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio_util::sync::CancellationToken;
 
@@ -36,8 +34,7 @@ pub struct TlsFiles {
 pub struct TlsSettings {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
-    roots: Arc<RootCertStore>,
-    client_verifier: Arc<dyn ClientCertVerifier>,
+    verifier: Arc<Verifier>,
     /// Hash of the files, only compared within this process.
     fingerprint: u64,
 }
@@ -52,34 +49,28 @@ impl TlsSettings {
         let certificate = PemFile::read(&files.certificate)?;
         let key = PemFile::read(&files.key)?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let mut roots = RootCertStore::empty();
-        for authority in ca.certificates()? {
-            roots.add(authority).map_err(|error| wrong(&files.ca, &error))?;
-        }
-        let roots = Arc::new(roots);
+        let verifier = Arc::new(Verifier::of_peers(ca.authorities()?));
         let own = certified_key(&certificate, &key, &provider)?;
         if is_version_1(&own.cert[0]) {
             let reason = format!(
                 "the certificate has X.509 version 1, which cannot name a host, so other nodes refuse it. {}",
                 version_3_command(&files.certificate)
             );
-            return Err(wrong(&files.certificate, &reason));
+            let path = files.certificate.clone();
+            return Err(PemError { path, reason });
         }
         let own = Arc::new(SingleCertAndKey::from(own));
 
-        let client_verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-                .build()
-                .map_err(|error| wrong(&files.ca, &error))?;
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider supports TLS 1.3")
-            .with_client_cert_verifier(Arc::clone(&client_verifier))
+            .with_client_cert_verifier(Arc::clone(&verifier) as _)
             .with_cert_resolver(Arc::clone(&own) as _);
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider supports TLS 1.3")
-            .with_root_certificates(Arc::clone(&roots))
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
             .with_client_cert_resolver(own);
         // Disable session resumption: a resumed session shows no certificate, so an expired one
         // would still be accepted.
@@ -90,8 +81,7 @@ impl TlsSettings {
         Ok(Self {
             server: Arc::new(server),
             client: Arc::new(client),
-            roots,
-            client_verifier,
+            verifier,
             fingerprint: foldhash::fast::FixedState::default().hash_one((&ca, &certificate, &key)),
         })
     }
@@ -100,38 +90,9 @@ impl TlsSettings {
     /// handshake, so that a reload does not close connections whose certificates have expired
     /// since.
     fn verify(&self, handshake: &Handshake) -> Result<(), rustls::Error> {
-        let (own, issuers) = handshake
-            .chain
-            .split_first()
-            .ok_or(rustls::Error::NoCertificatesPresented)?;
-        match handshake.peer_side {
-            Side::Client => self
-                .client_verifier
-                .verify_client_cert(own, issuers, handshake.at)
-                .map(drop),
-            Side::Server => {
-                let algorithms = self
-                    .client
-                    .crypto_provider()
-                    .signature_verification_algorithms
-                    .all;
-                let own = ParsedCertificate::try_from(own)?;
-                verify_server_cert_signed_by_trust_anchor(
-                    &own,
-                    &self.roots,
-                    issuers,
-                    handshake.at,
-                    algorithms,
-                )
-            }
-        }
-    }
-}
-
-fn wrong(path: &Path, reason: &dyn std::fmt::Display) -> PemError {
-    PemError {
-        path: path.to_owned(),
-        reason: reason.to_string(),
+        self.verifier
+            .verify_chain(&handshake.chain, handshake.peer_side, handshake.at)?;
+        Ok(())
     }
 }
 

@@ -79,7 +79,7 @@
 {{- fail (printf "%s: no authentication is configured: set tls.clientCa.existingSecret to require client certificates, auth.clusterUsers or auth.passwords.existingSecret to require passwords, or allowAnonymous to permit anonymous clients" $path) -}}
 {{- end -}}
 {{- $clientCa := .tls.clientCa -}}
-{{- range $key := list "crlKey" "optional" -}}
+{{- range $key := list "crlKey" "optional" "strict" -}}
 {{- if and (get $clientCa $key) (not $clientCa.existingSecret) -}}
 {{- fail (printf "%s.tls.clientCa.%s: has no effect without existingSecret" $path $key) -}}
 {{- end -}}

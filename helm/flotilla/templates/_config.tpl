@@ -28,6 +28,7 @@
 {{- if .tls.clientCa.existingSecret -}}
 {{- $_ := set $table "client_ca" (printf "/etc/flotilla/client-ca/%s/%s" .name (default "ca.crt" .tls.clientCa.key)) -}}
 {{- if .tls.clientCa.optional -}}{{- $_ := set $table "client_certificate" "optional" -}}{{- end -}}
+{{- if .tls.clientCa.strict -}}{{- $_ := set $table "client_ca_strict" true -}}{{- end -}}
 {{- with .tls.clientCa.crlKey -}}{{- $_ := set $table "client_crl" (printf "/etc/flotilla/client-ca/%s/%s" $table.name .) -}}{{- end -}}
 {{- end -}}
 {{- end -}}

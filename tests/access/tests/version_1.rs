@@ -174,10 +174,10 @@ async fn a_version_1_certificate_is_validated_like_any_other() -> Result<()> {
             .await?;
         for (own, why) in [
             (&revoked, "is revoked"),
-            (&foreign, "BadSignature"),
-            (&over, "certificate expired"),
-            (&changed, "BadSignature"),
-            (&stolen, "BadSignature"),
+            (&foreign, "key does not verify"),
+            (&over, "has expired"),
+            (&changed, "key does not verify"),
+            (&stolen, "key does not verify"),
         ] {
             let connected = connect(&world, versions, &[&own.certificate], &own.key).await;
             ensure!(connected.is_err(), "accepted with {versions:?}: {why}");

@@ -1,6 +1,7 @@
 //! Real clients and load balancers with a running broker. One module for each.
 
 mod bridge;
+mod certificate_setups;
 mod fleet;
 mod haproxy;
 mod ip_versions;

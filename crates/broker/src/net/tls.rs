@@ -6,12 +6,12 @@ mod failure;
 mod handshake;
 mod revocation;
 mod revocation_list;
-mod signature;
 mod trust;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use access::Certificate;
 use admission::{Priority, Queue};
@@ -19,14 +19,16 @@ use arc_swap::ArcSwap;
 use cluster::TicketKeys;
 use config::{ClientCertificate, Listener};
 use parking_lot::Mutex;
-use pem_file::{PemError, PemFile, certified_key, first_unsigned, is_version_1, version_3_command};
+use pem_file::{HostCheck, PemError, PemFile, Role, Verifier, certified_key, first_unsigned};
+use pem_file::{is_version_1, missing_issuers, version_3_command};
+use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache, StoresServerSessions};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::server::TlsStream;
 use tracing::warn;
 
+use crate::limits::log_limit::LogLimit;
 use crate::net::ListenerError;
 use crate::net::ending_certificates::CertificateEnd;
 use crate::net::handshakes::HandshakeSocket;
@@ -39,6 +41,9 @@ use trust::{Chain, Trust};
 const RECORD_HEADER_BYTES: usize = 5;
 /// Sessions that are kept for TLS 1.2 clients without tickets.
 const CACHED_SESSIONS_MAX: usize = 256;
+/// Average interval between warnings about clients that may sign certificates, and their burst.
+const SIGNERS_INTERVAL: Duration = Duration::from_secs(600);
+const SIGNERS_BURST: u32 = 4;
 
 /// TLS settings of a listener, with the files as last read.
 pub(crate) struct ListenerTls {
@@ -47,6 +52,7 @@ pub(crate) struct ListenerTls {
     ticket_context: Arc<str>,
     sessions: Arc<dyn StoresServerSessions>,
     files: ArcSwap<TlsFiles>,
+    signer_warnings: LogLimit,
 }
 
 /// The content of a listener's files.
@@ -83,6 +89,7 @@ impl ListenerTls {
             // The number is the version of the tickets' format.
             ticket_context: format!("1 {certificates} {}", listener.name).into(),
             sessions,
+            signer_warnings: LogLimit::with_burst(SIGNERS_INTERVAL, SIGNERS_BURST),
         };
         tls.warn();
         Ok(tls)
@@ -106,6 +113,19 @@ impl ListenerTls {
                 "client_crl has no revocation list signed by this CA of client_ca, so its clients are refused: \
                  add its list"
             );
+        }
+    }
+
+    /// Warns of a client that can make certificates for other names.
+    fn warn_of_signer(&self, trust: &Trust, chain: &Chain) {
+        if trust.may_sign(chain)
+            && let Some(left_out) = self.signer_warnings.line()
+        {
+            let subject =
+                pem_file::CertificateFields::parse(&chain.presented[0]).map(|fields| fields.subject);
+            warn!(listener = self.listener.name, subject = ?subject.unwrap_or_default(), left_out,
+                "a client has logged in with the certificate of a CA, so it can sign one for any other user: \
+                 replace it by one with basicConstraints=CA:FALSE");
         }
     }
 
@@ -161,6 +181,9 @@ impl ListenerTls {
         drop(turn);
         let stream = answered.await?;
         let chain = handshake.finish(stream.get_ref().1.peer_certificates())?;
+        if let (Some(trust), Some(chain)) = (&files.trust, &chain) {
+            self.warn_of_signer(trust, chain);
+        }
         Ok((
             stream,
             chain.map(|chain| PeerCertificate {
@@ -231,18 +254,12 @@ pub(crate) fn file_problems(listener: &Listener) -> Vec<(&'static str, String)> 
     let (Some(cert), Some(key)) = (&listener.cert, &listener.key) else {
         return Vec::new();
     };
-    let own = own_certificate(cert, key, &provider).err();
-    let clients = read_trust(listener, &provider).err();
+    let own = own_certificate(cert, listener.cert_chain.as_deref(), key, &provider).err();
+    let clients = read_trust(listener).err();
     let key_of = |error: &PemError| {
-        let files = [
-            ("cert", &listener.cert),
-            ("key", &listener.key),
-            ("client_ca", &listener.client_ca),
-        ];
-        let found = files
-            .into_iter()
-            .find(|(_, file)| file.as_ref() == Some(&error.path));
-        found.map_or("client_crl", |(key, _)| key)
+        let mut files = listener.tls_files().into_iter();
+        let found = files.find(|(_, file)| file.as_ref() == Some(&error.path));
+        found.map_or("cert", |(key, _)| key)
     };
     let problems = own.into_iter().chain(clients);
     problems
@@ -260,30 +277,56 @@ fn read_files(listener: &Listener, provider: &CryptoProvider) -> Result<Arc<TlsF
     let (Some(cert), Some(key)) = (&listener.cert, &listener.key) else {
         return Err(wrong("needs `cert` and `key`".to_owned()));
     };
-    let own = own_certificate(cert, key, provider).map_err(|error| wrong(error.to_string()))?;
-    let trust = read_trust(listener, provider).map_err(|error| wrong(error.to_string()))?;
+    let own = own_certificate(cert, listener.cert_chain.as_deref(), key, provider);
+    let own = own.map_err(|error| wrong(error.to_string()))?;
+    let trust = read_trust(listener).map_err(|error| wrong(error.to_string()))?;
     Ok(Arc::new(TlsFiles {
         own: Arc::new(own.into()),
         trust: trust.map(Arc::new),
     }))
 }
 
-fn read_trust(listener: &Listener, provider: &CryptoProvider) -> Result<Option<Trust>, PemError> {
-    let algorithms = provider.signature_verification_algorithms.all;
-    let read = |ca: &Path| Trust::read(ca, listener.client_crl.as_deref(), algorithms);
+fn read_trust(listener: &Listener) -> Result<Option<Trust>, PemError> {
+    let read = |ca: &Path| Trust::read(ca, listener.client_crl.as_deref(), listener.client_ca_strict);
     listener.client_ca.as_deref().map(read).transpose()
 }
 
-/// The listener's certificate chain and its private key.
-fn own_certificate(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, PemError> {
-    certified_key(&PemFile::read(cert)?, &PemFile::read(key)?, provider)
+/// The listener's certificate chain, completed from `issuers`, and its private key.
+fn own_certificate(
+    cert: &Path,
+    issuers: Option<&Path>,
+    key: &Path,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, PemError> {
+    let mut own = certified_key(&PemFile::read(cert)?, &PemFile::read(key)?, provider)?;
+    if let Some(issuers) = issuers {
+        let missing = missing_issuers(&own.cert, &PemFile::read(issuers)?.certificates()?);
+        own.cert.extend(missing);
+    }
+    Ok(own)
 }
 
-/// A warning if clients may refuse the certificate of a TLS listener, with the remedy.
+/// A warning if the certificates of a TLS listener may keep clients out, with the remedy.
 pub fn certificate_risk(listener: &Listener) -> Option<String> {
     if !listener.protocol.is_encrypted() {
         return None;
     }
+    missing_root(listener).or_else(|| own_certificate_risk(listener))
+}
+
+fn missing_root(listener: &Listener) -> Option<String> {
+    let ca = listener.client_ca.as_ref()?;
+    let is_intermediate = |(_, role): &(String, Role)| *role == Role::Intermediate;
+    if !listener.client_ca_strict || !PemFile::read(ca).ok()?.roles().ok()?.iter().all(is_intermediate) {
+        return None;
+    }
+    Some(format!(
+        "{} has no root CA, so with client_ca_strict no client certificate is accepted: add the root",
+        ca.display()
+    ))
+}
+
+fn own_certificate_risk(listener: &Listener) -> Option<String> {
     let cert = listener.cert.as_ref()?;
     let chain = PemFile::read(cert).ok()?.certificates().ok()?;
     let name = cert.display();
@@ -309,21 +352,14 @@ pub fn certificate_risk(listener: &Listener) -> Option<String> {
 /// The file is missing or is not valid PEM.
 pub(crate) fn client_config(ca: &Path) -> Result<Arc<rustls::ClientConfig>, String> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let authorities = PemFile::read(ca).and_then(|file| file.authorities());
+    let authorities = authorities.map_err(|error| error.to_string())?;
+    let verifier = Verifier::of_servers(vec![authorities], None, HostCheck::Host);
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
-        .with_root_certificates(read_roots(ca).map_err(|error| error.to_string())?)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     Ok(Arc::new(config))
-}
-
-fn read_roots(path: &Path) -> Result<RootCertStore, PemError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in PemFile::read(path)?.certificates()? {
-        roots.add(certificate).map_err(|error| PemError {
-            path: path.to_owned(),
-            reason: error.to_string(),
-        })?;
-    }
-    Ok(roots)
 }

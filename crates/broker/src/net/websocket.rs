@@ -47,7 +47,7 @@ pub(crate) async fn accept<S: Stream>(
             failed = Some(Failed::ForeignPage(page));
             return Err(refusal(
                 StatusCode::FORBIDDEN,
-                "web pages of this origin are not allowed to connect\n",
+                "web pages of this origin are not allowed to connect: see allowed_origins of the listener\n",
             ));
         }
         let path = request.uri().path();

@@ -4,16 +4,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context as _, ensure};
-use pem_file::PemFile;
-use pem_file::version_1::{Version1, readable};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::ParsedCertificate;
+use anyhow::ensure;
+use clap::builder::NonEmptyStringValueParser;
+use pem_file::{Authorities, HostCheck, PemFile, Verifier};
+use rustls::ClientConfig;
+use rustls::crypto::aws_lc_rs;
 use rustls::sign::SingleCertAndKey;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 
 /// TLS settings. The default trusts the authorities of the operating system.
 #[derive(Debug, Default, PartialEq, clap::Args)]
@@ -39,6 +35,9 @@ pub struct TlsOptions {
     /// authority to trust, accept any certificate.
     #[arg(long)]
     pub insecure: bool,
+    /// Name that the broker's certificate must have in place of the host, such as a serial number.
+    #[arg(long, value_name = "NAME", conflicts_with = "insecure", value_parser = NonEmptyStringValueParser::new())]
+    pub tls_server_name: Option<String>,
     /// Lowest TLS version.
     #[arg(long, value_name = "VERSION", value_parser = ["tlsv1.2", "tlsv1.3"])]
     pub tls_version: Option<String>,
@@ -60,15 +59,10 @@ impl TlsOptions {
             Some("tlsv1.3") => &[&rustls::version::TLS13],
             _ => rustls::DEFAULT_VERSIONS,
         };
-        let verifier = Verifier {
-            trusted: self.trusted()?,
-            checks_name: !self.insecure,
-            algorithms: provider.signature_verification_algorithms,
-        };
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(versions)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+            .with_custom_certificate_verifier(Arc::new(self.verifier()?));
         let mut config = match self.cert.as_ref().zip(self.key.as_ref()) {
             Some((chain, key)) => {
                 let own = pem_file::certified_key(&PemFile::read(chain)?, &PemFile::read(key)?, &provider)?;
@@ -82,117 +76,33 @@ impl TlsOptions {
         Ok(Arc::new(config))
     }
 
-    fn trusted(&self) -> anyhow::Result<Option<Trusted>> {
-        let has_files = self.cafile.is_some() || self.capath.is_some();
-        if self.insecure && !has_files && !self.tls_use_os_certs {
-            return Ok(None);
-        }
-        let mut roots = RootCertStore::empty();
-        let mut pinned = Vec::new();
+    fn verifier(&self) -> anyhow::Result<Verifier> {
+        let mut named = Vec::new();
         if let Some(path) = &self.cafile {
-            pinned = PemFile::read(path)?.certificates()?;
-            for certificate in &pinned {
-                roots
-                    .add(certificate.clone())
-                    .with_context(|| path.display().to_string())?;
-            }
+            named.push(PemFile::read(path)?.authorities()?);
         }
         if let Some(path) = &self.capath {
             let found = rustls_native_certs::load_certs_from_paths(None, Some(path));
-            let (added, _) = roots.add_parsable_certificates(found.certs);
+            let authorities = Authorities::of_readable(found.certs);
             ensure!(
-                added > 0,
+                !authorities.is_empty(),
                 "--capath {}: expected a directory with readable PEM certificates",
                 path.display()
             );
+            named.push(authorities);
         }
-        if self.tls_use_os_certs || !has_files {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
+        let uses_system = self.tls_use_os_certs || (named.is_empty() && !self.insecure);
+        let system =
+            uses_system.then(|| Authorities::of_readable(rustls_native_certs::load_native_certs().certs));
         ensure!(
-            !roots.is_empty(),
+            !(named.is_empty() && system.as_ref().is_some_and(Authorities::is_empty)),
             "this system has no certificate authorities: pass --cafile, or install ca-certificates"
         );
-        Ok(Some(Trusted { roots, pinned }))
-    }
-}
-
-#[derive(Debug)]
-struct Trusted {
-    roots: RootCertStore,
-    /// Certificates that the broker may present although they are marked as authorities.
-    /// `openssl req -x509` marks every self-signed certificate that way.
-    pinned: Vec<CertificateDer<'static>>,
-}
-
-/// Checks of the broker's certificate. The handshake signature is always checked.
-#[derive(Debug)]
-struct Verifier {
-    /// `None` accepts any certificate.
-    trusted: Option<Trusted>,
-    checks_name: bool,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some(Trusted { roots, pinned }) = &self.trusted else {
-            return Ok(ServerCertVerified::assertion());
+        let host_check = match &self.tls_server_name {
+            Some(name) => HostCheck::Name(name.clone()),
+            None if self.insecure => HostCheck::Off,
+            None => HostCheck::Host,
         };
-        let certificate = readable(end_entity);
-        let parsed = ParsedCertificate::try_from(&certificate)?;
-        let version_1 = Version1::parse(end_entity);
-        let over_original: Vec<_> = version_1
-            .iter()
-            .flat_map(|old| old.algorithms(self.algorithms.all))
-            .collect();
-        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = match version_1 {
-            Some(_) => over_original.iter().map(|algorithm| algorithm as _).collect(),
-            None => self.algorithms.all.to_vec(),
-        };
-        match verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, &algorithms) {
-            // The dates are checked before this error arises.
-            Err(rustls::Error::InvalidCertificate(CertificateError::Other(other)))
-                if other.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity) =>
-            {
-                if !pinned.contains(end_entity) {
-                    return Err(CertificateError::UnknownIssuer.into());
-                }
-            }
-            result => result?,
-        }
-        if self.checks_name {
-            verify_server_name(&parsed, server_name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, &readable(certificate), signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, &readable(certificate), signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        Ok(Verifier::of_servers(named, system, host_check))
     }
 }

@@ -3,7 +3,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::super::findings::{Findings, SourceLine};
+use super::super::authorities::AuthoritiesFile;
+use super::super::findings::{FOREIGN_PAGES, Findings, Severity, SourceLine};
 use super::super::output::Lines;
 use super::installation::Installation;
 use super::settings::{LIST, Setting};
@@ -181,21 +182,34 @@ impl<'a> Listener<'a> {
                 "EMQX uses its example certificate, whose key is public: set `certfile` and `keyfile`";
             return Err((None, reason));
         };
-        let mut files = vec![("cert", cert), ("key", key)];
-        files.extend(self.client_ca(findings)?.map(|ca| ("client_ca", ca)));
-        for (name, file) in files {
+        let verifies_clients = self.verifies_clients(findings)?;
+        let mut locate = |file: &Setting| {
             let path = self.node.folders.resolve(&file.value);
             if !path.exists() {
                 let text = "file not found: create it, or name another one in the new configuration";
                 findings.warning(&file.place, &file.key, text);
             }
-            self.lines.path(name, &path);
+            path
+        };
+        let (cert, key) = (locate(cert), locate(key));
+        let ca = self.get("ssl_options.cacertfile");
+        let ca = ca.map(|ca| (ca, locate(ca)));
+        self.lines.path("cert", &cert);
+        self.lines.path("key", &key);
+        if let Some((Setting { place, key, .. }, path)) = &ca {
+            let file = AuthoritiesFile { path, place, key };
+            file.complete_chain(&mut self.lines);
+            if verifies_clients {
+                let partial_chain = self.get("ssl_options.partial_chain");
+                let is_partial = partial_chain.is_some_and(|setting| setting.value != "false");
+                file.verify_clients(is_partial, &mut self.lines, findings);
+            }
         }
         Ok(())
     }
 
-    /// The file with the CA of client certificates, if they are verified.
-    fn client_ca(&mut self, findings: &mut Findings) -> Result<Option<&'a Setting>, Obstacle<'a>> {
+    /// Whether client certificates are verified.
+    fn verifies_clients(&mut self, findings: &mut Findings) -> Result<bool, Obstacle<'a>> {
         let ca = self.get("ssl_options.cacertfile");
         let is_required = self
             .switched_on("ssl_options.fail_if_no_peer_cert", findings)
@@ -205,7 +219,7 @@ impl<'a> Listener<'a> {
         let usage = self.get("ssl_options.verify_peer_ext_key_usage");
         let verify = self.get("ssl_options.verify");
         match verify.map(|verify| verify.value.as_str()) {
-            None | Some("verify_none") => return Ok(None),
+            None | Some("verify_none") => return Ok(false),
             Some("verify_peer") => {}
             Some(_) => return Err((verify, "write `verify_peer` or `verify_none`")),
         }
@@ -229,7 +243,7 @@ impl<'a> Listener<'a> {
             self.lines.set("client_certificate", "optional");
         }
         let reason = "`verify_peer` needs `cacertfile`, the CA of the client certificates";
-        ca.map(Some).ok_or((verify, reason))
+        ca.map(|_| true).ok_or((verify, reason))
     }
 
     fn websocket(&mut self, findings: &mut Findings) -> Result<(), Obstacle<'a>> {
@@ -246,9 +260,14 @@ impl<'a> Listener<'a> {
             }
         }
         let Some(check) = self.switched_on("websocket.check_origin_enable", findings) else {
-            let text =
-                "web pages from other hosts cannot connect: add them to `allowed_origins` of the listener";
-            findings.note(self.place(), &self.path, text);
+            // A default listener may not have been used at all.
+            let is_configured = self.node.settings.first(&self.path).is_some();
+            let severity = if is_configured {
+                Severity::Warning
+            } else {
+                Severity::Note
+            };
+            findings.add(severity, self.place(), &self.path, FOREIGN_PAGES);
             return Ok(());
         };
         if absence.is_some_and(|absence| !absence.flag(findings)) {

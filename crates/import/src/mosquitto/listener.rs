@@ -3,7 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
-use super::super::findings::{Findings, SourceLine};
+use super::super::authorities::{AuthoritiesFile, lengthens_chain};
+use super::super::findings::{FOREIGN_PAGES, Findings, SourceLine};
 use super::super::output::Lines;
 use super::access::Security;
 use super::line::Line;
@@ -25,6 +26,8 @@ pub(super) struct Listener {
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
     ca: Option<PathBuf>,
+    /// `capath`: a folder of CAs.
+    ca_folder: Option<(SourceLine, PathBuf)>,
     crl: Option<(SourceLine, PathBuf)>,
     pub(super) requires_certificate: bool,
     /// `use_identity_as_username`: the common name of the certificate is the user name, and no
@@ -79,6 +82,7 @@ impl Listener {
             "certfile" => set_once(&mut self.cert, line, main)?,
             "keyfile" => set_once(&mut self.key, line, main)?,
             "cafile" => set_once(&mut self.ca, line, main)?,
+            "capath" => self.ca_folder = Some((line.place.clone(), line.path(main))),
             "crlfile" => self.crl = Some((line.place.clone(), line.path(main))),
             "listener_allow_anonymous" => self.allows_anonymous = Some(line.boolean()?),
             "require_certificate" => self.requires_certificate = line.boolean()?,
@@ -102,10 +106,6 @@ impl Listener {
             "bind_interface" => self.leave_out(
                 line,
                 "not supported: write the address of the interface after the port of `listener`",
-            ),
-            "capath" => self.leave_out(
-                line,
-                "not supported: put the certificates of that directory into one file and use `cafile`",
             ),
             "use_subject_as_username" => return Ok(true),
             _ => return Ok(false),
@@ -178,12 +178,7 @@ impl Listener {
         lines.set("bind", address.to_string());
         if self.is_websocket {
             if self.origins.is_empty() {
-                findings.note(
-                    place,
-                    "protocol",
-                    "web pages from other hosts cannot connect: add them to `allowed_origins` of \
-                     the listener",
-                );
+                findings.warning(place, "protocol", FOREIGN_PAGES);
             } else {
                 lines.set("allowed_origins", self.origins.clone());
                 findings.warning(
@@ -193,7 +188,8 @@ impl Listener {
                 );
             }
         }
-        self.certificate_lines(&mut lines, findings);
+        self.certificate_lines(place, &mut lines, findings);
+        self.report_ca_folder(findings);
         lines.set("allow_anonymous", anonymous);
         let is_plain = !address.ip().is_loopback() && !self.is_encrypted();
         if is_plain {
@@ -212,7 +208,7 @@ impl Listener {
         Some(lines)
     }
 
-    fn certificate_lines(&self, lines: &mut Lines, findings: &mut Findings) {
+    fn certificate_lines(&self, place: &SourceLine, lines: &mut Lines, findings: &mut Findings) {
         if self.is_encrypted() {
             for (key, path) in [("cert", &self.cert), ("key", &self.key)] {
                 if let Some(path) = path {
@@ -220,12 +216,16 @@ impl Listener {
                 }
             }
         }
-        let ca = self.ca.as_ref().filter(|_| self.demands_certificates());
-        if let Some(ca) = ca {
-            lines.path("client_ca", ca);
+        if let Some(path) = self.ca.as_deref().filter(|_| self.is_encrypted()) {
+            let key = "cafile";
+            let file = AuthoritiesFile { path, place, key };
+            file.complete_chain(lines);
+            if self.requires_certificate {
+                file.verify_clients(false, lines, findings);
+            }
         }
         match &self.crl {
-            Some((_, path)) if ca.is_some() => lines.path("client_crl", path),
+            Some((_, path)) if self.demands_certificates() => lines.path("client_crl", path),
             Some((place, _)) => {
                 let text = "left out: it has no effect without `require_certificate` and `cafile`";
                 findings.note(place, "crlfile", text);
@@ -234,11 +234,37 @@ impl Listener {
         }
     }
 
+    /// Reports the effect of leaving out `capath`.
+    fn report_ca_folder(&self, findings: &mut Findings) {
+        let Some((place, folder)) = &self.ca_folder else {
+            return;
+        };
+        // An unreadable folder may be that of another machine.
+        let files = hashed_files(folder).ok();
+        let completes_chain = match (&self.cert, &files) {
+            (Some(cert), Some(files)) => lengthens_chain(cert, self.ca.as_deref(), files),
+            _ => false,
+        };
+        if self.demands_certificates() && files.is_none_or(|files| !files.is_empty()) {
+            let text =
+                "not supported, so clients of these CAs are refused: append them to the file in `client_ca`";
+            findings.warning(place, "capath", text);
+        } else if completes_chain {
+            let text = "not supported, so clients lack the intermediate CA of `certfile`: name its file in `cert_chain`";
+            findings.warning(place, "capath", text);
+        } else {
+            findings.note(place, "capath", "left out: this listener does not use it");
+        }
+    }
+
     /// The problem with the certificate settings, if clients could not connect at all, or not as
     /// before.
     pub(super) fn certificate_problem(&self) -> Option<&'static str> {
         if self.demands_certificates() && self.ca.is_none() {
-            return Some("client certificates are required, but `cafile` with their CA is missing");
+            return Some(
+                "client certificates are required, but `cafile` with their CA is missing: put the files of a `capath` \
+                 into one, and name it there",
+            );
         }
         (self.uses_certificate_name && !self.demands_certificates()).then_some(
             "`use_identity_as_username` admits no client without TLS and `require_certificate true`",
@@ -278,6 +304,19 @@ impl Listener {
             Ipv4Addr::UNSPECIFIED.into()
         }
     }
+}
+
+/// The files of a folder in which OpenSSL looks for CAs. Their names are like `5ad8a5d6.0`.
+fn hashed_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        let extension = path.extension().and_then(|extension| extension.to_str());
+        if extension.is_some_and(|extension| extension.parse::<u8>().is_ok()) {
+            files.push(path);
+        }
+    }
+    Ok(files)
 }
 
 /// Sets a file. Fails if it is set already: mosquitto does not start with two such lines.

@@ -138,7 +138,7 @@ fn typical_file_is_converted_completely() {
     assert_eq!(config.mqtt.sys_interval.get().as_secs(), 60);
     assert_eq!(config.log.level, "debug");
     // Differing defaults, plain text, pages of the same host, and full backlogs.
-    assert_eq!(lines(&findings, Severity::Note), [0, 2, 9, 16, 17], "{findings}");
+    assert_eq!(lines(&findings, Severity::Note), [2, 9, 16, 17], "{findings}");
 }
 
 #[test]
@@ -536,4 +536,36 @@ fn stored_rules_decide_like_the_acl_file() {
     for wider in ["user *\ntopic a\n", "\ntopic a/%u\n"] {
         assert_eq!(lines(&import(wider).2, Severity::Error), [2], "{wider}");
     }
+}
+
+#[test]
+fn a_capath_costs_no_listener_and_warns_only_if_it_is_needed() {
+    let verifying = "cafile ca.pem\nrequire_certificate true\n";
+    for (more, has_file, severity) in [
+        ("", true, Severity::Note),
+        (verifying, false, Severity::Note),
+        (verifying, true, Severity::Warning),
+    ] {
+        let text = format!(
+            "listener 8883\nallow_anonymous true\ncertfile cert.pem\nkeyfile key.pem\ncapath .\n{more}"
+        );
+        let (folder, ..) = import_text(&text);
+        if has_file {
+            std::fs::copy(folder.path().join("ca.pem"), folder.path().join("5ad8a5d6.0")).unwrap();
+        }
+        let (output, findings) = import_in(&folder);
+        assert_eq!(findings.worst(), Some(severity), "{findings}");
+        assert_eq!(read(&folder, output).listeners[0].bind.port(), 8883);
+    }
+}
+
+#[test]
+fn a_websocket_listener_warns_of_refused_pages_before_all_notes() {
+    let (_, findings) = imported("log_dest stdout\nlistener 8083 0.0.0.0\nprotocol websockets\n");
+    let text = findings.to_string();
+    let first = text.lines().next().unwrap();
+    assert!(
+        first.contains("warning") && first.contains("allowed_origins"),
+        "{text}"
+    );
 }

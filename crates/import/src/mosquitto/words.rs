@@ -78,9 +78,9 @@ pub(super) fn bridge_counterpart(line: &Line<'_>) -> Counterpart {
         "local_username" | "local_password" => {
             Missing("not supported: access rules do not apply to a bridge, so check `from` and `subscribe`")
         }
-        "bridge_insecure" => {
-            Missing("not supported: the remote broker's certificate has to name the host in `url`")
-        }
+        "bridge_insecure" => Missing(
+            "not supported: the remote broker's certificate has to name the host in `url`, or `tls_server_name`",
+        ),
         "bridge_require_ocsp" => {
             Missing("not supported: a revoked certificate of the remote broker is accepted")
         }

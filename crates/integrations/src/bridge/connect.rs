@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::inbound;
 use super::settings::Settings;
-use crate::failure::{Failure, Kind, kind_of_connect};
+use crate::failure::{Failure, Kind, kind_of_connect, with_causes};
 use crate::message::short_hash;
 use crate::target::Context;
 
@@ -123,7 +123,9 @@ async fn attempt(
     let exchange = async {
         let mut connection = Connection::open(remote, settings.version, READ_BYTES)
             .await
-            .map_err(|error| ConnectError::new(kind_of_connect(error.as_ref()), format!("{error:#}")))?;
+            .map_err(|error| {
+                ConnectError::new(kind_of_connect(error.as_ref()), with_causes(error.as_ref()))
+            })?;
         is_open = true;
         match connection.handshake(connect).await {
             Ok(accepted) => Ok((connection, accepted)),

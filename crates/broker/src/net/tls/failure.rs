@@ -65,7 +65,9 @@ fn describe_tls(error: &Error) -> String {
              `client_crl`"
                 .to_owned()
         }
-        Error::InvalidCertificate(error) => format!("the client's certificate was refused: {error}"),
+        Error::InvalidCertificate(error) => {
+            format!("the client's certificate {}", pem_file::refusal_reason(error))
+        }
         Error::NoCertificatesPresented => {
             "the client presented no certificate, but the listener requires one (`client_ca`)".to_owned()
         }

@@ -12,14 +12,12 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 use cluster::TicketKeys;
 use parking_lot::Mutex;
-use pem_file::version_1::readable;
+use pem_file::{certificate_error, readable};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ProducesTickets;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
-};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::trust::{Chain, Trust};
@@ -161,7 +159,9 @@ impl ClientCertVerifier for Handshake {
     ) -> Result<ClientCertVerified, Error> {
         let trust = self.trust.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let presented = iter::once(own).chain(others).map(|der| der.to_vec().into());
-        let chain = trust.verify(presented.collect(), now).map_err(refusal)?;
+        let chain = trust
+            .verify(presented.collect(), now)
+            .map_err(certificate_error)?;
         *self.session.lock() = TlsSession {
             chain: Some(chain),
             ..TlsSession::default()
@@ -189,28 +189,6 @@ impl ClientCertVerifier for Handshake {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
-    }
-}
-
-/// Translates the error for rustls, which selects the TLS alert by it.
-fn refusal(error: webpki::Error) -> CertificateError {
-    use webpki::Error;
-    match error {
-        Error::BadDer | Error::BadDerTime | Error::TrailingData(_) => CertificateError::BadEncoding,
-        Error::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
-        Error::CertNotValidYet { time, not_before } => {
-            CertificateError::NotValidYetContext { time, not_before }
-        }
-        Error::InvalidCertValidity => CertificateError::Expired,
-        Error::CertRevoked => CertificateError::Revoked,
-        Error::UnknownRevocationStatus => CertificateError::UnknownRevocationStatus,
-        Error::CrlExpired { time, next_update } => {
-            CertificateError::ExpiredRevocationListContext { time, next_update }
-        }
-        Error::UnknownIssuer => CertificateError::UnknownIssuer,
-        Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        Error::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-        other => CertificateError::Other(OtherError(Arc::new(other))),
     }
 }
 

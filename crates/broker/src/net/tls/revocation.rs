@@ -5,12 +5,12 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
+use pem_file::signature::Algorithms;
 use pem_file::{PemError, PemFile};
 use rustls_pki_types::UnixTime;
 use x509_parser::prelude::{X509Certificate, X509Name};
 
 use super::revocation_list::{Entry, RevocationList, authority_key_id};
-use super::signature::Algorithms;
 
 /// Serial numbers of more bits are random, so two CAs do not issue the same one. Shorter ones may
 /// come from a counter that starts again with each key.

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use access::der::{Elements, SEQUENCE};
+use pem_file::signature::{Algorithms, Signed};
 use rustls_pki_types::CertificateRevocationListDer;
 use x509_parser::extensions::DistributionPointName;
 use x509_parser::num_bigint::BigUint;
@@ -11,8 +12,6 @@ use x509_parser::oid_registry::{OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_I
 use x509_parser::prelude::{
     CertificateRevocationList, ParsedExtension, ReasonCode, X509Certificate, X509Extension,
 };
-
-use super::signature::{Algorithms, Signed};
 
 const DAMAGED: &str = "is damaged: fetch or generate it again";
 

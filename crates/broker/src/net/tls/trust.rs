@@ -1,28 +1,32 @@
 //! Decides which client certificates a listener accepts: in a handshake, in a session ticket, and
-//! on open connections after a reload. webpki builds and verifies the path to a CA.
+//! on open connections after a reload. It adds revocation to the checks of `Authorities`.
 
 use std::iter;
 use std::path::Path;
 use std::sync::Arc;
 
-use pem_file::version_1::Version1;
-use pem_file::{PemError, PemFile};
+use pem_file::signature::{Signed, algorithms};
+use pem_file::{Authorities, CertificatePath, PemError, PemFile};
 use rustls::DistinguishedName;
-use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
-use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath};
+use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use webpki::{Error, KeyUsage};
 use x509_parser::prelude::X509Certificate;
 
 use super::revocation::Revocations;
-use super::signature::{Algorithms, Signed};
+
+/// Limit for the names of CAs in a handshake, whose message holds 64 KiB. Without any names,
+/// clients may send any certificate.
+const SUBJECTS_BYTES_MAX: usize = 32 << 10;
 
 /// The CAs and revocation lists of a listener.
 #[derive(Debug)]
 pub(super) struct Trust {
-    anchors: Vec<TrustAnchor<'static>>,
+    authorities: Authorities,
+    /// Whether chains have to end at a root: `client_ca_strict`.
+    is_strict: bool,
     /// The anchors that are not revoked. Connections share them.
     valid: Vec<Arc<TrustAnchor<'static>>>,
     revocations: Option<Revocations>,
-    algorithms: Algorithms,
     /// The names of the CAs, which help clients to choose a certificate.
     pub(super) subjects: Vec<DistinguishedName>,
     /// The names of the CAs that lack a revocation list.
@@ -36,44 +40,32 @@ pub(super) struct Chain {
     pub(super) presented: Vec<CertificateDer<'static>>,
     /// Positions in `presented` of the intermediate CAs that lead to `anchor`.
     intermediates: Vec<usize>,
-    anchor: Arc<TrustAnchor<'static>>,
+    /// `None`: the client's own certificate is in `client_ca`.
+    anchor: Option<Arc<TrustAnchor<'static>>>,
     verified: UnixTime,
 }
 
 impl Trust {
-    pub(super) fn read(ca: &Path, crl: Option<&Path>, algorithms: Algorithms) -> Result<Self, PemError> {
-        let certificates = PemFile::read(ca)?.certificates()?;
-        let revocations = crl.map(|path| Revocations::read(path, algorithms)).transpose()?;
-        let mut anchors = Vec::new();
-        let mut parsed = Vec::new();
-        for (index, der) in certificates.iter().enumerate() {
-            let wrong = |error: Error| PemError {
-                path: ca.to_owned(),
-                reason: format!(
-                    "certificate {} of {} cannot be read: {error}",
-                    index + 1,
-                    certificates.len()
-                ),
-            };
-            anchors.push(webpki::anchor_from_trusted_cert(der).map_err(wrong)?.to_owned());
-            if revocations.is_some() {
-                parsed.push(parse(der).map_err(wrong)?);
-            }
-        }
+    pub(super) fn read(ca: &Path, crl: Option<&Path>, is_strict: bool) -> Result<Self, PemError> {
+        let authorities = PemFile::read(ca)?.authorities()?;
+        let revocations = crl
+            .map(|path| Revocations::read(path, algorithms()))
+            .transpose()?;
         let (revoked, without_list) = match &revocations {
-            Some(lists) => review_authorities(&certificates, &parsed, lists, algorithms),
-            None => (vec![false; anchors.len()], Vec::new()),
+            Some(lists) => review_authorities(authorities.signers(), lists),
+            None => (vec![false; authorities.anchors().len()], Vec::new()),
         };
-        let valid = iter::zip(&anchors, revoked).filter(|(_, is_revoked)| !is_revoked);
-        let subjects = anchors
-            .iter()
-            .map(|anchor| DistinguishedName::in_sequence(&anchor.subject));
+        let valid = iter::zip(authorities.anchors(), revoked).filter(|(_, is_revoked)| !is_revoked);
+        let mut subjects = authorities.issuer_names();
+        if subjects.iter().map(Vec::len).sum::<usize>() > SUBJECTS_BYTES_MAX {
+            subjects.clear();
+        }
         Ok(Self {
             valid: valid.map(|(anchor, _)| Arc::new(anchor.clone())).collect(),
-            subjects: subjects.collect(),
-            anchors,
+            subjects: subjects.into_iter().map(DistinguishedName::from).collect(),
+            authorities,
+            is_strict,
             revocations,
-            algorithms,
             without_list,
         })
     }
@@ -84,22 +76,27 @@ impl Trust {
         presented: Vec<CertificateDer<'static>>,
         now: UnixTime,
     ) -> Result<Chain, Error> {
-        let (intermediates, anchor) = self.find_path(&presented, now, Some(now))?;
+        let path = self.find_path(&presented, now, Some(now))?;
+        let anchor = self.anchor_of(&path).map(|anchor| self.valid_anchor(anchor));
         Ok(Chain {
             presented,
-            intermediates,
-            anchor,
+            anchor: anchor.transpose()?.cloned(),
+            intermediates: path.intermediates,
             verified: now,
         })
+    }
+
+    /// Whether a client may sign certificates that this listener accepts.
+    pub(super) fn may_sign(&self, chain: &Chain) -> bool {
+        self.authorities.may_sign(&chain.presented[0])
     }
 
     /// Returns true if the chain of an open connection was revoked. Other failures do not count: an
     /// expired list, or a CA that is removed too early, would disconnect a whole fleet.
     pub(super) fn is_revoked(&self, chain: &Chain) -> bool {
         // Usually the same path holds, so that a reload verifies no signatures of certificates.
-        let path = iter::once(&0).chain(&chain.intermediates);
-        let path: Vec<_> = path.map(|index| chain.presented[*index].as_ref()).collect();
-        if self.check_path(&path, &chain.anchor, None).is_ok() {
+        let path = certificates(&chain.presented, &chain.intermediates);
+        if self.check_path(&path, chain.anchor.as_deref(), None).is_ok() {
             return false;
         }
         let found = self.find_path(&chain.presented, chain.verified, None);
@@ -112,65 +109,57 @@ impl Trust {
         presented: &[CertificateDer<'_>],
         time: UnixTime,
         lists_current_at: Option<UnixTime>,
-    ) -> Result<(Vec<usize>, Arc<TrustAnchor<'static>>), Error> {
-        let (own, others) = presented.split_first().ok_or(Error::BadDer)?;
-        // webpki reads only X.509 version 3. It gets a converted copy of a version 1 certificate,
-        // with algorithms that verify the signature over the original bytes.
-        let version_1 = Version1::parse(own);
-        let over_original = version_1.iter().flat_map(|own| own.algorithms(self.algorithms));
-        let over_original: Vec<_> = over_original.collect();
-        let over_original = over_original
-            .iter()
-            .map(|one| one as &dyn SignatureVerificationAlgorithm);
-        let over_original: Vec<_> = over_original.collect();
-        let (readable, algorithms) = match &version_1 {
-            Some(own) => (&own.as_version_3, over_original.as_slice()),
-            None => (own, self.algorithms),
-        };
-        let positions = |path: &VerifiedPath<'_>| -> Vec<usize> {
-            let position = |der: CertificateDer<'_>| presented.iter().position(|one| one[..] == der[..]);
-            path.intermediate_certificates()
-                .filter_map(|one| position(one.der()))
-                .collect()
-        };
-        let check = |path: &VerifiedPath<'_>| {
-            let indices = iter::once(0).chain(positions(path));
-            let certificates: Vec<_> = indices.map(|index| presented[index].as_ref()).collect();
-            self.check_path(&certificates, path.anchor(), lists_current_at)
-        };
-        let readable = EndEntityCert::try_from(readable)?;
-        let usage = KeyUsage::client_auth();
-        let path =
-            readable.verify_for_usage(algorithms, &self.anchors, others, time, usage, None, Some(&check))?;
-        Ok((positions(&path), Arc::clone(self.valid_anchor(path.anchor())?)))
+    ) -> Result<CertificatePath, Error> {
+        self.authorities
+            .verify(presented, KeyUsage::client_auth(), time, |path| {
+                let certificates = certificates(presented, &path.intermediates);
+                self.check_path(&certificates, self.anchor_of(path), lists_current_at)?;
+                if self.is_strict {
+                    self.authorities.check_root(presented, path, time)?;
+                }
+                Ok(())
+            })
     }
 
-    /// Checks that no link of a verified path is revoked. With `lists_current_at`, each issuer also
-    /// needs a list that is valid at that time.
+    /// Checks that no link of a verified path is revoked. With `lists_current_at`, the issuers also
+    /// need lists that are valid at that time.
     fn check_path(
         &self,
         path: &[&[u8]],
-        anchor: &TrustAnchor<'_>,
+        anchor: Option<&TrustAnchor<'_>>,
         lists_current_at: Option<UnixTime>,
     ) -> Result<(), Error> {
-        self.valid_anchor(anchor)?;
+        anchor.map(|anchor| self.valid_anchor(anchor)).transpose()?;
         let Some(lists) = &self.revocations else {
             return Ok(());
         };
         let path = path.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
-        let anchor_key = webpki::spki_for_anchor(anchor);
-        let issuer_keys = path[1..].iter().map(|issuer| issuer.public_key().raw);
-        let links = || iter::zip(&path, issuer_keys.clone().chain([anchor_key.as_ref()]));
-        if links().any(|(certificate, key)| lists.is_revoked(certificate, Some(key))) {
+        let anchor_key = anchor.map(webpki::spki_for_anchor);
+        let issuer_keys = path[1..].iter().map(|issuer| Some(issuer.public_key().raw));
+        let links = || iter::zip(&path, issuer_keys.clone().chain([anchor_key.as_deref()]));
+        if links().any(|(certificate, key)| lists.is_revoked(certificate, key)) {
             return Err(Error::CertRevoked);
         }
         let Some(now) = lists_current_at else {
             return Ok(());
         };
-        if !path[1..].iter().all(may_sign_lists) {
+        // Mosquitto demands a list only for the client's own certificate.
+        let covered = if self.is_strict { 1 } else { path.len() };
+        if !path[1..].iter().take(covered).all(may_sign_lists) {
             return Err(Error::IssuerNotCrlSigner);
         }
-        links().try_for_each(|(certificate, key)| lists.check_current(certificate, key, now))
+        links()
+            .take(covered)
+            .try_for_each(|(certificate, key)| match key {
+                Some(key) => lists.check_current(certificate, key, now),
+                None if self.is_strict => lists.check_current(certificate, certificate.public_key().raw, now),
+                // The operator withdraws a listed certificate by removing it.
+                None => Ok(()),
+            })
+    }
+
+    fn anchor_of(&self, path: &CertificatePath) -> Option<&TrustAnchor<'static>> {
+        path.anchor.map(|index| &self.authorities.anchors()[index])
     }
 
     fn valid_anchor(&self, anchor: &TrustAnchor<'_>) -> Result<&Arc<TrustAnchor<'static>>, Error> {
@@ -179,20 +168,23 @@ impl Trust {
     }
 }
 
+/// A client's own certificate, followed by the intermediate CAs at these positions.
+fn certificates<'a>(presented: &'a [CertificateDer<'_>], intermediates: &[usize]) -> Vec<&'a [u8]> {
+    let positions = iter::once(&0).chain(intermediates);
+    positions.map(|index| presented[*index].as_ref()).collect()
+}
+
 /// Applies the lists to the certificates in `client_ca`, where webpki ends its paths. Returns
 /// whether each is revoked, and the names of those whose clients are refused for lack of a list.
-fn review_authorities(
-    ders: &[CertificateDer<'_>],
-    authorities: &[X509Certificate<'_>],
-    lists: &Revocations,
-    algorithms: Algorithms,
-) -> (Vec<bool>, Vec<String>) {
+fn review_authorities(ders: &[CertificateDer<'_>], lists: &Revocations) -> (Vec<bool>, Vec<String>) {
+    // `Authorities` holds only certificates that can be parsed.
+    let authorities: Vec<_> = ders.iter().filter_map(|der| parse(der).ok()).collect();
     let all = || 0..authorities.len();
     let key = |index: usize| authorities[index].public_key().raw;
     let is_issuer = |issuer: usize, of: usize| {
         key(issuer) != key(of)
             && authorities[issuer].subject().as_raw() == authorities[of].issuer().as_raw()
-            && Signed::parse(&ders[of]).is_some_and(|signed| signed.is_signed_by(key(issuer), algorithms))
+            && Signed::parse(&ders[of]).is_some_and(|signed| signed.is_signed_by(key(issuer), algorithms()))
     };
     let issuers_of = |of| all().filter(|issuer| is_issuer(*issuer, of)).collect();
     let issuers: Vec<Vec<usize>> = all().map(issuers_of).collect();

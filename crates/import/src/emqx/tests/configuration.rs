@@ -347,15 +347,13 @@ fn a_missing_acl_file_leaves_the_decision_to_the_service() {
 }
 
 #[test]
-fn differing_defaults_are_reported_and_the_default_window_is_left_out() {
+fn the_default_window_and_a_short_expiry_are_left_out() {
     let usual = config::Limits::default();
     let mut result = imported(
         "mqtt { max_inflight = 32, session_expiry_interval = 2h }",
         &[USERS],
     )
     .clean();
-    result.reports("note", "QoS 0 messages are not kept");
-    result.reports("note", "`limits.session_expiry_max`");
     let limits = result.config().limits;
     assert_eq!(limits.in_flight_max, usual.in_flight_max);
     assert_eq!(limits.session_expiry_max, usual.session_expiry_max);
@@ -365,7 +363,6 @@ fn differing_defaults_are_reported_and_the_default_window_is_left_out() {
         &[USERS],
     )
     .clean();
-    assert!(!result.findings.contains("session_expiry_max"));
     let limits = result.config().limits;
     assert_eq!(limits.in_flight_max, 1);
     assert_eq!(limits.session_expiry_max, config::TimeSpan::from_days(30));

@@ -102,8 +102,7 @@ fn read(authorities: &[&Authority], lists: &[&String]) -> Result<Trust, PemError
     let certificates = authorities.iter().map(|authority| authority.certificate.pem());
     std::fs::write(&ca, certificates.collect::<String>()).unwrap();
     std::fs::write(&crl, lists.iter().map(|list| list.as_str()).collect::<String>()).unwrap();
-    let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
-    Trust::read(&ca, (!lists.is_empty()).then_some(&crl), algorithms.all)
+    Trust::read(&ca, (!lists.is_empty()).then_some(&crl), false)
 }
 
 /// The verdicts on these clients, which must not depend on the order in the files.

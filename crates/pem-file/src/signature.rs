@@ -1,28 +1,41 @@
 //! The signature of a certificate or a revocation list. Both have the same outer structure (RFC
 //! 5280 sections 4.1 and 5.1).
 
+use std::sync::LazyLock;
+
 use access::der::{Elements, SEQUENCE};
+use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
 use webpki::RawPublicKeyEntity;
 
 const BIT_STRING: u8 = 0x03;
 
 /// The algorithms that TLS accepts for certificates.
-pub(super) type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
+pub type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
+
+/// The algorithms of this program's TLS library.
+pub fn algorithms() -> Algorithms {
+    static ALL: LazyLock<Algorithms> = LazyLock::new(|| {
+        aws_lc_rs::default_provider()
+            .signature_verification_algorithms
+            .all
+    });
+    *ALL
+}
 
 /// The parts of a signed object.
-pub(super) struct Signed<'a> {
+pub struct Signed<'a> {
     /// The signed part, with its tag and length.
     message: &'a [u8],
     /// The content of the signed part.
-    pub(super) fields: &'a [u8],
+    pub fields: &'a [u8],
     algorithm: &'a [u8],
     signature: &'a [u8],
 }
 
 impl<'a> Signed<'a> {
     /// Returns `None` if the object is malformed.
-    pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
+    pub fn parse(der: &'a [u8]) -> Option<Self> {
         let content = Elements::new(der).expect(SEQUENCE)?;
         let mut parts = Elements::new(content);
         let fields = parts.expect(SEQUENCE)?;
@@ -36,12 +49,12 @@ impl<'a> Signed<'a> {
     }
 
     /// Whether the signature can be verified at all.
-    pub(super) fn is_supported(&self, algorithms: Algorithms) -> bool {
+    pub fn is_supported(&self, algorithms: Algorithms) -> bool {
         algorithms.iter().any(|known| self.uses(*known))
     }
 
     /// Whether the owner of this `SubjectPublicKeyInfo` made the signature.
-    pub(super) fn is_signed_by(&self, key: &[u8], algorithms: Algorithms) -> bool {
+    pub fn is_signed_by(&self, key: &[u8], algorithms: Algorithms) -> bool {
         let key = SubjectPublicKeyInfoDer::from(key);
         RawPublicKeyEntity::try_from(&key).is_ok_and(|key| {
             let mut usable = algorithms.iter().filter(|known| self.uses(**known));
