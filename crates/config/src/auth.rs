@@ -39,9 +39,9 @@ section! {
         /// For clients with a certificate, this replaces `client_ids`. Not set: client ids do not
         /// depend on certificates.
         certificate_client_id: Option<CertificateName> = None;
-        /// Files with keys for JSON Web Tokens, which clients send as password: public keys in PEM,
-        /// key sets (JWKS), or a shared secret of at least 32 bytes, alone in its file. Public
-        /// data, such as a public key, is refused as a secret.
+        /// Files with keys for JSON Web Tokens, which clients send as password: public keys or
+        /// certificates in PEM, key sets (JWKS), or a shared secret of at least 32 bytes, alone in
+        /// its file. Public data, such as a public key, is refused as a secret.
         jwt_keys: Vec<PathBuf> = Vec::new();
         /// URL of a key set (JWKS), such as `https://id.example/keys`, of at most 1,000 keys and 1
         /// MiB. It is fetched at start and then regularly; if a fetch fails, the last key set
@@ -53,8 +53,9 @@ section! {
         /// Interval between two fetches. A token with an unknown key id triggers a fetch at once,
         /// but not within 10 seconds of the last one. A failed fetch is repeated within 10 seconds.
         jwt_keys_interval: TimeSpan = TimeSpan::from_secs(600), TimeSpan::from_secs(10) => TimeSpan::from_days(1);
-        /// Accepted signature algorithms: `HS256`, `RS256`, `ES256`, `EdDSA`. Required with
-        /// `jwt_keys` and `jwt_keys_url`.
+        /// Accepted signature algorithms. Required with `jwt_keys` and `jwt_keys_url`. Each key
+        /// serves one: that in its `alg`, or else the entry that fits it. Of several that fit, it
+        /// takes `HS256` or `RS256` if that is listed, or else the first.
         jwt_algorithms: Vec<JwtAlgorithm> = Vec::new();
         /// Allowed difference between the clocks of issuer and broker.
         jwt_leeway: TimeSpan = TimeSpan::from_secs(30), TimeSpan::ZERO => TimeSpan::from_secs(600);
@@ -252,8 +253,16 @@ impl From<JwtAlgorithm> for Algorithm {
     fn from(algorithm: JwtAlgorithm) -> Self {
         match algorithm {
             JwtAlgorithm::Hs256 => Self::Hs256,
+            JwtAlgorithm::Hs384 => Self::Hs384,
+            JwtAlgorithm::Hs512 => Self::Hs512,
             JwtAlgorithm::Rs256 => Self::Rs256,
+            JwtAlgorithm::Rs384 => Self::Rs384,
+            JwtAlgorithm::Rs512 => Self::Rs512,
+            JwtAlgorithm::Ps256 => Self::Ps256,
+            JwtAlgorithm::Ps384 => Self::Ps384,
+            JwtAlgorithm::Ps512 => Self::Ps512,
             JwtAlgorithm::Es256 => Self::Es256,
+            JwtAlgorithm::Es384 => Self::Es384,
             JwtAlgorithm::EdDsa => Self::EdDsa,
         }
     }

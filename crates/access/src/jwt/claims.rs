@@ -39,15 +39,19 @@ pub(super) fn check(
     if !names("aud", &policy.audience) {
         return Err(TokenError::Audience);
     }
-    let user = find(claims, &policy.user_claim).and_then(Value::as_str);
-    let user = user.filter(|user| !user.is_empty()).ok_or(TokenError::User)?;
+    let user = match find(claims, &policy.user_claim) {
+        Some(Value::String(name)) if !name.is_empty() => name.clone(),
+        // A fraction or a larger number is rounded, so two users could get the same name.
+        Some(Value::Number(number)) if !number.is_f64() => number.to_string(),
+        _ => return Err(TokenError::User),
+    };
     let flat = flatten(claims).ok_or(TokenError::TooLarge)?;
     let groups = match find(claims, &policy.groups_claim) {
         text @ Some(Value::String(_)) => words(text),
         _ => flat.get(&policy.groups_claim).cloned().unwrap_or_default(),
     };
     Ok(ValidToken {
-        user: user.to_owned(),
+        user,
         groups,
         claims: flat,
         acl,

@@ -2,10 +2,11 @@
 //!
 //! Keys and algorithms are configured. The header of a token can only select one of them.
 //!
-//! The crate `jsonwebtoken` cannot be used here: it checks the expiry with the system clock, and
-//! accepts algorithms of only one family at a time.
+//! The crate `jsonwebtoken` (12.0) would lose checks. It loads keys without validating them, so a
+//! short RSA key or another curve shows only as refused logins. It also reads the system clock.
 
 pub(crate) mod claims;
+mod key;
 mod keys;
 mod secret_file;
 
@@ -16,7 +17,7 @@ use serde_json::{Map, Value};
 
 use crate::base64::decode_url;
 
-pub use keys::{Key, KeySet, KeysError};
+pub use keys::{KeySet, KeysError};
 
 /// Maximum length of a token in bytes.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
@@ -24,12 +25,28 @@ pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Signature algorithms. The algorithm `none` is not supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Algorithm {
-    /// HMAC with SHA-256 and a shared secret.
+    /// HMAC with SHA-256.
     Hs256,
-    /// RSA (PKCS #1 version 1.5) with SHA-256 and at least 2048 bits.
+    /// HMAC with SHA-384.
+    Hs384,
+    /// HMAC with SHA-512.
+    Hs512,
+    /// RSA (PKCS #1 version 1.5) with SHA-256.
     Rs256,
+    /// RSA (PKCS #1 version 1.5) with SHA-384.
+    Rs384,
+    /// RSA (PKCS #1 version 1.5) with SHA-512.
+    Rs512,
+    /// RSA-PSS with SHA-256.
+    Ps256,
+    /// RSA-PSS with SHA-384.
+    Ps384,
+    /// RSA-PSS with SHA-512.
+    Ps512,
     /// ECDSA on P-256 with SHA-256.
     Es256,
+    /// ECDSA on P-384 with SHA-384.
+    Es384,
     /// Ed25519.
     EdDsa,
 }
@@ -39,8 +56,16 @@ impl Algorithm {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Hs256 => "HS256",
+            Self::Hs384 => "HS384",
+            Self::Hs512 => "HS512",
             Self::Rs256 => "RS256",
+            Self::Rs384 => "RS384",
+            Self::Rs512 => "RS512",
+            Self::Ps256 => "PS256",
+            Self::Ps384 => "PS384",
+            Self::Ps512 => "PS512",
             Self::Es256 => "ES256",
+            Self::Es384 => "ES384",
             Self::EdDsa => "EdDSA",
         }
     }
@@ -108,7 +133,7 @@ pub enum TokenError {
     /// `exp` is missing, or `exp` or `nbf` is not a number.
     #[error("the token has no expiry, or its `exp` or `nbf` is not a number")]
     Times,
-    /// The claim with the user name is missing or is not a text.
+    /// The claim with the user name is missing, or is neither a text nor a whole number.
     #[error("the token has no user name")]
     User,
     /// The issuer is not the required one.
@@ -160,7 +185,7 @@ fn verify_signature(
         Some(id) => Some(id.as_str().ok_or(TokenError::Malformed)?),
     };
     let mut is_any = false;
-    for key in keys.candidates(*algorithm, id) {
+    for key in keys.candidates(*algorithm, id, &policy.algorithms) {
         is_any = true;
         if key.verify(signed, signature) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Extracts the shared secret for HS256 from a file, and refuses content that cannot be a secret.
+//! Extracts the shared secret for HMAC from a file, and refuses content that cannot be a secret.
 
 use super::KeysError;
 use crate::base64::{decode, decode_bare, decode_url};

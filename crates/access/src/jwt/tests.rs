@@ -165,13 +165,18 @@ fn is_accepted_by(key: &Value, token: &str) -> bool {
 
 /// A certificate with this public key. Its signature is not valid.
 fn certificate(public_key: &[u8]) -> Vec<u8> {
+    named_certificate(public_key, &[], &[])
+}
+
+fn named_certificate(public_key: &[u8], issuer: &[u8], subject: &[u8]) -> Vec<u8> {
     use crate::der::{INTEGER, SEQUENCE, element};
     let algorithm = element(SEQUENCE, &[&[6, 3, 0x2B, 0x65, 0x70]]);
-    let (name, time) = (element(SEQUENCE, &[]), element(0x17, &[b"200101000000Z"]));
+    let [issuer, subject] = [issuer, subject].map(|name| element(SEQUENCE, &[name]));
+    let time = element(0x17, &[b"200101000000Z"]);
     let (serial, validity) = (element(INTEGER, &[&[1]]), element(SEQUENCE, &[&time, &time]));
     let body = element(
         SEQUENCE,
-        &[&serial, &algorithm, &name, &validity, &name, public_key],
+        &[&serial, &algorithm, &issuer, &validity, &subject, public_key],
     );
     element(SEQUENCE, &[&body, &algorithm, &[3, 2, 0, 0]])
 }
@@ -279,7 +284,9 @@ fn times_are_checked_with_leeway() {
         (json!({"sub": "a", "exp": "later"}), Some(TokenError::Times)),
         (json!({"sub": "a"}), Some(TokenError::Times)),
         (json!({"sub": "", "exp": NOW + 9}), Some(TokenError::User)),
-        (json!({"sub": 7, "exp": NOW + 9}), Some(TokenError::User)),
+        (json!({"sub": 7, "exp": NOW + 9}), None),
+        (json!({"sub": 7.5, "exp": NOW + 9}), Some(TokenError::User)),
+        (json!({"sub": 1e20, "exp": NOW + 9}), Some(TokenError::User)),
         (json!({"exp": NOW + 9}), Some(TokenError::User)),
     ] {
         assert_eq!(check(&claims).err(), expected, "{claims}");
@@ -391,7 +398,7 @@ fn public_keys_are_never_used_as_secrets() {
     }
     let mut damaged = KeySet::default();
     let text = text.replace("BEGIN PUBLIC", "BEGIN PRIVATE");
-    assert_eq!(damaged.add_any(text.as_bytes()), Err(KeysError::Pem));
+    assert_eq!(damaged.add_any(text.as_bytes()), Err(KeysError::Private));
 }
 
 #[test]
@@ -614,4 +621,129 @@ fn binary_data_and_wrapped_base64_are_used_unchanged_as_secrets() {
         let made = token(&json!({"alg": "HS256"}), &claims, hmac_sign(secret));
         assert!(verify(&made, &policy(), &keys, NOW).is_ok(), "{secret:?}");
     }
+}
+
+/// The accepted ones of these tokens, by their algorithms.
+fn accepted(keys: &KeySet, algorithms: &[Algorithm], tokens: &[(Algorithm, String)]) -> Vec<Algorithm> {
+    let algorithms = algorithms.to_vec();
+    let policy = TokenPolicy {
+        algorithms,
+        ..policy()
+    };
+    let valid = tokens
+        .iter()
+        .filter(|(_, token)| verify(token, &policy, keys, NOW).is_ok());
+    valid.map(|(algorithm, _)| *algorithm).collect()
+}
+
+fn signed_with(algorithm: Algorithm, sign: impl FnOnce(&[u8]) -> Vec<u8>) -> (Algorithm, String) {
+    let header = json!({"alg": algorithm.as_str()});
+    (
+        algorithm,
+        token(&header, &json!({"sub": "a", "exp": NOW + 9}), sign),
+    )
+}
+
+fn keys_of(text: &str) -> KeySet {
+    let mut keys = KeySet::default();
+    keys.add_any(text.as_bytes()).unwrap();
+    keys
+}
+
+#[test]
+fn an_rsa_key_serves_one_algorithm() {
+    use Algorithm::*;
+    use aws_lc_rs::signature::{self, RsaEncoding};
+    let rsa = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
+    let paddings: [(_, &'static dyn RsaEncoding); 6] = [
+        (Rs256, &RSA_PKCS1_SHA256),
+        (Rs384, &signature::RSA_PKCS1_SHA384),
+        (Rs512, &signature::RSA_PKCS1_SHA512),
+        (Ps256, &signature::RSA_PSS_SHA256),
+        (Ps384, &signature::RSA_PSS_SHA384),
+        (Ps512, &signature::RSA_PSS_SHA512),
+    ];
+    let tokens = paddings.map(|(algorithm, padding)| {
+        signed_with(algorithm, |message| {
+            let mut signature = vec![0; rsa.public_modulus_len()];
+            rsa.sign(padding, &SystemRandom::new(), message, &mut signature)
+                .unwrap();
+            signature
+        })
+    });
+    let der = AsDer::<aws_lc_rs::encoding::PublicKeyX509Der>::as_der(rsa.public_key()).unwrap();
+    let set = |alg: &str| {
+        let n = encode_url(&rsa.public_key().as_ref()[9..265]);
+        json!({"keys": [{"kty": "RSA", "alg": alg, "n": n, "e": "AQAB"}]}).to_string()
+    };
+    let in_certificate = pem(&certificate(der.as_ref())).replace("PUBLIC KEY", "CERTIFICATE");
+    let pkcs_1 = pem(rsa.public_key().as_ref()).replace("PUBLIC", "RSA PUBLIC");
+    for keys in [pem(der.as_ref()), in_certificate, pkcs_1, set("")].map(|text| keys_of(&text)) {
+        for (algorithm, _) in paddings {
+            assert_eq!(accepted(&keys, &[Hs256, algorithm], &tokens), [algorithm]);
+        }
+        assert_eq!(accepted(&keys, &[Ps256, Rs256], &tokens), [Rs256]);
+        assert_eq!(accepted(&keys, &[Rs512, Ps256], &tokens), [Rs512]);
+    }
+    assert_eq!(
+        accepted(&keys_of(&set("PS384")), &[Rs256, Ps384], &tokens),
+        [Ps384]
+    );
+    assert_eq!(accepted(&keys_of(&set("PS384")), &[Rs256], &tokens), []);
+}
+
+#[test]
+fn secrets_and_p_384_serve_the_longer_hashes() {
+    use Algorithm::*;
+    use aws_lc_rs::{hmac, signature};
+    let hashes = [
+        (Hs256, hmac::HMAC_SHA256),
+        (Hs384, hmac::HMAC_SHA384),
+        (Hs512, hmac::HMAC_SHA512),
+    ];
+    let tokens = hashes.map(|(algorithm, hash)| {
+        signed_with(algorithm, |message| {
+            hmac::sign(&hmac::Key::new(hash, SECRET), message)
+                .as_ref()
+                .to_vec()
+        })
+    });
+    for (algorithms, expected) in [(&[Hs384][..], Hs384), (&[Hs512], Hs512), (&[Hs512, Hs256], Hs256)] {
+        assert_eq!(accepted(&secret_keys(), algorithms, &tokens), [expected]);
+    }
+
+    let pair = EcdsaKeyPair::generate(&signature::ECDSA_P384_SHA384_FIXED_SIGNING).unwrap();
+    let sign = |message: &[u8]| {
+        pair.sign(&SystemRandom::new(), message)
+            .unwrap()
+            .as_ref()
+            .to_vec()
+    };
+    let tokens = [signed_with(Es256, sign), signed_with(Es384, sign)];
+    let (x, y) = pair.public_key().as_ref()[1..].split_at(48);
+    let set = json!({"keys": [{"kty": "EC", "crv": "P-384", "x": encode_url(x), "y": encode_url(y)}]});
+    for text in [pem(pair.public_key().as_der().unwrap().as_ref()), set.to_string()] {
+        assert_eq!(accepted(&keys_of(&text), &[Es256, Es384], &tokens), [Es384]);
+    }
+}
+
+#[test]
+fn the_cas_in_a_certificate_file_sign_no_tokens() {
+    use crate::der::{SEQUENCE, element};
+    let pairs = [(); 2].map(|()| Ed25519KeyPair::generate().unwrap());
+    let name = |text: &[u8]| {
+        let common_name = element(SEQUENCE, &[&[6, 3, 0x55, 4, 3], &element(0x0C, &[text])]);
+        element(0x31, &[&common_name])
+    };
+    let block = |pair: &Ed25519KeyPair, subject: &[u8]| {
+        let der = pair.public_key().as_der().unwrap();
+        pem(&named_certificate(der.as_ref(), &name(b"ca"), &name(subject)))
+            .replace("PUBLIC KEY", "CERTIFICATE")
+    };
+    let keys = keys_of(&(block(&pairs[0], b"issuer") + &block(&pairs[1], b"ca")));
+    let is_accepted = |pair: &Ed25519KeyPair| {
+        let token = signed_with(Algorithm::EdDsa, |message| pair.sign(message).as_ref().to_vec());
+        !accepted(&keys, &[Algorithm::EdDsa], &[token]).is_empty()
+    };
+    assert_eq!(pairs.each_ref().map(is_accepted), [true, false]);
 }

@@ -35,7 +35,9 @@ pub(super) fn convert(source: &Object<'_>, output: &mut Output, findings: &mut F
         if url.starts_with("https:") {
             lines.path("jwt_keys_ca", &source.service_ca(findings)?);
         }
-        algorithms.extend(["RS256", "ES256", "EdDSA"]);
+        algorithms.extend([
+            "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA",
+        ]);
     }
     ensure!(!algorithms.is_empty(), "it has no key");
     algorithms.sort_unstable();

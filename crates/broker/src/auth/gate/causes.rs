@@ -22,12 +22,15 @@ pub(super) fn token(error: TokenError) -> DenialCause {
         TokenError::Malformed => "send the signed token alone as the password",
         TokenError::Algorithm => "compare the token's `alg` with auth.jwt_algorithms",
         TokenError::NoKey | TokenError::Signature => {
-            "check that auth.jwt_keys or auth.jwt_keys_url has the issuer's current key for the token's `kid` and `alg`"
+            "check that auth.jwt_keys or auth.jwt_keys_url has the issuer's current key for the token's `kid` and `alg`. \
+             A key without `alg` serves only one entry of auth.jwt_algorithms"
         }
         TokenError::Expired => "let the client get a new token before it reconnects, and check the clocks",
         TokenError::NotYet => "check the clocks of issuer and node, or raise auth.jwt_leeway",
         TokenError::Times => "let the issuer set `exp` in seconds since 1970",
-        TokenError::User => "set auth.jwt_user_claim to a claim that has the user name as a string",
+        TokenError::User => {
+            "set auth.jwt_user_claim to a claim that has the user name as a string or a whole number"
+        }
         TokenError::Issuer => "compare the token's `iss` with auth.jwt_issuer, including a final slash",
         TokenError::Audience => "compare the token's `aud` with auth.jwt_audience",
         TokenError::TooLarge => "let the issuer leave out claims",

@@ -95,10 +95,7 @@ fn tokens(auth: &Auth) -> Result<Tokens, String> {
         user_claim: auth.jwt_user_claim.clone(),
         groups_claim: auth.jwt_groups_claim.clone(),
     };
-    let has_usable = keys
-        .algorithms()
-        .any(|algorithm| policy.algorithms.contains(&algorithm));
-    if !auth.jwt_keys.is_empty() && !has_usable {
+    if !auth.jwt_keys.is_empty() && !keys.fits(&policy.algorithms) {
         return Err("none of the keys can be used with `jwt_algorithms`".to_owned());
     }
     Ok(Tokens { policy, keys })
