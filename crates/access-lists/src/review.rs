@@ -27,8 +27,8 @@ pub struct Surroundings {
     pub has_service_behind_passwords: bool,
     /// Whether `auth.client_ids` is `user-prefix`.
     pub has_prefix_ids: bool,
-    /// See [`rule_warnings::are_client_ids_free`].
-    pub are_client_ids_free: bool,
+    /// The settings under which a rule can be dangerous.
+    pub hazards: rule_warnings::RuleHazards,
 }
 
 impl Surroundings {
@@ -51,7 +51,7 @@ impl Surroundings {
             has_service_behind_passwords: has_service
                 && own_orders.chain([&auth.order]).any(is_service_behind),
             has_prefix_ids: auth.client_ids == ClientIds::UserPrefix,
-            are_client_ids_free: rule_warnings::are_client_ids_free(config),
+            hazards: rule_warnings::RuleHazards::of(config),
             ..Self::default()
         }
     }
@@ -161,11 +161,9 @@ impl Affected {
                 (text, file) => lifted(&stored, &parse(text.as_deref()), file.as_deref()),
             });
             let known = self.rules.as_deref().unwrap_or_default();
-            review.warnings.extend(rule_warnings::of_text(
-                new.text(),
-                known,
-                around.are_client_ids_free,
-            ));
+            review
+                .warnings
+                .extend(rule_warnings::of_text(new.text(), known, around.hazards));
         }
         review.warnings.extend(review_bans(self.bans, change));
         review

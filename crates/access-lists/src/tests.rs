@@ -302,8 +302,12 @@ fn extra_columns_are_skipped_only_by_name_or_number() {
 #[test]
 fn rules_warn_of_client_ids_while_those_are_free_and_only_once() {
     let text = "allow all d/${client}\nallow all house/*\n";
+    let hazards = |are_client_ids_free| rule_warnings::RuleHazards {
+        are_client_ids_free,
+        has_clients_without_tenant: false,
+    };
     let starts = |known, are_free| {
-        let warnings = rule_warnings::of_text(text, known, are_free);
+        let warnings = rule_warnings::of_text(text, known, hazards(are_free));
         warnings
             .iter()
             .map(|warning| warning[..10].to_owned())
@@ -313,7 +317,7 @@ fn rules_warn_of_client_ids_while_those_are_free_and_only_once() {
     assert_eq!(starts("", false), ["line 2: `h"]);
     assert_eq!(starts("allow all house/*", true), ["line 1: cl"]);
     assert_eq!(
-        rule_warnings::of_text(&"allow all *\n".repeat(99), "", true).len(),
+        rule_warnings::of_text(&"allow all *\n".repeat(99), "", hazards(true)).len(),
         11
     );
 }

@@ -1,6 +1,6 @@
 //! Settings and topic filters that are valid, but hardly meant.
 
-use crate::{Config, Problem, TimeSpan};
+use crate::{Config, Problem, TenantSource, TimeSpan};
 
 /// Prefixes with a meaning in other brokers, and the way to get it here.
 const FOREIGN_PREFIXES: [(&str, &str); 5] = [
@@ -45,6 +45,7 @@ impl Config {
                 doubts.push(Problem::new(format!("limits.{key}"), message));
             }
         }
+        doubts.extend(self.doubt_about_tenant_sources());
         let mut check = |path: String, filters: &[String]| {
             let found = filters
                 .iter()
@@ -74,6 +75,24 @@ impl Config {
                 .extend(found.map(|message| Problem::new(format!("integrations.{name}.subscribe"), message)));
         }
         doubts
+    }
+
+    /// Warns if names that others choose, such as `john.doe@example.com`, can select a tenant.
+    fn doubt_about_tenant_sources(&self) -> Option<Problem> {
+        let uses = |source| self.tenants.from.contains(&source);
+        let has_certificates = self.listeners.iter().any(|listener| listener.client_ca.is_some());
+        let falls_back = (uses(TenantSource::Claim) && self.auth.http.url.is_some())
+            || (uses(TenantSource::Certificate) && has_certificates);
+        if !uses(TenantSource::User) || !(falls_back || self.auth.has_tokens()) {
+            return None;
+        }
+        let separator = &self.tenants.user_separator;
+        let message = format!(
+            "\"user\" also takes a tenant from the user name of a token, certificate or login service that names \
+             none, so `john{separator}doe` and `john{separator}smith` share the tenant `john`. Remove \"user\" unless \
+             you control all those names"
+        );
+        Some(Problem::new("tenants.from", message))
     }
 
     /// Explains why a topic filter will probably get no messages.

@@ -144,7 +144,11 @@ fn check_rules(ctl: &Ctl<'_>, lines: Vec<String>) -> anyhow::Result<ExitCode> {
     let count = lines.len();
     let text = lines.join("\n");
     let preview = preview::fetch(ctl, Some(lines)).inspect_err(|error| {
-        print_warnings(&rule_warnings::of_text(&text, "", false));
+        print_warnings(&rule_warnings::of_text(
+            &text,
+            "",
+            rule_warnings::RuleHazards::default(),
+        ));
         eprintln!("the effect on clients is unknown: {error:#}");
     });
     if ctl.is_json() {

@@ -16,6 +16,9 @@ const KEYS: [&str; 10] = [
     "fingerprint",
 ];
 
+/// Conditions without a value.
+pub(super) const WORDS: [&str; 2] = ["anonymous", "no-tenant"];
+
 /// A property that a client must have for a rule to apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Condition {
@@ -27,6 +30,9 @@ pub(super) enum Condition {
     Anonymous,
     Client(String),
     Tenant(String),
+    /// Any tenant.
+    AnyTenant,
+    NoTenant,
     /// A group in the rules file or in the client's token.
     Group(String),
     Address(Cidr),
@@ -52,6 +58,8 @@ impl Condition {
             Self::Anonymous => principal.user.is_none(),
             Self::Client(client_id) => principal.client_id == *client_id,
             Self::Tenant(tenant) => principal.tenant.as_ref() == Some(tenant),
+            Self::AnyTenant => principal.tenant.is_some(),
+            Self::NoTenant => principal.tenant.is_none(),
             Self::Group(group) => groups.contains(&group.as_str()),
             Self::Address(block) => block.contains(principal.address),
             Self::Claim { name, value } => list(principal.claims.get(name), value),
@@ -69,9 +77,13 @@ impl Condition {
     /// and client id are known. Returns `None` if that cannot be decided.
     pub(super) fn held(&self, principal: &Principal, groups: &[&str]) -> Option<bool> {
         match self {
-            Self::User(_) | Self::AnyUser | Self::Anonymous | Self::Client(_) | Self::Tenant(_) => {
-                Some(self.holds(principal, groups))
-            }
+            Self::User(_)
+            | Self::AnyUser
+            | Self::Anonymous
+            | Self::Client(_)
+            | Self::Tenant(_)
+            | Self::AnyTenant
+            | Self::NoTenant => Some(self.holds(principal, groups)),
             // Clients with a token have a user name.
             Self::Group(_) | Self::Claim { .. } if principal.user.is_none() => Some(false),
             // The client's token may have contained further groups.
@@ -84,7 +96,9 @@ impl Condition {
     pub(super) fn excludes(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::User(_) | Self::AnyUser, Self::Anonymous)
-            | (Self::Anonymous, Self::User(_) | Self::AnyUser) => true,
+            | (Self::Anonymous, Self::User(_) | Self::AnyUser)
+            | (Self::Tenant(_) | Self::AnyTenant, Self::NoTenant)
+            | (Self::NoTenant, Self::Tenant(_) | Self::AnyTenant) => true,
             (Self::User(one), Self::User(other))
             | (Self::Client(one), Self::Client(other))
             | (Self::Tenant(one), Self::Tenant(other)) => one != other,
@@ -95,17 +109,19 @@ impl Condition {
     /// Whether a text starts like a condition, valid or not.
     pub(super) fn is_begun_by(text: &str) -> bool {
         let key = text.split_once('=').map(|(key, _)| key);
-        text == "anonymous" || key.is_some_and(|key| KEYS.contains(&key) || key.starts_with("claim."))
+        WORDS.contains(&text) || key.is_some_and(|key| KEYS.contains(&key) || key.starts_with("claim."))
     }
 
-    /// Parses `key=value` or `anonymous`.
+    /// Parses `key=value`, `anonymous` or `no-tenant`.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        if text == "anonymous" {
-            return Ok(Self::Anonymous);
+        match text {
+            "anonymous" => return Ok(Self::Anonymous),
+            "no-tenant" => return Ok(Self::NoTenant),
+            _ => {}
         }
-        let (key, value) = text
-            .split_once('=')
-            .ok_or_else(|| format!("`{text}` is not a condition: write `key=value`, or `anonymous`"))?;
+        let (key, value) = text.split_once('=').ok_or_else(|| {
+            format!("`{text}` is not a condition: write `key=value`, `anonymous` or `no-tenant`")
+        })?;
         if value.is_empty() {
             return Err(format!("`{key}=` has no value"));
         }
@@ -133,7 +149,7 @@ impl Condition {
             _ => {
                 return Err(format!(
                     "`{key}` is not a condition: use user, client, tenant, group, address, claim.NAME, cn, dns, email, uri, \
-                     fingerprint or anonymous"
+                     fingerprint, anonymous or no-tenant"
                 ));
             }
         })

@@ -92,7 +92,13 @@ fn trusts_client_id(rule: &Rule) -> bool {
     };
     let mut placeholders = parts.filter(|part| !matches!(part, Part::Text(_))).peekable();
     let is_id = |condition: &Condition| matches!(condition, Condition::Client(_));
-    let is_open = |condition: &Condition| is_id(condition) || *condition == Condition::AnyUser;
+    let is_open = |condition: &Condition| {
+        is_id(condition)
+            || matches!(
+                condition,
+                Condition::AnyUser | Condition::AnyTenant | Condition::NoTenant
+            )
+    };
     (placeholders.peek().is_some() && placeholders.all(|part| *part == Part::Client))
         || (rule.conditions.iter().any(is_id)
             && (rule.effect == Effect::Deny || rule.conditions.iter().all(is_open)))

@@ -12,6 +12,7 @@ mod permissions;
 mod shadowing;
 mod syntax_warnings;
 mod template;
+mod tenants;
 mod words;
 
 use foldhash::HashMap;

@@ -1,6 +1,6 @@
 //! Parser for rules files.
 
-use super::condition::Condition;
+use super::condition::{Condition, WORDS};
 use super::template::{Style, Template};
 use super::words::{Word, words};
 use super::{Action, Effect, RULES_MAX, Rule, Rules};
@@ -101,7 +101,7 @@ fn read_topics(word: &Word, effect: Effect) -> Result<Vec<Template>, String> {
 pub(super) fn read_conditions(words: &[Word], effect: Effect) -> Result<Vec<Vec<Condition>>, String> {
     let mut lists: Vec<Word> = Vec::new();
     for word in words {
-        let is_condition = word.text == "anonymous" || word.text.contains('=');
+        let is_condition = WORDS.contains(&word.text.as_str()) || word.text.contains('=');
         match lists.last_mut() {
             Some(list) if !is_condition && list.list_continues(word) => list.append(word),
             _ => lists.push(word.clone()),
@@ -127,6 +127,10 @@ fn read_alternatives(word: &Word, effect: Effect) -> Result<Vec<Condition>, Stri
     let Some((key, value)) = word.text.split_once('=') else {
         return Ok(vec![Condition::parse(&word.text)?]);
     };
+    // A `*` in quotes is the name of a tenant.
+    if word.text == "tenant=*" && !word.is_quoted {
+        return Ok(vec![Condition::AnyTenant]);
+    }
     let is_name = ["user", "client", "group", "tenant"].contains(&key) && !word.is_quoted;
     if is_name && word.text != "user=*" {
         check_name(value)?;

@@ -4,6 +4,7 @@ mod acl;
 
 use mqtt_topic::{TopicFilter, TopicName};
 
+use super::condition::Condition;
 use super::coverage::{Coverage, allows_part};
 use super::{Action, Effect, Rule};
 use crate::Principal;
@@ -24,6 +25,8 @@ pub(super) struct Filled {
     line: u32,
     in_cluster: bool,
     in_acl: bool,
+    /// Whether this rule and all before it are checked before the client's `acl`.
+    precedes_acl: bool,
     modes: Modes,
     /// Whether the rule applies only to a subscription of this very filter.
     is_literal: bool,
@@ -109,9 +112,20 @@ impl Permissions {
         cluster
     }
 
-    /// The permissions by this `acl`, followed by those of the broker's rules.
-    pub fn followed_by(&self, by_rules: Option<Self>) -> Self {
+    /// The permissions by this `acl`, followed by those of the broker's rules. The rules up to a
+    /// denial for `no-tenant` come first.
+    pub fn followed_by(&self, mut by_rules: Option<Self>) -> Self {
         let mut all = self.clone();
+        if let Some(rules) = &mut by_rules {
+            for (rules, all) in [
+                (&mut rules.publish, &mut all.publish),
+                (&mut rules.subscribe, &mut all.subscribe),
+            ] {
+                if let Some(last) = rules.iter().rposition(|rule| rule.precedes_acl) {
+                    all.splice(..0, rules.drain(..=last));
+                }
+            }
+        }
         match (all.fallback, by_rules) {
             (Fallback::BrokerRules(Effect::Allow), None) => all.fallback = Fallback::Allow,
             (Fallback::BrokerRules(Effect::Deny), None) => all.fallback = Fallback::Deny,
@@ -252,7 +266,11 @@ impl Permissions {
 
     pub(super) fn add(&mut self, rule: &Rule, principal: &Principal) {
         for filter in rule.topics.fill_each(principal, rule.effect) {
-            let filled = Filled::new(rule.effect, rule.line, filter);
+            // An `acl` for one tenant's topics must not open all tenants if its token names none.
+            let filled = Filled {
+                precedes_acl: rule.effect == Effect::Deny && rule.conditions.contains(&Condition::NoTenant),
+                ..Filled::new(rule.effect, rule.line, filter)
+            };
             if rule.action != Action::Subscribe {
                 self.publish.push(filled.clone());
             }
@@ -270,6 +288,7 @@ impl Filled {
             line,
             in_cluster: false,
             in_acl: false,
+            precedes_acl: false,
             modes: ALL_MODES,
             is_literal: false,
             filter,

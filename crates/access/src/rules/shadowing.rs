@@ -37,9 +37,13 @@ fn has_action(rule: &Rule, action: Action) -> bool {
 
 /// Whether every client that a rule applies to meets a condition.
 fn implies(rule: &Rule, condition: &Condition) -> bool {
-    rule.conditions
-        .iter()
-        .any(|own| own == condition || matches!((own, condition), (Condition::User(_), Condition::AnyUser)))
+    rule.conditions.iter().any(|own| {
+        own == condition
+            || matches!(
+                (own, condition),
+                (Condition::User(_), Condition::AnyUser) | (Condition::Tenant(_), Condition::AnyTenant)
+            )
+    })
 }
 
 /// The filter with a unique text for each placeholder. Only a wildcard or the same placeholder

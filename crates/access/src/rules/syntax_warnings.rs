@@ -104,7 +104,9 @@ fn of_condition(condition: &Word) -> Option<String> {
     let (key, value) = text.split_once('=').filter(|_| !condition.is_quoted)?;
     let warning = if value.contains("${") || ["%u", "%c"].contains(&value) {
         "placeholders work only in topics"
-    } else if text != "user=*" && (value.contains('*') || ["#", "+"].contains(&value)) {
+    } else if !["user=*", "tenant=*"].contains(&text.as_str())
+        && (value.contains('*') || ["#", "+"].contains(&value))
+    {
         "conditions have no wildcards"
     } else if key.ends_with('!') || value.starts_with(['!', '=', '~']) {
         "conditions have no operator but ="

@@ -5,9 +5,10 @@ use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use access_lists::rule_warnings::{self, RuleHazards};
 use admin::{Admin, BuildInfo, SharedBroker};
 use broker::Broker;
-use broker::config::LogFormat;
+use broker::config::{Config, LogFormat};
 use tracing::{Level, debug, enabled, info, warn};
 
 use super::screen::Screen;
@@ -19,6 +20,8 @@ use crate::version::{IS_DEBUG_BUILD, NOT_OPTIMIZED};
 /// A node that is not ready after this time shows its addresses ahead of the rest.
 const ADDRESSES_AFTER: Duration = Duration::from_secs(2);
 const READY_POLL: Duration = Duration::from_millis(50);
+/// Certificates that a warning names.
+const CERTIFICATE_NAMES_MAX: usize = 10;
 
 /// Collects the facts for the first screen while the node starts.
 pub(super) struct StartReport {
@@ -53,8 +56,12 @@ impl StartReport {
         for warning in loaded.warnings() {
             warn!("{warning}");
         }
-        for warning in access_lists::rule_warnings::of_files(config) {
+        for warning in rule_warnings::of_files(config) {
             warn!("{warning}");
+        }
+        for warning in crate::end_entities::warnings(config, CERTIFICATE_NAMES_MAX) {
+            // Listing devices is a normal set-up, so each start must not warn of it.
+            info!("{warning}");
         }
         let screen = Screen {
             config: config.clone(),
@@ -99,7 +106,7 @@ impl StartReport {
     /// the cluster until the node stops.
     pub(super) fn finish(self, broker: SharedBroker) {
         match cluster_access(&broker) {
-            Some(access) => self.show_ready(&self.screen.addresses("ready"), access),
+            Some(access) => self.show_ready(&broker, &self.screen.addresses("ready"), access),
             None => drop(tokio::spawn(self.wait_for_cluster(broker))),
         }
     }
@@ -117,13 +124,14 @@ impl StartReport {
             tokio::time::sleep(READY_POLL).await;
         };
         if has_shown_addresses {
-            self.show_ready("The node is ready.\n", access);
+            self.show_ready(&broker, "The node is ready.\n", access);
         } else {
-            self.show_ready(&self.screen.addresses("ready"), access);
+            self.show_ready(&broker, &self.screen.addresses("ready"), access);
         }
     }
 
-    fn show_ready(&self, head: &str, access: ClusterAccess) {
+    fn show_ready(&self, broker: &SharedBroker, head: &str, access: ClusterAccess) {
+        warn_of_stored_rules(broker, &self.screen.config);
         if !self.is_interactive {
             access.log_risks(&self.screen.config);
         }
@@ -142,6 +150,22 @@ impl StartReport {
         } else if self.screen.config.log.format == LogFormat::Text && enabled!(Level::INFO) {
             let _ = io::stderr().write_all(text.as_bytes());
         }
+    }
+}
+
+/// Warns of stored rules that open all tenants. The tenants' settings may be newer than the rules.
+fn warn_of_stored_rules(broker: &SharedBroker, config: &Config) {
+    if !RuleHazards::of(config).has_clients_without_tenant {
+        return;
+    }
+    let text = broker.with(|broker| {
+        broker
+            .cluster()
+            .read_access(|state| state.rules().text().to_owned())
+    });
+    let rules = access::rules::Rules::parse(&text.unwrap_or_default()).unwrap_or_default();
+    if let Some(warning) = rule_warnings::of_open_tenants(&rules.lines_opening_tenants()) {
+        warn!("the cluster's rules, {warning}");
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) fn routes() -> Routes {
 async fn rules(lists: Lists) -> Reply<RulesView> {
     let mut view = list(&lists);
     let warned = tokio::task::spawn_blocking(move || {
-        view.warnings = rule_warnings::of_text(&view.items.join("\n"), "", lists.around.are_client_ids_free);
+        view.warnings = rule_warnings::of_text(&view.items.join("\n"), "", lists.around.hazards);
         Json(view)
     });
     warned.await.map_err(AdminError::unavailable)

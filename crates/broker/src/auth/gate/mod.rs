@@ -320,7 +320,7 @@ impl Authenticator for Gate {
             _ => by_file,
         };
         let permissions = match &principal.acl {
-            Some(acl) if acl.is_final() => return Some(acl.followed_by(None)),
+            Some(acl) if acl.is_final() => return Some(acl.followed_by(by_rules)),
             Some(acl) => Some(acl.followed_by(by_rules)),
             None => by_rules,
         };
