@@ -2604,6 +2604,12 @@ pub struct TimerQuery {
     /// Sorts by id, so that a replaced timer keeps its place.
     #[prost(bool, tag = "4")]
     pub by_id: bool,
+    /// Only the timers of this client id, and of this user. Empty: of any. Nodes before protocol 8
+    /// ignore both.
+    #[prost(string, tag = "5")]
+    pub publisher: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TimerPage {
@@ -2790,6 +2796,9 @@ pub struct WillFacts {
     /// The cluster's time at which it is published. Absent: the client is connected.
     #[prost(uint64, optional, tag = "6")]
     pub due_ms: ::core::option::Option<u64>,
+    /// It was addressed to `$delayed/`, and so sets a timer. Since protocol 8.
+    #[prost(bool, tag = "7")]
+    pub is_timer: bool,
 }
 /// Asks a node to count in those of these shards of which it has a complete replica.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -263,6 +263,8 @@ pub struct RightsChange {
 pub struct RemovalQuery {
     /// Remove the user even if it can do more afterwards.
     pub force: bool,
+    /// Cancel the timers that the user has set, even if the cluster does not store the user.
+    pub cancel_timers: bool,
 }
 
 /// Options of a new ban.

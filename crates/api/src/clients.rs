@@ -126,7 +126,7 @@ pub struct SlowSubscriber {
     pub in_flight: u32,
 }
 
-/// The parts of a device to delete besides its session and its will.
+/// The parts of a device to delete besides its session, its will and its timers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Retire {
@@ -150,6 +150,9 @@ pub struct Retired {
     pub user: Option<String>,
     /// Whether there was a session.
     pub session: bool,
+    /// Number of the client's timers that were cancelled.
+    #[serde(default)]
+    pub timers: usize,
     /// Topics whose retained messages were deleted.
     pub retained: Vec<String>,
     /// Steps that are left to the operator.

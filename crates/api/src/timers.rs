@@ -13,6 +13,12 @@ pub struct TimersQuery {
     /// Topic filter. Empty for all topics, also those that begin with `$`.
     #[serde(default)]
     pub filter: String,
+    /// Only the timers that this client id has set.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub client: String,
+    /// Only the timers that this user has set.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub user: String,
     /// `next` of the previous page.
     #[serde(default)]
     pub after: String,

@@ -25,6 +25,8 @@ pub const GROWING_STREAMS: u32 = 7;
 pub const REPEATED_COUNTS: u32 = 7;
 /// Nodes report their room, and the queues of absent sessions can be limited to a fair share.
 pub const ROOM: u32 = 8;
+/// Stored rules can have the conditions `tenant=*` and `no-tenant`.
+pub const ANY_TENANT: u32 = 8;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -47,7 +47,7 @@ use crate::time::Rounds;
 
 pub(crate) use body_cache::Bodies;
 pub(crate) use intake::{Arrival, propose_here};
-pub(crate) use machine::{RemoteOwners, Shard, ShardContext, StoppedShard};
+pub(crate) use machine::{RemoteOwners, Shard, ShardContext, StoppedShard, has_author};
 pub use named_bodies::NamedBody;
 pub(crate) use outbox_waiters::OutboxProgress;
 pub use proposals::{Done, command};

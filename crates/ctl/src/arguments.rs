@@ -407,7 +407,8 @@ pub(crate) enum ClientsCommand {
         #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
     },
-    /// Retire a device: remove its user, and delete its session without publishing its will.
+    /// Retire a device: remove its user, cancel its timers, and delete its session without
+    /// publishing its will.
     Retire {
         /// Client id.
         client: String,

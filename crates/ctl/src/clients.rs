@@ -107,6 +107,7 @@ fn retire(ctl: &Ctl<'_>, client: &str, parts: &Retire) -> anyhow::Result<ExitCod
     ctl.write(&facts(&[
         ("user removed", cell(&retired.user)),
         ("session deleted", cell(&retired.session)),
+        ("timers cancelled", retired.timers.to_string()),
         ("retained messages deleted", retired.retained.len().to_string()),
     ]))?;
     print_notes(&retired.notes);

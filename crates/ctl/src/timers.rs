@@ -19,6 +19,12 @@ pub(crate) struct TimerFlags {
     /// A topic filter, without `$delayed/SECONDS/`.
     #[arg(long, value_name = "FILTER")]
     filter: Option<String>,
+    /// Only the timers that this client id has set.
+    #[arg(long, value_name = "ID")]
+    client: Option<String>,
+    /// Only the timers that this user has set.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
     #[command(flatten)]
     paging: Paging,
 }
@@ -34,7 +40,7 @@ pub(crate) enum TimersCommand {
 #[derive(Debug, Args)]
 pub(crate) struct CancelFlags {
     /// Ids, as shown by `flotilla ctl timers`.
-    #[arg(value_name = "ID", required_unless_present = "filter", conflicts_with_all = ["filter", "key"])]
+    #[arg(value_name = "ID", required_unless_present = "filter", conflicts_with_all = ["filter", "key", "user"])]
     ids: Vec<String>,
     /// Cancel all timers whose topics match this filter.
     #[arg(long, value_name = "FILTER", value_parser = NonEmptyStringValueParser::new())]
@@ -42,6 +48,9 @@ pub(crate) struct CancelFlags {
     /// Only timers with this `timer-key`.
     #[arg(long, value_name = "KEY", requires = "filter", value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
+    /// Only timers that this user has set.
+    #[arg(long, value_name = "NAME", requires = "filter", value_parser = NonEmptyStringValueParser::new())]
+    user: Option<String>,
 }
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TimerFlags, TimersCommand>) -> anyhow::Result<ExitCode> {
@@ -56,6 +65,8 @@ fn list(ctl: &Ctl<'_>, flags: &TimerFlags) -> anyhow::Result<ExitCode> {
     let head = ["ID", "DUE IN", "TOPIC", "KEY", "QOS", "BYTES", "PUBLISHER"];
     let query = TimersQuery {
         filter: flags.filter.clone().unwrap_or_default(),
+        client: flags.client.clone().unwrap_or_default(),
+        user: flags.user.clone().unwrap_or_default(),
         ..TimersQuery::default()
     };
     fetch_all(ctl, "timers", &query, flags.paging.limit)?.print(ctl, head, |one: &TimerView| {
@@ -73,7 +84,7 @@ fn list(ctl: &Ctl<'_>, flags: &TimerFlags) -> anyhow::Result<ExitCode> {
 
 fn cancel(ctl: &Ctl<'_>, flags: &CancelFlags) -> anyhow::Result<ExitCode> {
     let cancelled = match &flags.filter {
-        Some(filter) => cancel_matching(ctl, filter, flags.key.as_deref())?,
+        Some(filter) => cancel_matching(ctl, filter, flags)?,
         None => cancel_ids(ctl, &flags.ids)?,
     };
     ctl.print(
@@ -88,11 +99,13 @@ fn cancel(ctl: &Ctl<'_>, flags: &CancelFlags) -> anyhow::Result<ExitCode> {
 }
 
 /// Cancels page by page, since there may be millions. Returns their number.
-fn cancel_matching(ctl: &Ctl<'_>, filter: &str, key: Option<&str>) -> anyhow::Result<usize> {
+fn cancel_matching(ctl: &Ctl<'_>, filter: &str, flags: &CancelFlags) -> anyhow::Result<usize> {
+    let key = flags.key.as_deref();
     let mut query = TimersQuery {
         filter: filter.to_owned(),
-        after: String::new(),
+        user: flags.user.clone().unwrap_or_default(),
         limit: Some(LIMIT_MAX),
+        ..TimersQuery::default()
     };
     let mut cancelled = 0;
     loop {

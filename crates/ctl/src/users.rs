@@ -71,6 +71,9 @@ pub(crate) enum UsersCommand {
         /// Remove a user even if it can do more afterwards.
         #[arg(long)]
         force: bool,
+        /// Also cancel the timers that a user has set. This works for a removed user, too.
+        #[arg(long)]
+        cancel_timers: bool,
     },
     /// Add and change users from a password file, or from CSV or JSON with the columns `name`,
     /// `password` or `password_hash`, and `groups`. An interrupted import can be repeated.
@@ -138,9 +141,14 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
             ctl.send("PUT", &path(name), &change)?;
             ctl.done()
         }
-        Some(UsersCommand::Remove { name, force }) => {
+        Some(UsersCommand::Remove {
+            name,
+            force,
+            cancel_timers,
+        }) => {
             for name in name {
-                ctl.ask("DELETE", &format!("{}?force={force}", path(name)))?;
+                let query = format!("force={force}&cancel_timers={cancel_timers}");
+                ctl.ask("DELETE", &format!("{}?{query}", path(name)))?;
             }
             ctl.done()
         }

@@ -158,7 +158,7 @@ async fn retired_device_leaves_nothing(fleet: &Fleet) -> Result<()> {
 
     let retired: Value =
         serde_json::from_str(&fleet.ctl("--output json clients retire device --retained meters/7/#")?)?;
-    let expected = json!({"user": "meter-7", "session": true, "retained": ["meters/7/config", "meters/7/state"], "notes": []});
+    let expected = json!({"user": "meter-7", "session": true, "timers": 0, "retained": ["meters/7/config", "meters/7/state"], "notes": []});
     ensure!(retired == expected, "{retired}");
     device.drain_until_closed().await?;
     ensure!(fleet.answer(1, "meter-7", session("device")).await? == ReasonCode::BadUserNameOrPassword);

@@ -147,7 +147,7 @@ function retire(path, { user }) {
   const removal = h('input', { type: 'checkbox', name: 'remove', checked: true });
   return dialog({
     title: 'Retire this device?',
-    text: 'This deletes its session without publishing its will. It cannot be undone.',
+    text: 'This cancels its timers, and deletes its session without publishing its will. It cannot be undone.',
     content: [
       user && h('label', { class: 'check w6' }, removal, `Remove the user ${user}`),
       field('Delete retained messages', 'w6', input('retained'), 'A topic filter. Empty: none.'),

@@ -55,6 +55,8 @@ async fn timers(this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<
         limit: limit_of(query.limit) as u64,
         filter: query.filter,
         by_id: false,
+        publisher: query.client,
+        user: query.user,
     };
     let began = Instant::now();
     let page = loop {
@@ -107,8 +109,8 @@ async fn save_timers(
     let query = TimerQuery {
         after,
         limit: LIMIT_MAX as u64,
-        filter: String::new(),
         by_id: true,
+        ..TimerQuery::default()
     };
     let page = operator.cluster().ops().timers_in(ShardId(shard), &query).await;
     let page = page.map_err(unavailable)?;
@@ -155,7 +157,7 @@ async fn restore_timers(this: ThisNode, Json(part): Json<Items<SavedTimer>>) -> 
     Ok((status, Json(Items { items })).into_response())
 }
 
-fn unavailable(ShardUnavailable(shard): ShardUnavailable) -> AdminError {
+pub(super) fn unavailable(ShardUnavailable(shard): ShardUnavailable) -> AdminError {
     AdminError::Unavailable(format!(
         "the timers of shard {} cannot be read: try again",
         shard.0

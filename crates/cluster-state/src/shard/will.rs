@@ -59,6 +59,7 @@ impl ShardState {
             delay_s: will.delay_s,
             payload_bytes: publication.payload.len() as u64,
             due_ms: session.will_due_ms.map(|due_ms| due_ms.min(ends_at_ms)),
+            is_timer: publication.timer.is_some(),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Retires a device: its user, session, will and retained messages.
+//! Retires a device: its user, session, will, timers and retained messages.
 
 use api::{Retire, Retired};
 use axum::extract::Path;
@@ -8,7 +8,7 @@ use mqtt_topic::TopicFilter;
 use tracing::info;
 use utoipa_axum::routes;
 
-use super::{Lists, Routes, users};
+use super::{Lists, Routes, timers, users};
 use crate::error::AdminError;
 use crate::http::{Json, Reply, check_count};
 use crate::node::ThisNode;
@@ -20,7 +20,8 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(retire))
 }
 
-/// Retires a device: removes its user, and deletes its session without publishing its will.
+/// Retires a device: removes its user, cancels its timers, and deletes its session without
+/// publishing its will.
 ///
 /// Nothing changes if the request is refused. After a 503, repeat it.
 #[utoipa::path(
@@ -41,7 +42,8 @@ async fn retire(
     let session = session.map_err(|_| AdminError::unavailable("the session's shard did not respond"))?;
     let logged_in_as = session.map(|session| session.facts.user);
     let user = user_to_remove(&operator, (&client, logged_in_as.as_deref()), &request).await?;
-    let retained = retained_topics(&operator, &request.retained).await?;
+    // Refuses wrong filters before anything changes.
+    retained_topics(&operator, &request.retained).await?;
     let had_password = operator.cluster().read_access(|state| {
         let stored = user.as_ref().and_then(|name| state.users().get(name));
         stored.is_some_and(|stored| stored.hashes().is_some())
@@ -60,12 +62,18 @@ async fn retire(
     let ended = operator.disconnect(&client, true).await;
     let ended = ended.map_err(AdminError::unavailable)?;
     let session = logged_in_as.is_some() || ended != Disconnected::Unknown;
-    if !session && user.is_none() && retained.is_empty() {
-        let reason = format!("client `{client}` has no session, no stored user and no such retained message");
+    // Timers first, since one may retain a message.
+    let timers = timers::cancel(&operator, timers::of_client(&client)).await?;
+    let retained = retained_topics(&operator, &request.retained).await?;
+    if !session && user.is_none() && timers == 0 && retained.is_empty() {
+        let reason = format!("client `{client}` has no session, stored user, timer or such retained message");
         return Err(AdminError::NotFound(reason));
     }
     delete_retained(&operator, &retained).await?;
-    info!(target: "audit", event = "client retired", client_id = ?client, user = ?user.as_deref().unwrap_or_default(), retained = retained.len());
+    info!(target: "audit", event = "client retired", client_id = ?client, user = ?user.as_deref().unwrap_or_default(), timers, retained = retained.len());
+    if let Some(user) = &user {
+        notes.extend(timers::left_by(&operator, user, this.config.mqtt.delayed_messages).await);
+    }
     let may_return = "No stored password was removed, so the device can connect again. Revoke its password, token \
                       or certificate, or ban its client id.";
     notes.extend((!had_password).then(|| may_return.to_owned()));
@@ -73,6 +81,7 @@ async fn retire(
         notes,
         user,
         session,
+        timers,
         retained,
     }))
 }

@@ -6,15 +6,19 @@ use anyhow::ensure;
 use api::{GroupView, ListPage, ListQuery, RemovalQuery, UserPage, UserRequest, UserView};
 use axum::Extension;
 use axum::extract::{ConnectInfo, Path};
+use axum::response::NoContent;
 use cluster::access::{User, refusal};
 use cluster::proto::ChangeAccess;
+use cluster::shown_user;
 use tracing::info;
 use utoipa_axum::routes;
 
-use super::{Changed, Lists, Routes, on_worker, page, permit_hashes, refuse_objections};
+use super::super::warned::Warned;
+use super::{Changed, Lists, Routes, on_worker, page, permit_hashes, refuse_objections, timers};
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
+use crate::node::ThisNode;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -121,14 +125,42 @@ async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Changed {
 
 /// Removes a user, and disconnects the clients that used its password.
 ///
-/// 409: the user could do more afterwards, for example with its password in a file.
+/// The user's timers stay, with a warning, unless `cancel_timers` is set. 409: the user could do
+/// more afterwards, for example with its password in a file.
 #[utoipa::path(
     delete, path = "/api/v1/users/{name}",
     params(("name" = String, Path, description = "User name."), RemovalQuery),
     responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
 )]
-async fn remove_user(lists: Lists, Path(name): Path<String>, Query(query): Query<RemovalQuery>) -> Changed {
-    remove(&lists, &name, query.force).await
+async fn remove_user(
+    this: ThisNode,
+    lists: Lists,
+    Path(name): Path<String>,
+    Query(query): Query<RemovalQuery>,
+) -> Changed {
+    let operator = this.operator()?;
+    if query.cancel_timers && this.config.tenants.is_on() {
+        timers::check_one_tenant(&operator, &name).await?;
+    }
+    let removed = remove(&lists, &name, query.force).await;
+    if !query.cancel_timers {
+        let mut removed = removed?;
+        let are_on = this.config.mqtt.delayed_messages;
+        removed.0.extend(timers::left_by(&operator, &name, are_on).await);
+        return Ok(removed);
+    }
+    // The user may have been removed before, or may log in without being stored.
+    if !matches!(removed, Ok(_) | Err(AdminError::NotFound(_))) {
+        return removed;
+    }
+    let cancelled = timers::cancel_of_user(&operator, &name).await?;
+    if cancelled == 0 {
+        return removed;
+    }
+    info!(target: "audit", event = "timers cancelled", cancelled, user = ?shown_user(&name));
+    let mut warnings = removed.map(|removed| removed.0).unwrap_or_default();
+    warnings.push(format!("timers of user {name:?} cancelled: {cancelled}"));
+    Ok(Warned(warnings, NoContent))
 }
 
 fn removal(name: &str) -> ChangeAccess {

@@ -25,6 +25,13 @@ pub(super) fn fire(publication: &mut Publication, due_ms: u64) -> Option<Box<Tim
     Some(timer)
 }
 
+/// Whether a timer's message is from the client and the user that a query asks for.
+pub(crate) fn has_author(query: &TimerQuery, publication: &Publication) -> bool {
+    let user = publication.timer.as_ref().map_or("", |timer| &timer.user);
+    (query.publisher.is_empty() || query.publisher == publication.publisher)
+        && (query.user.is_empty() || query.user == user)
+}
+
 impl Shard {
     /// A page of timers with their messages. Blocks.
     ///
@@ -50,9 +57,10 @@ impl Shard {
             let place = page.next.insert(timer.place(query.by_id).into()).clone();
             bytes += publication.encoded_len();
             let topic = TopicName::parse(publication.topic.as_str().into());
-            if filter
-                .as_ref()
-                .is_none_or(|filter| topic.is_ok_and(|topic| filter.matches(&topic)))
+            if has_author(query, &publication)
+                && filter
+                    .as_ref()
+                    .is_none_or(|filter| topic.is_ok_and(|topic| filter.matches(&topic)))
             {
                 publication.timer.get_or_insert_default().due_ms = timer.due_ms;
                 page.timers.push(ListedTimer {
