@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use api::Role;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::watch;
-use tracing::{Instrument, Span, info, info_span};
+use tracing::{Instrument, Span, info_span};
 
 use crate::error::AdminError;
 
@@ -213,7 +213,7 @@ impl Access {
     }
 }
 
-/// Middleware that checks the access of each request, and writes changes to the audit log.
+/// Middleware that checks the access of each request.
 pub(crate) async fn guard(
     State(current): State<CurrentAccess>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -229,10 +229,8 @@ pub(crate) async fn guard(
     if let Err(refused) = granted.permit(request.method(), request.uri().path()) {
         return refused.into_response();
     }
-    let (role, by) = (granted.role, granted.by);
-    let name = granted.name.clone();
     // Each line that the handler logs then names the token.
-    let span = match &name {
+    let span = match &granted.name {
         Some(token_name) => info_span!(target: "audit", "request", token_name),
         None => Span::none(),
     };
@@ -244,16 +242,8 @@ pub(crate) async fn guard(
             headers: request.headers().clone(),
         };
         request.extensions_mut().insert(watch);
-        return next.run(request).instrument(span).await;
     }
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    let answer = next.run(request).instrument(span).await;
-    // The messages of a back end are traffic, like those of clients.
-    if role != Role::Publish || answer.status() == StatusCode::FORBIDDEN {
-        info!(target: "audit", event = "operator change", %peer, by, %method, path,
-            status = answer.status().as_u16(), token_name = name);
-    }
-    answer
+    next.run(request).instrument(span).await
 }
 
 /// Checks that a request comes directly from a program on this machine.

@@ -3,6 +3,7 @@
 
 mod access;
 mod alarms;
+mod audit;
 mod certificates;
 mod connection;
 mod dashboard;
@@ -139,6 +140,7 @@ impl Admin {
             .with_state(Arc::clone(&node))
             .layer(Extension(history.clone()))
             .layer(DefaultBodyLimit::max(http::BODY_BYTES_MAX))
+            .layer(middleware::from_fn_with_state(Arc::default(), audit::log))
             .layer(middleware::from_fn_with_state(access.clone(), access::guard));
         let router = router(shared)
             .merge(api)

@@ -17,6 +17,7 @@ mod testing;
 pub use ::config;
 pub use auth::edited_file;
 pub use limits::descriptors::RESERVED as RESERVED_DESCRIPTORS;
+pub use limits::log_limit::LogLimit;
 pub use limits::overload::account::lowest_budget;
 pub use net::ListenerError;
 pub use net::certificates;

@@ -18,6 +18,7 @@ use utoipa_axum::routes;
 use super::saved::{decode_content, properties_text};
 use super::{Routes, with_restore_limit};
 use crate::access::{AccessWatch, Granted};
+use crate::audit::Published;
 use crate::connection::CONNECTIONS_MAX;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply, batch_status, check_count, stream};
@@ -146,7 +147,10 @@ async fn publish(
     let messages = checked(messages)?;
     let operator = this.ready()?;
     for message in &messages {
-        granted.permit_topic(operator.final_topic(&message.topic))?;
+        if let Err(refused) = granted.permit_topic(operator.final_topic(&message.topic)) {
+            let published = Published::to(std::iter::once(&message.topic));
+            return Ok((Extension(published), refused).into_response());
+        }
     }
     let _permit = permit_waiting(&messages)?;
     let topics = topics_of(&messages);
@@ -389,7 +393,8 @@ fn outcome_of(topic: String, outcome: operator::Outcome) -> Outcome {
 fn outcome_response(items: Vec<Outcome>) -> Response {
     let has_failed = items.iter().any(|outcome| !outcome.done && !outcome.refused);
     let status = batch_status(has_failed, items.iter().any(|outcome| outcome.refused));
-    (status, Json(Outcomes { items })).into_response()
+    let published = Published::to(items.iter().map(|outcome| &outcome.topic));
+    (status, Extension(published), Json(Outcomes { items })).into_response()
 }
 
 fn retained_view(operator: &Operator, message: &Publication, full: bool) -> RetainedView {

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Allows one line per interval on average.
-pub(crate) struct LogLimit {
+pub struct LogLimit {
     interval: Duration,
     /// Additional lines allowed at once after a quiet period.
     burst: u32,
@@ -25,7 +25,7 @@ impl LogLimit {
     }
 
     /// Allows `burst` additional lines at once after a quiet period.
-    pub(crate) fn with_burst(interval: Duration, burst: u32) -> Self {
+    pub fn with_burst(interval: Duration, burst: u32) -> Self {
         Self {
             interval,
             burst,
@@ -34,7 +34,7 @@ impl LogLimit {
     }
 
     /// The number of lines suppressed since the last one, if a line may be logged now.
-    pub(crate) fn line(&self) -> Option<u64> {
+    pub fn line(&self) -> Option<u64> {
         let now = Instant::now();
         let mut state = self.state.lock();
         let oldest = now.checked_sub(self.interval * self.burst).unwrap_or(now);

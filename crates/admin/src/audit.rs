@@ -1,0 +1,219 @@
+//! Writes requests to the audit log: changes, and reads of payloads.
+//!
+//! Programs publish and read all the time. So each caller has a rate limit for those lines, and a
+//! read that it repeats is logged once a minute.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Role;
+use axum::Extension;
+use axum::extract::{ConnectInfo, Query, Request, State};
+use axum::http::{Method, StatusCode, Uri};
+use axum::middleware::Next;
+use axum::response::Response;
+use broker::LogLimit;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::time::Instant;
+use tracing::info;
+
+use crate::access::{Granted, Peer};
+
+/// The routes whose answers have payloads. A trace has its own line.
+const PAYLOAD_PATHS: [&str; 9] = [
+    "/api/v1/retained",
+    "/api/v1/retained/message",
+    "/api/v1/sessions",
+    "/api/v1/streams/backup/messages",
+    "/api/v1/streams/dead-letters/message",
+    "/api/v1/streams/messages",
+    "/api/v1/timers",
+    "/api/v1/timers/backup",
+    "/api/v1/watch",
+];
+const PUBLISH_PATH: &str = "/api/v1/publish";
+/// Average interval between a caller's lines about publishes or reads, and their burst.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+const LINE_BURST: u32 = 50;
+/// Time for which the same read gets no further line.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+/// With more callers, all limits begin anew.
+const CALLERS_MAX: usize = 1000;
+/// Topics in one line.
+const TOPICS_MAX: usize = 10;
+
+/// The messages of a request, which its handler adds to the response.
+#[derive(Clone)]
+pub(crate) struct Published {
+    count: usize,
+    /// The first of their topics, each once.
+    topics: Vec<String>,
+}
+
+impl Published {
+    pub(crate) fn to<'a>(all: impl ExactSizeIterator<Item = &'a String>) -> Self {
+        let count = all.len();
+        let mut topics = Vec::new();
+        for topic in all {
+            if topics.len() < TOPICS_MAX && !topics.contains(topic) {
+                topics.push(topic.clone());
+            }
+        }
+        Self { count, topics }
+    }
+}
+
+/// The limits of all callers, by address, role and the token's name.
+#[derive(Default)]
+pub(crate) struct Callers(Mutex<HashMap<Caller, Limits>>);
+
+type Caller = (IpAddr, u8, Option<String>);
+
+struct Limits {
+    publishes: LogLimit,
+    /// One for each route, so that a flood of look-ups hides no watch or backup.
+    reads: HashMap<String, LogLimit>,
+    /// The reads that have a recent line, with its time.
+    logged: HashMap<PayloadRead, Instant>,
+}
+
+/// A request for payloads, without its position in the list.
+#[derive(Default, Clone, PartialEq, Eq, Hash, Deserialize)]
+struct PayloadRead {
+    #[serde(skip)]
+    path: String,
+    filter: Option<String>,
+    topic: Option<String>,
+    name: Option<String>,
+}
+
+impl PayloadRead {
+    fn of(uri: &Uri) -> Option<Self> {
+        if !PAYLOAD_PATHS.contains(&uri.path()) {
+            return None;
+        }
+        let Query(subject) = Query::<Self>::try_from_uri(uri).unwrap_or_default();
+        let path = uri.path().to_owned();
+        Some(Self { path, ..subject })
+    }
+}
+
+impl Callers {
+    fn with<T>(&self, peer: Peer, granted: &Granted, decide: impl FnOnce(&mut Limits) -> T) -> T {
+        let mut callers = self.0.lock();
+        if callers.len() > CALLERS_MAX {
+            callers.clear();
+        }
+        let caller = (peer.address.ip(), granted.role as u8, granted.name.clone());
+        decide(callers.entry(caller).or_insert_with(Limits::new))
+    }
+}
+
+fn line_limit() -> LogLimit {
+    LogLimit::with_burst(LINE_INTERVAL, LINE_BURST)
+}
+
+impl Limits {
+    fn new() -> Self {
+        Self {
+            publishes: line_limit(),
+            reads: HashMap::new(),
+            logged: HashMap::new(),
+        }
+    }
+
+    /// The number of reads that were left out before this one, if it gets a line.
+    fn read_line(&mut self, read: &PayloadRead) -> Option<u64> {
+        self.logged.retain(|_, at| at.elapsed() < REPEAT_INTERVAL);
+        if self.logged.contains_key(read) {
+            return None;
+        }
+        let left_out = self
+            .reads
+            .entry(read.path.clone())
+            .or_insert_with(line_limit)
+            .line()?;
+        self.logged.insert(read.clone(), Instant::now());
+        Some(left_out)
+    }
+}
+
+/// Middleware behind `access::guard`.
+pub(crate) async fn log(
+    State(callers): State<Arc<Callers>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Extension(granted): Extension<Granted>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let answer = next.run(request).await;
+    let (by, path, token_name) = (granted.by, uri.path(), &granted.name);
+    if matches!(method, Method::GET | Method::HEAD) {
+        if answer.status().is_success()
+            && let Some(read) = PayloadRead::of(&uri)
+            && let Some(left_out) = callers.with(peer, &granted, |limits| limits.read_line(&read))
+        {
+            let subject = read.filter.or(read.topic).or(read.name).unwrap_or_default();
+            info!(target: "audit", event = "payloads read", %peer, by, path, ?subject, left_out, token_name);
+        }
+        return answer;
+    }
+    // The messages of a back end are traffic, like those of clients.
+    if granted.role == Role::Publish && answer.status() != StatusCode::FORBIDDEN {
+        return answer;
+    }
+    let mut left_out = None;
+    if path == PUBLISH_PATH {
+        left_out = callers.with(peer, &granted, |limits| limits.publishes.line());
+        if left_out.is_none() {
+            return answer;
+        }
+    }
+    let published = answer.extensions().get::<Published>();
+    info!(target: "audit", event = "operator change", %peer, by, %method, path,
+        status = answer.status().as_u16(), messages = published.map(|published| published.count),
+        topics = published.map(|published| tracing::field::debug(&published.topics)), left_out, token_name);
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Whether a schema, or one that it refers to, has the property `payload`.
+    fn has_payload(document: &Value, schema: &Value) -> bool {
+        match schema {
+            Value::Object(fields) => {
+                fields
+                    .iter()
+                    .any(|(name, value)| match (name.as_str(), value.as_str()) {
+                        ("payload", _) => true,
+                        ("$ref", Some(target)) => {
+                            has_payload(document, document.pointer(&target[1..]).unwrap())
+                        }
+                        _ => has_payload(document, value),
+                    })
+            }
+            Value::Array(items) => items.iter().any(|item| has_payload(document, item)),
+            _ => false,
+        }
+    }
+
+    #[test]
+    fn every_route_that_answers_with_payloads_is_listed() {
+        let document: Value = serde_json::from_str(crate::routes::document()).unwrap();
+        let paths = document["paths"].as_object().unwrap().iter();
+        let found = paths.filter(|(_, methods)| has_payload(&document, &methods["get"]["responses"]));
+        let mut found: Vec<&str> = found.map(|(path, _)| path.as_str()).collect();
+        // Server-sent events have no schema.
+        found.push("/api/v1/watch");
+        found.sort_unstable();
+        assert_eq!(found, PAYLOAD_PATHS);
+    }
+}
