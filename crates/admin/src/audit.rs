@@ -40,7 +40,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 const LINE_BURST: u32 = 50;
 /// Time for which the same read gets no further line.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// With more callers, all limits begin anew.
+/// Maximum number of tracked callers. One more resets the limits of all.
 const CALLERS_MAX: usize = 1000;
 /// Topics in one line.
 const TOPICS_MAX: usize = 10;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use broker::config::Config;
 use pem_file::{PemFile, Role};
 
-/// A warning for each file with such certificates, which names up to `names_max` of them. Files that
-/// cannot be read are left out, since they are errors. Blocks.
+/// A warning for each file with such certificates, which names up to `names_max` of them. Files
+/// that cannot be read are left out, since they are errors. Blocks.
 pub(crate) fn warnings(config: &Config, names_max: usize) -> Vec<String> {
     let mut warnings = Vec::new();
     for path in files_of_authorities(config) {

@@ -1,5 +1,5 @@
-//! Converts a listener's file of CAs. Mosquitto and EMQX use one file for two purposes: it completes
-//! the listener's own chain, and verifies clients.
+//! Converts a listener's file of CAs. Mosquitto and EMQX use one file for two purposes: it
+//! completes the listener's own chain, and verifies clients.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ impl AuthoritiesFile<'_> {
         }
     }
 
-    /// Lets the file verify clients as the other broker does, and reports the CAs that admit nobody.
+    /// Makes the file verify clients as in the other broker, and reports CAs that admit nobody.
     /// `is_partial` is EMQX's `partial_chain`, which trusts the end of the file without its root.
     pub(crate) fn verify_clients(&self, is_partial: bool, lines: &mut Lines, findings: &mut Findings) {
         // The check of the new configuration reports an unreadable file.

@@ -34,7 +34,8 @@ pub struct Authorities {
 pub struct CertificatePath {
     /// Positions of the intermediate CAs among the presented certificates.
     pub intermediates: Vec<usize>,
-    /// Position of the trusted CA in `Authorities::anchors`. `None`: the certificate itself is listed.
+    /// Position of the trusted CA in `Authorities::anchors`. `None`: the presented certificate
+    /// itself is listed.
     pub anchor: Option<usize>,
 }
 
@@ -164,8 +165,8 @@ impl Authorities {
             .is_some_and(|own| !is_self_signed(&own) && self.end_entities.contains(own.issuer().as_raw()))
     }
 
-    /// Checks that OpenSSL accepts a client's path too. It trusts only roots, and uses the other CAs
-    /// of the file to complete chains.
+    /// Checks that OpenSSL accepts a client's path too. It trusts only roots, and uses the other
+    /// CAs of the file to complete chains.
     ///
     /// # Errors
     /// `CertDistrusted`: the path does not lead on to a root that admits it.

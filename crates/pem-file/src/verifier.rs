@@ -138,8 +138,8 @@ impl Verifier {
         }
         let fields = CertificateFields::parse(own).ok_or(CertificateError::BadEncoding)?;
         let mut presented = fields.hosts;
-        // Alternative names of the host's kind override the common name, unless the operator has asked
-        // for a name.
+        // Alternative names of the host's kind override the common name, unless the operator has
+        // asked for a name.
         let is_address = |name: &str| name.parse::<IpAddr>().is_ok();
         let is_overridden = presented
             .iter()

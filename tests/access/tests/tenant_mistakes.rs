@@ -1,4 +1,5 @@
-//! Mistakes that would mix tenants: rules for clients without a tenant, and tenants from user names.
+//! Mistakes that would mix tenants: rules for clients without a tenant, and tenants from user
+//! names.
 
 use anyhow::{Result, ensure};
 use harness::{ConnectOptions, LIMIT, ctl, wait_for};

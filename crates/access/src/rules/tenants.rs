@@ -1,5 +1,5 @@
-//! Finds rules that let any client without a tenant use the topics of all tenants. One mistyped user
-//! name is enough to make such a client.
+//! Finds rules that let any client without a tenant use the topics of all tenants. One mistyped
+//! user name is enough to make such a client.
 
 use super::condition::Condition;
 use super::shadowing::covers;

@@ -90,8 +90,8 @@ pub(super) const SETUPS: &[Setup] = {
     ]
 };
 
-/// Writes `NAME.pem` and `NAME.key` for each certificate. Each set-up gets `ca-N.pem`, `chain-N.pem`
-/// and `key-N.pem`.
+/// Writes `NAME.pem` and `NAME.key` for each certificate. Each set-up gets `ca-N.pem`,
+/// `chain-N.pem` and `key-N.pem`.
 pub(super) fn write_files(folder: &Path) -> Result<()> {
     for (name, signer, common_name, extensions) in CERTIFICATES {
         issue(folder, name, signer, common_name, extensions)?;

@@ -1,4 +1,5 @@
-//! The timers that a device or a user leaves behind. They have no index, so all timers are searched.
+//! The timers that a device or a user leaves behind. Timers have no index by author, so each
+//! search reads all of them.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
