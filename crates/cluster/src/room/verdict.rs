@@ -268,7 +268,13 @@ fn fair_share(disk: &Gauges<'_>, memory: &Gauges<'_>, layout: &Layout) -> Option
             part.max(0)
         }
     };
-    let bytes = disk.lowest(|gauge| if_tight(gauge, gauge.shrinking_part(gauge.closed - gauge.foreign)));
+    let bytes = disk.lowest(|gauge| {
+        let shrinking = gauge.shrinking_part(gauge.closed - gauge.foreign);
+        // A device that is away for a moment keeps its messages, although others have filled the
+        // disk. This takes at most half of the room between the marks `closed` and `full`.
+        let kept = (gauge.closed - gauge.tight) / 2 / gauge.replicas;
+        if_tight(gauge, shrinking.max(kept))
+    });
     let entry_bytes = memory.lowest(|gauge| {
         let shrinking = gauge
             .of_data()
@@ -381,8 +387,8 @@ mod tests {
             verdict.fair_share.map(|share| share.bytes.div_ceil(MIB))
         };
         assert_eq!(
-            [74, 75, 80, 86].map(share_mib),
-            [None, Some(85), Some(43), Some(0)]
+            [74, 75, 80, 86, 94].map(share_mib),
+            [None, Some(85), Some(43), Some(5), Some(5)]
         );
     }
 
