@@ -157,15 +157,6 @@ fn a_founder_gets_its_replicas_back_without_electing_itself() {
     );
 }
 
-#[test]
-fn a_replica_that_campaigns_while_it_is_filled_is_caught() {
-    catches(
-        "applied entries that a majority has lost",
-        &THERE_AND_BACK,
-        |faults| faults.votes_while_filling = true,
-    );
-}
-
 /// Former leaders lose their replicas of a shard.
 #[test]
 fn asking_a_former_leader_for_ever_is_caught() {

@@ -1,4 +1,4 @@
-//! Tests of a replica whose machine lags behind its log.
+//! Tests of a replica that lags: its machine behind its log, or its log behind the leader's.
 
 use std::io;
 
@@ -88,4 +88,61 @@ async fn a_removal_waits_for_the_entries_that_are_being_applied() {
 
     timeout(limit, group.stop_for_removal()).await.unwrap();
     assert_eq!(machine.applied_index(), LogIndex(1));
+}
+
+/// Sends an empty replica only the first entry of its group, which names it as the only voter.
+/// Returns whether it elects itself while its leader stays silent.
+async fn elects_itself_while_filling(faults: FaultInjection) -> bool {
+    let files = tempfile::tempdir().unwrap();
+    let logs = RaftLog::open(files.path(), LogOptions::default()).unwrap();
+    let log = logs.group(META_GROUP).unwrap();
+    let volume = Volume::open(NodeId(1), log.clone()).unwrap();
+    let store = LogStore::new(log.clone());
+    let noting = store.flushed(|log, flushed| log.save_note(Note::RefillIndex, &100_u64, flushed));
+    noting.await.unwrap();
+    let starting = RaftGroup::start(META_GROUP, log, Arc::new(Lagging::default()), None, volume, faults);
+    let group = starting.await.unwrap();
+    let founding = proto::Membership {
+        configs: vec![proto::Voters { ids: vec![1] }],
+        nodes: vec![proto::Node {
+            id: 1,
+            address: String::new(),
+        }],
+    };
+    let leader = LeaderId { term: 5, node: 2 };
+    let request = AppendEntries {
+        vote: Some(Vote {
+            leader: Some(leader),
+            committed: true,
+        }),
+        entries: vec![proto::Entry {
+            log_id: Some(proto::LogId::default()),
+            payload: Some(proto::entry::Payload::Membership(founding)),
+        }],
+        ..AppendEntries::default()
+    };
+    let answer = group.append(request).await.unwrap().answer;
+    assert!(matches!(answer, Some(Answer::Success(_))), "{answer:?}");
+
+    tokio::time::pause();
+    let wait = group.raft.wait(Some(10 * times::ELECTION_MAX));
+    let campaign = wait.metrics(|metrics| metrics.current_term > leader.term, "a later term");
+    let has_campaigned = campaign.await.is_ok();
+    tokio::time::resume();
+    group.stop().await;
+    has_campaigned
+}
+
+#[tokio::test]
+async fn a_replica_does_not_campaign_while_it_is_filled() {
+    assert!(!elects_itself_while_filling(FaultInjection::default()).await);
+}
+
+#[tokio::test]
+async fn a_replica_that_campaigns_while_it_is_filled_is_caught() {
+    let faults = FaultInjection {
+        votes_while_filling: true,
+        ..FaultInjection::default()
+    };
+    assert!(elects_itself_while_filling(faults).await);
 }
