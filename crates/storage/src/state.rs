@@ -216,7 +216,7 @@ impl StateStore {
         let take_short = |(key, value): &mut Change| {
             (
                 key.clone(),
-                value.take_if(|value| value.len() <= PACKED_BYTES_MAX),
+                value.take_if(|value| value.len() <= key.len() + PACKED_BYTES_MAX),
             )
         };
         let packed: Vec<Change> = unpacked.iter_mut().map(take_short).collect();

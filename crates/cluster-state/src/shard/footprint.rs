@@ -15,6 +15,9 @@ const SUBSCRIPTION: Size = Size::new(50, 250);
 /// The memory of each level of a filter that no other filter has.
 pub const FILTER_LEVEL: Size = Size::new(0, 250);
 const TIMER: Size = Size::new(120, 250);
+/// Removing a subscription writes its filter this many times before any space is free again: the
+/// shard and the meta group each have it in their log, and in their next checkpoint.
+const FILTER_COPIES_TO_REMOVE: u64 = 4;
 
 /// The size of stored data by kind.
 #[derive(Clone, Copy, Default, Debug)]
@@ -29,6 +32,8 @@ pub struct Footprint {
     pub timers: Size,
     /// Streams and backlogs with their dead letters.
     pub streams: Size,
+    /// The free disk space that removing the subscriptions needs. It is no stored data.
+    pub removal_bytes: u64,
 }
 
 impl Footprint {
@@ -55,6 +60,7 @@ impl Footprint {
         self.sessions = self.sessions + other.sessions;
         self.timers = self.timers + other.timers;
         self.streams = self.streams + other.streams;
+        self.removal_bytes += other.removal_bytes;
     }
 }
 
@@ -80,6 +86,7 @@ impl ShardState {
                 + FILTER_LEVEL.times(self.filters.level_count() as u64),
             timers: on_disk(totals.timer_bytes) + (MESSAGE + TIMER).times(totals.timers),
             streams: on_disk(stream_bytes) + MESSAGE.times(2 * blocks),
+            removal_bytes: FILTER_COPIES_TO_REMOVE * self.filter_bytes,
         }
     }
 }

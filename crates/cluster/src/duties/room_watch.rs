@@ -129,11 +129,11 @@ impl RoomWatch<'_> {
         kinds.push(("users", self.meta.read(|state| state.access().users().size())));
         let message_bytes = (footprint.queues + footprint.streams).memory_bytes;
         let stored: Size = kinds.iter().map(|(_, size)| *size).sum();
-        let unwritten_bytes = self.shards.unwritten_bytes();
+        let needed_bytes = self.shards.unwritten_bytes() + footprint.removal_bytes;
         let space = disk_space(
             disk,
             own,
-            unwritten_bytes,
+            needed_bytes,
             self.shards.log.steady_bytes(),
             is_full(before.disk),
         );

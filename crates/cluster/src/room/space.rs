@@ -36,12 +36,12 @@ pub struct MemoryUse {
     pub connections: u64,
 }
 
-/// The report on a disk. `unwritten_bytes` are in the log, and the next checkpoint writes them
-/// again. `log_bytes_max` is the size that the log reaches before it reuses its files.
+/// The report on a disk. `needed_bytes` are still free, but the next checkpoint or a deletion has
+/// to write them. `log_bytes_max` is the size that the log reaches before it reuses its files.
 pub(crate) fn disk_space(
     disk: DiskSpace,
     own: OwnFiles,
-    unwritten_bytes: u64,
+    needed_bytes: u64,
     log_bytes_max: u64,
     was_full: bool,
 ) -> Space {
@@ -57,7 +57,7 @@ pub(crate) fn disk_space(
     let closed = full - log_growth - step;
     Space {
         capacity,
-        used: taken + unwritten_bytes,
+        used: taken + needed_bytes,
         foreign,
         tight: closed - step,
         closed,
