@@ -97,7 +97,7 @@ pub(crate) async fn accept(
     if first != [HANDSHAKE_RECORD] {
         return Ok(Box::new(socket));
     }
-    let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await??;
+    let stream = cluster::timeout_despite_stall(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await??;
     lacks_tls.store(false, Ordering::Relaxed);
     Ok(Box::new(stream))
 }

@@ -12,12 +12,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cluster::proto::DisconnectReason as Reason;
-use cluster::{TAKEOVER_WAIT, fault};
+use cluster::{Deadline, TAKEOVER_WAIT, fault, timeout_despite_stall};
 use mqtt_codec::{Disconnect, ReasonCode, WriteQueue};
 use mqtt_session::{Delivery, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tracing::debug;
 
 use crate::limits::rate_limit_carryover::Carryover;
@@ -195,21 +195,22 @@ impl<S: Stream> Connection<S> {
             is_taken_over: matches!(end, End::Closed(Close::TakenOver)),
             end,
         };
-        let mut deadline = Instant::now() + DRAIN_TIMEOUT;
+        let mut deadline = Deadline::despite_stall(Instant::now(), DRAIN_TIMEOUT);
         let mut is_done = false;
         while !state.is_taken_over {
             let held = self.publishing.held_messages();
-            is_done = self.drain_until(deadline, &mut state).await;
+            is_done = self.drain_until(&mut deadline, &mut state).await;
             // A burst that still moves gets more time, unless a will waits for its end. The loop
             // ends, because it only repeats with fewer held messages than before.
             if is_done || self.publishing.held_messages() >= held || self.leaves_will(&state.end) {
                 break;
             }
-            deadline += DRAIN_TIMEOUT;
+            deadline = Deadline::despite_stall(Instant::now(), DRAIN_TIMEOUT);
         }
         // The takeover may have begun meanwhile.
         if state.is_taken_over {
-            let deadline = deadline.min(Instant::now() + TAKEOVER_DRAIN_MAX);
+            // The new connection waits in real time, perhaps on another node.
+            let deadline = Instant::now() + deadline.left().min(TAKEOVER_DRAIN_MAX);
             is_done = self.drain_for_takeover(deadline, &mut state).await;
         }
         if !is_done {
@@ -224,7 +225,7 @@ impl<S: Stream> Connection<S> {
         loop {
             let was_held_up = self.delays_successor();
             let period_end = deadline.min(Instant::now() + TAKEOVER_DRAIN_TIMEOUT);
-            if self.drain_until(period_end, state).await {
+            if self.drain_until(&mut Deadline::at(period_end), state).await {
                 return true;
             }
             // Messages that were released just now get a whole period to arrive.
@@ -236,13 +237,11 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Drains until everything is delivered or a takeover begins. Returns false at the deadline.
-    async fn drain_until(&mut self, deadline: Instant, state: &mut DrainState) -> bool {
+    async fn drain_until(&mut self, deadline: &mut Deadline, state: &mut DrainState) -> bool {
         let turns = std::future::poll_fn(|cx| self.poll_drain(cx, state));
         // `unconstrained`, because a read that yields to other tasks would look like the end of the
         // input.
-        timeout_at(deadline, tokio::task::unconstrained(turns))
-            .await
-            .is_ok()
+        deadline.run(tokio::task::unconstrained(turns)).await.is_ok()
     }
 
     /// Whether the next connection has to wait for packets that are held up. Ending now would
@@ -410,7 +409,7 @@ impl<S: Stream> Connection<S> {
             self.socket.limit_unsent(mqtt_codec::PACKET_SIZE_MAX);
         }
         let farewell = write_rest(self.socket.stream(), &mut self.client.out, committed);
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
+        let _ = timeout_despite_stall(CLOSE_TIMEOUT, farewell).await;
         node.closing_connections.fetch_sub(1, Relaxed);
     }
 

@@ -5,13 +5,17 @@
 //! only when the process notices the end of the first.
 //!
 //! For example, a write has ten seconds, and the process stands still for a minute right after
-//! starting it. The write then still has five seconds.
+//! starting it. The write then still has five seconds. After a stall in the second half, the work
+//! once gets as much more time as the end was noticed late, but at most another half.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
+use transport::FULL_LINE_WAIT_MAX;
+
+use crate::base::times::DISK_CALL;
 
 /// The end of a time limit. Several steps of work may share it.
 #[derive(Clone, Copy, Debug)]
@@ -19,14 +23,17 @@ pub struct Deadline {
     next_check: Instant,
     /// The part of the limit that has not begun yet.
     rest: Duration,
+    /// The most time that a late check at the end may add.
+    grace: Duration,
 }
 
 impl Deadline {
     /// A deadline that no stall moves.
-    pub(crate) fn at(end: Instant) -> Self {
+    pub fn at(end: Instant) -> Self {
         Self {
             next_check: end,
             rest: Duration::ZERO,
+            grace: Duration::ZERO,
         }
     }
 
@@ -35,6 +42,7 @@ impl Deadline {
         Self {
             next_check: start + limit / 2,
             rest: limit / 2,
+            grace: limit / 2,
         }
     }
 
@@ -57,16 +65,40 @@ impl Deadline {
     }
 
     /// The time at which a task with a timer of its own has to call `has_passed` again.
-    pub(crate) fn next_check(self) -> Instant {
+    pub fn next_check(self) -> Instant {
         self.next_check
     }
 
     /// Whether the limit is over. If only its first half is, this call begins the second.
-    pub(crate) fn has_passed(&mut self, now: Instant) -> bool {
-        if self.next_check <= now {
-            *self = Self::at(now + self.rest);
+    pub fn has_passed(&mut self, now: Instant) -> bool {
+        let Some(late) = now.checked_duration_since(self.next_check) else {
+            return false;
+        };
+        let added = if self.rest.is_zero() {
+            late.min(std::mem::take(&mut self.grace))
+        } else {
+            std::mem::take(&mut self.rest)
+        };
+        self.next_check = now + added;
+        added.is_zero()
+    }
+
+    /// Like `has_passed`, for an exchange with another node that began at `start`. While a
+    /// saturated link delays it, the limit is extended, up to `FULL_LINE_WAIT_MAX` in all.
+    pub(crate) fn has_passed_on_free_line(
+        &mut self,
+        now: Instant,
+        start: Instant,
+        is_saturated: impl FnOnce() -> bool,
+    ) -> bool {
+        if !self.has_passed(now) {
+            return false;
         }
-        self.next_check <= now
+        let is_extended = now < start + FULL_LINE_WAIT_MAX && is_saturated();
+        if is_extended {
+            self.next_check = now + DISK_CALL;
+        }
+        !is_extended
     }
 
     /// Fixes the deadline at `latest`, or at its present end if that is earlier.
@@ -107,6 +139,16 @@ mod tests {
         deadline.shorten_to(start + 7 * SECOND);
         assert_eq!(end_s(deadline, 0), Some(7));
         assert_eq!(end_s(deadline, 60), Some(60));
+    }
+
+    #[test]
+    fn a_stall_in_the_second_half_is_made_up_for_once() {
+        let start = Instant::now();
+        for (noticed_s, end_s) in [(12, 14), (60, 65)] {
+            let mut deadline = Deadline::despite_stall(start, LIMIT);
+            let passed = [5, noticed_s, end_s - 1, 99].map(|at| deadline.has_passed(start + at * SECOND));
+            assert_eq!(passed, [false, false, false, true]);
+        }
     }
 
     #[tokio::test(start_paused = true)]

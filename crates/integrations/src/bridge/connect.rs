@@ -5,7 +5,6 @@ use std::num::NonZeroU16;
 use bytes::Bytes;
 use flotilla_client::net::{Accepted, Connection, HandshakeError, describe};
 use mqtt_codec::{ConnAck, Connect, ProtocolVersion, Publication, ReasonCode, Will};
-use tokio::time::timeout;
 
 use super::inbound;
 use super::settings::Settings;
@@ -144,7 +143,7 @@ async fn attempt(
             }
         }
     };
-    if let Ok(result) = timeout(settings.timeout, exchange).await {
+    if let Ok(result) = cluster::timeout_despite_stall(settings.timeout, exchange).await {
         return result;
     }
     *is_session_unknown |= is_open;

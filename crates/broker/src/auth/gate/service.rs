@@ -18,7 +18,7 @@ use hyper::header::CACHE_CONTROL;
 use hyper::{Request, StatusCode};
 use metrics::Counter;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::endpoint::Endpoint;
@@ -161,7 +161,7 @@ impl Service {
         if self.breaker.lock().is_open(self.clock.now_ms()) {
             return Err(ServiceError::Paused);
         }
-        let slot = timeout(
+        let slot = cluster::timeout_despite_stall(
             self.settings.timeout.get(),
             self.request_slots.turn(question.priority),
         );

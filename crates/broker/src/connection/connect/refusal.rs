@@ -201,7 +201,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 close(stream).await;
             }
         };
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
+        let _ = cluster::timeout_despite_stall(CLOSE_TIMEOUT, farewell).await;
     }
 }
 

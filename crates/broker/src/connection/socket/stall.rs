@@ -1,9 +1,13 @@
 //! Ends a connection that holds memory without moving while others wait for it: the client neither
 //! sends the rest of its packet, nor takes a large message.
 
+use std::time::Duration;
+
+use cluster::Deadline;
 use memory::{SESSION_READ_BYTES, Use};
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
+use tokio::time::Instant;
 
 use super::Socket;
 use super::upload::Upload;
@@ -11,14 +15,14 @@ use crate::connection::{Client, End};
 use crate::limits::refusal::Limited;
 
 /// A connection has stalled if it moves fewer bytes than `PROGRESS_BYTES` in this time.
-const STALL_MS: u64 = 10_000;
+const STALL: Duration = Duration::from_secs(10);
 const PROGRESS_BYTES: u32 = 16 << 10;
 
 /// The movement of bytes in one direction.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Progress {
-    /// End of the current period, or 0 if no memory is held.
-    until_ms: u64,
+    /// End of the current period, or `None` if no memory is held.
+    deadline: Option<Box<Deadline>>,
     bytes: u32,
 }
 
@@ -30,16 +34,25 @@ impl Progress {
     }
 
     /// Whether a period has ended in which memory was held, and too little has moved.
-    fn has_stalled(&mut self, holds: bool, now_ms: u64) -> bool {
-        let is_running = holds && self.until_ms != 0 && self.bytes < PROGRESS_BYTES;
-        if is_running && now_ms < self.until_ms {
+    fn has_stalled(&mut self, holds: bool, now: impl FnOnce() -> Instant) -> bool {
+        if !holds {
+            *self = Self::default();
             return false;
         }
-        *self = Self {
-            until_ms: if holds { now_ms + STALL_MS } else { 0 },
-            bytes: 0,
+        let now = now();
+        let has_stalled = match &mut self.deadline {
+            Some(deadline) if self.bytes < PROGRESS_BYTES => {
+                if !deadline.has_passed(now) {
+                    return false;
+                }
+                true
+            }
+            _ => false,
         };
-        is_running
+        let next = Deadline::despite_stall(now, STALL);
+        **self.deadline.get_or_insert_with(|| Box::new(next)) = next;
+        self.bytes = 0;
+        has_stalled
     }
 }
 
@@ -52,19 +65,21 @@ impl<S> Socket<S> {
         let is_expected = is_read || client.has_many_replies();
         let uploads = is_expected && self.upload.as_deref().is_some_and(Upload::is_reading);
         let is_awaited = |of: &Use| memory.account.pool(*of).waiting() > 0;
-        let detail = if self.received_bytes.has_stalled(uploads, client.steady)
+        let now = || client.node.instant_of(client.steady);
+        let detail = if self.received_bytes.has_stalled(uploads, now)
             && [Use::Reads, Use::Uploads].iter().any(is_awaited)
         {
             "the rest of a large packet has not arrived, and other clients wait for its memory"
         } else if self
             .sent_bytes
-            .has_stalled(client.out.len() > SESSION_READ_BYTES, client.steady)
+            .has_stalled(client.out.len() > SESSION_READ_BYTES, now)
             && memory.is_wanted()
         {
             "the client does not read its messages, and other clients wait for their memory"
         } else {
-            let periods = [self.received_bytes.until_ms, self.sent_bytes.until_ms];
-            return Ok(periods.into_iter().filter(|until_ms| *until_ms != 0).min());
+            let deadlines = [&self.received_bytes.deadline, &self.sent_bytes.deadline];
+            let next = deadlines.into_iter().flatten().map(|one| one.next_check()).min();
+            return Ok(next.map(|at| client.node.steady_ms_at(at)));
         };
         client.node.metrics.limited(Limited::Overload);
         Err(End::Protocol(ProtocolError::new(ReasonCode::ServerBusy, detail)))
@@ -75,13 +90,25 @@ impl<S> Socket<S> {
 mod tests {
     use super::*;
 
+    /// The first of these seconds at which a connection that holds memory has stalled.
+    fn stalls_at(seconds: impl IntoIterator<Item = u32>, bytes_per_check: usize) -> Option<u32> {
+        let start = Instant::now();
+        let mut progress = Progress::default();
+        assert!(!progress.has_stalled(false, || start));
+        seconds.into_iter().find(|second| {
+            progress.add(bytes_per_check);
+            progress.has_stalled(true, || start + Duration::from_secs(1) * *second)
+        })
+    }
+
     #[test]
     fn only_a_whole_period_with_memory_and_without_progress_is_a_stall() {
-        let mut progress = Progress::default();
-        assert!(!progress.has_stalled(false, 50_000) && !progress.has_stalled(true, 70_000));
-        progress.add(PROGRESS_BYTES as usize);
-        assert!(!progress.has_stalled(true, 80_000));
-        progress.add(100);
-        assert!(!progress.has_stalled(true, 89_999) && progress.has_stalled(true, 90_000));
+        assert_eq!(stalls_at(20..99, 100), Some(30));
+        assert_eq!(stalls_at(20..99, PROGRESS_BYTES as usize / 8), None);
+    }
+
+    #[test]
+    fn a_frozen_node_gives_its_client_more_time() {
+        assert_eq!(stalls_at([0].into_iter().chain(60..99), 100), Some(65));
     }
 }
