@@ -61,7 +61,7 @@ pub use ops::{
     RecoverError, Recovery, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus,
     ShardUnavailable, Status, SurvivingDisk, SurvivingTimer,
 };
-pub use raft::{BatchDone, DELIVERIES_MAX};
+pub use raft::{BatchDone, DELIVERIES_MAX, JOINED_BYTES_MAX};
 pub use room::{MemoryUse, Resource, Room, Verdict};
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};

@@ -20,9 +20,6 @@ use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::share::ShareGroup;
 
-/// Consecutive messages for a partition share a command up to this size.
-const SHARED_COMMAND_BYTES: usize = 16 << 10;
-
 /// A shared subscription as a destination.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupRoute {
@@ -112,7 +109,7 @@ impl Appending {
         let (Some(Action::Append(append)), Some(body)) = (&mut earlier.action, &mut earlier.body) else {
             return false;
         };
-        let fits = body.payload.len() + self.record.publication.len() <= SHARED_COMMAND_BYTES;
+        let fits = body.payload.len() + self.record.publication.len() <= cluster::JOINED_BYTES_MAX;
         // An outbox may resend a message, and the shard detects that for whole commands only.
         let has_source = append.source_shard.is_some() || self.append.source_shard.is_some();
         if earlier.stream != self.stream || !fits || has_source {

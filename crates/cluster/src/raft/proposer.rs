@@ -11,6 +11,7 @@
 //! On a busy node, commands may wait for a *round*: a common time at which all nodes propose.
 
 mod batch;
+mod commands;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,11 +28,11 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use transport::FULL_LINE_WAIT_MAX;
 
-use batch::{BYTES_MAX, Batch, COMMANDS_MAX, Proposal};
+use batch::{BYTES_MAX, Batch, Proposal};
+pub use commands::JOINED_BYTES_MAX;
+use commands::Joins;
 
-use crate::base::times::DISK_CALL;
 use crate::base::{Config, FaultInjection, ProposeError, fault};
 use crate::time::{Deadline, Timing};
 
@@ -107,6 +108,7 @@ struct InFlightEntry {
     entry: ProposedEntry,
     bytes: usize,
     waiting: Vec<(usize, BatchDone)>,
+    joins: Joins,
     made_at: Instant,
     deadline: Deadline,
     _reserved: Option<Reservation>,
@@ -162,14 +164,10 @@ impl Queue {
         let Some(oldest) = self.flights.front_mut() else {
             return false;
         };
-        if oldest.deadline.has_passed(now)
-            && now < oldest.made_at + FULL_LINE_WAIT_MAX
-            && !self.stopping
-            && target.is_link_saturated()
-        {
-            oldest.deadline = Deadline::at(now + DISK_CALL);
-        }
-        oldest.deadline.has_passed(now)
+        let is_excused = || !self.stopping && target.is_link_saturated();
+        oldest
+            .deadline
+            .has_passed_on_free_line(now, oldest.made_at, is_excused)
     }
 
     /// Takes the oldest proposals that fit into one entry.
@@ -307,7 +305,7 @@ impl Proposer {
 
     fn enqueue(&self, queue: &mut Queue, mut proposal: Proposal) {
         // A full entry gains nothing by waiting.
-        if queue.bytes + proposal.bytes >= BYTES_MAX || queue.waiting.len() >= COMMANDS_MAX {
+        if queue.bytes + proposal.bytes >= BYTES_MAX {
             proposal.timing = Timing::at_once();
         }
         let due = proposal.timing.due;
@@ -505,6 +503,7 @@ impl Proposer {
             waiting,
             ..
         } = queue.take_batch();
+        let (commands, joins) = commands.finish();
         let is_for_leader = commands.iter().all(is_for_leader);
         queue.sequence += 1;
         let number = EntryNumber {
@@ -549,6 +548,7 @@ impl Proposer {
             entry: entry.clone(),
             bytes,
             waiting,
+            joins,
             made_at: now,
             deadline,
             _reserved: queue.reserved.take(),
@@ -580,14 +580,13 @@ impl Proposer {
         queue.bytes -= flight.as_ref().map_or(0, |flight| flight.bytes);
         let has_work = !queue.waiting.is_empty() || queue.failed || queue.stopping;
         drop(queue);
-        if let Some(flight) = &flight {
-            self.commits.record(flight.made_at.elapsed());
-        }
         if has_work {
             self.changed.notify_one();
         }
-        let mut responses = responses.into_iter();
-        for (count, done) in flight.into_iter().flat_map(|flight| flight.waiting) {
+        let Some(flight) = flight else { return };
+        self.commits.record(flight.made_at.elapsed());
+        let mut responses = flight.joins.spread(responses).into_iter();
+        for (count, done) in flight.waiting {
             done(Ok(responses.by_ref().take(count).collect()));
         }
     }

@@ -100,7 +100,14 @@ async fn elects_itself_while_filling(faults: FaultInjection) -> bool {
     let store = LogStore::new(log.clone());
     let noting = store.flushed(|log, flushed| log.save_note(Note::RefillIndex, &100_u64, flushed));
     noting.await.unwrap();
-    let starting = RaftGroup::start(META_GROUP, log, Arc::new(Lagging::default()), None, volume, faults);
+    let starting = RaftGroup::start(
+        META_GROUP,
+        log,
+        Arc::new(Lagging::default()),
+        None,
+        volume,
+        faults,
+    );
     let group = starting.await.unwrap();
     let founding = proto::Membership {
         configs: vec![proto::Voters { ids: vec![1] }],

@@ -9,18 +9,23 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::BatchDone;
+use super::commands::Commands;
 use crate::base::ProposeError;
 use crate::raft::DELIVERIES_MAX;
 use crate::time::Timing;
 
-/// Maximum number of commands in an entry, unless a single proposal has more.
-pub(super) const COMMANDS_MAX: usize = 256;
 /// Maximum size of an entry, unless a single proposal is larger.
 pub(super) const BYTES_MAX: usize = 256 << 10;
 
+/// The memory that each waiting command counts for, beyond its encoded size.
+pub(super) const COMMAND_BYTES: usize = 64;
+
 /// The memory that waiting commands count for.
 pub(super) fn size_of(commands: &[ShardCommand]) -> usize {
-    commands.iter().map(|command| command.encoded_len() + 64).sum()
+    commands
+        .iter()
+        .map(|command| command.encoded_len() + COMMAND_BYTES)
+        .sum()
 }
 
 /// Commands of one caller.
@@ -103,7 +108,8 @@ fn fits(deliveries: usize, more: usize) -> bool {
 /// The proposals that share an entry.
 #[derive(Default)]
 pub(super) struct Batch {
-    pub(super) commands: Vec<ShardCommand>,
+    pub(super) commands: Commands,
+    /// The sum of the proposals' `bytes`. Joined commands take less in the entry.
     pub(super) bytes: usize,
     deliveries: usize,
     /// Whether one of the proposals has not waited for a round (group commit).
@@ -116,9 +122,8 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn has_room_for(&self, proposal: &Proposal) -> bool {
-        let has_room = self.commands.len() + proposal.commands.len() <= COMMANDS_MAX
-            && self.bytes + proposal.bytes <= BYTES_MAX
-            && fits(self.deliveries, proposal.deliveries);
+        let has_room =
+            self.commands.bytes() + proposal.bytes <= BYTES_MAX && fits(self.deliveries, proposal.deliveries);
         has_room || self.commands.is_empty()
     }
 
@@ -128,11 +133,7 @@ impl Batch {
         self.skips_round |= !proposal.timing.is_in_round;
         self.starts_rounds |= proposal.timing.starts_rounds;
         self.waiting.push((proposal.commands.len(), proposal.done));
-        if self.commands.is_empty() {
-            self.commands = proposal.commands;
-        } else {
-            self.commands.extend(proposal.commands);
-        }
+        self.commands.add(proposal.commands, proposal.bytes);
     }
 }
 
