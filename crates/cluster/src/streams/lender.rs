@@ -32,7 +32,6 @@ use storage::StorageError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
-use transport::FULL_LINE_WAIT_MAX;
 
 use super::ledger::{Ledger, MemberId, id_of};
 use super::lender_registry::LenderFacts;
@@ -43,7 +42,7 @@ use super::{Streams, reads};
 use crate::base::fault;
 use crate::raft::RaftGroup;
 use crate::shard::Shard;
-use crate::time::Clock;
+use crate::time::{Clock, Deadline};
 
 /// A member that is silent for this long loses its loans.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -67,6 +66,8 @@ pub(super) struct LoanRequest {
 struct LastRequest {
     node: NodeId,
     at: Instant,
+    /// The time limit for the next request.
+    deadline: Deadline,
     /// The channel for the answer, until the request is answered.
     reply: Option<oneshot::Sender<Records>>,
 }
@@ -84,7 +85,7 @@ pub(super) struct Lender {
     /// The client ids of connected members that have not sent this lender a request yet. They may
     /// hold loans of the previous leader, so lending waits for them until `report_deadline`.
     unreported_clients: BTreeSet<String>,
-    report_deadline: Instant,
+    report_deadline: Deadline,
     undeliverable: Undeliverable,
     pub(super) facts: Arc<Mutex<LenderFacts>>,
     /// Whether the ledger's blocked keys are valid. Lending pauses while they are not.
@@ -138,7 +139,7 @@ impl Lender {
             last_requests: BTreeMap::new(),
             cache: PageCache::default(),
             unreported_clients: unreported_clients.unwrap_or_default(),
-            report_deadline: Instant::now() + REPORT_TIMEOUT,
+            report_deadline: Deadline::despite_stall(Instant::now(), REPORT_TIMEOUT),
             undeliverable: Undeliverable::default(),
             facts: Arc::default(),
             knows_blocked_keys: false,
@@ -236,6 +237,10 @@ impl Lender {
         let Some((stream, partition)) = self.streams.partition_in(self.shard, self.stream) else {
             return;
         };
+        let mut growths = stream.growths.iter();
+        if growths.all(|growth| growth.finished_at_rewinds == Some(stream.rewinds)) {
+            self.facts.lock().known_keys = Arc::default();
+        }
         let known = self.definition.replace(Arc::clone(&stream));
         let requeued = stream.requeued_before(partition);
         if known.is_none_or(|known| known.requeued_before(partition).ne(requeued)) {
@@ -291,8 +296,13 @@ impl Lender {
         if leaves {
             answer(reply, Vec::new(), self.rewinds);
         } else {
-            let reply = Some(reply);
-            self.last_requests.insert(id, LastRequest { node, at, reply });
+            let request = LastRequest {
+                node,
+                at,
+                deadline: Deadline::despite_stall(at, MEMBER_TIMEOUT),
+                reply: Some(reply),
+            };
+            self.last_requests.insert(id, request);
         }
     }
 
@@ -300,14 +310,13 @@ impl Lender {
     /// time at which something ends, or `None` if there are no members.
     fn check_timeouts(&mut self) -> Option<Instant> {
         let now = Instant::now();
-        if now >= self.report_deadline {
+        if self.report_deadline.has_passed(now) {
             self.unreported_clients.clear();
         }
-        let is_silent = |last: &LastRequest| {
+        let is_silent = |last: &mut LastRequest| {
             // A member asks again only after its last answer, which a congested link may delay.
-            let is_on_the_way =
-                || now < last.at + FULL_LINE_WAIT_MAX && self.streams.local.links.is_excused(last.node);
-            now >= last.at + MEMBER_TIMEOUT && !is_on_the_way()
+            let is_on_the_way = || self.streams.local.links.is_excused(last.node);
+            last.deadline.has_passed_on_free_line(now, last.at, is_on_the_way)
         };
         for (id, _) in self.last_requests.extract_if(.., |_, last| is_silent(last)) {
             self.ledger.remove(&id);
@@ -322,17 +331,15 @@ impl Lender {
         let due = |last: &LastRequest| {
             if last.reply.is_some() {
                 last.at + POLL_TIMEOUT
-            } else if now < last.at + MEMBER_TIMEOUT {
-                last.at + MEMBER_TIMEOUT
             } else {
-                now + POLL_TIMEOUT
+                last.deadline.next_check()
             }
         };
         let due = self.last_requests.values().map(due).min()?;
         if self.unreported_clients.is_empty() {
             return Some(due);
         }
-        Some(due.min(self.report_deadline))
+        Some(due.min(self.report_deadline.next_check()))
     }
 
     /// Reads as many messages as the members have room for, and answers their requests. Returns

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::Streams;
 use super::lender::{Lender, LoanRequest, MEMBER_TIMEOUT};
+use super::predecessors::KnownKeys;
 use crate::raft::RaftGroup;
 use crate::shard::Shard;
 
@@ -31,6 +32,8 @@ pub(super) struct LenderFacts {
     /// Samples of the unfinished messages that later ones with the same key may overtake, oldest
     /// first. They reach back `SENT_AFTER`, and are taken only if the group has gained partitions.
     pub(super) overtakable: VecDeque<(Instant, Offsets)>,
+    /// The keys that were read for newer partitions. They are dropped once none of these waits.
+    pub(super) known_keys: Arc<tokio::sync::Mutex<KnownKeys>>,
 }
 
 impl LenderFacts {
@@ -72,6 +75,11 @@ impl Lenders {
                 _ => Offsets::default(),
             }
         })
+    }
+
+    /// The keys that a partition has read for its successors. Without a lender, they are not kept.
+    pub(super) fn known_keys(&self, shard: ShardId, stream: u64) -> Arc<tokio::sync::Mutex<KnownKeys>> {
+        self.read_facts(shard, stream, |facts| Arc::clone(&facts.known_keys))
     }
 
     /// Closes a lender's channel unless a request waits in it. Returns true if it was closed.

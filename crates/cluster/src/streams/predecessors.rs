@@ -9,12 +9,14 @@
 //! partition, too. So a worker that hangs holds up no more than it did before the growth. An answer
 //! counts only for the same number of *rewinds*, since a rewind makes finished messages open again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{ReadOpenKeys, Records, ShardId, Stream, StreamRecord, partition_request::Request};
 use cluster_state::Offsets;
+use foldhash::HashSet;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{Streams, reads};
@@ -125,6 +127,23 @@ impl Streams {
     }
 }
 
+/// The keys of the open messages that a predecessor has read. Its successors ask again and again,
+/// and each message is read only once for all of them.
+#[derive(Default)]
+pub(super) struct KnownKeys {
+    offsets: Offsets,
+    by_offset: BTreeMap<u64, u32>,
+}
+
+impl KnownKeys {
+    fn forget(&mut self, offsets: &Offsets) {
+        for range in offsets.ranges() {
+            self.by_offset.extract_if(range, |_, _| true).for_each(drop);
+        }
+        self.offsets.subtract(offsets);
+    }
+}
+
 /// Answers `ReadOpenKeys` as a predecessor. The `overtakable` messages do not count as open. If too
 /// many are open, `next` does not advance, and the asking partition keeps waiting.
 pub(super) async fn open_keys(
@@ -132,7 +151,9 @@ pub(super) async fn open_keys(
     stream: u64,
     read: ReadOpenKeys,
     overtakable: Offsets,
+    known: Arc<Mutex<KnownKeys>>,
 ) -> Option<Records> {
+    let mut known = known.lock().await;
     let mut asked = Offsets::default();
     asked.insert(read.from..read.end);
     let (open, rewinds) = group.machine.read(|state| {
@@ -148,18 +169,27 @@ pub(super) async fn open_keys(
     if open.len() > OPEN_MESSAGES_MAX {
         return Some(answer);
     }
-    let mut keys = BTreeSet::new();
+    known.forget(&asked.without(&open));
+    let unread = open.without(&known.offsets);
     for _ in 0..PAGES_PER_ANSWER {
-        let Some(run) = open.range_from(answer.next) else {
+        let Some(run) = unread.range_from(answer.next) else {
             answer.next = read.end;
             break;
         };
         let page = reads::page(&group.machine, stream, run.start).await;
         let page = page.inspect_err(|error| reads::log_failure(error, stream)).ok()?;
-        let records = page.records.iter().filter(|(offset, _)| open.contains(*offset));
-        keys.extend(records.map(|(_, record)| record.partition_key(read.is_keyed_by_topic)));
-        answer.next = page.next;
+        for (offset, record) in page.records.iter().filter(|(offset, _)| open.contains(*offset)) {
+            let key = record.partition_key(read.is_keyed_by_topic);
+            known.offsets.add(*offset);
+            known.by_offset.insert(*offset, key);
+        }
+        answer.next = page.next.max(answer.next);
     }
+    let answered = known
+        .by_offset
+        .range(read.from..answer.next.min(read.end).max(read.from));
+    let keys: HashSet<u32> = answered.map(|(_, key)| *key).collect();
     answer.keys.extend(keys);
+    answer.keys.sort_unstable();
     Some(answer)
 }

@@ -143,8 +143,9 @@ impl Streams {
             }
             Some(Request::Ends(_)) => Arc::clone(self).ends_here(slot.id, stream).boxed(),
             Some(Request::OpenKeys(read)) => {
-                predecessors::open_keys(group, stream, read, self.lenders.overtakable(slot.id, stream))
-                    .boxed()
+                let overtakable = self.lenders.overtakable(slot.id, stream);
+                let known = self.lenders.known_keys(slot.id, stream);
+                predecessors::open_keys(group, stream, read, overtakable, known).boxed()
             }
             None => std::future::ready(None).boxed(),
         };
