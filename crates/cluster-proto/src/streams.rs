@@ -77,7 +77,10 @@ impl Stream {
             .filter(|growth| growth.finished_at_rewinds != Some(self.rewinds));
         open.filter_map(move |growth| {
             let earlier = partition % growth.partitions_before as usize;
-            (earlier != partition).then(|| (earlier, growth.ends.get(earlier).copied()))
+            // After a recovery, the growth is sealed again. Its old ends lack the requeued messages.
+            let is_sealed = growth.phase() == Phase::Sealed;
+            let end = if is_sealed { growth.ends.get(earlier) } else { None };
+            (earlier != partition).then_some((earlier, end.copied()))
         })
     }
 

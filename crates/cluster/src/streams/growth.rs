@@ -126,8 +126,15 @@ impl Streams {
             let present = self.ask_ends(earlier, stream.id).await?;
             // After a recovery, the growth has ends already, which a partition may no longer reach.
             growth.ends.resize(earlier.len(), u64::MAX);
-            for (end, present) in growth.ends.iter_mut().zip(present) {
+            for (end, present) in growth.ends.iter_mut().zip(&present) {
                 *end = present.end.min(*end);
+            }
+            // A recovery also clears the requeued ranges, which the partitions still know.
+            for (partition, ends) in present.iter().enumerate() {
+                let first = stream.first_growth_of(partition);
+                if first.is_some_and(|first| first.partitions_before == growth.partitions_before) {
+                    note_requeued(&mut growth, partition, ends);
+                }
             }
             fault!(self.faults(), ignores_predecessors => growth.ends.fill(0));
             self.commit_phase(stream, &mut growth, Phase::Sealed).await?;
@@ -169,17 +176,9 @@ impl Streams {
             .ask_ends(&[stream.shards[partition]], stream.id)
             .await?
             .pop()?;
-        if ends.first_unfinished >= ends.moved_keys_end {
+        if !note_requeued(&mut growth, partition, &ends) {
             return Some(());
         }
-        let partition = partition as u32;
-        growth.requeued.retain(|range| range.partition != partition);
-        growth.requeued.push(RequeuedRange {
-            partition,
-            start: ends.moved_keys_start,
-            end: ends.moved_keys_end,
-        });
-        growth.finished_at_rewinds = None;
         let phase = growth.phase();
         self.commit_phase(&stream, &mut growth, phase).await
     }
@@ -240,6 +239,23 @@ impl Streams {
             ends
         }))
     }
+}
+
+/// Adds a partition's requeued messages with moved keys to its growth. Returns false if all are
+/// finished.
+fn note_requeued(growth: &mut Growth, partition: usize, ends: &Records) -> bool {
+    if ends.first_unfinished >= ends.moved_keys_end {
+        return false;
+    }
+    let partition = partition as u32;
+    growth.requeued.retain(|range| range.partition != partition);
+    growth.requeued.push(RequeuedRange {
+        partition,
+        start: ends.moved_keys_start,
+        end: ends.moved_keys_end,
+    });
+    growth.finished_at_rewinds = None;
+    true
 }
 
 /// Whether a growth has steps left. The readers of a stream keep their order by themselves.
