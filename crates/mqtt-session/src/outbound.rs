@@ -197,14 +197,15 @@ impl Outbound {
             .packet_ids
             .insert(packet_id.get());
         self.in_flight += 1;
+        self.window.sent(packet_id);
     }
 
     pub(crate) fn finish_lent(&mut self, puback: Acknowledgement) {
         let lent = self.lent.get_or_insert_default();
         lent.packet_ids.remove(&puback.packet_id.get());
+        self.window.acknowledged(puback.packet_id);
         lent.acknowledged.push(puback);
         self.in_flight -= 1;
-        self.window.acknowledged();
     }
 
     pub(crate) fn take_acknowledged(&mut self) -> impl Iterator<Item = Acknowledgement> {
@@ -264,6 +265,7 @@ impl Outbound {
             return;
         }
         self.in_flight += 1;
+        self.window.sent(packet_id);
         if packet_id == packet_id_of(sequence) {
             self.stages.push_back(stage);
         } else {
@@ -344,6 +346,7 @@ impl Outbound {
     }
 
     fn change_stage(&mut self, sequence: u64, stage: DeliveryStage, end: DeliveryEnd) {
+        let packet_id = self.packet_id(sequence);
         let place = sequence.checked_sub(self.base);
         let is_in_flight = match place.and_then(|place| self.stages.get_mut(place as usize)) {
             Some(slot) if *slot != DeliveryStage::Done => {
@@ -357,7 +360,7 @@ impl Outbound {
         };
         if is_in_flight && stage == DeliveryStage::Done {
             self.in_flight -= 1;
-            self.window.acknowledged();
+            self.window.acknowledged(packet_id);
             self.apart.take_if(|apart| apart.is_empty());
             self.forget_shared(sequence);
             self.finish(sequence, end);

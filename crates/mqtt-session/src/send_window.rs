@@ -8,9 +8,13 @@
 //! 2. If the client takes all that it is sent, and acknowledges nothing for three seconds, it may
 //!    be waiting for a full batch. The window then doubles every 0.8 seconds.
 //!
+//! A client has caught up when it has acknowledged the newest message. It may leave older ones open.
+//!
 //! A slow line brings acknowledgements in bursts, with seconds between them. A larger window would only
 //! fill its buffers, and lengthen those gaps. So a burst counts as spread over the gap before it, and
 //! after long gaps, the second rule waits longer.
+
+use mqtt_codec::PacketId;
 
 const PERIOD_MIN_MS: u32 = 1000;
 /// Longer than a first acknowledgement takes over NB-IoT.
@@ -24,14 +28,16 @@ pub(crate) struct SendWindow {
     size: u16,
     min: u16,
     max: u16,
+    /// The packet id of the newest message, until it is acknowledged.
+    newest: Option<PacketId>,
     /// Acknowledgements since the last call of `follow`.
     new_acknowledgements: u16,
     /// Acknowledgements in the current period, and in the one before it. Each period begins with one.
     in_period: u16,
     in_last_period: u16,
-    /// The time that the client last took from an empty window to its first acknowledgement.
+    /// The time that the client last took from having caught up to its next acknowledgement.
     response_ms: u32,
-    /// The time of the last acknowledgement, or of a later message into an empty window.
+    /// The time of the last acknowledgement, or of a later message to a client that had caught up.
     last_event_ms: u64,
     /// The age of the current period at that time.
     period_age_ms: u32,
@@ -45,7 +51,7 @@ pub(crate) struct SendWindow {
 /// The messages in flight, at the last call of `follow`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Flight {
-    Empty,
+    CaughtUp,
     /// None was acknowledged since the first was sent.
     Unanswered,
     Answered,
@@ -58,6 +64,7 @@ impl SendWindow {
             size: min,
             min,
             max,
+            newest: None,
             new_acknowledgements: 0,
             in_period: 0,
             in_last_period: 0,
@@ -66,7 +73,7 @@ impl SendWindow {
             period_age_ms: 0,
             longest_gap_ms: 0,
             doubles_at_ms: 0,
-            flight: Flight::Empty,
+            flight: Flight::CaughtUp,
         }
     }
 
@@ -82,7 +89,12 @@ impl SendWindow {
         self.min == self.max
     }
 
-    pub(crate) fn acknowledged(&mut self) {
+    pub(crate) fn sent(&mut self, packet_id: PacketId) {
+        self.newest = Some(packet_id);
+    }
+
+    pub(crate) fn acknowledged(&mut self, packet_id: PacketId) {
+        self.newest.take_if(|newest| *newest == packet_id);
         self.new_acknowledgements = self.new_acknowledgements.saturating_add(1);
     }
 
@@ -93,13 +105,13 @@ impl SendWindow {
 
     /// Applies the first rule.
     #[inline]
-    pub(crate) fn follow(&mut self, in_flight: usize, now_ms: u64) {
+    pub(crate) fn follow(&mut self, now_ms: u64) {
         if self.new_acknowledgements > 0 {
             self.follow_acknowledgements(now_ms);
         }
-        if in_flight == 0 {
-            self.flight = Flight::Empty;
-        } else if self.flight == Flight::Empty {
+        if self.newest.is_none() {
+            self.flight = Flight::CaughtUp;
+        } else if self.flight == Flight::CaughtUp {
             self.flight = Flight::Unanswered;
             self.note_event(now_ms);
             self.doubles_at_ms = now_ms + SILENCE_MS;
@@ -155,6 +167,7 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
+    use crate::outbound::packet_id_of;
 
     /// The most messages in flight during this time, from an endless queue. Each millisecond, the client
     /// gets the time and the times of its unacknowledged messages, and says how many it acknowledges.
@@ -163,20 +176,36 @@ mod tests {
         takes_all: bool,
         client: impl Fn(u64, &VecDeque<u64>) -> usize,
     ) -> usize {
+        most_in_flight_beside(0, until_ms, takes_all, client)
+    }
+
+    /// Like `most_in_flight`, beside this many older messages that the client never acknowledges.
+    fn most_in_flight_beside(
+        open: usize,
+        until_ms: u64,
+        takes_all: bool,
+        client: impl Fn(u64, &VecDeque<u64>) -> usize,
+    ) -> usize {
         let mut window = SendWindow::new(20, 1024);
         let mut sent = VecDeque::new();
+        let mut first = 0;
         let mut most = 0;
         for now_ms in 1..=until_ms {
             for _ in sent.drain(..client(now_ms, &sent)) {
-                window.acknowledged();
+                window.acknowledged(packet_id_of(first));
+                first += 1;
             }
-            window.follow(sent.len(), now_ms);
-            if window.doubles_at(sent.len()).is_some_and(|at_ms| at_ms <= now_ms) {
+            window.follow(now_ms);
+            let doubles_at = window.doubles_at(open + sent.len());
+            if doubles_at.is_some_and(|at_ms| at_ms <= now_ms) {
                 window.pass_deadline(takes_all, now_ms);
             }
-            sent.resize(window.size().max(sent.len()), now_ms);
-            window.follow(sent.len(), now_ms);
-            most = most.max(sent.len());
+            while open + sent.len() < window.size() {
+                window.sent(packet_id_of(first + sent.len() as u64));
+                sent.push_back(now_ms);
+            }
+            window.follow(now_ms);
+            most = most.max(open + sent.len());
         }
         most
     }
@@ -203,6 +232,15 @@ mod tests {
     }
 
     #[test]
+    fn a_client_that_acknowledges_in_batches_may_leave_messages_open() {
+        let client =
+            |now_ms: u64, sent: &VecDeque<u64>| usize::from(now_ms.is_multiple_of(2000)) * sent.len();
+        for open in [0, 1, 5] {
+            assert_eq!(most_in_flight_beside(open, 16_000, true, client), 1024, "{open}");
+        }
+    }
+
+    #[test]
     fn bursts_from_a_slow_line_do_not_open_the_window() {
         let client = |now_ms: u64, sent: &VecDeque<u64>| match now_ms {
             900 => 1,
@@ -215,7 +253,8 @@ mod tests {
     #[test]
     fn a_long_silence_before_a_burst_doubles_the_window_only_once() {
         let mut window = SendWindow::new(20, 1024);
-        window.follow(1, 0);
+        window.sent(packet_id_of(0));
+        window.follow(0);
         window.pass_deadline(true, 60_000);
         assert_eq!((window.size(), window.doubles_at(40)), (40, Some(60_800)));
     }

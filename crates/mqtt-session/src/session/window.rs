@@ -7,10 +7,9 @@ impl Session {
     /// True: the window has grown.
     #[inline]
     pub fn follow_client(&mut self, now_ms: u64) -> bool {
-        let in_flight = self.in_flight();
         let window = &mut self.outbound.window;
         let before = window.size();
-        window.follow(in_flight, now_ms);
+        window.follow(now_ms);
         window.size() > before
     }
 
