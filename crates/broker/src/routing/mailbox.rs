@@ -175,6 +175,15 @@ pub(crate) struct Flags {
     pub(crate) shed_to: Option<Waiting>,
 }
 
+impl Flags {
+    /// The first reason counts, except for a move: that may wait, and must not delay the others.
+    fn ask_to_close(&mut self, reason: Close) {
+        if matches!(self.close, None | Some(Close::Moving)) {
+            self.close = Some(reason);
+        }
+    }
+}
+
 /// Bytes of waiting messages: index 0 for QoS 0, and index 1 for QoS 1 and 2.
 pub(crate) type Waiting = [u64; 2];
 
@@ -412,6 +421,13 @@ impl Mailbox {
         (waiting, Arc::clone(inner.held.part()))
     }
 
+    /// Whether a message with QoS 1 or 2 waits here.
+    pub(crate) fn has_messages_above_qos_0(&self) -> bool {
+        let inner = self.inner.lock();
+        let mut events = inner.events.iter();
+        events.any(|event| event.is_message() && event.is_acknowledged())
+    }
+
     /// Asks the connection to drop what waits beyond these bytes.
     pub(crate) fn shed_to(&self, kept: Waiting) {
         self.caused_shortage.store(true, Relaxed);
@@ -453,14 +469,14 @@ impl Mailbox {
 
     pub(crate) fn close(&self, reason: Close) {
         self.change(|inner| {
-            inner.flags.close.get_or_insert(reason);
+            inner.flags.ask_to_close(reason);
         });
     }
 
     /// Closes the connection because another one has the client id.
     pub(crate) fn take_over(&self, by: Option<Successor>) {
         self.change(|inner| {
-            inner.flags.close.get_or_insert(Close::TakenOver);
+            inner.flags.ask_to_close(Close::TakenOver);
             if let Some(by) = by {
                 inner.taken_by.get_or_insert_with(|| Box::new(by));
             }

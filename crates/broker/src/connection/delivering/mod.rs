@@ -7,6 +7,7 @@
 //! dropped.
 
 mod behind;
+mod farewell;
 mod live;
 mod live_order;
 mod queue;
@@ -65,6 +66,8 @@ struct Work {
     live_order: Option<Box<LiveOrder>>,
     /// The measurement of the client's speed, while it has no room for shared messages.
     behind: Option<Box<behind::Period>>,
+    /// The wait for the last messages of a clean session that has to move.
+    farewell: Option<Box<farewell::Farewell>>,
     /// The current pages of retained messages for new subscriptions.
     retained: VecDeque<Delivery>,
     /// The number of messages in `retained` that go before the messages in the mailbox.
@@ -172,6 +175,7 @@ impl Delivering {
             client.session.window_deadline(),
             work.acknowledge_at,
             work.behind.as_ref().map(|period| period.ends_at),
+            work.farewell.as_ref().map(|farewell| farewell.period_ends_at),
         ];
         deadlines.into_iter().flatten().min()
     }
