@@ -424,6 +424,9 @@ pub struct Stream {
     /// The times that its partitions were multiplied, the oldest first. Since protocol 7.
     #[prost(message, repeated, tag = "17")]
     pub growths: ::prost::alloc::vec::Vec<Growth>,
+    /// The most unacknowledged messages of each member. 0: no limit. Since protocol 8.
+    #[prost(uint32, tag = "18")]
+    pub in_flight_max: u32,
 }
 /// A command of the meta group.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -519,6 +522,9 @@ pub struct DeclareStream {
     /// protocol 7.
     #[prost(bool, tag = "8")]
     pub may_grow: bool,
+    /// Absent: the group keeps its value, which is 0 at first. Since protocol 8.
+    #[prost(uint32, optional, tag = "9")]
+    pub in_flight_max: ::core::option::Option<u32>,
 }
 /// Deletes a stream with its messages, if it has this version.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

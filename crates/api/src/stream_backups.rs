@@ -35,6 +35,10 @@ pub struct SavedStream {
     /// request has `with_raise_qos_0`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub raise_qos_0: bool,
+    /// The most unacknowledged messages of each member. Absent without a limit, and unless the
+    /// request has `with_in_flight_max`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_flight_max: Option<u32>,
 }
 
 /// Selects the optional fields of the definitions in a backup.
@@ -44,6 +48,9 @@ pub struct SavedStreamsQuery {
     /// Includes `raise_qos_0`. It is left out by default, because `flotilla ctl` 0.2.0 refuses it.
     #[serde(default)]
     pub with_raise_qos_0: bool,
+    /// Includes `in_flight_max`. It is left out by default, because `flotilla ctl` 0.5.0 refuses it.
+    #[serde(default)]
+    pub with_in_flight_max: bool,
 }
 
 /// Selects a part of the messages of a stream or group.

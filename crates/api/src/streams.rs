@@ -83,6 +83,9 @@ pub struct StreamView {
     /// with QoS 1 or 2.
     #[serde(default)]
     pub raise_qos_0: bool,
+    /// The most unacknowledged messages of each member. 0: only the client's own window applies.
+    #[serde(default)]
+    pub in_flight_max: u32,
     /// Whether all partitions have answered. If not, the following numbers are too low.
     pub is_complete: bool,
     /// Stored messages.
@@ -114,6 +117,9 @@ pub struct StreamView {
     /// answers. Empty if that node has no such block.
     #[serde(default)]
     pub config_differences: Vec<ConfigDifference>,
+    /// Advice for a group whose work is divided unevenly. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suggestion: Option<String>,
 }
 
 /// A setting of a stream or group that differs between the cluster and its `[[streams]]` block.
@@ -177,6 +183,11 @@ pub struct StreamDeclaration {
     /// with QoS 1 or 2. True by default, unless it was declared before all nodes ran version 0.3.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raise_qos_0: Option<bool>,
+    /// The most unacknowledged messages of each member of a group. 0, the default: only the client's
+    /// own window applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(maximum = 65535)]
+    pub in_flight_max: Option<u32>,
 }
 
 /// The new position of a group.

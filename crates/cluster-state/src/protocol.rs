@@ -27,6 +27,8 @@ pub const REPEATED_COUNTS: u32 = 7;
 pub const ROOM: u32 = 8;
 /// Stored rules can have the conditions `tenant=*` and `no-tenant`.
 pub const ANY_TENANT: u32 = 8;
+/// A group can limit the messages in flight to each member.
+pub const GROUP_WINDOWS: u32 = 8;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

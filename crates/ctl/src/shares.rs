@@ -38,6 +38,10 @@ pub(crate) enum SharesCommand {
         /// Default: `true`, unless the group was declared before all nodes ran version 0.3.0.
         #[arg(long, value_name = "BOOL")]
         raise_qos_0: Option<bool>,
+        /// The most unacknowledged messages of each member, for jobs that take long. Default: 0,
+        /// which leaves it to the client's own window.
+        #[arg(long, value_name = "COUNT")]
+        in_flight_max: Option<u16>,
         #[command(flatten)]
         storage: StorageFlags,
     },
@@ -75,11 +79,13 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, SharesCommand>) -> any
             keep_for,
             deliveries_max,
             raise_qos_0,
+            in_flight_max,
             storage,
         } => {
             let declaration = StreamDeclaration {
                 deliveries_max: *deliveries_max,
                 raise_qos_0: *raise_qos_0,
+                in_flight_max: in_flight_max.map(u32::from),
                 ..storage.declaration(&group.name, *keep_for)
             };
             streams::declare(ctl, &declaration)
@@ -128,7 +134,13 @@ fn details(group: &StreamView) -> String {
     known.extend(storage_facts(group));
     known.push(("deliveries max", cell(&group.deliveries_max)));
     known.push(("raise QoS 0", cell(&group.raise_qos_0)));
+    let in_flight_max = match group.in_flight_max {
+        0 => "no limit".to_owned(),
+        count => cell(&count),
+    };
+    known.push(("in flight max", in_flight_max));
     known.extend(streams::difference_facts(group));
+    known.extend(group.suggestion.iter().map(|text| ("suggestion", cell(text))));
     facts(&known)
 }
 

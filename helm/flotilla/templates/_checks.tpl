@@ -149,6 +149,8 @@
 {{- fail (printf "%s.filters: the stream %q needs topic filters, such as [\"sensors/#\"]" $path .name) -}}
 {{- else if .deliveries_max -}}
 {{- fail (printf "%s.deliveries_max: has no effect for the stream %q, since only groups have dead letters" $path .name) -}}
+{{- else if hasKey $stream "in_flight_max" -}}
+{{- fail (printf "%s.in_flight_max: has no effect for the stream %q, since it is a setting of groups" $path .name) -}}
 {{- else if hasKey $stream "raise_qos_0" -}}
 {{- fail (printf "%s.raise_qos_0: has no effect for the stream %q, since it is a setting of groups" $path .name) -}}
 {{- end -}}

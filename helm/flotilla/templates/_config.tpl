@@ -230,6 +230,7 @@ streams:
   - bytes_max
   - deliveries_max
   - raise_qos_0
+  - in_flight_max
 overload:
   - memory_max
 admin:

@@ -34,3 +34,4 @@ mod strangers;
 mod takeover;
 mod wills;
 mod wiped;
+mod workers;

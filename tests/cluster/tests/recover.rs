@@ -10,7 +10,7 @@ use storage::{GroupId, LogOptions, RaftLog};
 use test_cluster::*;
 use tokio::task::block_in_place;
 
-fn recover(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output> {
+pub(crate) fn recover(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output> {
     let mut command = harness::flotilla(cluster.admin_addr(node))?;
     command
         .arg("recover")

@@ -272,7 +272,12 @@ function detailCards(one) {
   return h(
     'div',
     { class: 'half' },
-    card('Members', hint('most unfinished messages first'), rows(MEMBER_COLUMNS, members, nobody)),
+    card(
+      'Members',
+      hint('most unfinished messages first'),
+      one.suggestion && body(banner('warn', prose(one.suggestion))),
+      rows(MEMBER_COLUMNS, members, nobody),
+    ),
     settings,
   );
 }
@@ -286,6 +291,7 @@ export function storageFacts(one) {
     Stored: `${counted(one.messages, 'message')} (${bytes(one.bytes)})`,
     'Size limit': one.bytes_max ? bytes(one.bytes_max) : 'only the disk',
     'Kept for': isGroup ? `until finished${keptFor ? `, at least ${keptFor}` : ''}` : (keptFor ?? 'no limit'),
+    'In flight': one.in_flight_max > 0 && `at most ${whole(one.in_flight_max)} for each worker`,
     Dropped: whole(one.dropped_total),
     'Dead letters': isGroup && `${whole(one.dead_letters)} (after ${one.deliveries_max} failed deliveries)`,
   };

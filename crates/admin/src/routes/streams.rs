@@ -53,7 +53,11 @@ async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<Str
     let now_ms = operator.now_ms();
     let wanted = all.iter().filter(|status| is_wanted(&status.stream));
     let view = |status: &StreamStatus| {
-        stream_view(status, (this.process.config_differences)(&status.stream), now_ms)
+        let mut view = stream_view(status, (this.process.config_differences)(&status.stream), now_ms);
+        if status.stream.is_shared() && operator.cluster().streams().members_take_turns() {
+            view.suggestion = suggest_in_flight_max(&view);
+        }
+        view
     };
     let streams: Vec<_> = wanted.map(view).collect();
     match name {
@@ -89,7 +93,8 @@ async fn declare_stream(
     let stream = stream.map_err(|error| failure(&name, &error))?;
     info!(target: "audit", event = "stream declared", name = ?name, filters = ?stream.filters,
         keep_for_s = stream.keep_for_ms / 1000, bytes_max = stream.bytes_max,
-        deliveries_max = stream.deliveries_max, raise_qos_0 = stream.raises_qos_0);
+        deliveries_max = stream.deliveries_max, raise_qos_0 = stream.raises_qos_0,
+        in_flight_max = stream.in_flight_max);
     let doubts = stream
         .filters
         .iter()
@@ -145,6 +150,7 @@ fn declaration_of(request: StreamDeclaration, present: &Stream) -> Result<Declar
         bytes_max: request.bytes_max.unwrap_or(present.bytes_max),
         deliveries_max: request.deliveries_max.unwrap_or(deliveries_max),
         raises_qos_0: request.raise_qos_0,
+        in_flight_max: request.in_flight_max,
         ..DeclareStream::default()
     })
 }
@@ -193,6 +199,7 @@ fn stream_view(status: &StreamStatus, config_differences: Vec<ConfigDifference>,
         bytes_max: stream.bytes_max,
         deliveries_max: stream.deliveries_max,
         raise_qos_0: stream.raises_qos_0,
+        in_flight_max: stream.in_flight_max,
         is_complete: status.partitions.iter().all(Option::is_some),
         messages: sum(|facts| facts.messages),
         bytes: sum(|facts| facts.bytes),
@@ -206,7 +213,32 @@ fn stream_view(status: &StreamStatus, config_differences: Vec<ConfigDifference>,
         finished_per_second: rate(|facts| facts.finished_per_second),
         members: member_views(answered()),
         config_differences,
+        suggestion: None,
     }
+}
+
+/// Suggests `in_flight_max` if some members have held nearly the whole backlog for a while, and
+/// another has nothing to do.
+fn suggest_in_flight_max(group: &StreamView) -> Option<String> {
+    const HELD_MIN: u64 = 10;
+    const AGE_SECONDS_MIN: u64 = 5;
+    let busiest = group.members.iter().max_by_key(|member| member.unfinished)?;
+    let held: u64 = group.members.iter().map(|member| member.unfinished).sum();
+    let is_idle = |member: &GroupMemberView| member.unfinished == 0 && member.declined == 0;
+    let is_uneven = group.in_flight_max == 0
+        && busiest.unfinished >= HELD_MIN
+        && held * 5 >= group.backlog * 4
+        && group.oldest_age_seconds >= Some(AGE_SECONDS_MIN)
+        && group.members.iter().any(is_idle);
+    is_uneven.then(|| {
+        format!(
+            "{:?} holds {} of {} messages while another worker is idle: if jobs take long, limit each \
+             worker with `flotilla ctl shares declare NAME --in-flight-max 2`, and reconnect that one",
+            busiest.client_id,
+            busiest.unfinished,
+            group.backlog.max(held)
+        )
+    })
 }
 
 fn kind_of(stream: &Stream) -> StreamKind {
@@ -308,5 +340,34 @@ mod tests {
         assert_eq!((view.backlog, view.oldest_age_seconds), (12, Some(6)));
         assert_eq!((view.members.len(), view.members[0].unfinished), (1, 3));
         assert!(!view.is_complete);
+    }
+
+    #[test]
+    fn a_limit_is_suggested_only_while_a_worker_lacks_what_another_holds() {
+        let is_suggested = |backlog, age_ms: u64, held: [u64; 2]| {
+            let member = |(unfinished, client): (u64, &str)| MemberLoans {
+                client: client.to_owned(),
+                unfinished,
+                declined: 0,
+            };
+            let facts = PartitionFacts {
+                backlog,
+                oldest_ms: 60_000 - age_ms,
+                members: held.into_iter().zip(["a", "b"]).map(member).collect(),
+                ..PartitionFacts::default()
+            };
+            let status = StreamStatus {
+                stream: Arc::default(),
+                partitions: vec![Some(facts)],
+            };
+            suggest_in_flight_max(&stream_view(&status, Vec::new(), 60_000)).is_some()
+        };
+        assert!(is_suggested(300, 9000, [0, 298]));
+        assert!(!is_suggested(300, 9000, [150, 150]), "both are busy");
+        assert!(
+            !is_suggested(300, 9000, [0, 20]),
+            "messages are left for the other"
+        );
+        assert!(!is_suggested(300, 100, [0, 300]), "a burst");
     }
 }

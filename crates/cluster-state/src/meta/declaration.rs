@@ -53,6 +53,17 @@ pub fn declaration_problems(name: &str, declare: &DeclareStream) -> Vec<(&'stati
             format!("{name:?} is not a group: leave out raise_qos_0"),
         ));
     }
+    match declare.in_flight_max {
+        Some(_) if !is_group => problems.push((
+            "in_flight_max",
+            format!("{name:?} is not a group: leave out in_flight_max"),
+        )),
+        Some(count) if count > u16::MAX.into() => problems.push((
+            "in_flight_max",
+            format!("in_flight_max is {count}: use 1 to 65535, or 0 for no limit"),
+        )),
+        _ => {}
+    }
     problems
 }
 

@@ -247,6 +247,9 @@ impl MetaState {
         if let Some(raises_qos_0) = declare.raises_qos_0 {
             stream.raises_qos_0 = raises_qos_0;
         }
+        if let Some(in_flight_max) = declare.in_flight_max {
+            stream.in_flight_max = in_flight_max;
+        }
         stream.deliveries_max = match declare.deliveries_max {
             0 if stream.is_group() => Stream::DELIVERIES_DEFAULT,
             count => count,

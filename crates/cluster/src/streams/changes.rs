@@ -40,6 +40,13 @@ impl Streams {
         if declare.is_keyed_by_topic.is_none() && self.defaults_to_topic_key(name) {
             declare.is_keyed_by_topic = Some(true);
         }
+        if !self.meta.uses_protocol(protocol::GROUP_WINDOWS)
+            && declare.in_flight_max.take().is_some_and(|count| count > 0)
+        {
+            return Err(StreamError::Conflict(format!(
+                "{name:?}: in_flight_max needs version 0.6.0 on all nodes: finish the upgrade first"
+            )));
+        }
         declare.may_grow = self.meta.uses_protocol(protocol::GROWING_STREAMS);
         if let Some((known, wanted)) = self.find(name).zip(declare.partitions) {
             let present = known.shards.len() as u32;

@@ -24,6 +24,7 @@ pub(super) fn declaration(block: &Stream) -> DeclareStream {
         bytes_max: block.bytes_max.get(),
         deliveries_max: block.deliveries_max.unwrap_or(0),
         raises_qos_0: block.raise_qos_0,
+        in_flight_max: block.in_flight_max,
         ..DeclareStream::default()
     }
 }
@@ -54,6 +55,8 @@ pub(super) fn due_declaration(
         partitions: changed(old.partitions, new.partitions).flatten(),
         is_keyed_by_topic: changed(old.is_keyed_by_topic, new.is_keyed_by_topic).flatten(),
         raises_qos_0: changed(old.raises_qos_0, new.raises_qos_0).flatten(),
+        // Removing the key removes the limit.
+        in_flight_max: changed(old.in_flight_max, new.in_flight_max).map(Option::unwrap_or_default),
         ..new
     })
 }
@@ -71,6 +74,7 @@ pub(super) fn differences(block: &Stream, present: &proto::Stream) -> Vec<Config
         block
             .deliveries_max
             .get_or_insert(proto::Stream::DELIVERIES_DEFAULT);
+        block.in_flight_max.get_or_insert(0);
     }
     let keys_of = |block| Table::try_from(block).unwrap_or_default();
     let in_cluster = keys_of(block_of(present));
@@ -109,6 +113,7 @@ fn block_of(stream: &proto::Stream) -> Stream {
     if stream.is_group() {
         block.deliveries_max = Some(stream.deliveries_max);
         block.raise_qos_0 = Some(stream.raises_qos_0);
+        block.in_flight_max = Some(stream.in_flight_max);
     } else {
         block.filters.clone_from(&stream.filters);
     }
@@ -137,6 +142,16 @@ mod tests {
             deliveries_max: 5,
             ..proto::Stream::default()
         }
+    }
+
+    #[test]
+    fn removing_in_flight_max_from_a_block_removes_the_limit() {
+        let limited = block("in_flight_max = 2");
+        let due = |new, old| due_declaration(new, Some(old), Some(&changed_group())).unwrap();
+        let (plain, kept_longer) = (block(""), block("in_flight_max = 2\nkeep_for = '1h'"));
+        assert_eq!(due(&limited, &plain).in_flight_max, Some(2));
+        assert_eq!(due(&kept_longer, &limited).in_flight_max, None);
+        assert_eq!(due(&plain, &limited).in_flight_max, Some(0));
     }
 
     #[test]

@@ -227,6 +227,24 @@ fn group_of_a_backup_without_raise_qos_0_keeps_the_qos_of_its_messages() {
     assert_eq!(ctl_json(&new, "shares show GROUP")["raise_qos_0"], false);
 }
 
+#[test]
+fn in_flight_max_outlasts_other_declarations_and_a_restore() {
+    let old = start();
+    ctl(&old, "shares declare GROUP");
+    let backup = ctl(&old, "sessions backup");
+    assert!(
+        !backup.contains("in_flight_max"),
+        "0.5.0 would refuse it: {backup}"
+    );
+    ctl(&old, "shares declare GROUP --in-flight-max 2");
+    ctl(&old, "shares declare GROUP --keep-for 1h");
+    let new = start();
+    restore(new.admin_addr(), &ctl(&old, "sessions backup")).unwrap();
+    assert_eq!(ctl_json(&new, "shares show GROUP")["in_flight_max"], 2);
+    ctl(&new, "shares declare GROUP --in-flight-max 0");
+    assert_eq!(ctl_json(&new, "shares show GROUP")["in_flight_max"], 0);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_is_restored_into_its_own_cluster_only_after_its_deletion() {
     let broker = start();

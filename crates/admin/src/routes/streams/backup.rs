@@ -54,6 +54,7 @@ async fn save_streams(this: ThisNode, Query(query): Query<SavedStreamsQuery>) ->
             bytes_max: stream.bytes_max,
             deliveries_max,
             raise_qos_0: query.with_raise_qos_0 && stream.raises_qos_0,
+            in_flight_max: Some(stream.in_flight_max).filter(|count| query.with_in_flight_max && *count > 0),
         }
     };
     let items = operator
@@ -391,6 +392,7 @@ async fn target_of(
                 bytes_max: saved.bytes_max,
                 deliveries_max: saved.deliveries_max,
                 raises_qos_0: saved.name.starts_with("$share/").then_some(saved.raise_qos_0),
+                in_flight_max: saved.in_flight_max,
                 ..DeclareStream::default()
             };
             let declared = operator.cluster().streams().declare(&saved.name, declaration);

@@ -56,6 +56,8 @@ pub(super) struct Membership {
     /// Messages that are not sent yet, with the time of their arrival.
     unsent: VecDeque<(u64, Loan)>,
     unsent_bytes: usize,
+    /// The number of messages that have left `unsent`, and have not ended yet.
+    in_flight: usize,
     finish_rate: FinishRate,
     commit_at: Option<u64>,
     /// The period in which only one of the partitions with a backlog is asked: see `HEAD_START_MS`.
@@ -125,6 +127,7 @@ impl Membership {
             partitions: Vec::new(),
             unsent: VecDeque::new(),
             unsent_bytes: 0,
+            in_flight: 0,
             finish_rate: FinishRate::default(),
             commit_at: None,
             head_start: None,
@@ -217,18 +220,40 @@ impl Membership {
         self.name_hash + loan.offset * partitions + loan.partition as u64
     }
 
-    pub(super) fn peek(&self) -> Option<&Loan> {
-        self.unsent.front().map(|(_, loan)| loan)
+    /// The number of further messages that the group's `in_flight_max` allows.
+    pub(super) fn quota(&self) -> usize {
+        match self.stream.as_ref().map_or(0, |stream| stream.in_flight_max) {
+            0 => u16::MAX.into(),
+            limit => (limit as usize).saturating_sub(self.in_flight),
+        }
+    }
+
+    /// Whether the messages of a topic have a common order, whoever has published them.
+    pub(super) fn keeps_order_of_topics(&self) -> bool {
+        let strategy = self.borrower.node.dispatcher.share_policy.strategy;
+        let is_keyed_by_topic = self
+            .stream
+            .as_ref()
+            .is_some_and(|stream| stream.is_keyed_by_topic);
+        is_keyed_by_topic || strategy == config::SharedStrategy::HashTopic
+    }
+
+    /// The unsent message at a position, if the group allows another one in flight.
+    pub(super) fn peek_at(&self, position: usize) -> Option<&Loan> {
+        if self.quota() == 0 {
+            return None;
+        }
+        self.unsent.get(position).map(|(_, loan)| loan)
     }
 
     pub(super) fn wants_turn(&self) -> bool {
-        !self.unsent.is_empty() || self.needs_refetch
+        (!self.unsent.is_empty() || self.needs_refetch) && self.quota() > 0
     }
 
     /// Returns true if the other subscriptions have to wait while this one refetches. Call it when
     /// this membership's turn has come: the first call starts the time limit.
     pub(super) fn keeps_turn(&mut self, steady: u64) -> bool {
-        let is_fetching = self.unsent.is_empty() && self.needs_refetch;
+        let is_fetching = self.unsent.is_empty() && self.wants_turn();
         if is_fetching {
             self.turn_ends_at.get_or_insert(steady + REFETCH_MS);
         }
@@ -240,8 +265,10 @@ impl Membership {
         self.turn_ends_at = None;
     }
 
-    pub(super) fn pop(&mut self) -> Option<Loan> {
-        let (_, loan) = self.unsent.pop_front()?;
+    /// Takes an unsent message. The caller must pass it to `end` or `refuse` later.
+    pub(super) fn take_at(&mut self, position: usize) -> Option<Loan> {
+        let (_, loan) = self.unsent.remove(position)?;
+        self.in_flight += 1;
         self.is_held_back = false;
         self.unsent_bytes -= loan.record.publication.len();
         self.partitions[loan.partition].last_served = self.request_count;
@@ -268,7 +295,10 @@ impl Membership {
 
     /// Records what has become of a message.
     pub(super) fn end(&mut self, loan: &Loan, outcome: LoanOutcome) {
-        self.finish_rate.present += usize::from(outcome != LoanOutcome::Returned);
+        if outcome != LoanOutcome::Returned {
+            self.finish_rate.present += 1;
+            self.in_flight -= 1;
+        }
         self.has_declined |= outcome == LoanOutcome::Declined;
         if let Some(partition) = lender_of(&mut self.partitions, loan) {
             // A reader moves past a message that it cannot send: no other member would take it.
@@ -287,6 +317,7 @@ impl Membership {
             return self.end(loan, LoanOutcome::Finished);
         }
         self.finish_rate.present += 1;
+        self.in_flight -= 1;
         if let Some(partition) = lender_of(&mut self.partitions, loan) {
             partition.dead_letter(&self.borrower, loan, answer);
         }
@@ -316,7 +347,8 @@ impl Membership {
             cx.waker().wake_by_ref();
         }
         // Even without room, a membership needs one message to compete for a turn.
-        let target_min = usize::from(has_rivals && !self.needs_refetch);
+        let target_min = usize::from(has_rivals && !self.needs_refetch && self.quota() > 0);
+        let room = room.min(self.quota());
         let target = if self.is_retiring {
             0
         } else {

@@ -80,9 +80,9 @@ impl Borrowing {
         let mut count = 0;
         while count < count_max && self.may_send_loan(client, delivering) {
             let membership = &mut self.memberships[index];
-            let Some(next) = membership.peek() else { break };
+            let Some(next) = membership.peek_at(0) else { break };
             let in_flight = self.in_flight.len();
-            let window = in_flight + client.session.lend_quota();
+            let window = in_flight + client.session.lend_quota().min(membership.quota());
             let send_mode = self
                 .suspicion
                 .send_mode(next.failures, in_flight, window, client.steady);
@@ -95,7 +95,7 @@ impl Borrowing {
             let stored = decode(&next.record)?;
             if stored.qos.min(membership.grant.qos as u32) == 2 {
                 self.begin_transfer(client, index, count_max)?;
-            } else if let Some(mut loan) = membership.pop() {
+            } else if let Some(mut loan) = membership.take_at(0) {
                 loan.was_sent_alone = send_mode == SendMode::Alone;
                 self.send_loan(client, delivering, index, loan, &stored);
             }

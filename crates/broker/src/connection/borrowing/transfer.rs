@@ -7,6 +7,9 @@
 //!
 //! A persistent session gets the message in its queue, through the outbox of the partition's shard.
 //! A session in memory gets it directly. A connection commits one transfer at a time.
+//!
+//! A transfer takes a replicated write, so it passes over the QoS 1 messages between those with
+//! QoS 2. Later messages with the same publisher stay behind too, which keeps its order.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,12 +17,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cluster::proto::{self, ShardCommand, partition_command::Action, shard_response::Response};
+use cluster::proto::{self, Publication, ShardCommand, partition_command::Action, shard_response::Response};
 use cluster::{ProposeError, ShardId, fault};
+use foldhash::HashSet;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use mqtt_session::Delivery;
 
+use super::membership::Membership;
 use super::partition::LoanOutcome;
 use super::sending::{decode, delivery_of};
 use super::{Borrower, Borrowing, Loan};
@@ -49,6 +54,42 @@ pub(super) struct Transfer {
     sequences: Range<u64>,
 }
 
+/// The unsent messages that a transfer has passed over.
+#[derive(Default)]
+struct Passed {
+    count: usize,
+    publisher_keys: HashSet<u32>,
+    /// Only for a group that keeps the order of each topic.
+    topic_keys: HashSet<u32>,
+}
+
+impl Passed {
+    /// Takes the next QoS 2 message that may overtake all passed ones, with its partition's shard.
+    fn take_next(
+        &mut self,
+        membership: &mut Membership,
+    ) -> Result<Option<(Loan, Publication, ShardId)>, End> {
+        while let Some((next, stream)) = membership.peek_at(self.count).zip(membership.stream.as_ref()) {
+            let record = &next.record;
+            if !self.publisher_keys.contains(&record.publisher_key)
+                && !self.topic_keys.contains(&record.topic_key)
+            {
+                let stored = decode(record)?;
+                if stored.qos == 2 {
+                    let shard = stream.shard(next.partition);
+                    return Ok(membership.take_at(self.count).map(|loan| (loan, stored, shard)));
+                }
+            }
+            self.count += 1;
+            self.publisher_keys.insert(record.publisher_key);
+            if membership.keeps_order_of_topics() {
+                self.topic_keys.insert(record.topic_key);
+            }
+        }
+        Ok(None)
+    }
+}
+
 impl Borrowing {
     pub(super) fn is_transferring(&self) -> bool {
         self.transfers
@@ -56,8 +97,8 @@ impl Borrowing {
             .is_some_and(|transfer| transfer.commit.is_some())
     }
 
-    /// Transfers the leading QoS 2 messages of a subscription, as far as the client's window and
-    /// its network link have room.
+    /// Transfers the unsent QoS 2 messages of a subscription, as far as the client's window and its
+    /// network link have room.
     pub(super) fn begin_transfer(
         &mut self,
         client: &Client,
@@ -71,18 +112,13 @@ impl Borrowing {
         let name: Arc<str> = (*membership.name).into();
         let persistent = client.session.is_durable();
         let mut bytes = 0;
+        let mut passed = Passed::default();
         // A slow link does not limit a persistent session, whose messages can wait in its queue.
         while loans.len() < count_max.min(client.session.lend_quota())
             && (persistent || bytes < client.line_room as usize)
-            && let Some(next) = membership.peek()
+            && let Some((loan, stored, shard)) = passed.take_next(membership)?
         {
-            let stored = decode(&next.record)?;
             bytes += stored.topic.len() + stored.payload.len();
-            let shard = match &membership.stream {
-                Some(stream) if stored.qos == 2 => stream.shard(next.partition),
-                _ => break,
-            };
-            let Some(loan) = membership.pop() else { break };
             let delivery = delivery_of(client, membership, &stored);
             let Some(delivery) = delivery.filter(|delivery| client.session.accepts_size(delivery)) else {
                 membership.end(&loan, LoanOutcome::Declined);
@@ -161,7 +197,7 @@ impl Borrowing {
         else {
             return Vec::new();
         };
-        match tokio::time::timeout(END_TIMEOUT, commit).await {
+        match cluster::timeout_despite_stall(END_TIMEOUT, commit).await {
             Ok(Ok(Transferred { is_won, .. })) => transfer.take_won(&is_won),
             _ => {
                 let Borrower { node, client, .. } = &*self.borrower;
