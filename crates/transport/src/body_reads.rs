@@ -1,5 +1,7 @@
 //! Reads the bodies of cuts from the node that has made them, piece by piece.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use cluster_proto::{Cut, ReadBody, call_request, call_response, failed};
 use futures_util::future::try_join_all;
@@ -56,7 +58,7 @@ impl Node {
             is_line_full,
         });
         let answer = self.bulk.call(&self.peer, request, PIECE_TIMEOUT).await?;
-        room.finish(asked.elapsed().saturating_sub(self.round_trip()));
+        room.finish(asked.elapsed().saturating_sub(self.round_trip()), Duration::ZERO);
         if is_line_full {
             self.peer.line.note_full();
         }

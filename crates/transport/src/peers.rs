@@ -385,7 +385,12 @@ impl Peers {
         let within = within + 2 * round_trip + transfer;
         let answer = node.bulk.call(&node.peer, body, within).await;
         if matches!(answer, Ok(_) | Err(PeerError::Late | PeerError::Lost(_))) {
-            room.finish(begun.elapsed().saturating_sub(round_trip));
+            let stored_in_ms = match &answer {
+                Ok(call_response::Body::AppendEntries(answer)) => answer.stored_in_ms,
+                _ => 0,
+            };
+            let took = begun.elapsed().saturating_sub(round_trip);
+            room.finish(took, Duration::from_millis(stored_in_ms.into()));
         }
         answer
     }

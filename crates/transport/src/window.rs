@@ -81,9 +81,13 @@ impl PeerWindow {
 impl WindowPermit<'_> {
     /// Adapts the limit to the time that the request took, without the link's round trip. The limit
     /// grows only while it is in use.
-    pub(crate) fn finish(self, took: Duration) {
+    ///
+    /// `on_disk` is the part of that time in which the peer waited for its disk. A sync takes about
+    /// as long for many bytes as for few, so only the rest grows with the bytes in flight.
+    pub(crate) fn finish(self, took: Duration, on_disk: Duration) {
         let mut state = self.window.state.lock();
-        let took_if_full = took.mul_f64(state.limit as f64 / self.queued.max(1) as f64);
+        let on_link = took.saturating_sub(on_disk);
+        let took_if_full = on_disk + on_link.mul_f64(state.limit as f64 / self.queued.max(1) as f64);
         if took > 2 * self.window.delay {
             let fitting = self.queued as f64 * self.window.delay.div_duration_f64(took);
             let least = RATE_MIN * self.window.delay.as_secs_f64();
@@ -115,7 +119,7 @@ mod tests {
             assert_eq!(rooms.len(), 4);
             for room in rooms {
                 let took = Duration::from_secs_f64(room.queued as f64 / rate);
-                room.finish(took);
+                room.finish(took, Duration::ZERO);
             }
         }
         window.limit()
@@ -132,6 +136,25 @@ mod tests {
     #[test]
     fn a_fast_link_gets_the_largest_window() {
         assert_eq!(limit_after_rounds(1e9), BYTES_MAX);
+    }
+
+    /// Sends one part at a time, as a single shard does, to a disk with this time for a part.
+    fn limit_with_disk(on_disk: impl Fn(usize) -> Duration) -> usize {
+        let window = PeerWindow::new(BULK_DELAY);
+        for _ in 0..40 {
+            let part = window.limit() / 4;
+            let took = on_disk(part) + Duration::from_millis(1);
+            window.try_enter(part).unwrap().finish(took, on_disk(part));
+        }
+        window.limit()
+    }
+
+    #[test]
+    fn slow_syncs_leave_the_window_large_but_a_disk_with_little_bandwidth_limits_it() {
+        assert_eq!(limit_with_disk(|_| Duration::from_millis(200)), BYTES_MAX);
+        let rate = 2e6;
+        let part = limit_with_disk(|bytes| Duration::from_secs_f64(bytes as f64 / rate)) / 4;
+        assert!(part as f64 / rate < 0.7, "{part} bytes");
     }
 
     #[test]

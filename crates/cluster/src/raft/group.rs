@@ -237,6 +237,7 @@ impl<M: Machine> RaftGroup<M> {
         let mut repeatable = is_repeatable.then(|| request.clone());
         let request = rpc::append(request)?;
         let range = rpc::RequestRange::of(&request);
+        let arrived_at = Instant::now();
         let mut appending = pin!(self.raft.append_entries(request));
         let mut answer = match end {
             Some(end) if is_heartbeat => match timeout(times::HEARTBEAT_WAIT, &mut appending).await {
@@ -249,6 +250,9 @@ impl<M: Machine> RaftGroup<M> {
             },
             _ => range.encode(&appending.await?),
         };
+        if !is_heartbeat {
+            answer.stored_in_ms = arrived_at.elapsed().as_millis() as u32;
+        }
         let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
         if is_accepted && let Some(end) = end {
             heartbeats.acknowledged(end);

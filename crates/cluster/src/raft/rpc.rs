@@ -56,7 +56,7 @@ pub(crate) fn append(request: AppendEntries) -> io::Result<AppendEntriesRequest<
 pub(crate) fn accepted() -> AppendEntriesAnswer {
     AppendEntriesAnswer {
         answer: Some(Answer::Success(Empty {})),
-        is_repeatable: false,
+        ..AppendEntriesAnswer::default()
     }
 }
 
@@ -86,7 +86,7 @@ impl RequestRange {
         };
         AppendEntriesAnswer {
             answer: Some(answer),
-            is_repeatable: false,
+            ..AppendEntriesAnswer::default()
         }
     }
 
