@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use storage::{GroupId, Layout, RaftLog};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::damage::may_repair;
 use super::wiping::Wiping;
@@ -28,6 +28,9 @@ const UNWRITTEN_PART_OF_ROOM: u64 = 8;
 const UNWRITTEN_PART_OF_MEMORY: u64 = 32;
 /// The longest time between checkpoints while the disk is tight, so that deletions free it soon.
 const TIGHT_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a shard's checkpoint, as a multiple of the time that it took, and at most.
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A single node syncs the entries that nobody waits for at this interval.
 const LATE_SYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -89,7 +92,9 @@ impl Checkpointer<'_> {
                 replica.drop_stale_snapshot();
                 let is_due = are_all_due || pinning_groups.contains(&replica.id);
                 if is_due || replica.machine.log_bytes() >= config.checkpoint_log_bytes {
+                    let began = Instant::now();
                     purged |= self.checkpoint_shard(&replica).await;
+                    self.pause_after(began.elapsed()).await;
                 }
             }
             if are_all_due
@@ -114,6 +119,15 @@ impl Checkpointer<'_> {
             if are_all_due && self.shards.room.is_own_disk_tight() {
                 shrink_log(self.shards.log.clone()).await;
             }
+        }
+    }
+
+    /// Leaves the disk and the CPU to messages for a while, unless room is short. The checkpoints
+    /// of all shards in a row would delay the log's syncs for their whole time.
+    async fn pause_after(&self, checkpoint_time: Duration) {
+        if !self.is_space_due(TIGHT_INTERVAL) && !self.is_memory_due() {
+            let pause = sleep((checkpoint_time * PAUSE_FACTOR).min(PAUSE_MAX));
+            self.local.lifecycle.stop.run_until_cancelled(pause).await;
         }
     }
 
