@@ -38,6 +38,9 @@ pub(crate) struct Driver {
     subscriber: Option<Subscriber>,
     inbox: Inbox,
     pings: Pings,
+    /// Whether a message was published since the last ping was due. It replaces the next ping, as
+    /// in client libraries. Otherwise all publishers would ping at once, and delay their messages.
+    has_published: bool,
 }
 
 /// Result of a connection after it has ended.
@@ -63,6 +66,7 @@ impl Driver {
     ) -> Self {
         Self {
             pings: Pings::every(client.accepted.keep_alive / 2),
+            has_published: false,
             inbox: Inbox::default(),
             client,
             stats,
@@ -135,10 +139,16 @@ impl Driver {
                 self.receive_batch()?;
             }
             if let (Some(publisher), Stage::Load) = (&mut self.publisher, stage) {
-                has_worked |= publisher.publish(&mut self.client, &self.stats, context);
+                let has_published = publisher.publish(&mut self.client, &self.stats, context);
+                self.has_published |= has_published;
+                has_worked |= has_published;
             }
             while self.pings.poll_due(context).is_ready() {
-                self.client.queue(&self.pings.ping())?;
+                if std::mem::take(&mut self.has_published) {
+                    self.pings.skip();
+                } else {
+                    self.client.queue(&self.pings.ping())?;
+                }
             }
             if !has_worked && self.client.unwritten() == 0 {
                 return Poll::Pending;

@@ -38,11 +38,16 @@ impl Pings {
 
     /// Returns a PINGREQ for the caller to send, and starts the next interval.
     pub fn ping(&mut self) -> Packet {
+        self.skip();
+        self.sent += 1;
+        Packet::PingReq
+    }
+
+    /// Starts the next interval without a ping.
+    pub fn skip(&mut self) {
         if let Some(timer) = &mut self.timer {
             timer.as_mut().reset(Instant::now() + self.interval);
         }
-        self.sent += 1;
-        Packet::PingReq
     }
 
     /// Records a PINGRESP. One without a ping does not answer a later ping.
