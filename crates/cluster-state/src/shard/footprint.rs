@@ -15,9 +15,9 @@ const SUBSCRIPTION: Size = Size::new(50, 250);
 /// The memory of each level of a filter that no other filter has.
 pub const FILTER_LEVEL: Size = Size::new(0, 250);
 const TIMER: Size = Size::new(120, 250);
-/// Removing a subscription writes its filter this many times before any space is free again: the
-/// shard and the meta group each have it in their log, and in their next checkpoint.
-const FILTER_COPIES_TO_REMOVE: u64 = 4;
+/// A filter is the key of three records: its subscription, its announcement and its route. A
+/// checkpoint has to write each key again, as removed, before any space is free.
+const FILTER_COPIES_TO_REMOVE: u64 = 3;
 
 /// The size of stored data by kind.
 #[derive(Clone, Copy, Default, Debug)]
