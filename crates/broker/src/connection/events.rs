@@ -90,8 +90,8 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Like `apply_flags`, but an orderly close waits while the next write still tests the line's
-    /// speed, so that a fast client gets its backlog first. A move also waits for a clean session's
-    /// queue.
+    /// speed, so that a fast client gets its backlog first. A move also waits for the other
+    /// messages in memory.
     fn apply_flags_after_burst(&mut self, mut flags: Flags) -> Result<(), End> {
         if matches!(flags.close, Some(Close::ShuttingDown | Close::Moving))
             && self.client.probes_line()

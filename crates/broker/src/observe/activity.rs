@@ -68,6 +68,10 @@ impl Activity {
         now_s
     }
 
+    pub(crate) fn messages_sent(&self) -> u64 {
+        self.sent.messages.load(Relaxed)
+    }
+
     pub(crate) fn last_packet_s(&self) -> u32 {
         self.last_packet_s.load(Relaxed)
     }

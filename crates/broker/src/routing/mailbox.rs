@@ -421,11 +421,8 @@ impl Mailbox {
         (waiting, Arc::clone(inner.held.part()))
     }
 
-    /// Whether a message with QoS 1 or 2 waits here.
-    pub(crate) fn has_messages_above_qos_0(&self) -> bool {
-        let inner = self.inner.lock();
-        let mut events = inner.events.iter();
-        events.any(|event| event.is_message() && event.is_acknowledged())
+    pub(crate) fn has_messages(&self) -> bool {
+        self.inner.lock().events.iter().any(Event::is_message)
     }
 
     /// Asks the connection to drop what waits beyond these bytes.

@@ -66,7 +66,7 @@ struct Work {
     live_order: Option<Box<LiveOrder>>,
     /// The measurement of the client's speed, while it has no room for shared messages.
     behind: Option<Box<behind::Period>>,
-    /// The wait for the last messages of a clean session that has to move.
+    /// The wait for the last messages of a client that has to move.
     farewell: Option<Box<farewell::Farewell>>,
     /// The current pages of retained messages for new subscriptions.
     retained: VecDeque<Delivery>,
@@ -175,7 +175,7 @@ impl Delivering {
             client.session.window_deadline(),
             work.acknowledge_at,
             work.behind.as_ref().map(|period| period.ends_at),
-            work.farewell.as_ref().map(|farewell| farewell.period_ends_at),
+            work.farewell.as_ref().map(|farewell| farewell.ends_at),
         ];
         deadlines.into_iter().flatten().min()
     }
