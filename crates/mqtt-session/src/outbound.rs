@@ -220,6 +220,14 @@ impl Outbound {
             || self.apart.as_ref().is_some_and(|apart| apart.has_any(sequences))
     }
 
+    /// The number of QoS 2 deliveries in flight whose numbers are below `end`.
+    pub(crate) fn qos_2_in_flight(&self, end: u64) -> usize {
+        let stages = self.stages.iter().take(end.saturating_sub(self.base) as usize);
+        let is_qos_2 =
+            |stage: &&DeliveryStage| !matches!(stage, DeliveryStage::AwaitsPubAck | DeliveryStage::Done);
+        stages.filter(is_qos_2).count()
+    }
+
     pub(crate) fn release_buffers(&mut self) {
         if self.in_flight == 0 && self.queue.is_empty() {
             self.stages.shrink_to_fit();

@@ -137,6 +137,29 @@ async fn in_flight_max_limits_each_worker_and_no_other_subscription() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn qos_2_jobs_count_against_in_flight_max_across_reconnects() -> Result<()> {
+    let cluster = node_with_group("--in-flight-max 2")?;
+    report(&cluster, 0..1, |_, _| 2).await?;
+    let options = || ConnectOptions::v311("crashing").persistent();
+    let mut first = worker(&cluster, options(), 2).await?;
+    first.expect_publish().await?;
+    first.expect_publish().await?;
+    let is_shown = async || {
+        let groups = cluster.admin_get(0, "/api/v1/streams");
+        groups.is_ok_and(|groups| groups.contains(r#""unfinished":2"#) && groups.contains(r#""backlog":18"#))
+    };
+    wait_for(is_shown, RECOVERY).await?;
+    drop(first);
+    let mut second = Client::connect(cluster.mqtt_addr(0), options()).await?;
+    let repeated = second.expect_publish().await?;
+    second.expect_publish().await?;
+    second.expect_no_publish(MOMENT).await?;
+    second.acknowledge(&repeated).await?;
+    second.expect_publish().await?;
+    second.expect_no_publish(MOMENT).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_busy_worker_keeps_its_jobs_while_its_node_is_frozen() -> Result<()> {
     let cluster = node_with_group("")?;
     report(&cluster, 0..1, |_, _| 1).await?;

@@ -221,19 +221,21 @@ fn stream_view(status: &StreamStatus, config_differences: Vec<ConfigDifference>,
 /// another has nothing to do.
 fn suggest_in_flight_max(group: &StreamView) -> Option<String> {
     const HELD_MIN: u64 = 10;
-    const AGE_SECONDS_MIN: u64 = 5;
+    const SECONDS_MIN: u64 = 5;
     let busiest = group.members.iter().max_by_key(|member| member.unfinished)?;
     let held: u64 = group.members.iter().map(|member| member.unfinished).sum();
     let is_idle = |member: &GroupMemberView| member.unfinished == 0 && member.declined == 0;
     let is_uneven = group.in_flight_max == 0
         && busiest.unfinished >= HELD_MIN
         && held * 5 >= group.backlog * 4
-        && group.oldest_age_seconds >= Some(AGE_SECONDS_MIN)
+        && held as f64 > group.finished_per_second * SECONDS_MIN as f64
+        // Messages that workers hold with QoS 2 have left the backlog.
+        && group.oldest_age_seconds.is_none_or(|age| age >= SECONDS_MIN)
         && group.members.iter().any(is_idle);
     is_uneven.then(|| {
         format!(
             "{:?} holds {} of {} messages while another worker is idle: if jobs take long, limit each \
-             worker with `flotilla ctl shares declare NAME --in-flight-max 2`, and reconnect that one",
+             worker with `flotilla ctl shares declare NAME --in-flight-max 2`",
             busiest.client_id,
             busiest.unfinished,
             group.backlog.max(held)

@@ -55,6 +55,8 @@ pub(super) struct Borrowing {
     transfers: Vec<Transfer>,
     /// The sequence number up to which the session's queue has to be sent before any loan.
     queue_end: u64,
+    /// The first value of `queue_end`. Earlier connections may have transferred messages before it.
+    inherited_end: u64,
     /// The wait for a change of the streams' definitions. `None` makes the next poll look them up.
     definitions_changed: Option<BoxFuture<'static, ()>>,
     /// Whether the connection has broken. Each unacknowledged message then counts one more failure.
@@ -111,6 +113,7 @@ impl Borrowing {
             suspicion: Suspicion::default(),
             transfers: Vec::new(),
             queue_end,
+            inherited_end: queue_end,
             definitions_changed: None,
             has_failed: false,
         })

@@ -118,6 +118,7 @@ impl Ledger {
         let ended = member.loans.without(&held);
         let returned = ended.without(finished);
         member.loans.subtract(&ended);
+        member.transferred = member.loans.common(finished).len();
         self.keyed.forget(member, &ended.without(&returned));
         self.roster.update(member);
         self.keyed.note_room(member);
@@ -381,7 +382,7 @@ impl Ledger {
             member.join_declined(finished);
             loans.push(MemberLoans {
                 client: id.client.clone(),
-                unfinished: member.loans.without(finished).len(),
+                unfinished: member.loans.without(finished).len() + member.transferred,
                 declined: member.declined_count,
             });
         }

@@ -68,6 +68,11 @@ impl Session {
         self.outbound.take_acknowledged()
     }
 
+    /// The number of the session's own QoS 2 deliveries in flight whose numbers are below `end`.
+    pub fn qos_2_in_flight(&self, end: u64) -> usize {
+        self.outbound.qos_2_in_flight(end)
+    }
+
     /// Whether one of the session's own deliveries with these numbers is in flight.
     pub fn has_in_flight(&self, sequences: Range<u64>) -> bool {
         self.outbound.has_in_flight(sequences)

@@ -58,6 +58,9 @@ pub(super) struct Membership {
     unsent_bytes: usize,
     /// The number of messages that have left `unsent`, and have not ended yet.
     in_flight: usize,
+    /// The unfinished QoS 2 messages that the session had before this connection. They may be the
+    /// group's, so they count against its `in_flight_max`.
+    inherited: usize,
     finish_rate: FinishRate,
     commit_at: Option<u64>,
     /// The period in which only one of the partitions with a backlog is asked: see `HEAD_START_MS`.
@@ -128,6 +131,7 @@ impl Membership {
             unsent: VecDeque::new(),
             unsent_bytes: 0,
             in_flight: 0,
+            inherited: 0,
             finish_rate: FinishRate::default(),
             commit_at: None,
             head_start: None,
@@ -224,7 +228,18 @@ impl Membership {
     pub(super) fn quota(&self) -> usize {
         match self.stream.as_ref().map_or(0, |stream| stream.in_flight_max) {
             0 => u16::MAX.into(),
-            limit => (limit as usize).saturating_sub(self.in_flight),
+            limit => (limit as usize).saturating_sub(self.in_flight + self.inherited),
+        }
+    }
+
+    /// Updates `inherited`, if the group has a limit.
+    pub(super) fn count_inherited(&mut self, count: impl FnOnce() -> usize) {
+        if self
+            .stream
+            .as_ref()
+            .is_some_and(|stream| stream.in_flight_max > 0)
+        {
+            self.inherited = count();
         }
     }
 

@@ -27,6 +27,9 @@ impl Borrowing {
         self.take_acknowledged(&mut client.session);
         self.follow_definitions(cx);
         let mut any = self.poll_transfers(client, delivering, cx)?;
+        for membership in &mut self.memberships {
+            membership.count_inherited(|| client.session.qos_2_in_flight(self.inherited_end));
+        }
         self.pause = None;
         // A SUBACK comes before the messages of its subscription.
         if !operation.is_running() {

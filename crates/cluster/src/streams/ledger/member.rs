@@ -24,6 +24,9 @@ pub(super) struct Member {
     /// The messages that the member holds. Loans of an earlier leader may lie beyond the offset up
     /// to which this leader has read the partition.
     pub(super) loans: Offsets,
+    /// The number of loans that were finished before the last request, which still held them. A
+    /// QoS 2 message is finished by its transfer, and held until the client has completed it.
+    pub(super) transferred: u64,
     /// The declined messages, and the finished ones that `join_declined` has added.
     pub(super) declined: Offsets,
     pub(super) declined_count: u64,
