@@ -48,7 +48,7 @@ pub struct SavedStreamsQuery {
     /// Includes `raise_qos_0`. It is left out by default, because `flotilla ctl` 0.2.0 refuses it.
     #[serde(default)]
     pub with_raise_qos_0: bool,
-    /// Includes `in_flight_max`. It is left out by default, because `flotilla ctl` 0.5.0 refuses it.
+    /// Includes `in_flight_max`. It is absent by default, because `flotilla ctl` 0.5.0 refuses it.
     #[serde(default)]
     pub with_in_flight_max: bool,
 }

@@ -183,8 +183,8 @@ pub struct StreamDeclaration {
     /// with QoS 1 or 2. True by default, unless it was declared before all nodes ran version 0.3.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raise_qos_0: Option<bool>,
-    /// The most unacknowledged messages of each member of a group. 0, the default: only the client's
-    /// own window applies.
+    /// The most unacknowledged messages of each member of a group. 0, the default: only the
+    /// client's own window applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(maximum = 65535)]
     pub in_flight_max: Option<u32>,

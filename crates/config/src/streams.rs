@@ -42,8 +42,8 @@ section! {
         /// Whether a group gives stored QoS 0 messages with QoS 1 to members that have subscribed
         /// with QoS 1 or 2. Not set: a declared group keeps its value. Another one gets `true`.
         raise_qos_0: Option<bool> = None;
-        /// Unacknowledged messages that each member of a group may have, up to 65,535. Not set or 0:
-        /// only the client's own window applies.
+        /// Unacknowledged messages that each member of a group may have, up to 65,535. Not set or
+        /// 0: only the client's own window applies.
         in_flight_max: Option<u32> = None;
     }
 }

@@ -8,7 +8,7 @@
 //! 2. If the client takes all that it is sent, and acknowledges nothing for three seconds, it may
 //!    be waiting for a full batch. The window then doubles every 0.8 seconds.
 //!
-//! A client has caught up when it has acknowledged the newest message. It may leave older ones open.
+//! A client has caught up once it acknowledges the newest message. It may leave older ones open.
 //!
 //! A slow line brings acknowledgements in bursts, with seconds between them. A larger window would only
 //! fill its buffers, and lengthen those gaps. So a burst counts as spread over the gap before it, and

@@ -243,7 +243,7 @@ impl Membership {
         }
     }
 
-    /// Whether the messages of a topic have a common order, whoever has published them.
+    /// Whether the group keeps the order of a topic across its publishers.
     pub(super) fn keeps_order_of_topics(&self) -> bool {
         let strategy = self.borrower.node.dispatcher.share_policy.strategy;
         let is_keyed_by_topic = self
