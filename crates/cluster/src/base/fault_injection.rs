@@ -79,8 +79,6 @@ flags! {
     no_reversion,
     /// The log is purged while a follower still needs it after a snapshot.
     keeps_no_log,
-    /// A replica that is being filled votes and campaigns, as its replayed log says.
-    votes_while_filling,
     /// A node ignores a cluster that has a member at its address.
     ignores_other_clusters,
     /// A node is ready when it has caught up, although it does not vote yet.

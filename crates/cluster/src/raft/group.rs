@@ -106,7 +106,6 @@ impl<M: Machine> RaftGroup<M> {
         let failed = |reason: String| StartError::Group { group: id, reason };
         let refill_index = log.note(Note::RefillIndex).map_err(storage_failed)?;
         let mut refill_index = refill_index.unwrap_or(0);
-        fault!(faults, votes_while_filling => refill_index = 0);
         if has_index(&log, refill_index) {
             refill_index = 0;
         }

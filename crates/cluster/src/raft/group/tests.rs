@@ -92,14 +92,20 @@ async fn a_removal_waits_for_the_entries_that_are_being_applied() {
 
 /// Sends an empty replica only the first entry of its group, which names it as the only voter.
 /// Returns whether it elects itself while its leader stays silent.
-async fn elects_itself_while_filling(faults: FaultInjection) -> bool {
+async fn elects_itself(refill_index: u64) -> bool {
     let files = tempfile::tempdir().unwrap();
-    let logs = RaftLog::open(files.path(), LogOptions::default()).unwrap();
+    // The paused clock would not wait for a thread that writes the log.
+    let options = LogOptions {
+        writing: storage::Writing::at_once(),
+        ..LogOptions::default()
+    };
+    let logs = RaftLog::open(files.path(), options).unwrap();
     let log = logs.group(META_GROUP).unwrap();
     let volume = Volume::open(NodeId(1), log.clone()).unwrap();
     let store = LogStore::new(log.clone());
-    let noting = store.flushed(|log, flushed| log.save_note(Note::RefillIndex, &100_u64, flushed));
+    let noting = store.flushed(|log, flushed| log.save_note(Note::RefillIndex, &refill_index, flushed));
     noting.await.unwrap();
+    let faults = FaultInjection::default();
     let starting = RaftGroup::start(
         META_GROUP,
         log,
@@ -142,14 +148,6 @@ async fn elects_itself_while_filling(faults: FaultInjection) -> bool {
 
 #[tokio::test]
 async fn a_replica_does_not_campaign_while_it_is_filled() {
-    assert!(!elects_itself_while_filling(FaultInjection::default()).await);
-}
-
-#[tokio::test]
-async fn a_replica_that_campaigns_while_it_is_filled_is_caught() {
-    let faults = FaultInjection {
-        votes_while_filling: true,
-        ..FaultInjection::default()
-    };
-    assert!(elects_itself_while_filling(faults).await);
+    assert!(!elects_itself(100).await);
+    assert!(elects_itself(0).await, "a complete replica does");
 }
