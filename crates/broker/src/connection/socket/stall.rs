@@ -21,37 +21,41 @@ const PROGRESS_BYTES: u32 = 16 << 10;
 /// The movement of bytes in one direction.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// End of the current period, or `None` if no memory is held.
-    deadline: Option<Box<Deadline>>,
+    /// The current period, or `None` if no memory is held.
+    period: Option<Box<Period>>,
+}
+
+#[derive(Clone, Copy)]
+struct Period {
+    deadline: Deadline,
     bytes: u32,
 }
 
 impl Progress {
     pub(super) fn add(&mut self, bytes: usize) {
-        self.bytes = self
-            .bytes
-            .saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
+        if let Some(period) = &mut self.period {
+            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+            period.bytes = period.bytes.saturating_add(bytes);
+        }
     }
 
     /// Whether a period has ended in which memory was held, and too little has moved.
     fn has_stalled(&mut self, holds: bool, now: impl FnOnce() -> Instant) -> bool {
         if !holds {
-            *self = Self::default();
+            self.period = None;
             return false;
         }
         let now = now();
-        let has_stalled = match &mut self.deadline {
-            Some(deadline) if self.bytes < PROGRESS_BYTES => {
-                if !deadline.has_passed(now) {
-                    return false;
-                }
-                true
-            }
-            _ => false,
+        let next = Period {
+            deadline: Deadline::despite_stall(now, STALL),
+            bytes: 0,
         };
-        let next = Deadline::despite_stall(now, STALL);
-        **self.deadline.get_or_insert_with(|| Box::new(next)) = next;
-        self.bytes = 0;
+        let period = self.period.get_or_insert_with(|| Box::new(next));
+        let has_moved = period.bytes >= PROGRESS_BYTES;
+        let has_stalled = !has_moved && period.deadline.has_passed(now);
+        if has_moved || has_stalled {
+            **period = next;
+        }
         has_stalled
     }
 }
@@ -77,8 +81,12 @@ impl<S> Socket<S> {
         {
             "the client does not read its messages, and other clients wait for their memory"
         } else {
-            let deadlines = [&self.received_bytes.deadline, &self.sent_bytes.deadline];
-            let next = deadlines.into_iter().flatten().map(|one| one.next_check()).min();
+            let periods = [&self.received_bytes.period, &self.sent_bytes.period];
+            let next = periods
+                .into_iter()
+                .flatten()
+                .map(|one| one.deadline.next_check())
+                .min();
             return Ok(next.map(|at| client.node.steady_ms_at(at)));
         };
         client.node.metrics.limited(Limited::Overload);

@@ -36,9 +36,9 @@ struct OpenAppend {
     bytes: usize,
 }
 
-/// For each added command, the number of the earlier one that it has joined.
+/// The numbers of the commands that have joined earlier ones, each with the number of that one.
 #[derive(Default)]
-pub(super) struct Joins(Vec<Option<usize>>);
+pub(super) struct Joins(Vec<(usize, usize)>);
 
 /// The stream of a command that changes a partition.
 fn stream_of(command: &ShardCommand) -> Option<u64> {
@@ -75,13 +75,25 @@ impl Commands {
     /// Adds the commands of a proposal. `bytes` is their size before any is joined.
     pub(super) fn add(&mut self, commands: Vec<ShardCommand>, bytes: usize) {
         self.bytes += bytes;
-        for mut command in commands {
-            let joined = self.join(&mut command);
-            if joined.is_none() {
-                self.push(command);
-            }
-            self.joins.0.push(joined);
+        if self.list.is_empty() && commands.iter().all(|command| stream_of(command).is_none()) {
+            // Most entries of a quiet node have one proposal, whose list can be kept.
+            self.list = commands;
+            return;
         }
+        for mut command in commands {
+            match self.join(&mut command) {
+                Some(earlier) => {
+                    let number = self.count();
+                    self.joins.0.push((number, earlier));
+                }
+                None => self.push(command),
+            }
+        }
+    }
+
+    /// The number of commands that were added.
+    fn count(&self) -> usize {
+        self.list.len() + self.joins.0.len()
     }
 
     /// Moves the records of an append to the open one of its stream. Returns the number of that.
@@ -110,10 +122,11 @@ impl Commands {
                 self.open.swap_remove(index).close(&mut self.list);
             }
             if let Some((_, records)) = as_joinable(&mut command) {
+                let number = self.count();
                 self.open.push(OpenAppend {
                     stream,
                     position: self.list.len(),
-                    number: self.joins.0.len(),
+                    number,
                     later: Vec::new(),
                     bytes: records.len(),
                 });
@@ -150,14 +163,15 @@ impl OpenAppend {
 impl Joins {
     /// Turns the responses of the entry into one for each added command.
     pub(super) fn spread(&self, responses: Vec<ShardResponse>) -> Vec<ShardResponse> {
-        if self.0.iter().all(Option::is_none) {
+        if self.0.is_empty() {
             return responses;
         }
+        let mut all: Vec<ShardResponse> = Vec::with_capacity(responses.len() + self.0.len());
         let mut responses = responses.into_iter();
-        let mut all: Vec<ShardResponse> = Vec::with_capacity(self.0.len());
-        for joined in &self.0 {
-            let response = match joined {
-                Some(earlier) => all.get(*earlier).cloned(),
+        let mut joins = self.0.iter().peekable();
+        loop {
+            let response = match joins.next_if(|(number, _)| *number == all.len()) {
+                Some((_, earlier)) => all.get(*earlier).cloned(),
                 None => responses.next(),
             };
             let Some(response) = response else { break };
