@@ -4303,8 +4303,8 @@ pub struct AppendEntriesAnswer {
     /// The request was a heartbeat, which may be sent again in `RepeatHeartbeats`. Since protocol 4.
     #[prost(bool, tag = "5")]
     pub is_repeatable: bool,
-    /// The time from the arrival of the entries to this answer, most of it for the sync. Version 0.5.0
-    /// sends 0.
+    /// The time that the follower took to store the entries, most of it for the sync.
+    /// Version 0.5.0 sends 0.
     #[prost(uint32, tag = "6")]
     pub stored_in_ms: u32,
     #[prost(oneof = "append_entries_answer::Answer", tags = "1, 2, 3, 4")]

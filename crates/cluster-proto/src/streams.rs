@@ -77,7 +77,8 @@ impl Stream {
             .filter(|growth| growth.finished_at_rewinds != Some(self.rewinds));
         open.filter_map(move |growth| {
             let earlier = partition % growth.partitions_before as usize;
-            // After a recovery, the growth is sealed again. Its old ends lack the requeued messages.
+            // A recovery unseals the growth and clears its requeued ranges. The ends alone would
+            // let new messages overtake requeued ones, so they count only once it is sealed again.
             let is_sealed = growth.phase() == Phase::Sealed;
             let end = if is_sealed { growth.ends.get(earlier) } else { None };
             (earlier != partition).then_some((earlier, end.copied()))

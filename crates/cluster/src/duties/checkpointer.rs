@@ -28,7 +28,7 @@ const UNWRITTEN_PART_OF_ROOM: u64 = 8;
 const UNWRITTEN_PART_OF_MEMORY: u64 = 32;
 /// The longest time between checkpoints while the disk is tight, so that deletions free it soon.
 const TIGHT_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a shard's checkpoint, as a multiple of the time that it took, and at most.
+/// The pause after a shard's checkpoint is this multiple of its duration, up to `PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 

@@ -5,8 +5,8 @@
 //! only when the process notices the end of the first.
 //!
 //! For example, a write has ten seconds, and the process stands still for a minute right after
-//! starting it. The write then still has five seconds. After a stall in the second half, the work
-//! once gets as much more time as the end was noticed late, but at most another half.
+//! starting it. The write then still has five seconds. A stall in the second half makes the last
+//! check late. The limit is then extended once by that delay, but by at most another half.
 
 use std::pin::pin;
 use std::time::Duration;

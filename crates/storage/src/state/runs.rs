@@ -18,7 +18,7 @@ use crate::StorageError;
 /// The key of the list of runs, and the first byte of the blocks' keys. Records have lower keys.
 pub(super) const PREFIX: u8 = 0xFC;
 /// A value that exceeds its key by more than this is not packed, so that its space comes back
-/// without a merge. Unpacking a long key gains nothing: it would go to sled, which keeps its space.
+/// without a merge. The key counts because sled stores unpacked keys, and hardly returns space.
 pub(super) const PACKED_BYTES_MAX: usize = 2 << 10;
 /// A block ends with the record that reaches this size.
 const BLOCK_BYTES: usize = 256 << 10;

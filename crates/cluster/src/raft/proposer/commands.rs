@@ -36,7 +36,8 @@ struct OpenAppend {
     bytes: usize,
 }
 
-/// The numbers of the commands that have joined earlier ones, each with the number of that one.
+/// Pairs of a joined command and the earlier one that took its records. Commands are numbered in
+/// the order in which they were added.
 #[derive(Default)]
 pub(super) struct Joins(Vec<(usize, usize)>);
 
@@ -96,7 +97,7 @@ impl Commands {
         self.list.len() + self.joins.0.len()
     }
 
-    /// Moves the records of an append to the open one of its stream. Returns the number of that.
+    /// Moves an append's records to the open append of its stream, and returns that one's number.
     fn join(&mut self, command: &mut ShardCommand) -> Option<usize> {
         let stream = stream_of(command)?;
         let open = self.open.iter_mut().find(|open| open.stream == stream)?;
