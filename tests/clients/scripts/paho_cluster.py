@@ -4,6 +4,7 @@ Publishers with QoS 1 and 2 and a subscriber, all with persistent sessions, conn
 when they lose their connection. The script prints the number of acknowledged messages until its input
 ends. Then every message must have arrived in order, and QoS 2 messages once."""
 
+import contextlib
 import itertools
 import sys
 import threading
@@ -72,7 +73,9 @@ class Peer:
 
     def stop(self):
         self.client.disconnect()
-        self.client.loop_stop()
+        # Paho forgets its thread when that ends, which may happen in the middle of this call.
+        with contextlib.suppress(AttributeError):
+            self.client.loop_stop()
 
 
 class Publisher(Peer):

@@ -3,6 +3,7 @@
 An address is a port of this machine or HOST:PORT. Successive connections use the addresses in turn.
 Each test prints its name when it has passed."""
 
+import contextlib
 import itertools
 import queue
 import sys
@@ -84,7 +85,9 @@ class Peer:
 
     def leave(self):
         self.client.disconnect()
-        self.client.loop_stop()
+        # Paho forgets its thread when that ends, which may happen in the middle of this call.
+        with contextlib.suppress(AttributeError):
+            self.client.loop_stop()
 
     def vanish(self):
         """Drops the connection without a DISCONNECT."""

@@ -65,9 +65,11 @@ pub(crate) fn run_stories(command: &mut Command, log: impl Fn() -> String) -> Re
     let output = output_within(command, STORIES_LIMIT)?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
+    // A summary of failures has only the first lines, and Python names its exception last.
+    let [story, cause] = [&stdout, &stderr].map(|text| text.lines().last().unwrap_or_default());
     ensure!(
         output.status.success(),
-        "{stdout}\n{stderr}\nthe broker's log:\n{}",
+        "{story}: {cause}\n{stderr}\n{stdout}\nthe broker's log:\n{}",
         log()
     );
     ensure!(
