@@ -18,7 +18,8 @@ pub use files::Files;
 pub use identity::{DataDir, Identity, LAYOUT, Layout, RecoveryDir, export};
 pub use kv::{Kv, MemoryKv, SharedKv, SledKv, copy_records, verify_records};
 pub use log::{
-    Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, SyncTime, Turn, Writing, finish_removals,
+    FileVerification, Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, SyncTime, Turn,
+    Writing, finish_removals,
 };
 pub use reserve::{DiskReserve, OwnFiles};
 pub use segments::{SegmentDir, SegmentKey, SegmentWriter, Segments};

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 
 use files::{LogFiles, RewritePostponed};
+pub use framing::FileVerification;
 use group::OpenLog;
 pub use group::{GroupLog, LogState, Note};
 pub use options::{LogOptions, OnFatal, Writing};

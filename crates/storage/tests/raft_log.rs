@@ -100,6 +100,31 @@ fn entries_and_vote_are_there_after_a_crash() {
 }
 
 #[test]
+fn a_file_is_verified_in_steps_of_the_given_size() {
+    const STEP_BYTES: usize = 20_000;
+    let dir = tempfile::tempdir().unwrap();
+    let (log, group) = open_group(dir.path());
+    for first in (0..2000).step_by(20) {
+        durably(|flushed| group.append(entries(1, first..=first + 19), flushed));
+    }
+    let bytes: usize = entries(1, 0..=1999).iter().map(prost::Message::encoded_len).sum();
+
+    let file = newest_file(dir.path());
+    let first = log.verify_file(file.file_name().unwrap().to_str().unwrap());
+    let mut rest = Some(first);
+    let mut steps = 0;
+    while let Some(file) = rest {
+        rest = file.step(STEP_BYTES).unwrap();
+        steps += 1;
+    }
+
+    assert!(
+        (bytes / STEP_BYTES).abs_diff(steps) <= 3,
+        "{steps} steps for {bytes} bytes"
+    );
+}
+
+#[test]
 fn an_append_is_readable_before_it_is_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (_log, group) = open_group(dir.path());

@@ -286,9 +286,13 @@ impl Node {
         let Some(log) = self.log.as_ref().filter(|_| !self.disk.is_dead()) else {
             return Ok(());
         };
-        log.file_names()?
-            .iter()
-            .try_for_each(|name| log.verify_file(name))
+        for name in log.file_names()? {
+            let mut rest = Some(log.verify_file(&name));
+            while let Some(file) = rest {
+                rest = file.step(1000)?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn log(&self) -> &RaftLog {

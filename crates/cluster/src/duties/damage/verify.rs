@@ -45,8 +45,10 @@ impl Repair<'_> {
         .await?;
         let log = self.shards.log.clone();
         for name in step(&meta_log, move || log.file_names()).await? {
-            let log = self.shards.log.clone();
-            step(&meta_log, move || log.verify_file(&name)).await?;
+            let mut rest = Some(self.shards.log.verify_file(&name));
+            while let Some(file) = rest {
+                rest = step(&meta_log, move || file.step(STEP_BYTES)).await?;
+            }
         }
         verify_log(&meta_log).await?;
         for replica in self.shards.replicas() {
