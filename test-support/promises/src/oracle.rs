@@ -18,6 +18,8 @@ pub enum Promise {
     ExactlyOnce,
     /// QoS 2 for the members of a shared subscription together. They receive in any order.
     OnceInGroup,
+    /// QoS 1 for those members together. A message may be repeated, for any of them.
+    AtLeastOnceInGroup,
 }
 
 /// One message for one subscriber.
@@ -277,11 +279,13 @@ impl Subscription {
             let allowed = match self.promise {
                 Promise::ExactlyOnce | Promise::OnceInGroup => first,
                 Promise::AtLeastOnce => *plain <= stream.times_sent(number),
+                Promise::AtLeastOnceInGroup => true,
             };
+            let keeps_order = matches!(self.promise, Promise::AtLeastOnce | Promise::ExactlyOnce);
             let latest = seen.last().copied().unwrap_or(number);
             if !allowed {
                 broken.push(Broken::Duplicated(arrival(number)));
-            } else if first && latest > number && self.promise != Promise::OnceInGroup {
+            } else if first && latest > number && keeps_order {
                 broken.push(Broken::Reordered(arrival(number), latest));
             }
         }

@@ -59,7 +59,7 @@ const RETAINED: [&str; 2] = ["state/0", "state/1"];
 /// The features that a load uses besides persistent sessions and retained messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Features {
-    /// Workers that come and go share QoS 2 messages.
+    /// Workers that come and go share messages with QoS 1 and 2.
     pub workers: bool,
     /// Devices with a will lose their connections.
     pub wills: bool,

@@ -191,6 +191,15 @@ fn dropping_declined_messages_is_caught() {
 }
 
 #[test]
+fn exceeding_in_flight_max_is_caught() {
+    is_caught("more jobs than in_flight_max", |seed| {
+        let mut options = three(seed, |with| with.picky = true);
+        options.faults.ignores_in_flight_max = true;
+        run(&options, calm)
+    });
+}
+
+#[test]
 fn a_read_that_skips_a_message_is_caught() {
     is_caught("to readers of streams, first Lost", |seed| {
         let mut options = three(seed, |with| with.streams = true);

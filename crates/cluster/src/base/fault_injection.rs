@@ -169,6 +169,8 @@ flags! {
     hides_outbox_gaps,
     /// A new partition does not wait for the earlier messages of its keys.
     ignores_predecessors,
+    /// A worker gets more messages than its group's `in_flight_max`.
+    ignores_in_flight_max,
     /// Every due timer is also sent without its number, so no destination recognizes it.
     repeats_timers,
     /// Timers are due after half of their delay.

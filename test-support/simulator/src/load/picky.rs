@@ -1,6 +1,7 @@
 //! A declared group whose member draws a new window and Maximum Packet Size for each connection,
 //! and refuses some jobs. No job is dropped, only one that is too large for the member is
-//! overtaken, and exactly the refused ones become dead letters, also after requeues.
+//! overtaken, and exactly the refused ones become dead letters, also after requeues. The member never
+//! holds more jobs than the group's `in_flight_max`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +28,9 @@ const SETTLED_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const REQUEUE_INTERVAL: Duration = Duration::from_secs(3);
 const WINDOWS: [u16; 3] = [1, 2, 30];
+const IN_FLIGHT_MAX: u32 = 5;
+/// The member acknowledges its jobs once no further one has arrived for this time.
+const COLLECTING: Duration = Duration::from_millis(5);
 const PACKET_SIZES: [u32; 3] = [250, 1000, u32::MAX];
 /// The remainders of job numbers. They give payloads of about 10, 10, 280 and 5000 bytes.
 const REMAINDERS: [u64; 4] = [1, 2, 40, 0];
@@ -84,6 +88,7 @@ impl Picky {
         let declaration = DeclareStream {
             partitions: Some(1),
             deliveries_max: 1000,
+            in_flight_max: Some(IN_FLIGHT_MAX),
             ..DeclareStream::default()
         };
         declare(world, jobs.group(), declaration).await?;
@@ -207,21 +212,40 @@ impl Jobs {
             .send_subscribe(&[(&self.group(), subscription_options(1))], None)
             .await?;
         let end = Instant::now() + stay;
+        while Instant::now() < end {
+            for answer in self.collect(&mut client, packet_size, end).await? {
+                client.send(&Packet::PubAck(answer)).await?;
+            }
+        }
+        client.disconnect().await
+    }
+
+    /// Receives the next jobs that arrive together, and returns their answers.
+    async fn collect(
+        &self,
+        client: &mut harness::Client,
+        packet_size: u32,
+        mut end: Instant,
+    ) -> Result<Vec<Acknowledgement>> {
+        let mut answers = Vec::new();
         while let Ok(packet) = timeout_at(end, client.receive_packet()).await {
             let Packet::Publish(job) = packet? else { continue };
             let number = number_of(&job.publication.payload()).context("a job is damaged")?;
-            self.record.lock().arrive(number, packet_size);
             let reason = if is_refused(number) {
                 ReasonCode::PayloadFormatInvalid
             } else {
                 ReasonCode::Success
             };
             let packet_id = job.packet_id.context("a job has QoS 0")?;
-            client
-                .send(&Packet::PubAck(Acknowledgement::new(packet_id, reason)))
-                .await?;
+            answers.push(Acknowledgement::new(packet_id, reason));
+            let mut record = self.record.lock();
+            record.arrive(number, packet_size);
+            if answers.len() > IN_FLIGHT_MAX as usize {
+                record.broken = Some("a picky member holds more jobs than in_flight_max".to_owned());
+            }
+            end = Instant::now() + COLLECTING;
         }
-        client.disconnect().await
+        Ok(answers)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Workers behind a shared subscription. Each QoS 2 message reaches exactly one of them, although
-//! they disconnect and leave messages to each other.
+//! they disconnect and leave messages to each other. QoS 1 messages lie between them, and reach at
+//! least one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,35 +28,38 @@ const WORKERS: [(&str, bool); 3] = [
 
 pub(super) struct Workers {
     run: Run,
-    stop_publisher: watch::Sender<bool>,
-    publisher: JoinSet<()>,
+    stop_publishers: watch::Sender<bool>,
+    publishers: JoinSet<()>,
     _workers: (JoinSet<()>, watch::Sender<bool>),
 }
 
 impl Workers {
     pub(super) async fn start(world: &Arc<World>, name: u64) -> Result<Self> {
-        let (run, stop_publisher) = balanced_run(world);
+        let (run, stop_publishers) = balanced_run(world);
         let (stop_workers, stop) = watch::channel(false);
-        let (mut workers, mut publisher) = (JoinSet::new(), JoinSet::new());
-        let topic = format!("jobs/{name}");
-        let filters = [(format!("$share/workers/{topic}"), 2, Promise::OnceInGroup)];
+        let (mut workers, mut publishers) = (JoinSet::new(), JoinSet::new());
+        let filters = [(format!("$share/workers/jobs/{name}/+"), 2, Promise::OnceInGroup)];
         for (worker, sleepy) in WORKERS {
             let mut worker = Subscriber::new(run.clone(), V5, &format!("{worker} {name}"), &filters, sleepy);
             worker.subscribe().await?;
             workers.spawn(worker.run(stop.clone()));
         }
-        publisher.spawn(Publisher::new(run.clone(), V5, &topic, 2).run());
+        for (qos, promise) in [(1, Promise::AtLeastOnceInGroup), (2, Promise::OnceInGroup)] {
+            let topic = format!("jobs/{name}/{qos}");
+            run.history().subscribed("workers", &topic, promise);
+            publishers.spawn(Publisher::new(run.clone(), V5, &topic, qos).run());
+        }
         Ok(Self {
             run,
-            stop_publisher,
-            publisher,
+            stop_publishers,
+            publishers,
             _workers: (workers, stop_workers),
         })
     }
 
-    pub(super) async fn judge(mut self) -> Result<()> {
-        self.stop_publisher.send_replace(true);
-        let published = timeout(SETTLED_TIMEOUT, self.publisher.join_next()).await;
+    pub(super) async fn judge(self) -> Result<()> {
+        self.stop_publishers.send_replace(true);
+        let published = timeout(SETTLED_TIMEOUT, self.publishers.join_all()).await;
         published.context("some jobs were never acknowledged")?;
         let arrived = wait_until("all jobs arrive", SETTLED_TIMEOUT, || {
             self.run.history().missing() == 0

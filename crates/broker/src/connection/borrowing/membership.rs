@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Context;
 
 use bytestring::ByteString;
+use cluster::fault;
 use cluster::proto::{Borrow, ReadRecords, Stream, StreamPosition};
 use futures_util::future::join_all;
 use mqtt_codec::QoS;
@@ -226,6 +227,7 @@ impl Membership {
 
     /// The number of further messages that the group's `in_flight_max` allows.
     pub(super) fn quota(&self) -> usize {
+        fault!(self.borrower.node.cluster.faults(), ignores_in_flight_max => return u16::MAX.into());
         match self.stream.as_ref().map_or(0, |stream| stream.in_flight_max) {
             0 => u16::MAX.into(),
             limit => (limit as usize).saturating_sub(self.in_flight + self.inherited),
