@@ -15,7 +15,9 @@ use crate::compare::peer::Peer;
 use crate::{page, programs};
 
 const CHART: &str = "docs/images/curve.svg";
-const RATES: [u32; 9] = [30, 100, 300, 500, 2000, 5000, 10_000, 20_000, 30_000];
+const RATES: [u32; 5] = [30, 500, 2000, 10_000, 20_000];
+/// Shorter runs may miss the checkpoints, so their figures are not published.
+const PUBLISHED_SECONDS_MIN: u64 = 120;
 /// A broker with a higher p99 does not keep up, and gets no higher rate.
 const P99_MS_MAX: f64 = 2000.0;
 /// The same holds if a run takes longer than planned by this part.
@@ -54,7 +56,7 @@ pub(super) fn run(options: &Options, flotilla: &Path, chosen: &[u32]) -> Result<
             name: peer.name,
         });
     }
-    let is_complete = chosen.is_empty() && habit == Habit::Qos1;
+    let is_complete = chosen.is_empty() && habit == Habit::Qos1 && options.seconds >= PUBLISHED_SECONDS_MIN;
     page::publish("compare --curve", flotilla, &table(&curves, rates), is_complete)?;
     if is_complete {
         fs::write(programs::root().join(CHART), chart::svg(&curves))?;
