@@ -40,7 +40,7 @@ pub use election::CANDIDATE_TIMEOUT;
 pub use facts::StreamStatus;
 pub use records::{add_record, partition_origin, publication_of, record_body, record_of};
 
-use crate::base::{FaultInjection, ProposeError, ShareStrategy};
+use crate::base::{FaultInjection, ProposeError};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::routes::Routes;
@@ -121,8 +121,7 @@ impl Streams {
 
     /// Whether any worker of a group may get any message, so that workers compete for them.
     pub fn members_take_turns(&self) -> bool {
-        let strategy = self.local.observer.stream_policy().strategy;
-        matches!(strategy, ShareStrategy::RoundRobin | ShareStrategy::Random)
+        self.local.observer.stream_policy().strategy.takes_any_member()
     }
 
     /// Whether the cluster has an integration.

@@ -55,6 +55,13 @@ pub enum ShareStrategy {
     HashTopic,
 }
 
+impl ShareStrategy {
+    /// Whether any member may get any message. Otherwise a message's key decides its member.
+    pub(crate) fn takes_any_member(self) -> bool {
+        matches!(self, Self::RoundRobin | Self::Random)
+    }
+}
+
 /// The settings of this node that concern streams.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct StreamPolicy {

@@ -87,7 +87,7 @@ impl Ledger {
 
     /// Whether a message's key decides its member.
     fn is_keyed(&self) -> bool {
-        !matches!(self.strategy, ShareStrategy::RoundRobin | ShareStrategy::Random)
+        !self.strategy.takes_any_member()
     }
 
     /// The offset from which the ledger has to be told the partition's messages.

@@ -17,7 +17,7 @@ use cluster_proto::{ReadOpenKeys, Records, ShardId, Stream, StreamRecord, partit
 use cluster_state::Offsets;
 use foldhash::HashSet;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Streams, reads};
 use crate::raft::RaftGroup;
@@ -29,6 +29,8 @@ const PAGES_PER_ANSWER: usize = 16;
 /// Predecessors are asked again after this time, plus a multiple of the time that it has taken.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_FACTOR: u32 = 4;
+/// A request waits this long for the reads of earlier ones. Then it is refused, and repeated.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keys whose messages a partition must not lend yet.
 #[derive(Clone, Default, PartialEq)]
@@ -153,7 +155,7 @@ pub(super) async fn open_keys(
     overtakable: Offsets,
     known: Arc<Mutex<KnownKeys>>,
 ) -> Option<Records> {
-    let mut known = known.lock().await;
+    let mut known = timeout(LOCK_TIMEOUT, known.lock()).await.ok()?;
     let mut asked = Offsets::default();
     asked.insert(read.from..read.end);
     let (open, rewinds) = group.machine.read(|state| {

@@ -54,7 +54,8 @@ async fn save_streams(this: ThisNode, Query(query): Query<SavedStreamsQuery>) ->
             bytes_max: stream.bytes_max,
             deliveries_max,
             raise_qos_0: query.with_raise_qos_0 && stream.raises_qos_0,
-            in_flight_max: Some(stream.in_flight_max).filter(|count| query.with_in_flight_max && *count > 0),
+            in_flight_max: (query.with_in_flight_max && stream.in_flight_max > 0)
+                .then_some(stream.in_flight_max),
         }
     };
     let items = operator

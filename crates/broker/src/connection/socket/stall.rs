@@ -116,6 +116,15 @@ mod tests {
     }
 
     #[test]
+    fn a_period_has_its_whole_length() {
+        let start = Instant::now();
+        let mut progress = Progress::default();
+        let mut has_stalled = |ms| progress.has_stalled(true, || start + Duration::from_millis(ms));
+        assert!(!has_stalled(0) && !has_stalled(5000) && !has_stalled(9999));
+        assert!(has_stalled(10_000));
+    }
+
+    #[test]
     fn a_frozen_node_gives_its_client_more_time() {
         assert_eq!(stalls_at([0].into_iter().chain(60..99), 100), Some(65));
     }
