@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::Deadline;
 use flotilla_client::net::{Accepted, Connection, Pings, describe, puback};
 use mqtt_codec::{Disconnect, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
 use parking_lot::Mutex;
@@ -39,8 +40,8 @@ pub(super) struct Link<'a> {
     inbound: Inbound<'a>,
     subscriptions: Subscriptions<'a>,
     pings: Pings,
-    /// The start of the wait for the next answer.
-    waiting_since: Option<Instant>,
+    /// The time limit for the next answer, while one is awaited.
+    answer_limit: Option<Deadline>,
     /// PINGRESP packets since the last PUBACK of the open batch.
     pongs: u32,
     /// The socket has not taken all bytes. Its progress counts then, since the line is slow.
@@ -79,7 +80,7 @@ impl<'a> Link<'a> {
                 is_session_unknown,
             ),
             pings: Pings::every(keep_alive),
-            waiting_since: None,
+            answer_limit: None,
             pongs: 0,
             is_write_blocked: false,
         };
@@ -131,11 +132,11 @@ impl<'a> Link<'a> {
         let may_read = || has_room || waits_for_disk(context);
         self.queue_requests(now)?;
         self.report_to_mirror(!has_room);
-        let silent_at = self.answer_deadline(may_read(), now)?;
+        let check_at = self.check_answer_limit(may_read(), now)?;
         // Some brokers disconnect for a filter. A message in flight would get the blame.
         let held_until = self.subscriptions.answer_due().filter(|due| now < *due);
         let may_send = !self.outbound.is_busy() && held_until.is_none();
-        let deadlines = [silent_at, held_until, self.subscriptions.retry_at];
+        let deadlines = [check_at, held_until, self.subscriptions.retry_at];
         let due = deadlines.into_iter().flatten().min();
         let connection = &mut self.connection;
         let is_blocked = &mut self.is_write_blocked;
@@ -174,7 +175,7 @@ impl<'a> Link<'a> {
         }
         // Some brokers discard messages, and go on answering everything else.
         if moved.has_drained || is_within_packet || moved.has_read && self.pongs < PONGS_MAX {
-            self.waiting_since = None;
+            self.answer_limit = None;
         }
         Ok(())
     }
@@ -185,27 +186,29 @@ impl<'a> Link<'a> {
         }
         // A written QoS 0 message counts as an answer.
         if self.outbound.advance(&mut self.connection) {
-            self.waiting_since = None;
+            self.answer_limit = None;
         }
         Ok(())
     }
 
-    /// The time by which an answer has to come. The error says that it has passed.
-    fn answer_deadline(&mut self, may_read: bool, now: Instant) -> Result<Option<Instant>, Failure> {
+    /// The time of the next check for an answer. The error says that the time limit is over.
+    fn check_answer_limit(&mut self, may_read: bool, now: Instant) -> Result<Option<Instant>, Failure> {
         let is_waiting =
             self.pings.awaits_answer() || self.outbound.is_busy() || self.subscriptions.is_busy();
         // An answer may be unread while reads are paused.
         if !is_waiting || !may_read {
-            self.waiting_since = None;
+            self.answer_limit = None;
             return Ok(None);
         }
         let Settings { remote, timeout, .. } = self.settings;
-        let deadline = *self.waiting_since.get_or_insert(now) + *timeout;
-        if now >= deadline {
+        let limit = self
+            .answer_limit
+            .get_or_insert_with(|| Deadline::despite_stall(now, *timeout));
+        if limit.has_passed(now) {
             let text = format!("no answer from {remote} within {timeout:?}");
             return Err(Failure::new(Kind::Busy, text));
         }
-        Ok(Some(deadline))
+        Ok(Some(limit.next_check()))
     }
 
     /// False: no packet was complete.
