@@ -24,7 +24,10 @@ impl Tables {
     }
 
     pub(super) fn add_rate(&mut self, nodes: usize, group: Throughput) {
-        let on = if nodes == 1 { "one node" } else { "three nodes" };
+        let on = match nodes {
+            1 => "one node".to_owned(),
+            _ => format!("{nodes} nodes"),
+        };
         self.sentences.push(format!(
             "Workers that stay connected get {:.0} messages a second on {on} ({:.1} µs each).",
             group.per_second, group.cpu_us
