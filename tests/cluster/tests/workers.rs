@@ -159,6 +159,40 @@ async fn qos_2_jobs_count_against_in_flight_max_across_reconnects() -> Result<()
     second.expect_no_publish(MOMENT).await
 }
 
+/// The bytes that the node has read from files since its start.
+fn read_bytes(cluster: &Cluster) -> Result<usize> {
+    let pid = cluster.pid(0).context("the node is not running")?;
+    let figures = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
+    let figure = figures.lines().find_map(|line| line.strip_prefix("rchar: "));
+    Ok(figure.context("no rchar")?.parse()?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_partitions_do_not_make_a_node_read_a_backlog_again_and_again() -> Result<()> {
+    const EACH: usize = 200;
+    const SIZE: usize = 4000;
+    const JOB_TIME: Duration = Duration::from_millis(50);
+    let mut cluster = node_with_group("--partitions 2")?;
+    for device in 0..DEVICES {
+        let jobs = (0..EACH).map(|_| Message::new(&format!("jobs/{device}"), [b'.'; SIZE]).qos(1));
+        let mut device = client(&cluster, 0, &format!("device-{device}")).await?;
+        device.publish_pipelined(jobs).await?;
+    }
+    // After a restart, no message is in a cache.
+    block_in_place(|| cluster.stop(0).and_then(|_| cluster.launch_all(RECOVERY)))?;
+    let mut slow = worker(&cluster, ConnectOptions::v5("slow").receive_maximum(20), 1).await?;
+    let before = read_bytes(&cluster)?;
+    shares(&cluster, &format!("declare {GROUP} --partitions 8"))?;
+    for _ in 0..200 {
+        let job = slow.expect_publish().await?;
+        sleep(JOB_TIME).await;
+        answer(&mut slow, &job).await?;
+    }
+    let times = (read_bytes(&cluster)? - before) / (DEVICES * EACH * SIZE);
+    ensure!(times < 4, "the backlog was read {times} times");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_worker_keeps_its_jobs_while_its_node_is_frozen() -> Result<()> {
     let cluster = node_with_group("")?;
