@@ -47,7 +47,7 @@ fn file_names(files: &LogFiles) -> Result<Vec<String>, StorageError> {
         .collect())
 }
 
-/// The verification of one file, in steps. Reading a whole file at once would delay the log's syncs.
+/// The verification of one file, in steps. Reading it at once would delay the log's syncs.
 pub struct FileVerification {
     name: String,
     prefix: Arc<Prefix>,

@@ -1,7 +1,7 @@
 //! A declared group whose member draws a new window and Maximum Packet Size for each connection,
 //! and refuses some jobs. No job is dropped, only one that is too large for the member is
-//! overtaken, and exactly the refused ones become dead letters, also after requeues. The member never
-//! holds more jobs than the group's `in_flight_max`.
+//! overtaken, and exactly the refused ones become dead letters, also after requeues. The member
+//! never holds more jobs than the group's `in_flight_max`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
