@@ -167,6 +167,32 @@ tests:
           - labels: '{alertname="FlotillaNoMajority"}'
             value: 1
 
+  - name: a cluster that has shrunk from six nodes to three needs two of them
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x60
+      - series: up{job="flotilla",instance="b"}
+        values: 1x40 stale
+      - series: up{job="flotilla",instance="c"}
+        values: 1x40 stale
+      - series: up{job="flotilla",instance="d"}
+        values: 1x20 stale
+      - series: up{job="flotilla",instance="e"}
+        values: 1x20 stale
+      - series: up{job="flotilla",instance="f"}
+        values: 1x20 stale
+      - series: flotilla_cluster_members{job="flotilla",instance="a",state="up"}
+        values: 6x15 3x45
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 35m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples:
+          - labels: '{alertname="FlotillaNoMajority"}'
+            value: 1
+
   - name: nothing scraped at all is told
     interval: 1m
     input_series:
@@ -229,6 +255,22 @@ tests:
         eval_time: 35m
         exp_samples:
           - labels: '{alertname="FlotillaSettingsDiffer"}'
+            value: 1
+
+  - name: a slow rollout is quiet until it stands still for half an hour
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x100
+      - series: flotilla_config_difference_age_seconds{job="flotilla",instance="a"}
+        values: 0+60x20 0+60x20 0+60x58
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 65m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - labels: '{alertname="FlotillaNodesDiffer"}'
             value: 1
 
   - name: a sick node is named

@@ -17,11 +17,13 @@ groups:
           description: Prometheus could not scrape it for two minutes. Its clients use the other nodes.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNodeDown.md'
       - alert: FlotillaNoMajority
-        # Kubernetes service discovery forgets pods that are gone, so compare with the number of
-        # targets in the last hours.
+        # Kubernetes service discovery forgets pods that are gone, so compare with the members that
+        # the nodes know. If no node says, compare with the number of targets in the last hours.
         expr: |
-          sum by (namespace, release) (up{job="flotilla"}) * 2
-            <= max_over_time(count by (namespace, release) (up{job="flotilla"})[6h:1m])
+          sum by (namespace, release) (up{job="flotilla"}) * 2 <= (
+            min by (namespace, release) (sum without (state) (flotilla_cluster_members{job="flotilla"}) > 0)
+            or max_over_time(count by (namespace, release) (up{job="flotilla"})[6h:1m])
+          )
         for: 1m
         labels:
           severity: critical
@@ -65,6 +67,16 @@ groups:
           summary: Nodes have differed in {{ $value | printf "%.0f" }} configuration keys for half an hour
           description: These keys must agree between nodes. `flotilla ctl overview` names them.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSettingsDiffer.md'
+      - alert: FlotillaNodesDiffer
+        # Each node that takes a change begins the age anew, so a rollout of any length is quiet.
+        expr: max by (namespace, release) (flotilla_config_difference_age_seconds{job="flotilla"}) > 1800
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Settings or access files have differed between nodes for half an hour
+          description: A rollout has not reached all nodes. `flotilla ctl config compare` names the keys.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNodesDiffer.md'
       - alert: FlotillaDataDamaged
         expr: flotilla_storage_damage{job="flotilla",state="found"} > 0
         for: 5m

@@ -176,6 +176,9 @@ pub struct Publication {
     /// Set while the message waits to be published. Since protocol 5.
     #[prost(message, optional, boxed, tag = "11")]
     pub timer: ::core::option::Option<::prost::alloc::boxed::Box<Timer>>,
+    /// The date at which a retained message was stored, in seconds. 0: not known. Since protocol 8.
+    #[prost(uint32, tag = "12")]
+    pub retained_at_s: u32,
 }
 /// The terms of a message that was published to `$delayed/`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2543,7 +2546,7 @@ pub struct Inspect {
     pub shard: u32,
     #[prost(
         oneof = "inspect::Question",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12, 13, 14, 16, 17, 18"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub question: ::core::option::Option<inspect::Question>,
 }
@@ -2594,7 +2597,135 @@ pub mod inspect {
         /// Since protocol 5.
         #[prost(message, tag = "18")]
         Timers(super::TimerQuery),
+        /// Since protocol 8. All but `level` ignore `shard`.
+        #[prost(message, tag = "19")]
+        Level(super::LevelQuery),
+        #[prost(message, tag = "20")]
+        Story(super::StoryOf),
+        #[prost(message, tag = "21")]
+        Top(super::TopQuery),
+        #[prost(message, tag = "22")]
+        Settings(super::AskSettings),
     }
+}
+/// Lists one level of the tree of retained topics, in order.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LevelQuery {
+    /// Empty, or ends with `/`.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The `LevelEntry.topic` after which the list begins. Empty: from the first.
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub limit: u64,
+}
+/// A retained message, or a branch with further levels.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LevelEntry {
+    /// That of a branch ends with `/`.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The number of messages in a branch. 0 for a message.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    /// Only with the beginning of its payload.
+    #[prost(message, optional, tag = "3")]
+    pub message: ::core::option::Option<Publication>,
+    #[prost(uint64, tag = "4")]
+    pub payload_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoryOf {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+}
+/// The ended connections of a client that a node remembers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Story {
+    #[prost(message, repeated, tag = "1")]
+    pub connections: ::prost::alloc::vec::Vec<PastConnection>,
+    /// The node has all that have ended there since this time, up to the limit for one client.
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+}
+/// For a node that has failed, other nodes report only `node`, `epoch`, `user` and `ending`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PastConnection {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub ending: ::core::option::Option<LastDisconnect>,
+    #[prost(string, tag = "5")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub listener: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "7")]
+    pub began_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopQuery {
+    /// The present minute is added.
+    #[prost(uint32, tag = "1")]
+    pub minutes: u32,
+}
+/// The clients and topics with the most traffic on a node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Top {
+    #[prost(message, optional, tag = "1")]
+    pub publishers: ::core::option::Option<Shares>,
+    #[prost(message, optional, tag = "2")]
+    pub topics: ::core::option::Option<Shares>,
+    #[prost(message, optional, tag = "3")]
+    pub receivers: ::core::option::Option<Shares>,
+    /// The period that was counted.
+    #[prost(uint64, tag = "4")]
+    pub period_ms: u64,
+}
+/// The largest parts of an amount of messages, by number and by size.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Shares {
+    #[prost(message, optional, tag = "1")]
+    pub total: ::core::option::Option<Amount>,
+    #[prost(message, repeated, tag = "2")]
+    pub largest: ::prost::alloc::vec::Vec<NamedAmount>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedAmount {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub amount: ::core::option::Option<Amount>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskSettings {}
+/// The settings and files of a node that should be the same on all nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SharedSettings {
+    /// Keys with their default values are left out, so that a new key is no difference.
+    #[prost(message, repeated, tag = "1")]
+    pub values: ::prost::alloc::vec::Vec<SharedSetting>,
+    /// The node's `cluster.may_differ`.
+    #[prost(string, repeated, tag = "2")]
+    pub may_differ: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The keys that have changed in its file, but need a restart.
+    #[prost(string, repeated, tag = "3")]
+    pub needs_restart: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedSetting {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The value for operators, without secrets.
+    #[prost(string, tag = "2")]
+    pub shown: ::prost::alloc::string::String,
+    /// That of a secret has only 16 bits, which countless other secrets share.
+    #[prost(fixed64, tag = "3")]
+    pub digest: u64,
 }
 /// Lists the timers of a shard, the earliest first.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2785,6 +2916,14 @@ pub struct Inspected {
     /// Set for a query of one session. Version 0.3.0 leaves it out.
     #[prost(message, optional, tag = "19")]
     pub will: ::core::option::Option<WillFacts>,
+    #[prost(message, repeated, tag = "20")]
+    pub level: ::prost::alloc::vec::Vec<LevelEntry>,
+    #[prost(message, optional, boxed, tag = "21")]
+    pub story: ::core::option::Option<::prost::alloc::boxed::Box<Story>>,
+    #[prost(message, optional, boxed, tag = "22")]
+    pub top: ::core::option::Option<::prost::alloc::boxed::Box<Top>>,
+    #[prost(message, optional, boxed, tag = "23")]
+    pub settings: ::core::option::Option<::prost::alloc::boxed::Box<SharedSettings>>,
 }
 /// A session's will, without its payload.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3272,7 +3411,8 @@ pub struct Candidate {
     /// The target's address, without secrets.
     #[prost(string, tag = "4")]
     pub target: ::prost::alloc::string::String,
-    /// A hash of the node's entry for the integration.
+    /// A hash of the node's entry for the integration, which nodes before protocol 8 compare. Later
+    /// nodes repeat that of the runner.
     #[prost(fixed64, tag = "5")]
     pub digest: u64,
     /// The node runs the integration. Only then it sets the fields behind `leaves`.
@@ -3324,7 +3464,7 @@ pub struct Election {
     /// All nodes with an entry have had the time to report.
     #[prost(bool, tag = "3")]
     pub is_settled: bool,
-    /// The candidates whose entry differs from that of the runner.
+    /// The candidates whose entry differs from that of the runner. Unused since protocol 8.
     #[prost(string, repeated, tag = "4")]
     pub differing_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The runner's last report. Until it has a state, the state and error are its predecessor's.
@@ -4090,6 +4230,9 @@ pub struct NodeNumbers {
     /// The ids of the groups that have a busy partition led by this node.
     #[prost(uint64, repeated, tag = "18")]
     pub busy_groups: ::prost::alloc::vec::Vec<u64>,
+    /// A hash of the node's `SharedSettings`. 0: it has none to compare. Since protocol 8.
+    #[prost(fixed64, tag = "19")]
+    pub settings_digest: u64,
 }
 /// A rule of the alarms that the metrics of a node meet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

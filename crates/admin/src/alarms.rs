@@ -9,15 +9,26 @@ mod room;
 mod rules;
 mod series;
 
+use std::time::Duration;
+
 use api::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
 use api::{ClusterStatus, LeaveState, MemberState, MemberStatus};
 use cluster::proto::CertificateNotice;
-use cluster::{GroupLimit, Hold, SettingDifference};
+use cluster::{Comparison, GroupLimit, Hold, SettingDifference};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::node::MemberNames;
+use crate::routes::comparison::difference_view;
 
 pub(crate) use fleet::Fleet;
 pub(crate) use monitor::Monitor;
 pub(crate) use room::of_room;
 pub(crate) use rules::{clients_of, of_conditions};
+
+/// A difference between nodes raises an alarm when its rollout has stood still for this time.
+const DIFFERENCE_PATIENCE: Duration = Duration::from_secs(10);
+/// The keys that an alarm names.
+const KEYS_SHOWN: usize = 3;
 
 /// Returns the current alarms, the most severe first. They include those in `found`.
 pub(crate) fn of(
@@ -32,7 +43,11 @@ pub(crate) fn of(
         return vec![left_alarm(node)];
     }
     let mut alarms = found;
-    alarms.extend(node_alarms(node));
+    alarms.extend(
+        node_alarms(node)
+            .into_iter()
+            .map(|alarm| about_node(alarm, &node.name)),
+    );
     alarms.extend(leader_alarms(cluster, shards));
     alarms.extend(member_alarms(cluster, numbers));
     alarms.sort_by_key(|alarm| alarm.severity);
@@ -46,7 +61,63 @@ fn alarm(severity: Severity, name: &str, runbook: &str, title: String, text: Str
         title,
         text,
         runbook_url: format!("/runbooks/{runbook}"),
+        page_url: String::new(),
     }
+}
+
+/// Links an alarm to a page of the dashboard. The page may contain `{subject}`.
+fn linked(alarm: Alarm, page: &str, subject: &str) -> Alarm {
+    let subject = utf8_percent_encode(subject, NON_ALPHANUMERIC).to_string();
+    Alarm {
+        page_url: format!("/#/{}", page.replace("{subject}", &subject)),
+        ..alarm
+    }
+}
+
+fn about_node(alarm: Alarm, node: &str) -> Alarm {
+    linked(alarm, "node?name={subject}", node)
+}
+
+/// The first few keys, and the number of the others.
+pub(crate) fn first_of(keys: &[String]) -> String {
+    let first = keys[..keys.len().min(KEYS_SHOWN)].join(", ");
+    match keys.len().saturating_sub(KEYS_SHOWN) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+/// The alarm about settings and files that differ between nodes. Keys that must agree have their own.
+pub(crate) fn of_comparison(
+    comparison: &Comparison,
+    must_agree: &[SettingDifference],
+    names: &MemberNames,
+) -> Option<Alarm> {
+    let lasting = comparison.differences.iter().filter(|one| {
+        !one.is_exempt
+            && one.since.elapsed() >= DIFFERENCE_PATIENCE
+            && must_agree.iter().all(|other| other.key != one.key)
+    });
+    let lasting: Vec<_> = lasting.collect();
+    let first = difference_view(names, lasting.first()?);
+    let groups: Vec<String> = first.values.iter().map(|value| value.nodes.join(", ")).collect();
+    let keys: Vec<String> = lasting.iter().map(|one| one.key.clone()).collect();
+    let title = format!("Nodes differ in {}", first_of(&keys));
+    let text = format!(
+        "{} is not the same on {} as on {}. A client's node decides what applies. `flotilla ctl config \
+         compare` lists all differences.",
+        first.key,
+        groups[1..].join(" and "),
+        groups[0]
+    );
+    let alarm = alarm(
+        Severity::Warning,
+        "nodes_differ",
+        "FlotillaNodesDiffer",
+        title,
+        text,
+    );
+    Some(linked(alarm, "settings", ""))
 }
 
 /// Alarms about other nodes that contradict this node's data directory, and about settings that
@@ -73,7 +144,8 @@ pub(crate) fn of_disagreements(hold: Option<Hold>, differences: &[SettingDiffere
             text,
         )
     });
-    hold.into_iter().chain(settings_alarm(differences)).collect()
+    let settings = settings_alarm(differences).map(|alarm| linked(alarm, "settings", ""));
+    hold.into_iter().chain(settings).collect()
 }
 
 /// Alarms about the certificates, authorities and revocation lists of a member.
@@ -93,7 +165,10 @@ pub(crate) fn of_certificates(member: &str, notices: &[CertificateNotice]) -> Ve
             )
         };
         let title = format!("{member}: {}", notice.title);
-        alarm(severity, name, runbook, title, format!("{}.", notice.text))
+        about_node(
+            alarm(severity, name, runbook, title, format!("{}.", notice.text)),
+            member,
+        )
     });
     alarms.collect()
 }
@@ -110,7 +185,11 @@ pub(crate) fn of_groups_without_backlog(groups: &[(String, GroupLimit)]) -> Opti
         limit.as_str()
     );
     let (name, runbook) = ("group_without_backlog", "FlotillaGroupWithoutBacklog");
-    Some(alarm(Severity::Warning, name, runbook, title, text))
+    Some(linked(
+        alarm(Severity::Warning, name, runbook, title, text),
+        "routes?filter={subject}",
+        group,
+    ))
 }
 
 fn settings_alarm(differences: &[SettingDifference]) -> Option<Alarm> {
@@ -277,8 +356,8 @@ fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm>
         ));
     }
     for member in &cluster.members {
-        alarms.extend(sick_alarm(member));
-        alarms.extend(clock_alarm(member));
+        let own = sick_alarm(member).into_iter().chain(clock_alarm(member));
+        alarms.extend(own.map(|alarm| about_node(alarm, &member.name)));
     }
     alarms
 }
@@ -356,6 +435,7 @@ mod tests {
         let node = NodeView {
             name: "a".to_owned(),
             node_id: "a".to_owned(),
+            pid: 1,
             version: String::new(),
             commit: String::new(),
             uptime_s: 1,

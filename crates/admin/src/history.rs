@@ -75,6 +75,7 @@ impl Recorder {
         let mut not_before = Instant::from_std(node.started);
         while let Ok(operator) = node.operator() {
             let census = operator.cluster().ops().periodic_census().await;
+            operator.cluster().ops().compare_settings(&census).await;
             let backlogs = Backlogs::in_census(&operator.cluster().streams().all(), &census);
             let overview = overview::of_census(node, &census).ok();
             let overview = overview.filter(|overview| census.at >= not_before && !is_starting(overview));

@@ -11,6 +11,7 @@ mod error;
 mod health;
 mod history;
 mod http;
+mod last_known;
 mod member_metrics;
 mod node;
 mod openapi;
@@ -139,6 +140,10 @@ impl Admin {
             .route("/api/{*path}", any(routes::unknown))
             .with_state(Arc::clone(&node))
             .layer(Extension(history.clone()))
+            .layer(middleware::from_fn_with_state(
+                Arc::clone(&node),
+                last_known::warn,
+            ))
             .layer(DefaultBodyLimit::max(http::BODY_BYTES_MAX))
             .layer(middleware::from_fn_with_state(Arc::default(), audit::log))
             .layer(middleware::from_fn_with_state(access.clone(), access::guard));

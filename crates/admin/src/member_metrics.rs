@@ -6,7 +6,7 @@ use std::fmt::Write;
 use cluster::proto::Symptom;
 use cluster::{LeaveState, MemberStatus, Ops, PeerStats, symptom_name};
 
-use crate::process::head;
+use crate::process::{head, sample};
 use crate::stream_metrics::escaped;
 
 /// A gauge with a series for each other member.
@@ -55,6 +55,7 @@ pub(crate) fn write(text: &mut String, ops: &Ops) {
     if ops.leaving() == LeaveState::Left {
         return;
     }
+    write_difference_age(text, ops);
     let status = ops.status();
     let mut members = status.members;
     // Prometheus takes each series once.
@@ -65,6 +66,16 @@ pub(crate) fn write(text: &mut String, ops: &Ops) {
     if !members.is_empty() {
         write_links(text, &members, &ops.links());
     }
+}
+
+fn write_difference_age(text: &mut String, ops: &Ops) {
+    let comparison = ops.comparison();
+    let differences = comparison.differences.iter().filter(|one| !one.is_exempt);
+    let age_s = differences.map(|one| one.since.elapsed().as_secs()).max();
+    let help =
+        "Time for which a setting or access file has differed between nodes without a change on any of them";
+    let name = "flotilla_config_difference_age_seconds";
+    sample(text, name, "gauge", help, Some(age_s.unwrap_or(0)));
 }
 
 fn write_links(text: &mut String, peers: &[MemberStatus], links: &[PeerStats]) {

@@ -5,6 +5,7 @@ mod access_lists;
 mod client_subscriptions;
 mod clients;
 mod cluster;
+pub(crate) mod comparison;
 mod history;
 mod login_service;
 mod messages;
@@ -13,11 +14,14 @@ pub(crate) mod overview;
 mod refusals;
 mod saved;
 mod sessions;
+mod story;
 mod streams;
 mod timers;
+mod top;
 mod topics;
 mod trace;
-mod warned;
+mod tree;
+pub(crate) mod warned;
 
 use std::sync::LazyLock;
 
@@ -44,16 +48,20 @@ pub(crate) fn all() -> Routes {
         client_subscriptions::routes(),
         login_service::routes(),
         cluster::routes(),
+        comparison::routes(),
         history::routes(),
         messages::routes(),
         node::routes(),
         overview::routes(),
         refusals::routes(),
         sessions::routes(),
+        story::routes(),
         streams::routes(),
         timers::routes(),
+        top::routes(),
         topics::routes(),
         trace::routes(),
+        tree::routes(),
     ];
     resources.into_iter().fold(own, Routes::merge)
 }

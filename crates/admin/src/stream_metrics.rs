@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use broker::operator::Operator;
 use cluster::proto::{Election, IntegrationState, NodeStreams, PartitionFacts, Stream};
+use cluster::{Comparison, NodeId};
 
 use crate::process::{head, sample};
 
@@ -102,14 +103,27 @@ pub(crate) fn write(text: &mut String, operator: &Operator) {
     } else {
         Vec::new()
     };
-    render(text, &known, &streams.local_facts(), operator.now_ms());
+    let comparison = operator.cluster().ops().comparison();
+    render(
+        text,
+        &known,
+        &streams.local_facts(),
+        &comparison,
+        operator.now_ms(),
+    );
     let help = "Groups with persistent members that get no backlog, because the cluster or their tenant has too many.";
     let lacking = operator.groups_without_backlog().len() as u64;
     let name = "flotilla_stream_groups_without_backlog";
     sample(text, name, "gauge", help, Some(lacking));
 }
 
-fn render(text: &mut String, streams: &[Arc<Stream>], local: &NodeStreams, now_ms: u64) {
+fn render(
+    text: &mut String,
+    streams: &[Arc<Stream>],
+    local: &NodeStreams,
+    comparison: &Comparison,
+    now_ms: u64,
+) {
     let used: u64 = local.partitions.iter().map(|facts| facts.bytes).sum();
     let help = "Size of all partitions of streams and groups that this node has a replica of.";
     sample(text, "flotilla_stream_disk_used_bytes", "gauge", help, Some(used));
@@ -130,7 +144,7 @@ fn render(text: &mut String, streams: &[Arc<Stream>], local: &NodeStreams, now_m
         }
     }
     write_members(text, &partitions);
-    write_integrations(text, &partitions);
+    write_integrations(text, &partitions, comparison);
 }
 
 /// The state of an integration, as the API names it.
@@ -153,7 +167,7 @@ pub(crate) fn integration_state(stream: &Stream, election: Option<&Election>) ->
 }
 
 /// The leader of an integration's first partition reports it.
-fn write_integrations(text: &mut String, partitions: &[Partition<'_>]) {
+fn write_integrations(text: &mut String, partitions: &[Partition<'_>], comparison: &Comparison) {
     let integrations = partitions.iter().filter_map(|Partition { stream, facts, .. }| {
         Some((escaped(stream.integration()?), *stream, facts.election.as_ref()?))
     });
@@ -184,12 +198,10 @@ fn write_integrations(text: &mut String, partitions: &[Partition<'_>]) {
         "gauge",
         "Nodes whose entry for an integration differs from that of the node that runs it.",
     );
-    for (integration, _, election) in &integrations {
-        let _ = writeln!(
-            text,
-            "{name}{{integration=\"{integration}\"}} {}",
-            election.differing_nodes.len()
-        );
+    for (integration, stream, election) in &integrations {
+        let unlike =
+            comparison.nodes_unlike(NodeId(election.runner), stream.integration().unwrap_or_default());
+        let _ = writeln!(text, "{name}{{integration=\"{integration}\"}} {}", unlike.len());
     }
 }
 
@@ -328,7 +340,13 @@ mod tests {
             partitions,
         };
         let mut text = String::new();
-        render(&mut text, &[Arc::new(stream)], &local, 10_000);
+        render(
+            &mut text,
+            &[Arc::new(stream)],
+            &local,
+            &Comparison::default(),
+            10_000,
+        );
         let name = format!("flotilla_stream_{name}");
         let lines = text.lines().filter_map(|line| line.strip_prefix(&name));
         lines.map(str::to_owned).collect()

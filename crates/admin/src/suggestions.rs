@@ -1,9 +1,18 @@
-//! Advice in the overview on how the cluster could carry more.
+//! Advice in the overview: restarts that are due, and ways to let the cluster carry more.
 
 use std::sync::Arc;
 
 use cluster::Census;
 use cluster::proto::Stream;
+
+/// One suggestion for each node whose file has changes that need a restart.
+pub(crate) fn restarts(pending: &[api::PendingKeys]) -> Vec<String> {
+    let texts = pending.iter().map(|pending| {
+        let keys = crate::alarms::first_of(&pending.keys);
+        format!("Restart {} to apply {keys}.", pending.node)
+    });
+    texts.collect()
+}
 
 /// Names the busy worker groups that have fewer partitions than the cluster has nodes, and the
 /// streams that wait for their new ones.

@@ -354,6 +354,6 @@ pub struct ExportQuery {
     pub format: Format,
 }
 
-/// The response header with a warning about a change of users, rules or bans, as a JSON string. It
-/// is repeated for each warning.
+/// The response header with a warning, as a JSON string: a change is doubtful or has matched
+/// nothing, or an answer may be out of date. It is repeated for each warning.
 pub const WARNING_HEADER: &str = "flotilla-warning";

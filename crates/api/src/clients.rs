@@ -37,6 +37,11 @@ pub struct ClientView {
     pub client_id: String,
     /// Whether the client is connected.
     pub connected: bool,
+    /// Whether the state may be out of date: the client's node is down, or its shard or the
+    /// answering node has no majority.
+    #[serde(default)]
+    #[schema(required)]
+    pub is_last_known: bool,
     /// Name of the node that the client is connected to.
     #[schema(required)]
     pub node: Option<String>,

@@ -12,6 +12,15 @@ use crate::Encoding;
 pub struct DeadLettersQuery {
     /// The group's complete `$share/NAME/FILTER`.
     pub name: String,
+    /// Only messages whose topics match this topic filter.
+    #[serde(default)]
+    pub topic: String,
+    /// Only messages of the publisher with this client id.
+    pub publisher: Option<String>,
+    /// Only messages stored at this time or later: RFC 3339, or a duration ago such as `2h`.
+    pub since: Option<String>,
+    /// Only messages stored before this time.
+    pub until: Option<String>,
     /// `next` of the previous page.
     #[serde(default)]
     pub after: String,

@@ -108,6 +108,9 @@ pub struct SampledAlarm {
     /// Path of the runbook on the admin listener of any node.
     #[schema(required)]
     pub runbook_url: String,
+    /// Path of the dashboard's page about its object. Empty if there is none.
+    #[schema(required)]
+    pub page_url: String,
 }
 
 impl From<Alarm> for SampledAlarm {
@@ -117,6 +120,7 @@ impl From<Alarm> for SampledAlarm {
             name: alarm.name,
             title: alarm.title,
             runbook_url: alarm.runbook_url,
+            page_url: alarm.page_url,
         }
     }
 }

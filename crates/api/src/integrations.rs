@@ -41,7 +41,7 @@ pub struct IntegrationView {
     /// Name in the configuration.
     pub name: String,
     /// `retrying`: the target is away or busy. `blocked`: credentials, address, table or topic are
-    /// wrong. `unconfigured`: no node has its entry. `unknown`: its first partition did not answer.
+    /// wrong. `unconfigured`: no node has its entry. `unknown`: a partition did not answer.
     #[schema(value_type = IntegrationState)]
     pub state: String,
     /// Kind of the target. Empty if unknown.

@@ -33,6 +33,35 @@ pub struct RetainedQuery {
     pub full: bool,
 }
 
+/// Selects a page of one level of the retained topics.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct TreeQuery {
+    /// A branch such as `site/7/`. Without its last slash, the message of `site/7` is included.
+    /// Empty for the first level.
+    #[serde(default)]
+    pub branch: String,
+    /// `next` of the previous page.
+    #[serde(default)]
+    pub after: String,
+    /// Maximum number of items.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    pub limit: Option<usize>,
+}
+
+/// A retained message, or a branch with further levels.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct TreeEntry {
+    /// The topic of the message, or the start of all topics in the branch, which ends with `/`.
+    pub topic: String,
+    /// Number of retained messages in the branch, on all its levels. 1 for a message.
+    pub count: u64,
+    /// The message. `None` for a branch.
+    #[schema(required)]
+    pub message: Option<RetainedView>,
+}
+
 /// Selects one topic.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -78,6 +107,11 @@ pub struct RetainedView {
     pub expires_in_s: Option<u64>,
     /// Client id of the publisher.
     pub publisher: String,
+    /// Time at which it was stored, in milliseconds since the Unix epoch, to the second. `None` if
+    /// a version before 0.6.0 has stored it.
+    #[serde(default)]
+    #[schema(required)]
+    pub stored_at_ms: Option<u64>,
     /// The shard that stores the message.
     pub shard: u32,
 }

@@ -21,6 +21,10 @@ pub struct NodeView {
     pub version: String,
     /// Git commit of the build.
     pub commit: String,
+    /// Process id on its machine.
+    #[serde(default)]
+    #[schema(required)]
+    pub pid: u32,
     /// Seconds since the start of the process.
     pub uptime_s: u64,
     /// `ready`, `not ready`, `draining`, `drained` or `stopping`.

@@ -22,9 +22,14 @@ pub struct Overview {
     pub shards: Vec<ShardView>,
     /// Conditions that need attention, the most severe first.
     pub alarms: Vec<Alarm>,
-    /// Changes that would let the cluster carry more. They are no faults.
+    /// Restarts that would apply settings, and changes that would let the cluster carry more.
+    /// They are no faults.
     #[serde(default)]
     pub suggestions: Vec<String>,
+    /// The reason why this node's answers may be out of date. `None` while they are current.
+    #[serde(default)]
+    #[schema(required)]
+    pub last_known: Option<String>,
 }
 
 /// Totals over shards.
@@ -226,4 +231,8 @@ pub struct Alarm {
     #[serde(default)]
     #[schema(required, format = "uri-reference")]
     pub runbook_url: String,
+    /// Path of the dashboard's page about its object. Empty if there is none.
+    #[serde(default)]
+    #[schema(required, format = "uri-reference")]
+    pub page_url: String,
 }

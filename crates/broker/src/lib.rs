@@ -234,7 +234,7 @@ impl Broker {
         }
     }
 
-    /// Applies the limits of a new configuration that `Config::is_reloadable` lists. Rates and
+    /// Applies the limits of a new configuration that are marked as reloadable. Rates and
     /// limits for retained messages and subscriptions also apply to connected clients, the others
     /// to new connections. Call `reload` afterwards.
     pub fn set_limits(&self, config: &Config) {

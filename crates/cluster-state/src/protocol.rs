@@ -29,6 +29,8 @@ pub const ROOM: u32 = 8;
 pub const ANY_TENANT: u32 = 8;
 /// A group can limit the messages in flight to each member.
 pub const GROUP_WINDOWS: u32 = 8;
+/// A retained message has the date at which it was stored.
+pub const RETAINED_DATES: u32 = 8;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

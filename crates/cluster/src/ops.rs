@@ -4,6 +4,7 @@
 pub(crate) mod access;
 mod backup;
 mod census;
+mod comparison;
 mod drain;
 mod inspect;
 mod leave;
@@ -26,6 +27,7 @@ use crate::routes::Routes;
 use crate::shard::Shards;
 
 pub use census::Census;
+pub use comparison::{Comparison, KeyDifference};
 pub use inspect::{ClusterRefusals, RouteView, SessionDetails, ShardItems, ShardUnavailable};
 pub use leave::{LeaveState, LeaveTerms, MemberRefusal};
 pub use recover::{ChosenCopy, DiskAge, RecoverError, Recovery, SurvivingDisk, SurvivingTimer};
@@ -42,6 +44,7 @@ pub struct Ops {
     membership: Arc<Membership>,
     leadership: Arc<Leadership>,
     censuses: census::Censuses,
+    settings: parking_lot::Mutex<comparison::KnownSettings>,
 }
 
 impl Ops {
@@ -63,6 +66,7 @@ impl Ops {
             membership: membership.clone(),
             leadership: leadership.clone(),
             censuses: census::Censuses::default(),
+            settings: parking_lot::Mutex::default(),
         }
     }
 }

@@ -13,6 +13,7 @@ mod flags;
 mod foreign_keys;
 mod keys;
 mod paths;
+mod shared;
 mod show;
 mod suggest;
 mod times;
@@ -21,12 +22,14 @@ use std::error::Error;
 use std::fmt;
 use std::path::PathBuf;
 
-use broker::config::Config;
+use broker::config::{Config, Limits};
 
 use crate::arguments::ConfigFlags;
 use draft::Draft;
 
 pub(crate) use discovery::{file_to_read, system_file_hint};
+pub(crate) use keys::is_reloadable;
+pub(crate) use shared::shared_values;
 pub(crate) use show::reference;
 
 /// The source of a value. Mistakes are listed in this order.
@@ -62,10 +65,20 @@ pub(crate) struct Loaded {
     pub(crate) config: Config,
     /// The configuration file that was read.
     pub(crate) file: Option<PathBuf>,
+    /// The limits before they have grown with this machine's memory.
+    written_limits: Limits,
     draft: Draft,
 }
 
 impl Loaded {
+    /// The configuration as it would be on any machine.
+    pub(crate) fn as_written(&self) -> Config {
+        Config {
+            limits: self.written_limits.clone(),
+            ..self.config.clone()
+        }
+    }
+
     /// Whether any source sets a key, even if to its default value.
     pub(crate) fn is_set(&self, section: &'static str, key: &'static str) -> bool {
         self.draft.settings.contains_key(&(section, key))

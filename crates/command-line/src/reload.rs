@@ -16,6 +16,7 @@ use api::{ReloadView, Setting};
 use broker::Broker;
 use broker::certificates::{self, Certificates, RenewalError, VerifiedFiles};
 use broker::config::{Config, Integration, Section};
+use cluster::proto::{SharedSetting, SharedSettings};
 use integrations::{Definition, Integrations};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use rustls::sign::CertifiedKey;
@@ -23,7 +24,7 @@ use tokio::sync::Mutex;
 use tracing::{info, warn};
 
 use crate::arguments::ConfigFlags;
-use crate::config::{self, Loaded};
+use crate::config::{self, Loaded, is_reloadable, shared_values};
 use crate::log::LogControl;
 use crate::streams::Declarer;
 use crate::{files_limit, tokens};
@@ -58,6 +59,8 @@ struct State {
     flags: ConfigFlags,
     /// The configuration in use.
     config: Config,
+    /// The same without the values that follow from this machine.
+    written: Config,
     /// The watched files, and their state at the last successful reload.
     read: Stamps,
     /// State of the files at the last reload, if it failed. Prevents retries until a file changes.
@@ -78,7 +81,7 @@ impl Reloader {
     /// `read` is the state of the files before the start, which may have taken minutes.
     pub(crate) fn new(
         flags: ConfigFlags,
-        (config, settings, read): (Config, Vec<Setting>, Stamps),
+        (loaded, config, read): (&Loaded, Config, Stamps),
         (broker, integrations): (SharedBroker, Arc<Integrations>),
         log: Arc<LogControl>,
         tokens: Tokens,
@@ -87,6 +90,8 @@ impl Reloader {
         let metrics = Metrics::new();
         metrics.succeeded(&certificates, now_s(&broker));
         tokio::spawn(expiry::watch(Arc::clone(&certificates)));
+        let written = loaded.as_written();
+        share(&broker, &written, shared_values(&written), Vec::new());
         Self {
             declarer: Declarer::start(&config, broker.clone()),
             integrations,
@@ -98,11 +103,12 @@ impl Reloader {
             state: Mutex::new(State {
                 flags,
                 config,
+                written,
                 read,
                 failed: None,
                 retry_at_s: None,
             }),
-            settings: RwLock::new(settings),
+            settings: RwLock::new(loaded.settings()),
             metrics,
         }
     }
@@ -199,9 +205,18 @@ impl Reloader {
         state.retry_at_s = None;
         let loaded = loaded?;
         let config = loaded.config.clone();
-        let secrets =
-            tokio::task::spawn_blocking(move || (tokens::read(&config.admin), read_integrations(&config)));
-        let (access, definitions) = secrets.await.map_err(|error| error.to_string())?;
+        let mut written = state.written.clone();
+        written.adopt(&loaded.as_written());
+        let reading = tokio::task::spawn_blocking(move || {
+            let shared = shared_values(&written);
+            (
+                tokens::read(&config.admin),
+                read_integrations(&config),
+                written,
+                shared,
+            )
+        });
+        let (access, definitions, written, shared) = reading.await.map_err(|error| error.to_string())?;
         let access = access.map_err(|error| format!("{error:#}"))?;
         let definitions = definitions?;
         if self.tokens.are_required() && !access.has_tokens() {
@@ -231,6 +246,8 @@ impl Reloader {
             needs_restart,
         };
         self.apply(state, &loaded, &view.changed)?;
+        share(&self.broker, &written, shared, view.needs_restart.clone());
+        state.written = written;
         state.flags.config = loaded.file;
         self.tokens.set(access);
         self.declarer.declare(&loaded.config.streams);
@@ -270,7 +287,7 @@ impl Reloader {
             self.log.set(&new.log.level)?;
         }
         if new.limits.connections_max != state.config.limits.connections_max {
-            files_limit::raise(loaded, false);
+            files_limit::raise(loaded);
         }
         state.config.adopt(new);
         self.broker.with(|broker| broker.set_limits(new));
@@ -312,6 +329,16 @@ impl Reloader {
             last = Some(now);
         }
     }
+}
+
+/// Lets the other nodes compare these values with theirs.
+fn share(broker: &SharedBroker, config: &Config, values: Vec<SharedSetting>, needs_restart: Vec<String>) {
+    let settings = SharedSettings {
+        values,
+        may_differ: config.cluster.may_differ.clone(),
+        needs_restart,
+    };
+    broker.with(|broker| broker.cluster().ops().share_settings(settings));
 }
 
 /// The keys whose values differ from those in use, such as `limits.connections_max`. Secrets are
@@ -366,15 +393,6 @@ pub(crate) fn read_integrations(config: &Config) -> Result<Vec<Definition>, Stri
     Definition::read_all(&config.integrations).map_err(|problems| {
         let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
         problems.join("; ")
-    })
-}
-
-/// Whether a changed key, such as `limits.connections_max` or `streams[0].name`, takes effect
-/// without a restart.
-fn is_reloadable(key: &str) -> bool {
-    key.rsplit_once('.').is_some_and(|(section, key)| {
-        section.starts_with("integrations.")
-            || Config::is_reloadable(section.split('[').next().unwrap_or(section), key)
     })
 }
 

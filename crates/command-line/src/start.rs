@@ -59,7 +59,7 @@ fn run_node(flags: &ConfigFlags, build: BuildInfo, on_start: fn(SharedBroker)) -
     let log = log::init(&loaded.config.log)?;
     panics::exit_on_panic();
     let report = StartReport::begin(flags, &loaded, build);
-    files_limit::raise(&loaded, report.is_interactive);
+    files_limit::raise(&loaded);
     #[cfg(target_os = "linux")]
     refuse_huge_pages();
     let runtime = runtime(loaded.config.node.worker_threads)?;
@@ -159,8 +159,7 @@ async fn serve(
     let certificate = TlsCertificate::open(&loaded.config.admin)?;
     let admin = start_admin(&loaded, build, &health, certificate.as_ref()).await?;
     report.admin_listens(&admin);
-    let settings = loaded.settings();
-    let mut config = loaded.config;
+    let mut config = loaded.config.clone();
     config.admin.bind = admin.address();
     let definitions = read_integrations(&config).map_err(anyhow::Error::msg)?;
     let broker = match start_broker(config.clone(), &mut stop_signals).await? {
@@ -175,7 +174,7 @@ async fn serve(
     let broker = SharedBroker::new(broker);
     let reloader = Arc::new(Reloader::new(
         flags,
-        (config.clone(), settings, stamps),
+        (&loaded, config.clone(), stamps),
         (broker.clone(), Arc::clone(&integrations)),
         Arc::clone(&log),
         admin.tokens(),

@@ -21,10 +21,12 @@ section! {
         /// Methods that are not configured, or that the client sends no credentials for, are
         /// skipped. A known user with a wrong password is refused. If a method fails to reach a
         /// decision, the client is refused.
+        #[marks(Ordered)]
         order: Vec<AuthMethod> = vec![AuthMethod::Certificate, AuthMethod::Password, AuthMethod::Jwt,
             AuthMethod::Http];
         /// Password file with one `user:hash` per line, as written by `flotilla passwd` and
         /// `mosquitto_passwd`.
+        #[marks(PasswordFile)]
         password_file: Option<PathBuf> = None;
         /// Whether the MQTT 5.0 authentication method SCRAM-SHA-256 is available to users whose
         /// password file entry was written by `flotilla passwd --scram`. It never sends the
@@ -49,6 +51,7 @@ section! {
         jwt_keys_url: Option<String> = None;
         /// CA certificates in PEM that the server of `jwt_keys_url` is verified against, for
         /// `https`.
+        #[marks(PublicFile)]
         jwt_keys_ca: Option<PathBuf> = None;
         /// Interval between two fetches. A token with an unknown key id triggers a fetch at once,
         /// but not within 10 seconds of the last one. A failed fetch is repeated within 10 seconds.
@@ -56,6 +59,7 @@ section! {
         /// Accepted signature algorithms. Required with `jwt_keys` and `jwt_keys_url`. Each key
         /// serves one: that in its `alg`, or else the entry that fits it. Of several that fit, it
         /// takes `HS256` or `RS256` if that is listed, or else the first.
+        #[marks(Ordered)]
         jwt_algorithms: Vec<JwtAlgorithm> = Vec::new();
         /// Allowed difference between the clocks of issuer and broker.
         jwt_leeway: TimeSpan = TimeSpan::from_secs(30), TimeSpan::ZERO => TimeSpan::from_secs(600);
@@ -89,6 +93,7 @@ section! {
         denied_will: DeniedWill = DeniedWill::Refuse;
         /// Threads that verify passwords. Further logins wait. 0: one for each core, up to one for
         /// each 256 MiB of the memory budget, and at least two.
+        #[marks(PerNode)]
         hashing_threads: u16 = 0, 0 => 256;
         /// Logins waiting for password verification. Further ones are turned away, and so are those
         /// that would wait over five seconds. 0: as many as `limits.handshakes_max`.
@@ -119,6 +124,7 @@ section! {
     /// rules, everything that no rule allows is denied. Changed rules also apply to connected
     /// clients: a client whose subscription or will is no longer allowed is disconnected with 0x87
     /// (not authorized).
+    #[marks(PublicFile, Ordered)]
     pub struct Access {
         /// File with access rules, one per line. The first rule that matches decides.
         rules: Option<PathBuf> = None;

@@ -50,6 +50,7 @@ section! {
         /// Fields of that request, like `body`.
         superuser_body: Option<String> = None;
         /// CA certificates in PEM that the service is verified against, for `https`.
+        #[marks(PublicFile)]
         ca: Option<PathBuf> = None;
         /// Allows plain `http` beyond loopback: everybody on the network path can read passwords
         /// and forge answers that admit any client. Logged at each start.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Form;
 use super::section::Value;
 
 /// Declares an enum whose variants are read and written as the given words.
@@ -37,8 +38,8 @@ macro_rules! choice {
         }
 
         impl Value for $choice {
-            fn kind() -> String {
-                [$(concat!("`\"", $word, "\"`")),*].join(", ")
+            fn form() -> Form {
+                Form::Words(&[$($word),*])
             }
 
             fn show(&self) -> Option<String> {

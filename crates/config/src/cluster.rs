@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::TimeSpan;
 use super::section::Problem;
+use super::{Config, TimeSpan};
 
 /// Default port for connections between nodes.
 pub const PEER_PORT: u16 = 7883;
@@ -23,17 +23,21 @@ section! {
     pub struct Cluster {
         /// Address for connections from other nodes, such as `0.0.0.0:7883`. Not set: no other
         /// nodes.
+        #[marks(PerNode)]
         listen: Option<SocketAddr> = None;
         /// Address (`host:port`) at which other nodes reach this one. A host name is resolved for
         /// each connection. Default: `listen`, unless that is a wildcard address.
+        #[marks(PerNode)]
         advertise: Option<String> = None;
         /// Nodes to form a cluster with, or to join: `host:port` for one node, `dns:host:port` for
         /// all addresses of a name, such as a headless service. All nodes of a new cluster need the
         /// same list.
+        #[marks(PerNode)]
         seeds: Vec<String> = Vec::new();
         /// Number of nodes that form a new cluster. 0: the number of seeds. Required with a `dns:`
         /// seed. It has no effect once the cluster exists, and can then be changed without a
         /// restart.
+        #[marks(PerNode)]
         expect: u16 = 0, 0 => 1000;
         /// Certificates between nodes: `[cluster.tls]`.
         tls: ClusterTls = ClusterTls::default();
@@ -42,31 +46,44 @@ section! {
         insecure: bool = false;
         /// Replicas of each shard; fewer while the cluster has fewer nodes. A majority of them has
         /// to be available.
+        #[marks(MustAgree)]
         replication_factor: u16 = 3, 1 => 9;
         /// Maximum number of voters in the Raft group for the cluster's membership; an odd number.
         /// Further nodes are learners.
+        #[marks(MustAgree)]
         meta_voters_max: u16 = 5, 1 => 9;
         /// Time without contact with a majority after which a node stops serving. Its client
         /// connections pause, and are closed if it is cut off or declared down.
+        #[marks(MustAgree)]
         lease_timeout: TimeSpan = TimeSpan::from_secs(3), TimeSpan::from_secs(1) => TimeSpan::from_secs(60);
         /// Time without contact after which a node is declared down: others can take over its
         /// sessions, and the cluster no longer waits for it. At least one second more than
         /// `lease_timeout`.
+        #[marks(MustAgree)]
         down_after: TimeSpan = TimeSpan::from_secs(5), TimeSpan::from_secs(2) => TimeSpan::from_secs(600);
         /// Time after which the replicas of a node that is down are created on other nodes.
+        #[marks(MustAgree)]
         replace_after: TimeSpan = TimeSpan::from_secs(600), TimeSpan::from_secs(10) => TimeSpan::from_days(30);
         /// Failure domain of the node, such as `eu-west-1a`. Replicas of a shard are placed in
         /// different zones where possible.
+        #[marks(PerNode)]
         zone: String = String::new();
         /// Machine that the node shares with others. Replicas and votes prefer different machines,
         /// after different zones. Empty: a machine of its own.
+        #[marks(PerNode)]
         machine: String = String::new();
         /// Server Reference in the DISCONNECT with 0x9C (use another server) that clients get from
         /// a drained node. Empty: none.
+        #[marks(PerNode)]
         server_reference: String = String::new();
         /// Addresses to connect to in place of advertised ones, such as `{ "10.0.0.2:7883" =
         /// "127.0.0.1:4002" }`: for nodes behind address translation, and for tests.
+        #[marks(PerNode)]
         peer_overrides: BTreeMap<String, String> = BTreeMap::new();
+        /// Keys, sections and blocks that may differ between nodes without an alarm, such as
+        /// `["limits.connections_max", "listeners.internal"]`. An entry on one node counts for all.
+        #[marks(Reloadable, PerNode)]
+        may_differ: Vec<String> = Vec::new();
     }
 }
 
@@ -75,11 +92,14 @@ section! {
     /// connections between nodes are not encrypted.
     pub struct ClusterTls {
         /// CA certificates in PEM that the certificates of other nodes are verified against.
+        #[marks(PublicFile)]
         ca: Option<PathBuf> = None;
         /// Certificate chain of this node in PEM, for the host in `advertise`, valid for server and
         /// client authentication.
+        #[marks(PerNode)]
         certificate: Option<PathBuf> = None;
         /// Private key of the certificate in PEM.
+        #[marks(PerNode)]
         key: Option<PathBuf> = None;
     }
 }
@@ -125,6 +145,11 @@ impl Cluster {
         self.check_addresses(problems);
         self.check_seeds(problems);
         self.check_times(problems);
+        for path in self.may_differ.iter().filter(|path| !names_settings(path)) {
+            let message =
+                format!("`{path}` is no key or section: write it as `flotilla ctl config compare` does");
+            problems.push(Problem::new("cluster.may_differ", message));
+        }
         if self.meta_voters_max.is_multiple_of(2) {
             let message = format!("{} is even: set an odd number", self.meta_voters_max);
             problems.push(Problem::new("cluster.meta_voters_max", message));
@@ -239,6 +264,18 @@ impl ClusterTls {
             problems.push(Problem::new(format!("cluster.tls.{key}"), message));
         }
     }
+}
+
+/// Whether a path names a section or a key. Other nodes may have blocks that this one lacks.
+fn names_settings(path: &str) -> bool {
+    Config::reference().iter().any(|section| {
+        let rest = path
+            .strip_prefix(section.name)
+            .and_then(|rest| rest.strip_prefix('.'));
+        let has_blocks = matches!(section.name, "listeners" | "streams" | "integrations");
+        let is_inside = |rest: &str| has_blocks || section.keys.iter().any(|key| key.name == rest);
+        path == section.name || rest.is_some_and(is_inside)
+    })
 }
 
 /// Accepts `host:port`, `1.2.3.4:port` and `[::1]:port`. Host names are not resolved here, but for

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use mqtt_topic::SubscriptionFilter;
 
-use super::section::{Key, Problem, Section};
+use super::section::{Problem, Section};
 use super::{
     BodyFormat, BridgeVersion, ByteSize, Compression, IntegrationKind, OnConflict, OrderBy, SaslMechanism,
     TimeSpan, Token,
@@ -21,20 +21,26 @@ section! {
     /// Integrations: bridges to other brokers, HTTP endpoints, PostgreSQL tables and Kafka topics.
     /// Each has a section `[integrations.NAME]`, at most 100. A key whose meaning starts with kinds
     /// belongs to those. `docs/guides/integrations.md` describes delivery and placeholders.
+    #[marks(Reloadable)]
     pub struct Integration {
         /// The kind of the target.
+        #[marks(Required)]
         kind: Option<IntegrationKind> = None;
         /// Topic filters whose messages go to the target, at most 16.
+        #[marks(Filters(FROM_MAX))]
         from: Vec<String> = Vec::new();
         /// Comparisons such as `'${payload.kw} > 10'`. Only messages that meet all of them are sent.
         when: Vec<String> = Vec::new();
-        /// http, postgres: a list in the payload, such as `"${payload.readings}"`. Each of its
+        /// A list in the payload, such as `"${payload.readings}"`. Each of its
         /// elements becomes a line or a row, and is `${item}` there.
+        #[marks(For(&[Http, Postgres]))]
         each: Option<String> = None;
-        /// mqtt, http, postgres: the target's address. That of `http` may have placeholders in its
+        /// The target's address. That of `http` may have placeholders in its
         /// path and query.
+        #[marks(For(&[Mqtt, Http, Postgres]))]
         url: String = String::new();
-        /// mqtt, http, postgres: file with that address, if it is a secret.
+        /// File with that address, if it is a secret.
+        #[marks(For(&[Mqtt, Http, Postgres]))]
         url_file: Option<PathBuf> = None;
         /// User name at the target.
         username: Option<String> = None;
@@ -44,10 +50,13 @@ section! {
         password_file: Option<PathBuf> = None;
         /// Certificate authorities for the target's certificate (PEM). Not set: those of the
         /// operating system.
+        #[marks(PublicFile)]
         tls_ca: Option<PathBuf> = None;
         /// Client certificate (PEM).
+        #[marks(PerNode)]
         tls_cert: Option<PathBuf> = None;
         /// Private key of the client certificate (PEM).
+        #[marks(PerNode)]
         tls_key: Option<PathBuf> = None;
         /// Most messages in one request or statement. 0: 1,000, but 1 for `http` unless its
         /// `format` has lines.
@@ -65,90 +74,125 @@ section! {
         /// Size of the backlog. Beyond it, `queues.when_full` applies. 0B: only
         /// `queues.disk_bytes_max` limits it.
         bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1 << 20);
-        /// http, postgres, kafka: partitions of the backlog, each with batches of its own. The
+        /// Partitions of the backlog, each with batches of its own. The
         /// number can be multiplied later, but not lowered. 0: four, or those of the existing
         /// backlog.
+        #[marks(For(&[Http, Postgres, Kafka]))]
         partitions: u32 = 0, 0 => 16;
-        /// mqtt, kafka: the topic at the target, with placeholders. Not set for `mqtt`: the
+        /// The topic at the target, with placeholders. Not set for `mqtt`: the
         /// message's own topic, changed by `prefixes`.
+        #[marks(For(&[Mqtt, Kafka]))]
         topic: Option<String> = None;
-        /// mqtt, http, kafka: the content at the target, with placeholders. It is JSON if it starts
+        /// The content at the target, with placeholders. It is JSON if it starts
         /// with `{` or `[`. Not set: the payload, or `format` for `http`.
+        #[marks(For(&[Mqtt, Http, Kafka]))]
         body: Option<String> = None;
-        /// mqtt, http: most unacknowledged messages, or open requests. A remote broker's Receive
+        /// Most unacknowledged messages, or open requests. A remote broker's Receive
         /// Maximum lowers it. 0: 1,000 for `mqtt` 5.0, 20 for 3.1.1, and 32 for `http`.
+        #[marks(For(&[Mqtt, Http]))]
         in_flight_max: u16 = 0, 0 => 2000;
-        /// mqtt: topic filters at the remote broker whose messages are published here, at most 100.
+        /// Topic filters at the remote broker whose messages are published here, at most 100.
+        #[marks(For(&[Mqtt]), Filters(SUBSCRIBE_MAX))]
         subscribe: Vec<String> = Vec::new();
-        /// mqtt: pairs of a local and a remote topic prefix, such as `{ "" = "sites/7/" }`. The
+        /// Pairs of a local and a remote topic prefix, such as `{ "" = "sites/7/" }`. The
         /// longest prefix that fits a topic is replaced, in both directions.
+        #[marks(For(&[Mqtt]))]
         prefixes: BTreeMap<String, String> = BTreeMap::new();
-        /// mqtt: client id at the remote broker. Not set: `flotilla-`, a part of the cluster's id,
+        /// Client id at the remote broker. Not set: `flotilla-`, a part of the cluster's id,
         /// and the integration's name.
+        #[marks(For(&[Mqtt]))]
         client_id: Option<String> = None;
-        /// mqtt: the protocol version.
+        /// The protocol version.
+        #[marks(For(&[Mqtt]))]
         version: BridgeVersion = BridgeVersion::V5;
-        /// mqtt: QoS in both directions. With 0, a broken connection loses messages.
+        /// QoS in both directions. With 0, a broken connection loses messages.
+        #[marks(For(&[Mqtt]))]
         qos: u8 = 1, 0 => 1;
-        /// mqtt: whether the remote broker gets RETAIN flags, and the existing retained messages.
+        /// Whether the remote broker gets RETAIN flags, and the existing retained messages.
+        #[marks(For(&[Mqtt]))]
         retain: bool = true;
-        /// mqtt: the largest packet that the remote broker takes. Its CONNACK may lower it.
+        /// The largest packet that the remote broker takes. Its CONNACK may lower it.
+        #[marks(For(&[Mqtt]))]
         packet_size_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_bytes(64) => ByteSize::from_mib(256);
-        /// mqtt: the Keep Alive of the connection.
+        /// The Keep Alive of the connection.
+        #[marks(For(&[Mqtt]))]
         keep_alive: TimeSpan = TimeSpan::from_secs(60), TimeSpan::from_secs(1) => TimeSpan::from_secs(65_535);
-        /// mqtt: time for which the remote broker keeps messages for `subscribe` while the bridge
+        /// Time for which the remote broker keeps messages for `subscribe` while the bridge
         /// is away. Only 5.0 can ask for it.
+        #[marks(For(&[Mqtt]))]
         session_expiry: TimeSpan = TimeSpan::from_days(7), TimeSpan::ZERO => TimeSpan::from_days(3650);
-        /// mqtt: protocol name to offer in the TLS handshake.
+        /// Protocol name to offer in the TLS handshake.
+        #[marks(For(&[Mqtt]))]
         alpn: Option<String> = None;
-        /// mqtt: name that the remote broker's certificate must have, such as the serial number of
+        /// Name that the remote broker's certificate must have, such as the serial number of
         /// an appliance. Not set: the host in `url`.
+        #[marks(For(&[Mqtt]))]
         tls_server_name: Option<String> = None;
-        /// mqtt: topic at the remote broker that retains `1` while the bridge is connected, and `0`
+        /// Topic at the remote broker that retains `1` while the bridge is connected, and `0`
         /// otherwise.
+        #[marks(For(&[Mqtt]))]
         state_topic: Option<String> = None;
-        /// http: the method of the requests.
+        /// The method of the requests.
+        #[marks(For(&[Http]))]
         method: String = "POST".to_owned();
-        /// http: the body of a request: the message's fields as JSON, its bare payload, lines of
+        /// The body of a request: the message's fields as JSON, its bare payload, lines of
         /// JSON, or InfluxDB's line protocol.
+        #[marks(For(&[Http]))]
         format: BodyFormat = BodyFormat::Json;
-        /// http: further headers, with placeholders in their values.
+        /// Further headers, with placeholders in their values.
+        #[marks(For(&[Http]))]
         headers: BTreeMap<String, String> = BTreeMap::new();
-        /// http: file with a token, which is sent as `Authorization: Bearer TOKEN`.
+        /// File with a token, which is sent as `Authorization: Bearer TOKEN`.
+        #[marks(For(&[Http]))]
         token_file: Option<PathBuf> = None;
-        /// http: another header for that token, which then is sent without `Bearer`.
+        /// Another header for that token, which then is sent without `Bearer`.
+        #[marks(For(&[Http]))]
         token_header: Option<String> = None;
-        /// http: the token endpoint of OAuth 2. `username` and its password are then the client's id
+        /// The token endpoint of OAuth 2. `username` and its password are then the client's id
         /// and secret.
+        #[marks(For(&[Http]))]
         oauth_url: Option<String> = None;
-        /// http: a service account's key, as Google's JSON file or as PEM. It signs the token request.
+        /// A service account's key, as Google's JSON file or as PEM. It signs the token request.
+        #[marks(For(&[Http]))]
         oauth_key_file: Option<PathBuf> = None;
-        /// http: further fields of the token request, such as `{ scope = "write" }`.
+        /// Further fields of the token request, such as `{ scope = "write" }`.
+        #[marks(For(&[Http]))]
         oauth_parameters: BTreeMap<String, String> = BTreeMap::new();
-        /// http: file with `whsec_` keys, one in each line. Requests are signed with all of them,
+        /// File with `whsec_` keys, one in each line. Requests are signed with all of them,
         /// as in Standard Webhooks.
+        #[marks(For(&[Http]))]
         secret_file: Option<PathBuf> = None;
-        /// postgres: the table, or `SCHEMA.TABLE`. It is created if it is missing and `columns` is
+        /// The table, or `SCHEMA.TABLE`. It is created if it is missing and `columns` is
         /// not set.
+        #[marks(For(&[Postgres]))]
         table: String = "mqtt_messages".to_owned();
-        /// postgres: the columns to fill, each with placeholders.
+        /// The columns to fill, each with placeholders.
+        #[marks(For(&[Postgres]))]
         columns: BTreeMap<String, String> = BTreeMap::new();
-        /// postgres: a row that conflicts with a unique key becomes a dead letter unless it repeats
+        /// A row that conflicts with a unique key becomes a dead letter unless it repeats
         /// the stored one, or is skipped, or updates the stored one.
+        #[marks(For(&[Postgres]))]
         on_conflict: OnConflict = OnConflict::DeadLetter;
-        /// postgres: whether an update leaves the columns alone whose fields a message lacks.
+        /// Whether an update leaves the columns alone whose fields a message lacks.
+        #[marks(For(&[Postgres]))]
         partial_updates: bool = false;
-        /// kafka: bootstrap servers, each as `HOST:PORT`.
+        /// Bootstrap servers, each as `HOST:PORT`.
+        #[marks(For(&[Kafka]))]
         servers: Vec<String> = Vec::new();
-        /// kafka: the key of a record, with placeholders. Records with one key keep their order.
+        /// The key of a record, with placeholders. Records with one key keep their order.
+        #[marks(For(&[Kafka]))]
         key: String = "${client}".to_owned();
-        /// kafka: compression of batches.
+        /// Compression of batches.
+        #[marks(For(&[Kafka]))]
         compression: Compression = Compression::None;
-        /// kafka: whether the connections have TLS. `tls_ca` and `tls_cert` imply it.
+        /// Whether the connections have TLS. `tls_ca` and `tls_cert` imply it.
+        #[marks(For(&[Kafka]))]
         tls: bool = false;
-        /// kafka: the mechanism for `username` and its password.
+        /// The mechanism for `username` and its password.
+        #[marks(For(&[Kafka]))]
         sasl: SaslMechanism = SaslMechanism::Plain;
-        /// kafka: further settings of librdkafka, such as `{ "linger.ms" = "20" }`.
+        /// Further settings of librdkafka, such as `{ "linger.ms" = "20" }`.
+        #[marks(For(&[Kafka]))]
         options: BTreeMap<String, String> = BTreeMap::new();
     }
 }
@@ -220,18 +264,9 @@ impl Integration {
     fn foreign_keys(&self, kind: IntegrationKind) -> Vec<&'static str> {
         let changed = self.keys_unlike(&Self::default());
         let keys = Self::reference("").keys.into_iter();
-        keys.filter(|key| changed.contains(&key.name) && !kind.has(key))
+        keys.filter(|key| changed.contains(&key.name) && !key.is_for(kind))
             .map(|key| key.name)
             .collect()
-    }
-}
-
-impl IntegrationKind {
-    /// Whether a key of an integration belongs to this kind. The key's documentation says so.
-    pub fn has(self, key: &Key) -> bool {
-        let words = key.documentation.split_once(": ").map_or("", |(words, _)| words);
-        let kinds: Option<Vec<_>> = words.split(", ").map(Self::from_word).collect();
-        kinds.is_none_or(|kinds| kinds.contains(&self))
     }
 }
 

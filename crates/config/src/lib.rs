@@ -12,6 +12,7 @@ mod choices;
 mod cluster;
 mod doubts;
 mod integrations;
+mod key;
 mod listener;
 mod mqtt;
 mod overload;
@@ -38,10 +39,11 @@ pub use choices::{
 };
 pub use cluster::{Cluster, ClusterTls, DOWN_MARGIN, PEER_PORT};
 pub use integrations::Integration;
+pub use key::{Form, Key, Mark};
 pub use listener::Listener;
 pub use overload::Overload;
 pub use publish_token::PublishToken;
-pub use section::{Key, Problem, Section, SectionReference};
+pub use section::{Problem, Section, SectionReference};
 pub use streams::Stream;
 pub use tenants::{TenantQuotas, Tenants};
 pub use token::Token;
@@ -93,11 +95,14 @@ section! {
         /// Name in logs, the dashboard and `flotilla ctl`, different for each node. A node with an
         /// empty data directory replaces the member of its name, if that is down. Empty: the host
         /// name.
+        #[marks(PerNode)]
         name: String = String::new();
         /// Directory for the replicated log and its checkpoints; created if missing. Only one
         /// process can use it at a time; a second one waits for up to 30 seconds and then fails.
+        #[marks(PerNode)]
         data_dir: PathBuf = PathBuf::from("./flotilla-data");
         /// Threads that serve connections. 0: one per core, at most 128.
+        #[marks(PerNode)]
         worker_threads: u16 = 0, 0 => 1024;
         /// Polling interval for changed files: users, keys, rules, tokens, certificates and this
         /// configuration. A changed file is reloaded, as on SIGHUP, once it is the same on two
@@ -127,6 +132,7 @@ section! {
         /// SIGTERM disconnects faster if `node.stop_timeout` requires it, or if no other node serves.
         /// The steps after the drain get ten seconds and one more for each 25,000 sessions, but at
         /// most half of the time after the delay.
+        #[marks(Reloadable)]
         connections_per_second: u32 = 500, 1 => 1_000_000;
     }
 }
@@ -134,6 +140,7 @@ section! {
 section! {
     /// Limits for clients, packets and nodes. CONNACK announces those that MQTT 5.0 has a property
     /// for. `docs/operation/overload.md` lists the metric of each.
+    #[marks(Reloadable)]
     pub struct Limits {
         /// Client connections of this node. Further ones are closed after accept; MQTT clients get
         /// reason code 0x97 (quota exceeded).
@@ -253,6 +260,7 @@ section! {
         /// nothing for 100 ms, no complete request for a second, or no answer for ten seconds.
         /// 0: one for each 512 KiB of the memory budget, up to a quarter of the limit of open
         /// files, and at least 1,000.
+        #[marks(NeedsRestart)]
         handshakes_max: u32 = 0, 0 => 1_000_000;
         /// Connections accepted per second on all listeners of this node, with bursts of one
         /// second's worth. Further ones wait in the kernel's accept queue, so that a reconnecting
@@ -263,6 +271,7 @@ section! {
 
 section! {
     /// Message queues of sessions. Payloads that do not fit into memory are read back from disk.
+    #[marks(Reloadable)]
     pub struct Queues {
         /// Messages waiting for one session. A connected client may have its messages in flight in
         /// addition.
@@ -275,9 +284,11 @@ section! {
         /// each. Messages that are only in memory can use three quarters of it; beyond that, the
         /// sessions that hold most lose messages, which are counted. A message counts once for all
         /// its receivers. Queues get less while memory is short, see `[overload]`.
+        #[marks(NeedsRestart, PerNode)]
         node_bytes_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_mib(1) => ByteSize::from_gib(1024);
         /// Disk space for all streams and backlogs of shared subscriptions on this node. 0: half of
         /// the volume. Beyond it, those above their fair share lose messages as `when_full` says.
+        #[marks(PerNode)]
         disk_bytes_max: ByteSize = ByteSize::from_kib(0), ByteSize::from_kib(0) => ByteSize::from_gib(1 << 20);
         /// Message that is dropped when a session's queue is full: the oldest or the new one. Both
         /// are counted. With `drop-new`, an MQTT 5.0 publisher gets 0x97 (quota exceeded) if no
@@ -335,6 +346,7 @@ section! {
         /// Subscriptions that clients get at CONNECT, with the placeholders and conditions of
         /// access rules: `"commands/${client} qos=1 group=meters"`. See
         /// `docs/guides/auto-subscribe.md`.
+        #[marks(Ordered)]
         auto_subscribe: Vec<String> = Vec::new();
         /// Topic filters whose QoS 1 and 2 messages for persistent sessions are reported below
         /// `$SYS/receipts/`. See `docs/guides/commands.md`.
@@ -360,6 +372,7 @@ section! {
         /// When PUBACK and PUBREC are sent for messages that sessions or the retained store keep:
         /// after a majority of nodes has synced them to disk, after a majority has received them,
         /// or after this node has received them.
+        #[marks(MustAgree)]
         ack: AckLevel = AckLevel::QuorumSynced;
         /// Whether messages may wait up to 16 ms to share a commit, which saves CPU time. With
         /// `false`, acknowledgements come sooner, and promise the same.
@@ -381,6 +394,7 @@ section! {
         /// Raft groups that sessions and retained messages are distributed over, 1 to 256. Fixed
         /// when the cluster is founded; the same on all nodes. Not set: the number in the data
         /// directory, else that of the seeds, else 16.
+        #[marks(MustAgree, Between(1, SHARDS_MAX as u32))]
         shards: Option<u16> = None;
     }
 }
@@ -394,25 +408,34 @@ section! {
     pub struct Admin {
         /// Address and port. Port 0: any free port, printed at start. If this key is not set and
         /// the default port is in use, the node takes the next free one up to 9199.
+        #[marks(PerNode)]
         bind: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 9100));
         /// Certificate chain in PEM. With it, the listener serves HTTPS, and answers only the health
         /// checks in plain HTTP, too. The file is reloaded when it changes.
+        #[marks(PerNode)]
         cert: Option<PathBuf> = None;
         /// Private key of the certificate in PEM.
+        #[marks(PerNode)]
         key: Option<PathBuf> = None;
         /// Tokens with read access, each of at least 32 characters, as `openssl rand -hex 32` makes
         /// them. `"@NAME TOKEN"` gives any kind of token a name for the audit log.
+        #[marks(Reloadable)]
         read_tokens: Vec<Token> = Vec::new();
         /// Tokens with read and write access.
+        #[marks(Reloadable)]
         write_tokens: Vec<Token> = Vec::new();
         /// File with further read tokens, one per line.
+        #[marks(Reloadable)]
         read_token_file: Option<PathBuf> = None;
         /// File with further write tokens, one per line.
+        #[marks(Reloadable)]
         write_token_file: Option<PathBuf> = None;
         /// Tokens that may only publish, for application back ends. Each is followed by the topic
         /// filters that it may publish to: `"TOKEN commands/# news/+"`.
+        #[marks(Reloadable)]
         publish_tokens: Vec<Token> = Vec::new();
         /// File with further publish tokens, one per line with its topic filters.
+        #[marks(Reloadable)]
         publish_token_file: Option<PathBuf> = None;
     }
 }
@@ -425,6 +448,7 @@ section! {
         /// `error`, `warn`, `info`, `debug` or `trace`, also per module: `info,broker=debug`. The
         /// storage engine (`sled`) is limited to `info`, because its finer levels contain published
         /// messages.
+        #[marks(Reloadable)]
         level: String = String::from("info");
     }
 }
@@ -509,34 +533,6 @@ impl Config {
         limits.packet_size_before_connect = limits.packet_size_before_connect.min(limits.packet_size_max);
     }
 
-    /// Whether a reload applies a changed value of this key; otherwise it takes effect at the next
-    /// start.
-    pub fn is_reloadable(section: &str, key: &str) -> bool {
-        match (section, key) {
-            ("limits", "handshakes_max") | ("queues", "node_bytes_max") => false,
-            ("limits" | "queues" | "streams" | "integrations" | "overload", _) => true,
-            ("drain", "connections_per_second") | ("log", "level") => true,
-            ("admin", "read_tokens" | "write_tokens" | "read_token_file" | "write_token_file") => true,
-            ("admin", "publish_tokens" | "publish_token_file") => true,
-            _ => false,
-        }
-    }
-
-    /// Whether a key must have the same value on all nodes of a cluster.
-    pub fn must_agree(section: &str, key: &str) -> bool {
-        matches!(
-            (section, key),
-            ("cluster", "replication_factor" | "meta_voters_max")
-                | ("cluster", "lease_timeout" | "down_after" | "replace_after")
-                | ("durability", "ack")
-                | ("storage", "shards")
-                | (
-                    "tenants",
-                    "from" | "certificate_name" | "claim" | "user_separator" | "without"
-                )
-        )
-    }
-
     /// Whether access rules apply to the clients of all listeners.
     pub fn has_rules(&self) -> bool {
         self.access.has_rules() || listener::all_have_rules(&self.listeners)
@@ -544,25 +540,15 @@ impl Config {
 
     /// Copies the reloadable values from `new` and keeps the others.
     pub fn adopt(&mut self, new: &Self) {
-        self.limits = Limits {
-            handshakes_max: self.limits.handshakes_max,
-            ..new.limits.clone()
-        };
-        self.queues = Queues {
-            node_bytes_max: self.queues.node_bytes_max,
-            ..new.queues.clone()
-        };
+        self.drain.adopt(&new.drain);
+        self.limits.adopt(&new.limits);
+        self.queues.adopt(&new.queues);
         self.streams.clone_from(&new.streams);
         self.integrations.clone_from(&new.integrations);
-        self.overload = new.overload.clone();
-        self.drain.connections_per_second = new.drain.connections_per_second;
-        self.log.level.clone_from(&new.log.level);
-        self.admin = Admin {
-            bind: self.admin.bind,
-            cert: self.admin.cert.take(),
-            key: self.admin.key.take(),
-            ..new.admin.clone()
-        };
+        self.overload.adopt(&new.overload);
+        self.admin.adopt(&new.admin);
+        self.log.adopt(&new.log);
+        self.cluster.adopt(&new.cluster);
     }
 
     /// All mistakes that can be found without opening files or sockets: values out of range,

@@ -21,17 +21,22 @@ section! {
         /// Transport below MQTT: TCP, TLS, WebSocket, or WebSocket over TLS.
         protocol: Protocol = Protocol::Tcp;
         /// Address and port. Port 0: any free port, printed at start.
+        #[marks(Required, PerNode)]
         bind: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1883));
         /// Certificate chain in PEM, for `tls` and `wss`.
+        #[marks(PerNode)]
         cert: Option<PathBuf> = None;
         /// CA certificates in PEM that complete the chain in `cert`, such as `chain.pem` of Let's
         /// Encrypt. Only the intermediate CAs of that chain are sent, and none becomes trusted.
+        #[marks(PerNode)]
         cert_chain: Option<PathBuf> = None;
         /// Private key of the certificate in PEM, for `tls` and `wss`.
+        #[marks(PerNode)]
         key: Option<PathBuf> = None;
         /// CA certificates in PEM that client certificates are verified against. If set, clients
         /// are asked for a certificate. `auth.certificate_user` chooses the name in it that is the
         /// user name, and `auth.certificate_client_id` can bind it to a client id.
+        #[marks(PublicFile)]
         client_ca: Option<PathBuf> = None;
         /// Whether a client's chain has to end at a root CA in `client_ca` that is still valid, as
         /// in Mosquitto. Otherwise, intermediate and expired CAs in that file are trusted, too.
@@ -45,6 +50,7 @@ section! {
         /// client certificate and a certificate in `client_ca`, in any order. The TLS handshake
         /// fails if any list revokes a certificate, or if its CA has no list that is still valid.
         /// Connected clients are disconnected when their certificate is revoked.
+        #[marks(PublicFile)]
         client_crl: Option<PathBuf> = None;
         /// Largest TLS record sent to clients, for `tls` and `wss`. Clients with small buffers need
         /// less than the default. A client that requests a smaller size in its handshake
@@ -65,14 +71,18 @@ section! {
         /// `insecure`.
         allow_anonymous: Option<bool> = None;
         /// Password file for this listener, in place of `auth.password_file`.
+        #[marks(PasswordFile)]
         password_file: Option<PathBuf> = None;
         /// Authentication methods for this listener, in place of `auth.order`. Without
         /// `certificate` in the list, a client certificate is required in addition to a password
         /// instead of replacing it.
+        #[marks(Ordered)]
         auth_order: Vec<AuthMethod> = Vec::new();
         /// Access rules for this listener, in place of those in `[access]`.
+        #[marks(PublicFile, Ordered)]
         rules: Option<PathBuf> = None;
         /// Mosquitto `acl_file` for this listener, in place of the rules in `[access]`.
+        #[marks(PublicFile, Ordered)]
         mosquitto_acl: Option<PathBuf> = None;
         /// Allows plain text beyond loopback, and anonymous clients there as long as no users are
         /// configured. Logged at each start.

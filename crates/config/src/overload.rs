@@ -13,6 +13,7 @@ section! {
         /// machine's memory. In a control group with a memory limit, such as a container, the node
         /// also stays below nine tenths of that limit, and counts everything that the group is
         /// charged for.
+        #[marks(Reloadable, PerNode)]
         memory_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(16 * 1024);
     }
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use super::key::{Form, Key, Mark};
 use super::{AuthHttp, ByteSize, Cidr, ClusterTls, TenantQuotas, TimeSpan, Token};
 
 /// A mistake in a configuration, with the key that has it.
@@ -33,28 +34,6 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Reference entry of a key.
-#[derive(Debug, Clone)]
-pub struct Key {
-    /// Name within the section.
-    pub name: &'static str,
-    /// Meaning of the key: its doc comment in one paragraph.
-    pub documentation: String,
-    /// Form of a value, such as `duration` or `true or false`.
-    pub kind: String,
-    /// Default value in TOML; `None` if the key has none.
-    pub default: Option<String>,
-    /// Smallest and largest value, if the key has bounds.
-    pub bounds: Option<(String, String)>,
-}
-
-impl Key {
-    /// Whether the value is a path or a list of paths.
-    pub fn is_path(&self) -> bool {
-        self.kind == PathBuf::kind() || self.kind == Vec::<PathBuf>::kind()
-    }
-}
-
 /// Reference entry of a section.
 #[derive(Debug, Clone)]
 pub struct SectionReference {
@@ -68,11 +47,17 @@ pub struct SectionReference {
 
 /// Interface that `section!` implements for each struct of keys.
 pub trait Section: Default {
+    /// The marks that all its keys have.
+    const MARKS: &[Mark];
+
     /// The reference entry for this section under the given name.
     fn reference(name: &'static str) -> SectionReference;
 
     /// The keys whose values differ from those of another section.
     fn keys_unlike(&self, other: &Self) -> Vec<&'static str>;
+
+    /// Copies the values of the reloadable keys from `new`.
+    fn adopt(&mut self, new: &Self);
 
     /// Adds a problem for each value out of its bounds.
     fn check_bounds(&self, path: &str, problems: &mut Vec<Problem>);
@@ -80,19 +65,18 @@ pub trait Section: Default {
 
 /// Description of a value type for the reference.
 pub(super) trait Value {
-    /// Form of a value, as in [`Key::kind`].
-    fn kind() -> String;
+    fn form() -> Form;
 
     /// The value in TOML; `None` if it is not set or not shown.
     fn show(&self) -> Option<String>;
 }
 
-/// Implements [`Value`] from the name of the kind and the expression that shows a value.
+/// Implements [`Value`] from the form and the expression that shows a value.
 macro_rules! value {
-    ($($type:ty),* => $kind:expr, |$value:pat_param| $shown:expr) => {$(
+    ($($type:ty),* => $form:expr, |$value:pat_param| $shown:expr) => {$(
         impl Value for $type {
-            fn kind() -> String {
-                $kind.to_owned()
+            fn form() -> Form {
+                $form
             }
 
             fn show(&self) -> Option<String> {
@@ -103,25 +87,25 @@ macro_rules! value {
     )*};
 }
 
-value!(bool => "true or false", |flag| Some(flag.to_string()));
-value!(u8, u16, u32 => "number", |number| Some(number.to_string()));
-value!(String => "text", |text| Some(quoted(text)));
-value!(PathBuf => "path", |path| Some(quoted(path.display())));
-value!(SocketAddr => "address:port", |address| Some(quoted(address)));
-value!(TimeSpan => "duration", |span| Some(quoted(span)));
-value!(ByteSize => "size", |size| Some(quoted(size)));
-value!(Cidr => "address block", |block| Some(quoted(block)));
-value!(BTreeMap<String, TenantQuotas> => "table of quotas", |all| all.is_empty().then(|| "{}".to_owned()));
-value!(Token => "text", |_secret| None);
-value!(AuthHttp, ClusterTls => SUBSECTION, |_| None);
+value!(bool => Form::Flag, |flag| Some(flag.to_string()));
+value!(u8, u16, u32 => Form::Number, |number| Some(number.to_string()));
+value!(String => Form::Text, |text| Some(quoted(text)));
+value!(PathBuf => Form::Path, |path| Some(quoted(path.display())));
+value!(SocketAddr => Form::Address, |address| Some(quoted(address)));
+value!(TimeSpan => Form::Duration, |span| Some(quoted(span)));
+value!(ByteSize => Form::Size, |size| Some(quoted(size)));
+value!(Cidr => Form::AddressBlock, |block| Some(quoted(block)));
+value!(BTreeMap<String, TenantQuotas> => Form::Quotas, |all| all.is_empty().then(|| "{}".to_owned()));
+value!(Token => Form::Text, |_secret| None);
+value!(AuthHttp, ClusterTls => Form::Section, |_| None);
 
 fn quoted(value: impl fmt::Display) -> String {
     format!("\"{value}\"")
 }
 
 impl Value for BTreeMap<String, String> {
-    fn kind() -> String {
-        "table of text".to_owned()
+    fn form() -> Form {
+        Form::TextTable
     }
 
     fn show(&self) -> Option<String> {
@@ -133,18 +117,15 @@ impl Value for BTreeMap<String, String> {
     }
 }
 
-/// [`Key::kind`] of a nested section, which has a reference entry of its own.
-const SUBSECTION: &str = "section";
-
 /// Removes nested sections from the keys of a section.
 pub(super) fn plain_keys(mut keys: Vec<Key>) -> Vec<Key> {
-    keys.retain(|key| key.kind != SUBSECTION);
+    keys.retain(|key| key.form != Form::Section);
     keys
 }
 
 impl<T: Value> Value for Option<T> {
-    fn kind() -> String {
-        T::kind()
+    fn form() -> Form {
+        T::form()
     }
 
     fn show(&self) -> Option<String> {
@@ -153,8 +134,8 @@ impl<T: Value> Value for Option<T> {
 }
 
 impl<T: Value> Value for Vec<T> {
-    fn kind() -> String {
-        format!("list of {}", T::kind())
+    fn form() -> Form {
+        Form::List(Box::new(T::form()))
     }
 
     fn show(&self) -> Option<String> {
@@ -168,14 +149,25 @@ pub(super) fn paragraph(lines: &[&str]) -> String {
     lines.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ")
 }
 
+/// A list of marks, which are written without the names of their types.
+macro_rules! marks {
+    ($($mark:expr),*) => {{
+        #[allow(unused_imports, reason = "most keys have few marks, or none")]
+        use $crate::{IntegrationKind::*, Mark::*};
+        &[$($mark),*]
+    }};
+}
+
 /// Declares a section. Each key is `name: type = default, smallest => largest;`; the bounds are
-/// optional.
+/// optional. `#[marks(…)]` gives a key, or all keys of the section, each [`Mark`] that it lists.
 macro_rules! section {
     (
         $(#[doc = $section_doc:literal])*
+        $(#[marks($($section_mark:expr),*)])?
         pub struct $section:ident {
             $(
                 $(#[doc = $doc:literal])*
+                $(#[marks($($mark:expr),*)])?
                 $name:ident: $type:ty = $default:expr $(, $min:expr => $max:expr)?;
             )*
         }
@@ -194,16 +186,19 @@ macro_rules! section {
         }
 
         impl $crate::section::Section for $section {
+            const MARKS: &[$crate::Mark] = marks![$($($section_mark),*)?];
+
             fn reference(name: &'static str) -> $crate::section::SectionReference {
-                use $crate::section::{Key, SectionReference, Value, paragraph, plain_keys};
+                use $crate::section::{SectionReference, Value, paragraph, plain_keys};
                 let defaults = Self::default();
                 SectionReference {
                     name,
                     documentation: paragraph(&[$($section_doc),*]),
-                    keys: plain_keys(vec![$(Key {
+                    keys: plain_keys(vec![$($crate::Key {
                         name: stringify!($name),
                         documentation: paragraph(&[$($doc),*]),
-                        kind: <$type as Value>::kind(),
+                        form: <$type as Value>::form(),
+                        marks: [Self::MARKS, marks![$($($mark),*)?]].concat(),
                         default: Value::show(&defaults.$name),
                         bounds: None$(.or({
                             let (min, max): ($type, $type) = ($min, $max);
@@ -216,6 +211,13 @@ macro_rules! section {
             fn keys_unlike(&self, other: &Self) -> Vec<&'static str> {
                 let keys = [$((stringify!($name), self.$name != other.$name)),*];
                 keys.into_iter().filter_map(|(name, is_changed)| is_changed.then_some(name)).collect()
+            }
+
+            fn adopt(&mut self, new: &Self) {
+                let keys = Self::reference("").keys;
+                $(if keys.iter().any(|key| key.name == stringify!($name) && key.is_reloadable()) {
+                    self.$name.clone_from(&new.$name);
+                })*
             }
 
             #[allow(unused_variables, reason = "a section without bounds has nothing to check")]

@@ -14,15 +14,19 @@ section! {
     /// at most 1,000. The node declares them in the cluster when it is ready, and after each
     /// reload. An existing stream gets only the keys that have changed in its block. Removing a
     /// block deletes nothing.
+    #[marks(Reloadable)]
     pub struct Stream {
         /// Name of a stream, which clients read as `$stream/NAME`. The name of a group is its
         /// complete `$share/NAME/FILTER` or `$queue/FILTER`.
+        #[marks(Required)]
         name: String = String::new();
         /// Topic filters whose messages a stream stores, 1 to 16. A group has its filter in its
         /// name instead.
+        #[marks(Filters(16))]
         filters: Vec<String> = Vec::new();
         /// Number of partitions, 1 to 16 and at most `storage.shards`. It can be multiplied later.
         /// Not set: 4, or the number of the existing stream.
+        #[marks(Between(1, 16))]
         partitions: Option<u32> = None;
         /// Selects the partition of a message: the publisher's client id, or the topic. Messages
         /// with the same key keep their order. It cannot be changed later. Not set: the key of the
@@ -38,12 +42,14 @@ section! {
         bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1 << 20);
         /// Failed deliveries after which a message of a group becomes a dead letter, 3 to 1,000.
         /// Not set: 20.
+        #[marks(Between(3, 1000))]
         deliveries_max: Option<u32> = None;
         /// Whether a group gives stored QoS 0 messages with QoS 1 to members that have subscribed
         /// with QoS 1 or 2. Not set: a declared group keeps its value. Another one gets `true`.
         raise_qos_0: Option<bool> = None;
         /// Unacknowledged messages that each member of a group may have, up to 65,535. Not set or
         /// 0: only the client's own window applies.
+        #[marks(Between(0, 65_535))]
         in_flight_max: Option<u32> = None;
     }
 }

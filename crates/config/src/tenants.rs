@@ -18,17 +18,22 @@ section! {
         /// counts. A name is one topic level of at most 64 bytes, without `+`, `#` and control
         /// characters, and does not start with `$`. Clients with an invalid name are refused with
         /// 0x87 (not authorized).
+        #[marks(MustAgree, Ordered)]
         from: Vec<TenantSource> = Vec::new();
         /// Name in a client certificate that is the tenant name.
+        #[marks(MustAgree)]
         certificate_name: CertificateName = CertificateName::Dns;
         /// Claim with the tenant name.
+        #[marks(MustAgree)]
         claim: String = String::from("tenant");
         /// Separator between the tenant name and the rest of a user name, as in `acme.anna`.
+        #[marks(MustAgree)]
         user_separator: String = String::from(".");
         /// Handling of clients without a tenant. `refuse` refuses them with 0x87 (not authorized).
         /// `allow` accepts them; they see the topics of all tenants, prefixed with the tenant name,
         /// as far as the access rules permit. This requires access rules, and client ids without a
         /// `/`.
+        #[marks(MustAgree)]
         without: WithoutTenant = WithoutTenant::Refuse;
         /// Connections of one tenant to one node. Further ones are refused with 0x97 (quota
         /// exceeded). 0: no limit.

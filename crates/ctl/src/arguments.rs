@@ -19,6 +19,7 @@ use super::rules::RulesCommand;
 use super::shares::SharesCommand;
 use super::streams::{StreamFlags, StreamsCommand};
 use super::timers::{TimerFlags, TimersCommand};
+use super::top::TopFlags;
 use super::users::{GroupsCommand, UserFlags, UsersCommand};
 
 /// Default of `--limit`.
@@ -147,6 +148,8 @@ pub(crate) enum CtlAbout {
     Bans(Noun<BanFlags, BansCommand>),
     /// Clear the cached answers of the login service on all nodes.
     ClearAuthCache,
+    /// Who makes the traffic? Ranks the publishers, topics and receivers of the last minutes.
+    Top(TopFlags),
     /// Why was a client refused? Lists refused connections and packets, dropped messages, and
     /// connections that a node closed, newest first, with the reason and what to do.
     Refusals(Noun<RefusalFlags>),
@@ -218,7 +221,7 @@ pub(crate) enum CtlAbout {
         /// New log level, such as `debug` or `info,broker=debug`.
         level: Option<String>,
     },
-    /// Show the configuration in use, with secrets masked.
+    /// Show the configuration in use, with secrets masked, or compare it between nodes.
     #[command(args_conflicts_with_subcommands = true)]
     Config {
         /// Omit keys that have their default value.
@@ -370,9 +373,14 @@ fn refusal_kinds() -> PossibleValuesParser {
 pub(crate) enum ClientsCommand {
     /// List clients, sorted by client id.
     List(ClientFlags),
-    /// Show one client: session, connection, will, certificate, subscriptions, and queued and
-    /// in-flight messages.
+    /// Show one client: session, connection, will, certificate, subscriptions, queue, story and
+    /// refusals. Exit code 4: it has no session; the story and refusals are still shown.
     Show {
+        /// Client id.
+        client: String,
+    },
+    /// Show the last connections of a client and how they ended, and its dead letters.
+    Story {
         /// Client id.
         client: String,
     },
@@ -429,6 +437,13 @@ pub(crate) enum ClientsCommand {
 pub(crate) enum RetainedCommand {
     /// List retained messages, sorted by topic.
     List(RetainedFlags),
+    /// Show one level of the retained topics: its messages, and its branches with their counts.
+    Tree {
+        /// A branch such as `site/7`. Default: the first level.
+        branch: Option<String>,
+        #[command(flatten)]
+        paging: Paging,
+    },
     /// Print the payload of a retained message.
     Show {
         /// Topic of the message.
@@ -524,6 +539,9 @@ pub(crate) enum ConfigCommand {
         #[arg(long)]
         set: bool,
     },
+    /// Compare the settings and access files of all nodes, and list the keys that wait for a
+    /// restart. Exit code 3: nodes differ in a key that is not exempt.
+    Compare,
     /// Reload users, keys, access rules, tokens, certificates and the reloadable configuration
     /// keys, such as limits, queues and the log level. If anything is invalid, nothing changes.
     Reload,

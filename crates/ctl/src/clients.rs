@@ -10,7 +10,7 @@ use terminal::{cell, facts, span, table};
 use super::arguments::{ClientFlags, ClientsCommand, Noun};
 use super::http::escaped;
 use super::list::{fetch_all, print_notes};
-use super::{Ctl, parse, refusals, success_body, typed};
+use super::{Ctl, parse, refusals, story, success_body, typed};
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> anyhow::Result<ExitCode> {
     let Some(command) = noun.command() else {
@@ -20,6 +20,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
     match command {
         ClientsCommand::List(flags) => list(ctl, flags),
         ClientsCommand::Show { client } => show(ctl, client),
+        ClientsCommand::Story { client } => story::show(ctl, client),
         ClientsCommand::Disconnect { client, end_session } => {
             let session = if *end_session { "end" } else { "keep" };
             let path = format!("/api/v1/clients/{}/disconnect?session={session}", escaped(client));
@@ -115,7 +116,12 @@ fn retire(ctl: &Ctl<'_>, client: &str, parts: &Retire) -> anyhow::Result<ExitCod
 }
 
 fn state(client: &ClientView) -> String {
-    if client.connected { "connected" } else { "offline" }.to_owned()
+    let state = if client.connected { "connected" } else { "offline" };
+    if client.is_last_known {
+        format!("last known: {state}")
+    } else {
+        state.to_owned()
+    }
 }
 
 fn offline_for(client: &ClientView) -> String {
@@ -123,7 +129,7 @@ fn offline_for(client: &ClientView) -> String {
     span(last.map(|last| last.ago_s))
 }
 
-fn disconnect_text(last: &LastDisconnect) -> String {
+pub(super) fn disconnect_text(last: &LastDisconnect) -> String {
     let code = last.reason_code.map(|code| format!(" (0x{code:02X})"));
     format!(
         "{} ago: {}{} [{}]",
@@ -187,13 +193,16 @@ fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
         ..RefusalQuery::default()
     };
     let refused = refusals::recent(ctl, search);
+    let (story, story_section) = story::section(ctl, client);
     if answer.status == 404 {
+        answer.body += &story_section;
         answer.body += &refusals::section(&refused)?;
     }
     let mut json: Value = parse(&success_body(answer)?)?;
     let detail: ClientDetail = typed(&json)?;
     if ctl.is_json() {
         json["refusals"] = refused.into();
+        json["story"] = story;
         return ctl.write_json(&json);
     }
     let mut known = client_facts(&detail.session, detail.connection.as_ref());
@@ -213,6 +222,7 @@ fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
         let head = ["DELIVERY", "QOS", "STATE", "EXPIRES IN", "BYTES", "TOPIC"];
         ctl.write(&format!("\n{}", table(head, rows)))?;
     }
+    ctl.write(&story_section)?;
     ctl.write(&refusals::section(&refused)?)?;
     print_notes(&detail.notes);
     Ok(ExitCode::SUCCESS)

@@ -10,9 +10,9 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain, span};
 
-use super::arguments::Paging;
 use super::http::escaped;
 use super::list::fetch_all;
+use super::search::SearchFlags;
 use super::streams::{GroupName, timestamp};
 use super::{Ctl, parse};
 
@@ -30,12 +30,12 @@ impl DeadLetterOwner for GroupName {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeadLettersCommand<G: DeadLetterOwner> {
-    /// List the dead letters.
+    /// List or search the dead letters.
     List {
         #[command(flatten)]
         group: G,
         #[command(flatten)]
-        paging: Paging,
+        search: SearchFlags,
     },
     /// Show one dead letter with its payload. `--output json` has the exact payload and the
     /// properties.
@@ -68,7 +68,7 @@ pub(super) fn run(
     command: &DeadLettersCommand<impl DeadLetterOwner>,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        DeadLettersCommand::List { group, paging } => list(ctl, &group.group(), paging.limit),
+        DeadLettersCommand::List { group, search } => list(ctl, &group.group(), search),
         DeadLettersCommand::Show { group, id } => {
             let query = format!("name={}&id={}", escaped(&group.group()), escaped(id));
             ctl.show(
@@ -83,12 +83,16 @@ pub(super) fn run(
     }
 }
 
-fn list(ctl: &Ctl<'_>, name: &str, limit: usize) -> anyhow::Result<ExitCode> {
+fn list(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow::Result<ExitCode> {
     let query = DeadLettersQuery {
         name: name.to_owned(),
+        topic: flags.topic.clone().unwrap_or_default(),
+        publisher: flags.publisher.clone(),
+        since: flags.since.clone(),
+        until: flags.until.clone(),
         ..DeadLettersQuery::default()
     };
-    let all = fetch_all(ctl, "streams/dead-letters", &query, limit)?;
+    let all = fetch_all(ctl, "streams/dead-letters", &query, flags.paging.limit)?;
     if name.starts_with("$integration/") {
         let head = ["ID", "FAILED AT", "PUBLISHER", "BYTES", "TOPIC", "ANSWER"];
         return all.print(ctl, head, |one: &DeadLetterView| {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use terminal::{exit_code, plain};
 
 use super::http::escaped;
+use super::list::print_notes;
 use super::publish::send;
 use super::{Ctl, items, parse};
 
@@ -130,6 +131,7 @@ fn for_each_page<T: DeserializeOwned>(
         let path = format!("/api/v1/{list}&limit={LIMIT_MAX}&after={}", escaped(&after));
         let page: Page<T> = ctl.get(&path)?;
         is_complete &= page.covers.shards >= page.covers.of;
+        print_notes(&page.notes);
         if !page.items.is_empty() {
             handle(page.items)?;
         }

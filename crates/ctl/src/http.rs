@@ -1,6 +1,8 @@
 //! Requests to the admin listener of a node. Each request has its own connection.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, ErrorKind};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -23,6 +25,14 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
+
+/// The warnings that this command has printed.
+static WARNINGS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// Whether the node has answered any request of this command with a warning.
+pub(crate) fn has_warned() -> bool {
+    !WARNINGS.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+}
 
 /// A request to a node.
 #[derive(Debug)]
@@ -96,7 +106,11 @@ impl<'a> Request<'a> {
         check_sender(&response, self.path)?;
         for warning in response.headers().get_all(api::WARNING_HEADER) {
             let text: String = serde_json::from_slice(warning.as_bytes()).context("reading a warning")?;
-            eprintln!("warning: {}", plain(&text));
+            // A command with many requests gets the same warning with each.
+            let mut printed = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+            if printed.insert(text.clone()) {
+                eprintln!("warning: {}", plain(&text));
+            }
         }
         Ok(response)
     }

@@ -13,6 +13,7 @@ use terminal::{cell, facts, span, table};
 
 use super::dead_letters::{self, DeadLettersCommand};
 use super::http::escaped;
+use super::search::{self, SearchFlags};
 use super::streams::{self, rate, storage_facts, timestamp, total};
 use super::{Ctl, parse, shares, typed};
 
@@ -22,6 +23,14 @@ pub(crate) enum IntegrationsCommand {
     List,
     /// Show one integration.
     Show(IntegrationName),
+    /// List or search the stored messages, newest first. Finished ones stay only for `keep_for`.
+    #[command(visible_alias = "search")]
+    Messages {
+        #[command(flatten)]
+        integration: IntegrationName,
+        #[command(flatten)]
+        search: SearchFlags,
+    },
     /// Stop delivering, and go on collecting. A bridge disconnects.
     Pause(IntegrationName),
     /// Deliver again.
@@ -96,6 +105,9 @@ pub(super) fn run(ctl: &Ctl<'_>, command: Option<&IntegrationsCommand>) -> anyho
             Ok(ExitCode::SUCCESS)
         }
         IntegrationsCommand::Show(one) => show(ctl, &one.name),
+        IntegrationsCommand::Messages { integration, search } => {
+            search::messages(ctl, &integration.group(), search)
+        }
         IntegrationsCommand::Pause(one) => switch(ctl, "pause", &one.name),
         IntegrationsCommand::Resume(one) => switch(ctl, "resume", &one.name),
         IntegrationsCommand::Rewind { integration, to } => shares::rewind(ctl, &integration.group(), to),

@@ -14,6 +14,7 @@ mod backup_streams;
 mod bans;
 mod clients;
 mod cluster;
+mod comparison;
 mod connection;
 mod dead_letters;
 mod deletion;
@@ -35,10 +36,13 @@ mod refusals;
 mod retained;
 mod rules;
 mod scale_in;
+mod search;
 mod sessions;
 mod shares;
+mod story;
 mod streams;
 mod timers;
+mod top;
 mod topics;
 mod trace;
 mod transfer;
@@ -117,6 +121,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Groups(noun) => users::run_groups(&ctl, noun),
         CtlAbout::Rules { command } => rules::run(&ctl, command.as_ref()),
         CtlAbout::Bans(noun) => bans::run(&ctl, noun),
+        CtlAbout::Top(flags) => top::show(&ctl, flags),
         CtlAbout::Refusals(noun) => refusals::list(&ctl, noun.list_flags()),
         CtlAbout::Subscriptions(noun) => topics::subscriptions(&ctl, noun.list_flags()),
         CtlAbout::Integrations { command } => integrations::run(&ctl, command.as_ref()),
@@ -143,6 +148,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Config { set, command } => match command {
             None => node::config(&ctl, *set),
             Some(ConfigCommand::List { set }) => node::config(&ctl, *set),
+            Some(ConfigCommand::Compare) => comparison::show(&ctl),
             Some(ConfigCommand::Reload) => node::reload(&ctl),
         },
         CtlAbout::Certificates(_) => node::certificates(&ctl),

@@ -85,7 +85,8 @@ impl Listed {
             let page: AnyPage = ctl.get(&format!("/api/v1/{path}?{paging}&{query}"))?;
             *left = left.saturating_sub(page.items.len());
             self.items.extend(page.items);
-            self.covers = page.covers;
+            let covers = self.covers.take().into_iter().chain(page.covers);
+            self.covers = covers.min_by_key(|covers| covers.shards);
             self.more = page.next.is_some();
             for note in page.notes {
                 if !self.notes.contains(&note) {
@@ -155,8 +156,7 @@ impl Listed {
         // This goes to standard error, so that scripts can count the lines of the table.
         if let Some(Covers { shards, of, .. }) = self.covers.filter(|covers| covers.shards < covers.of) {
             eprintln!(
-                "incomplete: only {shards} of {of} shards are included, since no node with a \
-                 replica of the others responded"
+                "incomplete: only {shards} of {of} shards are included, since the others are not available"
             );
         }
         print_notes(&self.notes);

@@ -18,6 +18,7 @@ pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
                 "version",
                 format!("{} ({})", cell(&node.version), cell(&node.commit)),
             ),
+            ("pid", cell(&node.pid)),
             ("up for", span(Some(node.uptime_s))),
         ]);
         let rows = node

@@ -104,9 +104,10 @@ fn node_row(node: &NodeNumbers) -> [String; 7] {
 
 fn alarm_lines(alarm: &Alarm, endpoint: &Endpoint) -> String {
     let (severity, title, text) = (alarm.severity.as_str(), cell(&alarm.title), cell(&alarm.text));
-    let runbook = match alarm.runbook_url.as_str() {
+    let link = |name: &str, path: &str| match path {
         "" => String::new(),
-        path => format!("  runbook: {endpoint}{}\n", plain(path)),
+        path => format!("  {name}: {endpoint}{}\n", plain(path)),
     };
-    format!("\n{severity}: {title}\n  {text}\n{runbook}")
+    let links = link("runbook", &alarm.runbook_url) + &link("page", &alarm.page_url);
+    format!("\n{severity}: {title}\n  {text}\n{links}")
 }

@@ -3,13 +3,15 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use api::{Encoding, RetainedQuery, RetainedView};
+use api::{Encoding, RetainedQuery, RetainedView, TreeEntry, TreeQuery};
 use terminal::{cell, span};
 
 use super::arguments::{Noun, RetainedCommand, RetainedFlags};
-use super::http::escaped;
+use super::http::{escaped, has_warned};
 use super::list::fetch_all;
 use super::progress::Progress;
+use super::search::preview;
+use super::streams::timestamp;
 use super::{Ctl, backup, deletion};
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) -> anyhow::Result<ExitCode> {
@@ -18,6 +20,9 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) ->
     };
     match command {
         RetainedCommand::List(flags) => list(ctl, flags),
+        RetainedCommand::Tree { branch, paging } => {
+            tree(ctl, branch.as_deref().unwrap_or_default(), paging.limit)
+        }
         RetainedCommand::Show { topic } => show(ctl, topic),
         RetainedCommand::Delete {
             topic: Some(topic), ..
@@ -28,10 +33,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) ->
             topic: Some(topic),
             dry_run: false,
             ..
-        } => ctl.change(
-            "DELETE",
-            &format!("/api/v1/retained/message?topic={}", escaped(topic)),
-        ),
+        } => delete(ctl, topic),
         RetainedCommand::Delete {
             topic,
             filter,
@@ -58,24 +60,44 @@ fn list(ctl: &Ctl<'_>, flags: &RetainedFlags) -> anyhow::Result<ExitCode> {
         ..RetainedQuery::default()
     };
     fetch_all(ctl, "retained", &query, flags.paging.limit)?.print(ctl, head, |one: &RetainedView| {
-        let text = match one.encoding {
-            Encoding::Utf8 => cell(&one.payload),
-            Encoding::Base64 => "(binary)".to_owned(),
-        };
-        let mut message: String = text.chars().take(60).collect();
-        if message.len() < text.len() || one.truncated {
-            message.push('…');
-        }
-        let ends = span(one.expires_in_s);
         [
             cell(&one.topic),
             cell(&one.qos),
             cell(&one.bytes),
-            ends,
+            span(one.expires_in_s),
             cell(&one.publisher),
-            message,
+            preview(&one.payload, one.encoding, one.truncated),
         ]
     })
+}
+
+fn tree(ctl: &Ctl<'_>, branch: &str, limit: usize) -> anyhow::Result<ExitCode> {
+    let query = TreeQuery {
+        branch: branch.to_owned(),
+        ..TreeQuery::default()
+    };
+    let head = ["TOPIC", "BELOW", "STORED AT", "PUBLISHER", "MESSAGE"];
+    fetch_all(ctl, "retained/tree", &query, limit)?.print(ctl, head, |one: &TreeEntry| {
+        let message = one.message.as_ref();
+        [
+            cell(&one.topic),
+            cell(&message.is_none().then_some(one.count)),
+            cell(&message.and_then(|message| message.stored_at_ms).map(timestamp)),
+            cell(&message.map(|message| message.publisher.clone())),
+            cell(&message.map(|message| preview(&message.payload, message.encoding, message.truncated))),
+        ]
+    })
+}
+
+fn delete(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {
+    ctl.ask(
+        "DELETE",
+        &format!("/api/v1/retained/message?topic={}", escaped(topic)),
+    )?;
+    if has_warned() && !ctl.is_json() {
+        return ctl.write("nothing deleted\n");
+    }
+    ctl.done()
 }
 
 fn show(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {

@@ -11,6 +11,7 @@ use terminal::{cell, facts, span, table};
 use super::arguments::Noun;
 use super::dead_letters::{self, DeadLettersCommand};
 use super::list::fetch_all;
+use super::search::{self, SearchFlags};
 use super::streams::{self, GroupName, StorageFlags, StreamFlags};
 use super::streams::{rate, storage_facts, timestamp, total, whole_seconds};
 use super::{Ctl, parse};
@@ -21,6 +22,14 @@ pub(crate) enum SharesCommand {
     List(StreamFlags),
     /// Show one group: backlog, rates, settings, and the unfinished messages of each member.
     Show(GroupName),
+    /// List or search the stored messages, newest first. Finished ones stay only for `keep_for`.
+    #[command(visible_alias = "search")]
+    Messages {
+        #[command(flatten)]
+        group: GroupName,
+        #[command(flatten)]
+        search: SearchFlags,
+    },
     /// Create a group that collects messages without any member, or change a group. An existing
     /// group keeps its backlog and the settings that are omitted.
     Declare {
@@ -74,6 +83,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, SharesCommand>) -> any
         SharesCommand::Show(group) => streams::show(ctl, &group.name, |group| {
             Ok(format!("{}\n{}", details(group), members(ctl, group)?))
         }),
+        SharesCommand::Messages { group, search } => search::messages(ctl, &group.name, search),
         SharesCommand::Declare {
             group,
             keep_for,

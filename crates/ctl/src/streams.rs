@@ -13,6 +13,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::arguments::Noun;
 use super::http::{escaped, query_string};
+use super::search::{self, SearchFlags};
 use super::{Ctl, typed};
 
 #[derive(Debug, Default, PartialEq, Args)]
@@ -28,6 +29,14 @@ pub(crate) enum StreamsCommand {
     List(StreamFlags),
     /// Show the settings, size and rate of one stream.
     Show(StreamName),
+    /// List or search the stored messages, newest first.
+    #[command(visible_alias = "search")]
+    Messages {
+        #[command(flatten)]
+        stream: StreamName,
+        #[command(flatten)]
+        search: SearchFlags,
+    },
     /// Create a stream, or change it. Clients read it by subscribing to `$stream/NAME`. Omitted
     /// settings of an existing stream stay as they are.
     Declare {
@@ -120,6 +129,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, StreamsCommand>) -> an
         None => list(ctl, StreamKind::Stream, &noun.flags, head, row),
         Some(StreamsCommand::List(flags)) => list(ctl, StreamKind::Stream, flags, head, row),
         Some(StreamsCommand::Show(stream)) => show(ctl, &stream.name, |stream| Ok(details(stream))),
+        Some(StreamsCommand::Messages { stream, search }) => search::messages(ctl, &stream.name, search),
         Some(StreamsCommand::Declare {
             stream,
             filters,

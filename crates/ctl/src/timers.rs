@@ -108,14 +108,20 @@ fn cancel_matching(ctl: &Ctl<'_>, filter: &str, flags: &CancelFlags) -> anyhow::
         ..TimersQuery::default()
     };
     let mut cancelled = 0;
+    let mut is_complete = true;
     loop {
         let mut page: Page<TimerView> = ctl.get(&format!("/api/v1/timers?{}", query_string(&query)))?;
+        is_complete &= page.covers.shards >= page.covers.of;
         page.items.retain(|timer| key.is_none_or(|key| key == timer.key));
         let ids: Vec<_> = page.items.into_iter().map(|timer| timer.id).collect();
         cancelled += cancel_ids(ctl, &ids)?;
         match page.next {
             Some(next) => query.after = next,
-            None => return Ok(cancelled),
+            None if is_complete => return Ok(cancelled),
+            None => anyhow::bail!(
+                "{cancelled} timers cancelled, but some shards did not respond: check `flotilla ctl cluster`, \
+                 and repeat this"
+            ),
         }
     }
 }

@@ -36,8 +36,6 @@ pub struct Definition {
     conditions: Vec<Condition>,
     pub(crate) each: Each,
     pub(crate) hints: Mutex<Hints>,
-    /// A hash of `address` and the entry without its password, for comparisons between nodes.
-    pub(crate) digest: u64,
     /// A hash of the entry and its files. A change restarts the integration.
     pub(crate) fingerprint: u64,
     pub(crate) open: Open,
@@ -98,14 +96,13 @@ impl Definition {
         entry: &Integration,
         open: Box<dyn Fn() -> Box<dyn Target> + Send + Sync>,
     ) -> Self {
-        let fingerprint = short_hash(format!("{entry:?}").as_bytes());
+        let fingerprint = short_hash(&serde_json::to_vec(entry).unwrap_or_default());
         Self::new(name, entry, String::new(), fingerprint, open)
     }
 
     fn new(name: &str, entry: &Integration, address: String, fingerprint: u64, open: Open) -> Self {
         let kind = entry.kind.unwrap_or(IntegrationKind::Http);
         let has_one_order = kind == IntegrationKind::Mqtt;
-        let digest = short_hash(format!("{}{address}", comparable(entry)).as_bytes());
         Self {
             name: name.to_owned(),
             kind,
@@ -130,7 +127,6 @@ impl Definition {
             conditions: Vec::new(),
             each: Each::default(),
             hints: Mutex::default(),
-            digest,
             fingerprint,
             open,
         }
@@ -169,17 +165,6 @@ fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
         IntegrationKind::Postgres => postgres::prepare(name, entry),
         IntegrationKind::Kafka => prepare_kafka(entry),
     }
-}
-
-/// An entry as text. Keys that older nodes lack are left out while they have their defaults.
-fn comparable(entry: &Integration) -> String {
-    let default = Integration::default();
-    format!("{entry:?}")
-        .replace(&format!(" batch_wait: {:?},", default.batch_wait), "")
-        .replace(" partitions: 0,", "")
-        .replace(" order_by: Publisher,", "")
-        .replace(" oauth_key_file: None,", "")
-        .replace(" partial_updates: false,", "")
 }
 
 /// The texts of an entry that may have placeholders, with their keys.
@@ -244,19 +229,6 @@ mod tests {
             "out",
             &entry(&format!("kind = '{kind}'\nurl_file = {:?}", file.path())),
         )
-    }
-
-    #[test]
-    fn keys_that_older_nodes_lack_are_compared_only_if_they_are_set() {
-        for (key, value) in [
-            ("batch_wait", "'1s'"),
-            ("order_by", "'topic'"),
-            ("oauth_key_file", "'key'"),
-            ("partial_updates", "true"),
-        ] {
-            assert!(!comparable(&entry("")).contains(key));
-            assert!(comparable(&entry(&format!("{key} = {value}"))).contains(key));
-        }
     }
 
     #[test]

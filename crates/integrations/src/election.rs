@@ -45,6 +45,7 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
         definition: channels.definition,
         chosen_until: None,
         others: 0,
+        runner_digest: 0,
         running: None,
         history: Arc::default(),
     };
@@ -159,6 +160,8 @@ struct LocalCandidate {
     chosen_until: Option<Instant>,
     /// The number of other candidates.
     others: u32,
+    /// Repeated in each report, so that a node of version 0.5.0 sees no difference in an upgrade.
+    runner_digest: u64,
     running: Option<(Arc<Run>, JoinHandle<()>)>,
     /// It is kept only for a run that follows at once, with the same target.
     history: Arc<History>,
@@ -217,7 +220,7 @@ impl LocalCandidate {
             node_name: self.operator.node_name(),
             kind: definition.kind.to_string(),
             target: definition.address.clone(),
-            digest: definition.digest,
+            digest: self.runner_digest,
             is_running: self.chosen_until.is_some(),
             leaves,
             ..Candidate::default()
@@ -242,6 +245,7 @@ impl LocalCandidate {
             let is_chosen = election.runner == cluster.node_id().0;
             self.chosen_until = is_chosen.then_some(asked_at + CANDIDATE_TIMEOUT);
             self.others = election.candidates.saturating_sub(u32::from(!leaves));
+            self.runner_digest = election.report.map_or(0, |report| report.digest);
         }
     }
 

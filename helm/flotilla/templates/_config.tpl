@@ -242,6 +242,8 @@ admin:
   - publish_token_file
 log:
   - level
+cluster:
+  - may_differ
 {{- end -}}
 
 {{/* Checksum of the settings that a pod reads only at its start. A change restarts the pods.

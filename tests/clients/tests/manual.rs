@@ -239,9 +239,14 @@ fn recipes_run() -> Result<()> {
 #[test]
 #[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn troubleshooting_runs() -> Result<()> {
-    ["docs/operation/devices.md", "docs/operation/full-disk.md"]
-        .into_iter()
-        .try_for_each(run)
+    [
+        "docs/operation/devices.md",
+        "docs/operation/full-disk.md",
+        "docs/operation/traffic.md",
+        "docs/operation/nodes-that-differ.md",
+    ]
+    .into_iter()
+    .try_for_each(run)
 }
 
 #[test]

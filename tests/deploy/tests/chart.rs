@@ -405,78 +405,6 @@ pub(crate) fn refused(helm: &std::path::Path, value: &str, reason: &str) -> Resu
 }
 
 #[test]
-fn the_schema_has_every_configuration_key_of_the_broker_and_no_other() -> Result<()> {
-    let schema: serde_json::Value = serde_json::from_str(&read("helm/flotilla/values.schema.json")?)?;
-    let sections = schema["properties"]["config"]["properties"]
-        .as_object()
-        .context("config")?;
-    // Keys that the chart sets itself.
-    let by_the_chart = [
-        "node.name",
-        "node.data_dir",
-        "node.stop_timeout",
-        "cluster.listen",
-        "cluster.advertise",
-        "cluster.seeds",
-        "cluster.expect",
-        "cluster.insecure",
-        "cluster.zone",
-        "cluster.peer_overrides",
-    ];
-    let mut documented = Vec::new();
-    let mut section = "";
-    let reference = read("docs/reference/configuration.md")?;
-    for line in reference.lines() {
-        if let Some(heading) = line.strip_prefix("## ") {
-            section = section_of(heading);
-        }
-        let key = line.strip_prefix("| `").and_then(|rest| rest.split_once('`'));
-        let known = properties_of(sections, section).is_some();
-        documented.extend(key.filter(|_| known).map(|(key, _)| format!("{section}.{key}")));
-    }
-    let mut in_the_schema: Vec<String> = by_the_chart.map(str::to_owned).to_vec();
-    for (section, schema) in sections {
-        for (key, schema) in keys_of(schema).context("properties")? {
-            match schema["properties"].as_object() {
-                Some(inner) => {
-                    in_the_schema.extend(inner.keys().map(|inner| format!("{section}.{key}.{inner}")))
-                }
-                None => in_the_schema.push(format!("{section}.{key}")),
-            }
-        }
-    }
-    documented.sort();
-    in_the_schema.sort();
-    ensure!(
-        documented == in_the_schema,
-        "docs: {documented:?}\nschema: {in_the_schema:?}"
-    );
-    Ok(())
-}
-
-/// The section that a heading of the reference names.
-fn section_of(heading: &str) -> &str {
-    heading
-        .trim_matches(|c: char| "`[]".contains(c))
-        .trim_end_matches(".NAME")
-}
-
-/// Keys that a running broker reloads, as the reference marks them.
-fn marked_as_reloadable() -> Result<Vec<String>> {
-    let mut marked = Vec::new();
-    let mut section = "";
-    let reference = read("docs/reference/configuration.md")?;
-    for line in reference.lines() {
-        if let Some(heading) = line.strip_prefix("## ") {
-            section = section_of(heading);
-        }
-        let key = line.strip_prefix("| `").and_then(|rest| rest.split_once("` ↻ |"));
-        marked.extend(key.map(|(key, _)| format!("{section}.{key}")));
-    }
-    Ok(marked)
-}
-
-#[test]
 fn the_chart_knows_which_settings_the_broker_reloads() -> Result<()> {
     let template = read("helm/flotilla/templates/_config.tpl")?;
     let list = template
@@ -490,12 +418,15 @@ fn the_chart_knows_which_settings_the_broker_reloads() -> Result<()> {
             None => section = line.trim_end_matches(':'),
         }
     }
+    let mut marked = Vec::new();
     // The chart takes all keys of integrations as reloadable.
-    let schema: serde_json::Value = serde_json::from_str(&read("helm/flotilla/values.schema.json")?)?;
-    let keys =
-        keys_of(&schema["properties"]["config"]["properties"]["integrations"]).context("integrations")?;
-    listed.extend(keys.keys().map(|key| format!("integrations.{key}")));
-    let mut marked = marked_as_reloadable()?;
+    for section in config::Config::reference() {
+        let keys = section
+            .keys
+            .iter()
+            .filter(|key| key.is_reloadable() != (section.name == "integrations"));
+        marked.extend(keys.map(|key| format!("{}.{}", section.name, key.name)));
+    }
     listed.sort();
     marked.sort();
     ensure!(
@@ -577,27 +508,6 @@ fn every_changed_setting_rolls_nodes_that_do_not_watch_their_files() -> Result<(
         );
     }
     Ok(())
-}
-
-/// Properties of an object, of the items of a list, or of named entries.
-fn keys_of(schema: &serde_json::Value) -> Option<&serde_json::Map<String, serde_json::Value>> {
-    let named = schema["patternProperties"]
-        .as_object()
-        .and_then(|patterns| patterns.values().next());
-    schema.get("items").or(named).unwrap_or(schema)["properties"].as_object()
-}
-
-/// Properties of a section. `auth.http` lies within `auth`.
-fn properties_of<'a>(
-    sections: &'a serde_json::Map<String, serde_json::Value>,
-    section: &str,
-) -> Option<&'a serde_json::Map<String, serde_json::Value>> {
-    let (outer, inner) = section.split_once('.').unwrap_or((section, ""));
-    let properties = keys_of(sections.get(outer)?)?;
-    match inner {
-        "" => Some(properties),
-        inner => properties.get(inner)?["properties"].as_object(),
-    }
 }
 
 /// Parts of the schema that accept any key, and the reason.

@@ -18,6 +18,7 @@ mod power_cuts;
 mod prometheus;
 mod proxy;
 mod runbooks;
+mod schema;
 mod smoke;
 mod sources;
 mod streams;

@@ -63,7 +63,8 @@ fn configuration_keys_stay() -> Result<()> {
         for key in section.keys {
             let name = format!("{}.{}", section.name, key.name);
             // The type of a key with fixed values is a list of them in quotes.
-            let mut parts = key.kind.split('"');
+            let form = key.form.to_string();
+            let mut parts = form.split('"');
             let kind = parts.next().unwrap_or_default().trim_end_matches([' ', '`']);
             names.add(&name, if kind.is_empty() { "choice" } else { kind });
             let words = parts.step_by(2);

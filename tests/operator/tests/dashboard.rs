@@ -5,6 +5,7 @@ mod access;
 mod https;
 mod integrations;
 mod operations;
+mod questions;
 mod streams;
 mod timers;
 
@@ -77,8 +78,10 @@ async fn every_page_shows_its_data_at_any_width() -> Result<()> {
         ("clients", "truck-7"),
         ("clients/truck-7", "MQTT 5.0"),
         ("routes", "fleet/#"),
-        ("retained", "fleet/7/position"),
+        ("retained?filter=fleet/7", "fleet/7/position"),
         ("timers", "No timers"),
+        ("top", "fleet/7/position"),
+        ("settings", "No differences"),
         ("console", "Nothing yet"),
         ("node", "Only what was set"),
         ("routes/table", "$share/workers/jobs"),
@@ -119,7 +122,7 @@ async fn the_dashboard_of_any_node_shows_the_whole_cluster() -> Result<()> {
         // The client is connected to another node, which supplies its details.
         ("clients/truck-7", "MQTT 5.0"),
         ("routes", "$share/workers/jobs"),
-        ("retained", "fleet/7/position"),
+        ("retained?filter=fleet/7", "fleet/7/position"),
         ("node", last),
     ];
     looks_well(&browser, asked, &pages).await?;

@@ -2,6 +2,7 @@
 
 mod admin_address;
 mod alarms;
+mod answers;
 mod api;
 mod commands;
 mod configured_streams;

@@ -26,6 +26,8 @@ pub(super) struct Rule {
     /// Title and text may contain `{subject}` and `{value}`.
     title: &'static str,
     text: &'static str,
+    /// The page of the dashboard, unless the subject has its own.
+    page: &'static str,
 }
 
 /// The things that get an alarm of their own.
@@ -69,6 +71,7 @@ const POSITIVE: Rule = Rule {
     lasts_s: 0,
     title: "",
     text: "",
+    page: "",
 };
 
 pub(super) const RULES: &[Rule] = &[
@@ -125,6 +128,7 @@ pub(super) const RULES: &[Rule] = &[
         title: "{value} clients are missing",
         text: "They have lost their connections, and have not returned. Check their network, the load \
                balancer and `flotilla ctl refusals`.",
+        page: "clients?connected=false",
         ..POSITIVE
     },
     Rule {
@@ -137,6 +141,7 @@ pub(super) const RULES: &[Rule] = &[
         lasts_s: 30,
         title: "At least {value} known clients cannot log in",
         text: "They were accepted before. `flotilla ctl refusals --kind login` shows the reasons.",
+        page: "refusals?kind=login",
         ..POSITIVE
     },
     Rule {
@@ -148,6 +153,7 @@ pub(super) const RULES: &[Rule] = &[
         test: Test::AtLeast(1.0),
         title: "Client certificates expire soon: at least {value}",
         text: "These clients will be locked out. `flotilla ctl refusals --kind certificate` lists them.",
+        page: "refusals?kind=certificate",
         ..POSITIVE
     },
     Rule {
@@ -168,6 +174,7 @@ pub(super) const RULES: &[Rule] = &[
         title: "Subscribers have stalled: {value}",
         text: "They are connected, but have acknowledged no message for two minutes. Check whether \
                their applications hang.",
+        page: "clients",
         ..POSITIVE
     },
     Rule {
@@ -183,6 +190,7 @@ pub(super) const RULES: &[Rule] = &[
         title: "Messages are dropped: {subject}",
         text: "{value} did not reach their receivers in the last five minutes. `flotilla ctl refusals \
                --kind drop` names the receivers.",
+        page: "refusals?kind=drop",
         ..POSITIVE
     },
     Rule {
@@ -194,6 +202,7 @@ pub(super) const RULES: &[Rule] = &[
         test: Test::Events,
         title: "Access is denied: {subject}",
         text: "Denials in the last five minutes: {value}. `flotilla ctl refusals` names the clients.",
+        page: "refusals?kind=rule",
         ..POSITIVE
     },
     Rule {
@@ -205,6 +214,7 @@ pub(super) const RULES: &[Rule] = &[
         title: "{subject} drops QoS 0 messages for slow clients",
         text: "It has dropped {value} in the last five minutes. `flotilla ctl refusals --kind drop` names \
                the receivers.",
+        page: "refusals?kind=drop",
         ..POSITIVE
     },
     Rule {
@@ -285,6 +295,7 @@ pub(super) const RULES: &[Rule] = &[
         title: "Queues are nearly full",
         text: "Sessions above 80 % of their limit: {value}. A full queue loses messages. `flotilla ctl \
                clients behind` names them.",
+        page: "clients",
         ..POSITIVE
     },
     Rule {
@@ -297,6 +308,7 @@ pub(super) const RULES: &[Rule] = &[
         title: "Queues grow by {value} messages a minute",
         text: "Subscribers with persistent sessions are offline or too slow. `flotilla ctl clients \
                behind` names them.",
+        page: "clients",
         ..POSITIVE
     },
     Rule {
@@ -306,6 +318,7 @@ pub(super) const RULES: &[Rule] = &[
         test: Test::NearLimit("flotilla_stream_disk_limit_bytes"),
         title: "Streams and backlogs use {value} % of their space on {subject}",
         text: "At `queues.disk_bytes_max`, the largest ones lose messages.",
+        page: "streams",
         ..POSITIVE
     },
     Rule {
@@ -448,7 +461,16 @@ pub(crate) fn of_conditions<'a>(conditions: impl Iterator<Item = &'a AlarmCondit
         if !clients.is_empty() {
             text = format!("{text} Affected clients include: {}.", clients.join(", "));
         }
-        super::alarm(rule.severity, rule.name, rule.alert, fill(rule.title), text)
+        let alarm = super::alarm(rule.severity, rule.name, rule.alert, fill(rule.title), text);
+        match (rule.page, rule.subject) {
+            ("", Subject::Node) => super::about_node(alarm, subject),
+            ("", Subject::Label("stream")) => super::linked(alarm, "streams?name={subject}", subject),
+            ("", Subject::Label("integration")) => {
+                super::linked(alarm, "integrations?name={subject}", subject)
+            }
+            ("", _) => alarm,
+            (page, _) => super::linked(alarm, page, subject),
+        }
     });
     alarms.collect()
 }

@@ -41,7 +41,8 @@ async function request(path, { query = {}, headers = {}, ...options }) {
   }).catch((error) => {
     throw error.name === 'AbortError' ? error : new Error('The node does not respond.');
   });
-  showWarnings(response);
+  // The frame shows the warning of a read, which is the same for all.
+  if ((options.method ?? 'GET') !== 'GET') showWarnings(response);
   if (response.ok) return response;
   throw new Refused(response.status, (await response.text()).trim() || `status ${response.status}`);
 }

@@ -15,9 +15,11 @@ import { refusals } from './refusals.js';
 import { retained } from './retained.js';
 import { routes } from './routes.js';
 import { rules } from './rules.js';
+import { settings } from './settings.js';
 import { streams } from './streams.js';
 import { themeSwitch } from './theme.js';
 import { timers } from './timers.js';
+import { top } from './top.js';
 import { users } from './users.js';
 import { banner, documentLink, hint, input, prose } from './widgets.js';
 
@@ -29,6 +31,7 @@ const SECTIONS = {
     ['clients', 'Clients', clients],
     ['refusals', 'Refusals', refusals],
     ['routes', 'Topics', routes],
+    ['top', 'Traffic', top],
     ['streams', 'Streams', streams],
     ['integrations', 'Integrations', integrations],
     ['retained', 'Retained', retained],
@@ -43,6 +46,7 @@ const SECTIONS = {
   Tools: [
     ['console', 'Try it', tryout],
     ['node', 'Node', node],
+    ['settings', 'Compare nodes', settings],
   ],
 };
 const PAGES = Object.values(SECTIONS).flat();
@@ -145,7 +149,9 @@ function frame() {
   );
   onLive(({ overview: seen, error }) => {
     if (error?.status === 401) return login('The token is no longer valid.');
-    update(outage, error && outageBanner(error, seen));
+    const doubt = error ? `${error.message}${seen ? ` Last update: ${clock(live.receivedAt)}.` : ''}` : seen.last_known;
+    update(outage, doubt && outageBanner(doubt, seen));
+    app.classList.toggle('last-known', !!doubt);
     if (!seen) return undefined;
     update(
       identity,
@@ -159,12 +165,11 @@ function frame() {
 }
 
 /// Reports that the data is stale, with links to the other nodes.
-function outageBanner(error, seen) {
+function outageBanner(text, seen) {
   const others = seen?.nodes.filter((one) => one.dashboard_url && one.node_id !== seen.node.node_id) ?? [];
   return banner(
     'bad',
-    error.message,
-    seen && ` Last update: ${clock(live.receivedAt)}.`,
+    text,
     others.length > 0 &&
       h(
         'div',

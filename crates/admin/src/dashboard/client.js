@@ -1,13 +1,14 @@
-// Page of one client: session, connection, subscriptions, queued messages and refusals.
+// Page of one client: session, connection, story, subscriptions, queued messages and refusals.
 
 import { ask, newestOnly } from './api.js';
 import { addBan, liftBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { h, icon, update } from './dom.js';
-import { bytes, counted, dateAndTime, expiry, reasonCode, span, whole } from './format.js';
+import { bytes, counted, dateAndTime, expiry, span, whole } from './format.js';
 import { mayWrite, nodeLink, onLive, refresh } from './live.js';
 import { refusalCard } from './refusals.js';
 import { SUBSCRIPTION_COLUMNS } from './routes.js';
+import { endText, storyCards } from './story.js';
 import { traceCard } from './trace.js';
 import {
   banner,
@@ -40,10 +41,11 @@ export function clientPage(page, id) {
   const path = `clients/${encodeURIComponent(id)}`;
   const [state, actions, trace] = [h('span'), h('div', { class: 'row' }), traceCard(id)];
   const sections = Array.from({ length: 6 }, () => h('div', { class: 'optional' }));
+  const story = storyCards(id);
   page.append(
     h('a', { href: '#/clients', class: 'back small' }, icon('back'), 'All clients'),
     heading(mono(id), state, actions),
-    ...sections.toSpliced(-1, 0, trace.element),
+    ...sections.toSpliced(-1, 0, trace.element).toSpliced(2, 0, story.element),
   );
   let identity = { client: id };
   const newest = newestOnly();
@@ -53,6 +55,7 @@ export function clientPage(page, id) {
     if (!answers) return;
     const [client, refusals, bans] = answers;
     const { session, connection, error } = client;
+    story.load(`${session?.epoch} ${session?.connected}`);
     const refusedAt = refusals.find((one) => one.address)?.address;
     const address = connection?.address.replace(/^\[|\]?:\d+$/g, '') ?? refusedAt;
     identity = { client: id, user: session?.user, address };
@@ -113,7 +116,8 @@ function tenantLoginsHint(id) {
   );
 }
 
-export function statePill({ connected, expires_in_s }) {
+export function statePill({ connected, expires_in_s, is_last_known }) {
+  if (is_last_known) return pill('outline', `last known: ${connected ? 'connected' : 'offline'}`);
   if (connected) return pill('good', 'connected');
   return h('span', { class: 'pill', title: `The session expires ${expiry(expires_in_s)}` }, 'offline');
 }
@@ -162,9 +166,8 @@ function retire(path, { user }) {
   }).then(refresh);
 }
 
-function lastDisconnect({ at_ms, ago_s, text, reason_code }) {
-  const code = reason_code === null ? '' : ` (${reasonCode(reason_code)})`;
-  return [`${text}${code}`, h('div', {}, hint(`${dateAndTime(at_ms)}, ${span(ago_s)} ago`))];
+function lastDisconnect(last) {
+  return [endText(last), h('div', {}, hint(`${dateAndTime(last.at_ms)}, ${span(last.ago_s)} ago`))];
 }
 
 function banNotice({ value, reason, expires_in_s }) {

@@ -12,18 +12,24 @@ import { refusalCard, unnamedRefusalsHint } from './refusals.js';
 import { clientLink, empty, heading, input, searchField, select } from './widgets.js';
 
 const COLUMNS = [
-  ['Client', (client) => clientLink(client.client_id), 'text'],
+  ['Client', (client) => clientLink(client.client_id), 'text', (client) => client.client_id],
   ['State', statePill, 'side-cell'],
-  ['User', (client) => userLink(client.user), 'text'],
+  ['User', (client) => userLink(client.user), 'text', (client) => client.user],
   ['Node', (client) => client.node_id && nodeLink(client.node_id)],
   ['Address', (client) => client.address, 'soft'],
-  ['Subscriptions', (client) => whole(client.subscriptions), 'num'],
+  ['Subscriptions', (client) => whole(client.subscriptions), 'num', (client) => client.subscriptions],
   [
     'Queued',
     (client) => client.queued_messages && `${whole(client.queued_messages)} (${bytes(client.queued_bytes)})`,
     'num',
+    (client) => client.queued_messages,
   ],
 ];
+
+/// A client without a session is in no list, but may have a story.
+function storyLink(id) {
+  return id && h('p', {}, 'If this is a whole client id, see the last connections of ', clientLink(id), '.');
+}
 
 export function clients(page, query, clientId) {
   if (clientId) return clientPage(page, clientId);
@@ -75,7 +81,7 @@ export function clients(page, query, clientId) {
     columns: COLUMNS,
     nothing: (isSearch) =>
       isSearch
-        ? empty('No session matches', unnamedRefusalsHint(), 'search')
+        ? empty('No session matches', [storyLink(list.form.elements.filter.value.trim()), unnamedRefusalsHint()], 'search')
         : empty('No clients', 'No client is connected, and none has a persistent session.', 'clients'),
     loaded,
   });

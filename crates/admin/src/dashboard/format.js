@@ -66,6 +66,11 @@ export function dateAndTime(time) {
   return new Date(time).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'short' });
 }
 
+/// Like `dateAndTime`, with seconds.
+export function exactTime(time) {
+  return new Date(time).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'medium' });
+}
+
 export function expiry(seconds) {
   return seconds === null ? 'never' : `in ${span(seconds)}`;
 }

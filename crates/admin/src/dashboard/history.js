@@ -28,6 +28,7 @@ export function period(length) {
 
 function restarts({ at_ms, nodes_restarted }) {
   return nodes_restarted.map((name) => ({
+    name: 'restart',
     severity: 'notice',
     title: `${name} restarted`,
     since_ms: at_ms,

@@ -7,6 +7,7 @@ import { h, icon, show, update } from './dom.js';
 import { counted, dateAndTime, short, span, whole } from './format.js';
 import { deadLetterCard } from './letters.js';
 import { mayWrite, refresh } from './live.js';
+import { storedMessageCard } from './stored.js';
 import {
   INTEGRATION_PREFIX,
   backlogCard,
@@ -52,18 +53,18 @@ const STATES = {
     'warn outline',
     'No node has its section in the configuration. Add the section again, or delete the backlog.',
   ],
-  unknown: ['outline', 'Its first partition did not respond.'],
+  unknown: ['outline', 'A partition of its backlog did not respond, so some messages may be waiting.'],
 };
 const EXAMPLE = '[integrations.central]\nkind = "mqtt"\nfrom = ["sensors/#"]\nurl = "mqtt://central.example"';
 const COLUMNS = [
-  ['Name', nameCell, 'text name'],
+  ['Name', nameCell, 'text name', (one) => one.name],
   ['State', (one) => h('div', { class: 'chips' }, statePills(one)), 'side-cell'],
   ['Node', (one) => one.node, 'soft'],
-  ['Backlog', ({ stream }) => whole(stream.backlog), 'num'],
-  ['Lag', ({ stream }) => span(stream.oldest_age_seconds), 'num'],
-  ['In/s', ({ stream }) => short(stream.appended_per_second), 'num'],
-  ['Out/s', ({ stream }) => short(stream.finished_per_second), 'num'],
-  ['Dead letters', ({ stream }) => deadLetterCount(stream), 'num'],
+  ['Backlog', ({ stream }) => whole(stream.backlog), 'num', ({ stream }) => stream.backlog],
+  ['Lag', ({ stream }) => span(stream.oldest_age_seconds), 'num', ({ stream }) => stream.oldest_age_seconds ?? 0],
+  ['In/s', ({ stream }) => short(stream.appended_per_second), 'num', ({ stream }) => stream.appended_per_second],
+  ['Out/s', ({ stream }) => short(stream.finished_per_second), 'num', ({ stream }) => stream.finished_per_second],
+  ['Dead letters', ({ stream }) => deadLetterCount(stream), 'num', ({ stream }) => stream.dead_letters],
   ['Last error', (one) => lastError(one, 'clamp'), 'text wide name'],
 ];
 
@@ -142,6 +143,7 @@ function integrationPage(page, name) {
     h('div', { class: trial && 'half' }, details, trial),
     deadLetters.element,
     chart.element,
+    storedMessageCard(group),
   );
   page.append(
     h('a', { href: '#/integrations', class: 'back small' }, icon('back'), 'All integrations'),

@@ -7,6 +7,7 @@ import { bytes, counted, dateAndTime, expiry } from './format.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
 import { payloadView } from './retained.js';
+import { searchOptions } from './search.js';
 import { button, clientLink, empty, facts, iconButton, mono, reporting, toast } from './widgets.js';
 
 const PATH = 'streams/dead-letters';
@@ -29,16 +30,18 @@ function letterList(name, [causeTitle, causeOf]) {
   const change = (action, selection) => () => action({ name, ...selection }).then(list.reload);
   const open = (id) => reporting(() => showLetter(name, id, [causeTitle, causeOf]));
   const list = new List({
-    path: PATH,
-    query: { name },
-    controls: [
+    ...searchOptions(
+      PATH,
+      name,
       h('h2', { class: 'grow' }, 'Dead letters'),
       mayWrite() && button('Requeue all', change(requeueAll)),
       mayWrite() && button('Discard all', change(discard, { all: true }), 'danger'),
-    ],
+    ),
     columns: [
       ['Topic', ({ id, topic }) => h('button', { class: 'link mono', onclick: open(id) }, topic), 'text'],
       [causeTitle, (letter) => h('div', { class: 'clamp' }, causeOf(letter)), 'text wide'],
+      ['Publisher', (letter) => letter.publisher && clientLink(letter.publisher), 'text'],
+      ['Deliveries', (letter) => letter.deliveries, 'num'],
       ['Id', (letter) => mono(letter.id), 'soft'],
       ['Failed', (letter) => dateAndTime(letter.failed_at_ms), 'soft'],
       ['Size', (letter) => bytes(letter.bytes), 'num'],
@@ -51,7 +54,7 @@ function letterList(name, [causeTitle, causeOf]) {
         'side-cell actions',
       ],
     ],
-    nothing: () => empty('No dead letters'),
+    nothing: (isSearch) => empty(isSearch ? 'No dead letter matches' : 'No dead letters'),
   });
   return list.element;
 }
@@ -94,7 +97,7 @@ function requeueOne(selection) {
 function requeueAll({ name }) {
   return dialog({
     title: 'Requeue all dead letters?',
-    text: 'They go to the end of the backlog. Fix their cause first, or they fail again.',
+    text: 'This includes those that a search hides. They go to the end of the backlog. Fix their cause first, or they fail again.',
     verb: 'Requeue',
     submit: () => requeue({ name, all: true }),
   });
@@ -103,7 +106,7 @@ function requeueAll({ name }) {
 function discard(selection) {
   return dialog({
     title: selection.all ? 'Discard all dead letters?' : `Discard the dead letter ${selection.ids[0]}?`,
-    text: 'This cannot be undone.',
+    text: `${selection.all ? 'This includes those that a search hides. ' : ''}This cannot be undone.`,
     verb: 'Discard',
     danger: true,
     async submit() {

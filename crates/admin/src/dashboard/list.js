@@ -11,6 +11,8 @@ const TYPING_PAUSE_MS = 250;
 const REFRESH_MS = 3000;
 /// Maximum number of requests for one page. A search may return few items with each.
 const REQUESTS_MAX = 50;
+/// Time after which a search shows what it has found so far.
+const SEARCH_MS = 4000;
 
 export class List {
   #options;
@@ -26,11 +28,12 @@ export class List {
 
   /// Options: `path` in the API; `controls`, whose named fields become query parameters; `columns`
   /// as for `table`; `nothing(isSearch)`, the content of an empty list; and optionally `limit`,
-  /// `query` with fixed parameters, and `loaded(response, query)`.
+  /// `query` with fixed parameters, and `loaded(response, query)`. `request(fields)` may return
+  /// the path and the parameters instead. A list with fixed parameters leaves the address alone.
   constructor(options) {
     this.#options = options;
     const oninput = () => {
-      history.replaceState(null, '', location.hash.split('?')[0] + queryString(this.#query()));
+      if (!options.query) history.replaceState(null, '', location.hash.split('?')[0] + queryString(this.#query()));
       this.#generation += 1;
       this.#pages = 1;
       // "Show more" would continue the previous search.
@@ -95,13 +98,15 @@ export class List {
   }
 
   async #fetchPage(query, after, generation) {
-    const { path, limit = PAGE, query: fixed } = this.#options;
+    const { limit = PAGE, query: fixed, request } = this.#options;
+    const [path, parameters] = request?.(query) ?? [this.#options.path, query];
+    const deadline = performance.now() + SEARCH_MS;
     const items = [];
     for (let requests = 1; ; requests += 1) {
-      const response = await ask(path, { query: { ...fixed, ...query, after, limit } });
+      const response = await ask(path, { query: { ...fixed, ...parameters, after, limit } });
       items.push(...response.items);
       after = response.next;
-      const isDone = !after || items.length >= limit || requests === REQUESTS_MAX;
+      const isDone = !after || items.length >= limit || requests === REQUESTS_MAX || performance.now() > deadline;
       if (isDone || generation !== this.#generation) return { ...response, items };
     }
   }
@@ -109,7 +114,7 @@ export class List {
   #draw({ total, covers, more, notes = [] }, isSearch) {
     const { columns, nothing } = this.#options;
     const count = this.#items.length;
-    update(this.#rows, count || this.#next ? table(columns, this.#items) : nothing(isSearch));
+    update(this.#rows, count || this.#next ? table(columns, this.#items, { isPart: !!this.#next }) : nothing(isSearch));
     const summary = [
       count > 0 && `${whole(count)}${total > count ? ` of ${whole(total)}` : ''} shown.`,
       more && 'Narrow the search to see older ones.',

@@ -7,6 +7,7 @@ import { counted, expiry, span, whole } from './format.js';
 import { mayWrite, nodeLink, numbersOf, onLive, roleOf } from './live.js';
 import { resourcesOf } from './resources.js';
 import {
+  banner,
   body,
   card,
   documentLink,
@@ -37,7 +38,7 @@ const SETTING_COLUMNS = [
   ['Source', ({ origin }) => origin, 'soft text'],
 ];
 
-export function node(page) {
+export function node(page, query) {
   const [title, actions, process, listeners] = [
     h('span', {}, 'Node'),
     h('div', { class: 'row' }),
@@ -72,7 +73,9 @@ export function node(page) {
     update(title, overview.node.name);
     update(actions, mayWrite() && serviceButtons(overview));
     update(members, all.length > 1 && all.map((member) => nodeLink(member.node_id)));
-    update(notice, serviceNotice(overview.node));
+    const meant = all.find(({ name }) => name === query.name && name !== overview.node.name);
+    const elsewhere = meant && banner('warn', 'This page is about another node. Go on to ', nodeLink(meant.node_id), '.');
+    update(notice, elsewhere, serviceNotice(overview.node));
     update(process, processFacts(overview));
     update(listeners, table(LISTENER_COLUMNS, overview.node.listeners));
   });

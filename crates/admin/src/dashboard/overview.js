@@ -21,17 +21,32 @@ const WAITING = {
   // A sample that marks a gap has no values.
   value: ({ queued_messages: queued, backlog }) => (queued === undefined ? undefined : queued + (backlog ?? 0)),
 };
+const named = (pattern) => (incident) => pattern.test(incident.name);
 const CHARTS = [
-  { title: 'Messages per second', lines: [RECEIVED, SENT, rate('dropped', 'bad', 'messages_dropped')] },
-  { title: 'Clients', lines: [CONNECTIONS, gauge('sessions', 'node-6', 'sessions')] },
+  {
+    title: 'Messages per second',
+    lines: [RECEIVED, SENT, rate('dropped', 'bad', 'messages_dropped')],
+    concerns: named(/^(messages_|slow_consumers|forwarding_congested|acknowledgements_slow|cluster_full|room_tight)/),
+  },
+  {
+    title: 'Clients',
+    lines: [CONNECTIONS, gauge('sessions', 'node-6', 'sessions')],
+    concerns: named(/^(clients_|node_(draining|stopping|fenced)|memory_short)/),
+  },
   {
     title: 'Bytes per second',
     lines: [rate('in', 'in', 'bytes_received'), rate('out', 'out', 'bytes_sent')],
     format: bytes,
     base: 2,
   },
-  { title: 'Waiting', lines: [QUEUED, BACKLOG] },
-  { title: 'Memory', lines: [gauge('largest node', 'node-5', 'resident_bytes_max')], format: bytes, base: 2 },
+  { title: 'Waiting', lines: [QUEUED, BACKLOG], concerns: named(/^(queues_|backlog_|subscribers_stalled)/) },
+  {
+    title: 'Memory',
+    lines: [gauge('largest node', 'node-5', 'resident_bytes_max')],
+    concerns: named(/^memory_short/),
+    format: bytes,
+    base: 2,
+  },
 ];
 const PERIODS = [
   [HOUR_MS / 12, '5 min'],
@@ -156,12 +171,18 @@ function healthPill(alarms) {
   return alarms.length ? pill('warn', 'Warnings') : pill('good', 'Healthy');
 }
 
-function alarmRow({ severity, title, text, runbook_url }) {
+function alarmRow({ severity, title, text, runbook_url, page_url }) {
+  const name = h('strong', {}, title);
   return h(
     'div',
     { class: `alarm ${severity}` },
     icon({ fine: 'check', notice: 'node' }[severity] ?? 'warn'),
-    h('div', { class: 'grow' }, h('strong', {}, title), h('div', { class: 'small soft' }, prose(text))),
+    h(
+      'div',
+      { class: 'grow' },
+      page_url ? h('a', { href: page_url.slice(1) }, name) : name,
+      h('div', { class: 'small soft' }, prose(text)),
+    ),
     runbook_url && documentLink('Runbook', runbook_url),
   );
 }

@@ -1,19 +1,26 @@
 // Line charts over time as SVG: a large one with axes and a cursor, and a small one for tiles.
 
-import { h, s, show } from './dom.js';
+import { h, s, show, update } from './dom.js';
 import { clock, short } from './format.js';
 
 const [LEFT, TOP, BOTTOM] = [54, 8, 22];
 /// Possible distances of the labels on the time axis, in seconds.
 const TIME_STEPS = [15, 30, 60, 120, 300, 600, 900, 1200, 1800, 3600];
 
+/// The alarms that show in every number of the cluster.
+const OUTAGES = ['member_down', 'no_cluster_leader', 'shard_without_leader', 'node_not_ready', 'restart'];
+/// The incidents that a legend names.
+const LEGEND_MAX = 3;
+
 /// Creates a chart. Each line has a `name`, a `colour`, and `value(sample)`, which returns undefined
 /// for a gap. `set` takes samples, incidents, and the period `from` and `to` in milliseconds.
-export function plot({ title, lines, format = short, base = 10 }) {
+/// It shades outages, and the incidents for which `concerns` is true.
+export function plot({ title, lines, concerns, format = short, base = 10 }) {
   let [data, pointerX] = [null, null];
   const svg = s('svg', { role: 'img', 'aria-label': title });
   const tip = h('div', { class: 'tip', hidden: true });
-  const element = h('div', { class: 'plot' }, svg, tip);
+  const legend = h('div', { class: 'legend bands optional' });
+  const element = h('div', { class: 'plot' }, svg, tip, legend);
 
   function draw() {
     if (!data || svg.clientWidth <= LEFT) return;
@@ -50,7 +57,9 @@ export function plot({ title, lines, format = short, base = 10 }) {
   return {
     element,
     set(next) {
-      data = next;
+      const incidents = next.incidents.filter((one) => OUTAGES.includes(one.name) || concerns?.(one));
+      data = { ...next, incidents };
+      update(legend, bandLegend(incidents));
       draw();
     },
   };
@@ -117,6 +126,13 @@ function timeAxis({ from, to }, { width, height, x }) {
     );
   }
   return labels;
+}
+
+function bandLegend(incidents) {
+  const severities = new Map(incidents.map(({ title, severity }) => [title, severity]));
+  const entry = ([title, severity]) => h('span', {}, h('i', { class: severity }), title);
+  const more = severities.size - LEGEND_MAX;
+  return [[...severities].slice(0, LEGEND_MAX).map(entry), more > 0 && h('span', {}, `and ${more} more`)];
 }
 
 /// Shades the period of an incident.

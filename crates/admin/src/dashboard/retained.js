@@ -1,76 +1,136 @@
-// Page of retained messages: list, show and delete.
+// Page of retained messages: a tree of topics, or the matches of a filter. Shows and deletes them.
 
 import { ask, newestOnly } from './api.js';
 import { dialog } from './dialog.js';
-import { h, show } from './dom.js';
-import { bytes, expiry } from './format.js';
+import { h, show, update } from './dom.js';
+import { bytes, counted, exactTime, expiry, whole } from './format.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
+import { preview, watchCard } from './watch.js';
 import {
   button,
   card,
-  clientLink,
   empty,
   facts,
   heading,
   hint,
+  iconButton,
+  link,
   mono,
   pill,
+  publisherLink,
   reporting,
   searchField,
 } from './widgets.js';
 
+/// Topics that the preview of a deletion names.
+const PREVIEW_MAX = 10;
+/// Messages that one request deletes.
+const BATCH = 1000;
+
 export function retained(page, query) {
-  const placeholder = h(
-    'section',
-    { class: 'card placeholder' },
-    empty('Choose a message', 'Its complete payload is shown here.', 'retained'),
-  );
-  const side = h('div', { class: 'stack sticky' }, placeholder);
+  const [trail, chosen] = [h('nav', { class: 'trail', 'aria-label': 'Branch' }), h('div', { class: 'optional' })];
+  const search = searchField('A branch or filter: site/7, +/7/#', query.filter);
+  const searched = () => search.querySelector('input').value.trim();
+  const watching = watchCard(() => (hasWildcards(searched()) ? searched() : `${asPrefix(searched())}#`));
   const newest = newestOnly();
+  const remove = (branch) => deleteBranch(branch).then(list.reload);
   const list = new List({
-    path: 'retained',
-    controls: searchField('Topic filter, such as fleet/#', query.filter),
-    columns: [
-      [
-        'Topic',
-        ({ topic }) => h('button', { class: 'link mono', onclick: reporting(() => open(topic)) }, topic),
-        'text',
-      ],
-      [
-        'Message',
-        ({ encoding, payload }) =>
-          h('span', { class: 'clip mono soft' }, encoding === 'utf8' ? payload : 'binary'),
-        'wide',
-      ],
-      ['Size', (message) => bytes(message.bytes), 'num side-cell'],
-    ],
+    request: ({ filter }) => (hasWildcards(filter) ? ['retained', { filter }] : ['retained/tree', { branch: filter }]),
+    controls: [search, trail],
+    columns: columns(open, remove),
     nothing: (isSearch) =>
       empty(
         'No retained messages',
-        isSearch ? 'No topic matches this filter.' : 'Messages with the RETAIN flag appear here.',
+        isSearch ? 'No topic matches. Write whole levels.' : 'Messages with the RETAIN flag appear here.',
         'retained',
       ),
+    loaded: (_, { filter }) => update(trail, !hasWildcards(filter) && trailTo(asPrefix(filter))),
   });
 
   async function open(topic) {
     const message = await newest(ask('retained/message', { query: { topic } }));
     if (!message) return;
     show(
-      side,
+      chosen,
       messageCard(message, async () => {
         if (!(await deleteMessage(topic))) return;
-        show(side, placeholder);
+        show(chosen);
         list.reload();
       }),
     );
-    side.scrollIntoView({ behavior: 'smooth', block: 'nearest' });
+    chosen.scrollIntoView({ behavior: 'smooth', block: 'nearest' });
   }
 
   page.append(
-    heading('Retained messages', 'The last retained message of each topic in the cluster.'),
-    h('div', { class: 'two' }, list.element, side),
+    heading('Retained messages', 'The last retained message of each topic in the cluster, level by level.'),
+    chosen,
+    list.element,
+    watching.element,
   );
+  return watching.stop;
+}
+
+function hasWildcards(filter) {
+  return /[+#]/.test(filter);
+}
+
+function asPrefix(branch) {
+  return branch === '' || branch.endsWith('/') ? branch : `${branch}/`;
+}
+
+/// Links to the branches above this one.
+function trailTo(prefix) {
+  const levels = prefix.split('/').slice(0, -1);
+  const step = (level, index) => link(mono(`${level}/`), 'retained', { filter: `${levels.slice(0, index + 1).join('/')}/` });
+  return levels.length > 0 && [link('All', 'retained'), levels.map(step)];
+}
+
+/// An item is an entry of the tree, or a message that matches a filter.
+function columns(open, remove) {
+  const messageOf = (item) => ('count' in item ? item.message : item);
+  const ofMessage = (content) => (item) => messageOf(item) && content(messageOf(item));
+  const name = (item) =>
+    messageOf(item)
+      ? h('button', { class: 'link mono', onclick: reporting(() => open(item.topic)) }, item.topic)
+      : link(h('strong', { class: 'mono' }, item.topic), 'retained', { filter: item.topic });
+  const below = (item) => (messageOf(item) ? 0 : item.count);
+  const storedAt = (item) => messageOf(item)?.stored_at_ms ?? 0;
+  const removal = (item) => !messageOf(item) && iconButton('remove', `Delete ${item.topic}`, () => remove(item));
+  return [
+    ['Topic', name, 'text', (item) => item.topic],
+    ['Below', (item) => below(item) > 0 && whole(item.count), 'num', below],
+    ['Message', ofMessage(preview), 'wide'],
+    ['Stored', (item) => storedAt(item) > 0 && exactTime(storedAt(item)), 'soft', storedAt],
+    ['Publisher', ofMessage(({ publisher }) => publisherLink(publisher)), 'text'],
+    mayWrite() && ['', removal, 'side-cell actions'],
+  ];
+}
+
+/// Shows what is in a branch, and deletes it after a confirmation.
+async function deleteBranch({ topic, count }) {
+  const filter = `${topic}+/#`;
+  const { items } = await ask('retained', { query: { filter, limit: PREVIEW_MAX } });
+  const lines = items.map((one) => one.topic);
+  if (count > items.length) lines.push(`and ${whole(count - items.length)} more`);
+  return dialog({
+    title: `Delete ${counted(count, 'retained message')}?`,
+    text: `This deletes all below ${topic} on all nodes. Subscribers are not notified. It cannot be undone.`,
+    content: h('pre', { class: 'w6' }, lines.join('\n')),
+    verb: 'Delete the branch',
+    danger: true,
+    async submit() {
+      let [deleted, after] = [0, ''];
+      do {
+        const found = await ask('retained', { query: { filter, after, limit: BATCH } });
+        const messages = found.items.map((one) => ({ topic: one.topic }));
+        if (messages.length) await ask('retained', { method: 'POST', body: { messages } });
+        deleted += messages.length;
+        after = found.next;
+      } while (after);
+      return `Deleted ${counted(deleted, 'retained message')}`;
+    },
+  });
 }
 
 function messageCard(message, remove) {
@@ -83,7 +143,8 @@ function messageCard(message, remove) {
       payloadView(message),
       facts({
         Size: bytes(message.bytes),
-        Publisher: message.publisher && clientLink(message.publisher),
+        Publisher: publisherLink(message.publisher),
+        Stored: message.stored_at_ms && exactTime(message.stored_at_ms),
         Expires: expiry(message.expires_in_s),
         Shard: message.shard,
       }),

@@ -2,32 +2,31 @@
 
 import { dialog } from './dialog.js';
 import { h, show } from './dom.js';
-import { bytes, dateAndTime } from './format.js';
+import { bytes, exactTime } from './format.js';
 import { List } from './list.js';
 import { payloadView } from './retained.js';
+import { searchOptions } from './search.js';
 import { button, card, clientLink, empty, hint, mono, pill } from './widgets.js';
 
 const COLUMNS = [
   ['Topic', (one) => h('button', { class: 'link mono', onclick: () => showMessage(one) }, one.topic), 'text'],
   ['Payload', (one) => h('div', { class: 'clamp' }, preview(one)), 'text wide'],
   ['Publisher', (one) => one.publisher && clientLink(one.publisher), 'text'],
-  ['Stored', (one) => [dateAndTime(one.stored_at_ms), one.is_finished && [' ', pill('good', 'done')]], 'soft'],
+  ['Stored', (one) => [exactTime(one.stored_at_ms), one.is_finished && [' ', pill('good', 'done')]], 'soft'],
   ['Size', (one) => bytes(one.bytes), 'num'],
 ];
 
 export function storedMessageCard(name) {
   const open = () => {
     const list = new List({
-      path: 'streams/messages',
-      query: { name },
+      ...searchOptions('streams/messages', name, h('h2', { class: 'grow' }, 'Stored messages'), hint('newest first')),
       limit: 20,
-      controls: [h('h2', { class: 'grow' }, 'Stored messages'), hint('newest first')],
       columns: COLUMNS,
-      nothing: () => empty('No stored messages'),
+      nothing: (isSearch) => empty(isSearch ? 'No stored message matches' : 'No stored messages'),
     });
     show(element, list.element);
   };
-  const text = h('div', { class: 'body soft' }, 'Looking at messages does not finish them.');
+  const text = h('div', { class: 'body soft' }, 'Search them by topic, publisher and time. Looking does not finish them.');
   const element = h('div', {}, card('Stored messages', button('Show messages', open), text));
   return element;
 }

@@ -31,24 +31,24 @@ import {
 export const INTEGRATION_PREFIX = '$integration/';
 /// Rows of a table. The search finds the others.
 const ROWS_MAX = 100;
-const NAME = ['Name', (one) => [streamLink(one.name), incomplete(one)], 'text'];
-const OLDEST = ['Oldest', (one) => span(one.oldest_age_seconds), 'num'];
-const APPENDED = ['In/s', (one) => short(one.appended_per_second), 'num'];
-const SIZE = ['Size', (one) => bytes(one.bytes), 'num'];
+const NAME = ['Name', (one) => [streamLink(one.name), incomplete(one)], 'text', (one) => one.name];
+const OLDEST = ['Oldest', (one) => span(one.oldest_age_seconds), 'num', (one) => one.oldest_age_seconds ?? 0];
+const APPENDED = ['In/s', (one) => short(one.appended_per_second), 'num', (one) => one.appended_per_second];
+const SIZE = ['Size', (one) => bytes(one.bytes), 'num', (one) => one.bytes];
 const GROUP_COLUMNS = [
   NAME,
-  ['Backlog', (one) => whole(one.backlog), 'num'],
+  ['Backlog', (one) => whole(one.backlog), 'num', (one) => one.backlog],
   OLDEST,
   APPENDED,
-  ['Done/s', (one) => short(one.finished_per_second), 'num'],
-  ['Members', (one) => !isIntegration(one.name) && whole(one.members.length), 'num'],
-  ['Dead letters', deadLetterCount, 'num'],
+  ['Done/s', (one) => short(one.finished_per_second), 'num', (one) => one.finished_per_second],
+  ['Members', (one) => !isIntegration(one.name) && whole(one.members.length), 'num', (one) => one.members.length],
+  ['Dead letters', deadLetterCount, 'num', (one) => one.dead_letters],
   SIZE,
 ];
 const STREAM_COLUMNS = [
   NAME,
   ['Filters', (one) => filterList(one.filters), 'text wide'],
-  ['Messages', (one) => whole(one.messages), 'num'],
+  ['Messages', (one) => whole(one.messages), 'num', (one) => one.messages],
   OLDEST,
   APPENDED,
   SIZE,
@@ -61,7 +61,7 @@ const MEMBER_COLUMNS = [
 
 export function streams(page, query) {
   if (!query.name) return listPage(page, query);
-  return isIntegration(query.name) ? location.replace(streamLink(query.name)) : streamPage(page, query.name);
+  return isIntegration(query.name) ? location.replace(streamLink(query.name, query.publisher)) : streamPage(page, query.name);
 }
 
 function lastMember(letter) {
@@ -72,9 +72,9 @@ function isIntegration(name) {
   return name.startsWith(INTEGRATION_PREFIX);
 }
 
-function streamLink(name) {
+function streamLink(name, publisher) {
   return isIntegration(name)
-    ? link(mono(name), 'integrations', { name: name.slice(INTEGRATION_PREFIX.length) })
+    ? link(mono(name), 'integrations', { name: name.slice(INTEGRATION_PREFIX.length), publisher })
     : link(mono(name), 'streams', { name });
 }
 
@@ -171,7 +171,13 @@ export function watch(path, query, chart, tell) {
 }
 
 export function backlogCard(title, value) {
-  const chart = plot({ title, lines: [{ name: 'backlog', colour: 'var(--node-1)', value }] });
+  const lines = [{ name: 'backlog', colour: 'var(--node-1)', value }];
+  const own = new URLSearchParams(location.hash.split('?')[1]).get('name');
+  const subjectOf = ({ page_url: url }) => new URLSearchParams(url?.split('?')[1]).get('name');
+  const concerns = (incident) =>
+    /^(backlog_|integration_(blocked|retrying|unconfigured))/.test(incident.name) &&
+    (!own || [own, INTEGRATION_PREFIX + own].includes(subjectOf(incident)));
+  const chart = plot({ title, lines, concerns });
   return {
     element: card(title, hint('unfinished messages, last hour'), body(chart.element)),
     draw: () => chart.set(period(HOUR_MS)),
@@ -188,7 +194,7 @@ export function backlogIn({ backlog, backlogs = {} }, name) {
 function rows(columns, items, nothing) {
   if (!items.length) return nothing;
   return [
-    table(columns, items.slice(0, ROWS_MAX)),
+    table(columns, items, { rowsMax: ROWS_MAX }),
     items.length > ROWS_MAX &&
       h('div', { class: 'foot-note' }, `${ROWS_MAX} of ${whole(items.length)} shown.`),
   ];
@@ -293,6 +299,7 @@ export function storageFacts(one) {
     'Kept for': isGroup ? `until finished${keptFor ? `, at least ${keptFor}` : ''}` : (keptFor ?? 'no limit'),
     'In flight': one.in_flight_max > 0 && `at most ${whole(one.in_flight_max)} for each worker`,
     Dropped: whole(one.dropped_total),
-    'Dead letters': isGroup && `${whole(one.dead_letters)} (after ${one.deliveries_max} failed deliveries)`,
+    'Dead letters': isGroup && whole(one.dead_letters),
+    Deliveries: isGroup && !isIntegration(one.name) && `at most ${one.deliveries_max} of each message`,
   };
 }

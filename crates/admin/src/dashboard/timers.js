@@ -6,6 +6,7 @@ import { h } from './dom.js';
 import { dateAndTime, span } from './format.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
+import { preview } from './watch.js';
 import { empty, heading, iconButton, mono, searchField } from './widgets.js';
 
 export function timers(page, query) {
@@ -16,12 +17,7 @@ export function timers(page, query) {
       ['Topic', ({ topic }) => mono(topic), 'text'],
       ['Key', ({ key }) => key, 'soft text'],
       ['Due', (timer) => h('span', { title: dateAndTime(timer.due_at_ms) }, `in ${span(timer.due_in_s)}`)],
-      [
-        'Message',
-        ({ encoding, payload }) =>
-          h('span', { class: 'clip mono soft' }, encoding === 'utf8' ? payload : 'binary'),
-        'wide',
-      ],
+      ['Message', preview, 'wide'],
       [
         '',
         (timer) =>

@@ -1,5 +1,5 @@
-// Shows the warnings with which the node answers a change of users, rules or bans. They stay until
-// they are closed, since they may say that a client can now do more.
+// Shows the warnings with which the node answers a change. They stay until they are closed, since
+// they may say that a client can now do more.
 
 import { h } from './dom.js';
 import { banner, button, prose } from './widgets.js';

@@ -61,6 +61,12 @@ export function clientLink(id) {
   return link(mono(id), `clients/${encodeURIComponent(id)}`);
 }
 
+/// The publisher of a message. The API has no client id, and a bridge has no page as a client.
+export function publisherLink(id) {
+  if (!id) return hint('HTTP API');
+  return id.startsWith('$integration/') ? link(mono(id), 'streams', { name: id }) : clientLink(id);
+}
+
 /// A link to a runbook or the manual. It opens a new tab, so that open forms are kept.
 /// The link is relative, because a proxy may serve the node's `path` below its own.
 export function documentLink(text, path) {
@@ -77,10 +83,15 @@ export function facts(values) {
   );
 }
 
-/// A table. Each column is [title, function from item to content, classes]. On a narrow screen, a
-/// row becomes a block: `side-cell` is at its top right, and `wide` cells have their own line.
-export function table(columns, items) {
+/// The order that the user has chosen for a list of columns.
+const orders = new WeakMap();
+
+/// A table. Each column is [title, function from item to content, classes, function from item to
+/// sort key]. On a narrow screen, a row becomes a block: `side-cell` is at its top right, and `wide`
+/// cells have their own line. A part of a list is not sortable, since its first row would mislead.
+export function table(columns, items, { isPart = false, rowsMax } = {}) {
   const shown = columns.filter(Boolean);
+  const order = isPart ? undefined : orders.get(columns);
   const row = (item) =>
     h(
       'tr',
@@ -89,14 +100,28 @@ export function table(columns, items) {
         h('td', { class: classes, 'data-label': title }, content(item)),
       ),
     );
-  const titles = shown.map(([title, , classes]) =>
-    h('th', { class: classes?.includes('num') && 'num' }, title),
-  );
-  return h(
-    'div',
-    { class: 'scroll' },
-    h('table', {}, h('thead', {}, h('tr', {}, titles)), h('tbody', {}, items.map(row))),
-  );
+  const titles = shown.map(([title, , classes, key], index) => {
+    const isNumber = classes?.includes('num');
+    const direction = order?.key === key && order?.direction;
+    const onclick = ({ currentTarget }) => {
+      const isDescending = direction ? direction === 'ascending' : isNumber;
+      orders.set(columns, { key, direction: isDescending ? 'descending' : 'ascending' });
+      const next = table(columns, items, { rowsMax });
+      currentTarget.closest('.scroll').replaceWith(next);
+      next.querySelectorAll('th')[index].firstChild.focus();
+    };
+    const sorter = key && !isPart && h('button', { 'aria-label': `Sort by ${title}`, onclick }, title);
+    return h('th', { class: isNumber && 'num', 'aria-sort': direction }, sorter || title);
+  });
+  const rows = sorted(items, order).slice(0, rowsMax).map(row);
+  return h('div', { class: 'scroll' }, h('table', {}, h('thead', {}, h('tr', {}, titles)), h('tbody', {}, rows)));
+}
+
+function sorted(items, order) {
+  if (!order) return items;
+  const sign = order.direction === 'ascending' ? 1 : -1;
+  const compare = (a, b) => (typeof a === 'number' ? a - b : a.localeCompare(b, 'en', { numeric: true }));
+  return items.toSorted((a, b) => sign * compare(order.key(a), order.key(b)));
 }
 
 /// An event handler that shows a failure of `action` as a notification.

@@ -18,6 +18,7 @@ use utoipa_axum::routes;
 use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply, check_count};
+use crate::last_known::Blind;
 use crate::node::{MemberNames, Node, ThisNode};
 
 /// Queued messages shown in the details of a client.
@@ -65,9 +66,10 @@ async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page
         None => sessions(&this, &session_query, limit).await?,
     };
     let (mut summaries, silent) = operator.cluster().ops().summaries(&found.items).await;
+    let blind = Blind::of(&operator);
     let items = found.items.into_iter().map(|facts| {
         let summary = summaries.remove(&facts.client);
-        client_view(&operator, &names, facts, summary)
+        client_view(&operator, &names, &blind, facts, summary)
     });
     let notes = names.silence_notes(silent, "its addresses and non-persistent subscriptions");
     found.notes.extend(notes);
@@ -145,9 +147,10 @@ async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behin
     let limit = limit_of(query.limit);
     let (queues, (slowest, silent)) = tokio::join!(ops.longest_queues(limit), ops.slowest(limit));
     let (mut summaries, _) = ops.summaries(&queues.items).await;
+    let blind = Blind::of(&operator);
     let views = queues.items.into_iter().map(|facts| {
         let summary = summaries.remove(&facts.client);
-        client_view(&operator, &names, facts, summary)
+        client_view(&operator, &names, &blind, facts, summary)
     });
     let subscribers = slowest.into_iter().map(|(node, one)| SlowSubscriber {
         client_id: one.client,
@@ -222,7 +225,7 @@ async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetai
     let connection = connection_facts.map(connection_view);
     Ok(Json(ClientDetail {
         covers: this.covers_all(&operator),
-        session: client_view(&operator, &names, session_facts, summary),
+        session: client_view(&operator, &names, &Blind::of(&operator), session_facts, summary),
         connection,
         will: session.will.map(|will| will_view(will, now_ms)),
         certificate,
@@ -323,6 +326,7 @@ fn connected_to(facts: &SessionFacts) -> Option<NodeId> {
 fn client_view(
     operator: &Operator,
     names: &MemberNames,
+    blind: &Blind,
     facts: SessionFacts,
     summary: Option<ConnectionSummary>,
 ) -> ClientView {
@@ -330,8 +334,10 @@ fn client_view(
     let now_ms = operator.now_ms();
     let left = |at: u64| at.saturating_sub(now_ms) / 1000;
     let non_persistent = summary.as_ref().map_or(0, |summary| summary.subscriptions);
+    let shard = operator.cluster().shards().shard_of_client(&facts.client);
     ClientView {
-        shard: u32::from(operator.cluster().shards().shard_of_client(&facts.client)),
+        shard: shard.into(),
+        is_last_known: blind.to_session(shard.0, node),
         client_id: facts.client,
         connected: facts.connected,
         node: node.map(|node| names.get(node)),
@@ -344,13 +350,17 @@ fn client_view(
         queued_bytes: facts.queued_bytes,
         expires_in_s: facts.expires_at_ms.filter(|_| !facts.connected).map(left),
         address: summary.map(|summary| summary.address),
-        last_disconnect: facts.last_disconnect.map(|last| LastDisconnect {
-            at_ms: operator.date_of(last.at_ms).unix_ms(),
-            ago_s: now_ms.saturating_sub(last.at_ms) / 1000,
-            reason: last.reason().as_str().to_owned(),
-            text: last.reason().description().to_owned(),
-            reason_code: last.reason_code,
-        }),
+        last_disconnect: facts.last_disconnect.map(|last| disconnect_view(operator, last)),
+    }
+}
+
+pub(super) fn disconnect_view(operator: &Operator, last: cluster::proto::LastDisconnect) -> LastDisconnect {
+    LastDisconnect {
+        at_ms: operator.date_of(last.at_ms).unix_ms(),
+        ago_s: operator.now_ms().saturating_sub(last.at_ms) / 1000,
+        reason: last.reason().as_str().to_owned(),
+        text: last.reason().description().to_owned(),
+        reason_code: last.reason_code,
     }
 }
 

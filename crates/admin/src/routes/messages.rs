@@ -16,12 +16,14 @@ use tracing::info;
 use utoipa_axum::routes;
 
 use super::saved::{decode_content, properties_text};
+use super::tree::nothing_matches;
+use super::warned::Warned;
 use super::{Routes, with_restore_limit};
 use crate::access::{AccessWatch, Granted};
 use crate::audit::Published;
 use crate::connection::CONNECTIONS_MAX;
 use crate::error::AdminError;
-use crate::http::{Done, Json, Query, Reply, batch_status, check_count, stream};
+use crate::http::{Json, Query, Reply, batch_status, check_count, stream};
 use crate::node::ThisNode;
 
 /// Payload bytes shown in a list of retained messages or timers.
@@ -80,7 +82,12 @@ async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<P
         .iter()
         .map(|one| retained_view(&operator, one, query.full))
         .collect();
-    Ok(Json(this.page(&operator, items, next)))
+    let mut page = this.page(&operator, items, next);
+    if found.is_empty() && query.after.is_empty() && !query.full && !matches!(filter, "" | "#") {
+        page.notes
+            .push(nothing_matches(&operator, &this.config, filter).await);
+    }
+    Ok(Json(page))
 }
 
 /// One retained message with its complete payload.
@@ -102,21 +109,30 @@ async fn retained_message(this: ThisNode, Query(OneTopic { topic }): Query<OneTo
     }
 }
 
-/// Deletes a retained message.
+/// Deletes a retained message. A warning says if there was none.
 #[utoipa::path(
     delete, path = "/api/v1/retained/message",
     params(OneTopic),
     responses((status = 204, description = "The topic has no retained message any more.")),
 )]
-async fn delete_retained(this: ThisNode, Query(OneTopic { topic }): Query<OneTopic>) -> Done {
+async fn delete_retained(
+    this: ThisNode,
+    Query(OneTopic { topic }): Query<OneTopic>,
+) -> Result<Warned<NoContent>, AdminError> {
+    let operator = this.ready()?;
+    TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
+    let found = operator.cluster().shards().retained(&topic, 1).await;
+    if found.map_err(AdminError::unavailable)?.is_empty() {
+        let warning = nothing_matches(&operator, &this.config, &topic).await;
+        return Ok(Warned(vec![warning], NoContent));
+    }
     let nothing = Message {
         topic,
         ..Message::default()
     };
-    let operator = this.ready()?;
     let outcomes = retain_and_audit(&operator, vec![nothing]).await?;
     match outcomes.into_iter().next() {
-        Some(operator::Outcome::Done(_)) => Ok(NoContent),
+        Some(operator::Outcome::Done(_)) => Ok(Warned(Vec::new(), NoContent)),
         Some(operator::Outcome::Refused(reason)) => Err(AdminError::Invalid(reason)),
         Some(operator::Outcome::Failed(reason)) => Err(AdminError::Unavailable(reason)),
         None => Err(AdminError::unavailable("the deletion has no result")),
@@ -397,7 +413,7 @@ fn outcome_response(items: Vec<Outcome>) -> Response {
     (status, Extension(published), Json(Outcomes { items })).into_response()
 }
 
-fn retained_view(operator: &Operator, message: &Publication, full: bool) -> RetainedView {
+pub(super) fn retained_view(operator: &Operator, message: &Publication, full: bool) -> RetainedView {
     let bytes = message.payload.len();
     let shown = beginning(&message.payload, if full { bytes } else { SHOWN_BYTES });
     let (payload, encoding) = encode(shown);
@@ -415,6 +431,7 @@ fn retained_view(operator: &Operator, message: &Publication, full: bool) -> Reta
         properties: full.then(|| properties_text(message)).flatten(),
         expires_in_s: expires.map(|at| at.saturating_sub(now_ms) / 1000),
         publisher: message.publisher.clone(),
+        stored_at_ms: (message.retained_at_s != 0).then(|| u64::from(message.retained_at_s) * 1000),
     }
 }
 

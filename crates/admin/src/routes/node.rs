@@ -58,6 +58,7 @@ pub(super) fn view(this: &Node) -> NodeView {
         node_id: node.to_string(),
         version: this.build.version.to_owned(),
         commit: this.build.commit.to_owned(),
+        pid: std::process::id(),
         uptime_s: this.started.elapsed().as_secs(),
         state: state.to_owned(),
         membership: leave_state(leave.unwrap_or(LeaveState::Staying)),

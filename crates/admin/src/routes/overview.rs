@@ -8,8 +8,10 @@ use cluster::{Census, NodeId};
 use utoipa_axum::routes;
 
 use super::Routes;
+use super::comparison::pending_keys;
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
+use crate::last_known::Blind;
 use crate::node::{MemberNames, Node, ThisNode};
 use crate::{alarms, suggestions};
 
@@ -36,48 +38,39 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
     let own_address = peer_address(operator.cluster().node_id());
     let reports = census.members.iter().flat_map(|(_, numbers)| numbers);
     let mut found = alarms::of_conditions(reports.flat_map(|numbers| &numbers.conditions));
-    let nodes: Vec<_> = census
-        .members
-        .iter()
-        .cloned()
-        .map(|(node, numbers)| {
-            let answered = numbers.is_some();
-            let numbers = numbers.unwrap_or_default();
-            found.extend(alarms::of_certificates(
-                &names.get(node),
-                &numbers.certificate_notices,
-            ));
+    let mut nodes = Vec::new();
+    for (node, numbers) in &census.members {
+        let name = names.get(*node);
+        let notices = numbers.as_ref().map(|numbers| &numbers.certificate_notices[..]);
+        found.extend(alarms::of_certificates(&name, notices.unwrap_or_default()));
+        let url = |numbers: &cluster::proto::NodeNumbers| {
             let scheme = if numbers.is_admin_encrypted {
                 "https:"
             } else {
                 "http:"
             };
-            NodeNumbers {
-                name: names.get(node),
-                node_id: node.to_string(),
-                answered,
-                connections: numbers.connections,
-                messages_received: numbers.messages_received,
-                messages_sent: numbers.messages_sent,
-                bytes_received: numbers.bytes_received,
-                bytes_sent: numbers.bytes_sent,
-                messages_dropped: numbers.messages_dropped,
-                uptime_s: numbers.uptime_s,
-                resident_bytes: numbers.resident_bytes,
-                subscriptions: numbers.subscriptions,
-                dashboard_url: dashboard_url(&numbers.admin_address, peer_address(node), own_address)
-                    .map(|url| format!("{scheme}{url}")),
-                resources: numbers.resources.map(resources_view),
-            }
-        })
-        .collect();
+            let url = dashboard_url(&numbers.admin_address, peer_address(*node), own_address)?;
+            Some(format!("{scheme}{url}"))
+        };
+        nodes.push(NodeNumbers {
+            name,
+            node_id: node.to_string(),
+            dashboard_url: numbers.as_ref().and_then(url),
+            ..numbers.clone().map(counters_view).unwrap_or_default()
+        });
+    }
     let status = operator.cluster().ops().status();
     let node = super::node::view(this);
     let cluster = super::cluster::status(this);
     let shards = shards(&status);
-    found.extend(alarms::of_disagreements(
-        status.hold,
-        &operator.cluster().setting_differences(),
+    let comparison = operator.cluster().ops().comparison();
+    let must_agree = operator.cluster().setting_differences();
+    found.extend(alarms::of_disagreements(status.hold, &must_agree));
+    found.extend(alarms::of_comparison(&comparison, &must_agree, &names));
+    let mut suggestions = suggestions::restarts(&pending_keys(&names, &comparison));
+    suggestions.extend(suggestions::more_partitions(
+        &operator.cluster().streams().all(),
+        census,
     ));
     found.extend(alarms::of_groups_without_backlog(
         &operator.groups_without_backlog(),
@@ -85,7 +78,8 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
     found.extend(alarms::of_room(operator.cluster().room(), &nodes));
     Ok(Overview {
         alarms: alarms::of(&node, &cluster, &shards, &nodes, found),
-        suggestions: suggestions::more_partitions(&operator.cluster().streams().all(), census),
+        suggestions,
+        last_known: Blind::of(&operator).reason(),
         node,
         cluster,
         covers: this.covers(&operator, census.shards.len()),
@@ -93,6 +87,24 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
         nodes,
         shards,
     })
+}
+
+/// The numbers of a node that has answered, without its name.
+fn counters_view(numbers: cluster::proto::NodeNumbers) -> NodeNumbers {
+    NodeNumbers {
+        answered: true,
+        connections: numbers.connections,
+        messages_received: numbers.messages_received,
+        messages_sent: numbers.messages_sent,
+        bytes_received: numbers.bytes_received,
+        bytes_sent: numbers.bytes_sent,
+        messages_dropped: numbers.messages_dropped,
+        uptime_s: numbers.uptime_s,
+        resident_bytes: numbers.resident_bytes,
+        subscriptions: numbers.subscriptions,
+        resources: numbers.resources.map(resources_view),
+        ..NodeNumbers::default()
+    }
 }
 
 /// The URL of a member's dashboard, without its scheme. `admin` is the address that its admin

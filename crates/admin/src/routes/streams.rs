@@ -5,6 +5,7 @@ mod dead_letters;
 mod integrations;
 mod messages;
 mod rewind;
+mod search;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use api::{ConfigDifference, GroupMemberView, OneStream, PartitionKey, StreamDecl
 use api::{StreamKind, StreamList, StreamView, StreamsQuery};
 use axum::response::NoContent;
 use broker::operator::Operator;
-use cluster::proto::{DeclareStream, OffsetRecord, PartitionFacts, Publication, Stream};
+use cluster::proto::{DeclareStream, OffsetRecord, PartitionFacts, Publication, SessionQuery, Stream};
 use cluster::{StreamError, StreamStatus};
 use mqtt_topic::expand_queue;
 use tracing::info;
@@ -23,7 +24,10 @@ use super::Routes;
 use super::warned::Warned;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
+use crate::last_known::stream_status;
 use crate::node::ThisNode;
+
+pub(super) use dead_letters::dead_letters_of;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -49,7 +53,7 @@ async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<Str
             && query.kind.is_none_or(|kind| kind == kind_of(stream))
             && stream.name.contains(&query.filter)
     };
-    let all = operator.cluster().streams().status().await;
+    let all = stream_status(&operator).await;
     let now_ms = operator.now_ms();
     let wanted = all.iter().filter(|status| is_wanted(&status.stream));
     let view = |status: &StreamStatus| {
@@ -100,6 +104,9 @@ async fn declare_stream(
         .iter()
         .filter_map(|filter| this.config.doubt_about_filter(filter));
     let mut warnings: Vec<String> = doubts.collect();
+    if this.config.tenants.is_on() {
+        warnings.extend(without_tenant(&operator, &stream.filters).await);
+    }
     let partitions = stream.shards.len();
     if partitions < wanted_partitions {
         warnings.push(format!(
@@ -110,6 +117,30 @@ async fn declare_stream(
         warnings.push(format!("{name:?}: {difference}: update its `[[streams]]` block"));
     }
     Ok(Warned(warnings, NoContent))
+}
+
+/// Warns of each filter whose first level is not the name of a tenant with clients.
+async fn without_tenant(operator: &Operator, filters: &[String]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for filter in filters
+        .iter()
+        .filter(|filter| !filter.starts_with(['+', '#', '$']))
+    {
+        let tenant = filter.split('/').next().unwrap_or_default();
+        let query = SessionQuery {
+            behind: format!("{tenant}/"),
+            limit: 1,
+            ..SessionQuery::default()
+        };
+        let first = operator.cluster().ops().sessions(&query).await.items.pop();
+        if !first.is_some_and(|session| session.client.starts_with(&query.behind)) {
+            warnings.push(format!(
+                "`{filter}` may match nothing: no connection or session belongs to a tenant `{tenant}`. \
+                 Write `TENANT/{filter}` for one tenant, or `+/{filter}` for all"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Deletes a stream or group with its messages and dead letters.

@@ -35,7 +35,8 @@ pub(super) fn routes() -> Routes {
 
 /// Pending timers, the earliest first.
 ///
-/// A page may be short or empty although more follow: continue until `next` is null.
+/// A page may be short or empty although more follow: continue until `next` is null. Shards without
+/// a majority are left out, as `covers` says.
 #[utoipa::path(
     get, path = "/api/v1/timers",
     params(TimersQuery),
@@ -59,13 +60,10 @@ async fn timers(this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<
         user: query.user,
     };
     let began = Instant::now();
+    let mut shards = usize::MAX;
     let page = loop {
-        let page = operator
-            .cluster()
-            .ops()
-            .timers(&query)
-            .await
-            .map_err(unavailable)?;
+        let (page, answered) = operator.cluster().ops().available_timers(&query).await;
+        shards = shards.min(answered);
         match page.next {
             Some(next) if page.timers.is_empty() && began.elapsed() < SEARCH_LIMIT => query.after = next,
             _ => break page,
@@ -74,7 +72,13 @@ async fn timers(this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<
     let messages = page.timers.into_iter().filter_map(|timer| timer.publication);
     let items = messages.map(|message| view_of(&operator, message)).collect();
     let next = page.next.map(|place| format_position(0, &place));
-    Ok(Json(this.page(&operator, items, next)))
+    if shards == 0 {
+        return Err(unavailable(ShardUnavailable(ShardId(0))));
+    }
+    Ok(Json(Page {
+        covers: this.covers(&operator, shards),
+        ..this.page(&operator, items, next)
+    }))
 }
 
 /// Cancels timers. Ids without a pending timer are ignored.

@@ -1,5 +1,4 @@
-//! Responses that carry the warnings about a change in headers. A response without a body keeps its
-//! status that way.
+//! Responses that carry warnings in headers. A response without a body keeps its status that way.
 
 use api::WARNING_HEADER;
 use axum::http::HeaderValue;
@@ -11,7 +10,7 @@ const BYTES_MAX: usize = 3000;
 const CHARACTERS_MAX: usize = 400;
 
 /// A response with warnings.
-pub(super) struct Warned<T>(pub(super) Vec<String>, pub(super) T);
+pub(crate) struct Warned<T>(pub(crate) Vec<String>, pub(crate) T);
 
 impl<T: IntoResponse> IntoResponse for Warned<T> {
     fn into_response(self) -> Response {

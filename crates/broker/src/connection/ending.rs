@@ -376,6 +376,7 @@ impl<S: Stream> Connection<S> {
             client.node.metrics.connections_lost.increment(1);
         }
         self.publishing.count_abandoned(client);
+        client.note_end(end.reason(), end.reason_code());
         self.attachment.ending = (end.reason(), end.reason_code());
         if let End::Left(packet) = &end {
             self.attachment.left(packet);

@@ -33,6 +33,7 @@ use crate::node::sys_topics::SysTopics;
 use crate::observe::audit::Audit;
 use crate::observe::logins::Logins;
 use crate::observe::metrics::Metrics;
+use crate::observe::stories::Ended;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::receipts::TrackedTopics;
 use crate::routing::registry::Registry;
@@ -191,6 +192,12 @@ impl Node {
             bytes_max: live.session.topic_bytes_max,
             levels_max: live.session.topic_levels_max,
         }
+    }
+
+    /// Adds an ended connection to a client's story.
+    pub(crate) fn note_end(&self, client: &str, ended: Ended) {
+        let (_, memory_budget) = *self.overload.memory.lock();
+        self.audit.stories.note(client, ended, memory_budget);
     }
 
     /// Milliseconds since the node started, independent of the wall clock.

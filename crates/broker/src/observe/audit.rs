@@ -18,6 +18,7 @@ use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::drops::Loss;
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::{Refusals, Refused};
+use crate::observe::stories::Stories;
 use crate::observe::trace::Traces;
 
 /// Average interval between log lines about denials, and between those about refused connections.
@@ -37,6 +38,7 @@ pub(crate) struct Audit {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
     pub(crate) refusals: Refusals,
+    pub(crate) stories: Stories,
     pub(crate) ending_certificates: EndingCertificates,
     pub(crate) traces: Arc<Traces>,
     /// The alarm conditions that this node's metrics currently meet.
@@ -60,6 +62,7 @@ impl Audit {
     pub(crate) fn new(clock: Arc<dyn Clock>, metrics: Arc<Metrics>) -> Self {
         Self {
             refusals: Refusals::new(Arc::clone(&clock)),
+            stories: Stories::new(clock.now_ms()),
             traces: Arc::new(Traces::new(metrics.trace_lines_lost.clone())),
             conditions: Mutex::default(),
             ending_certificates: EndingCertificates::default(),

@@ -17,6 +17,7 @@ use crate::limits::overload::MemoryKind;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::proxy_protocol::Rejection;
 use crate::observe::drops::{Loss, RecentDrops};
+use crate::observe::top::Top;
 use crate::observe::traffic::Traffic;
 
 /// Values of the label `reason` for closed connections.
@@ -109,6 +110,7 @@ pub(crate) struct Metrics {
     denied: [Counter; Denied::WORDS.len()],
     overtakings: [Counter; Overtaking::WORDS.len()],
     pub(crate) traffic: Traffic,
+    pub(crate) top: Top,
     pub(crate) trace_lines_lost: Counter,
     pub(crate) no_subscribers: Counter,
     losses: [SharedCounter; Loss::ALL.len()],
@@ -219,6 +221,7 @@ impl Metrics {
             denied: counters("flotilla_access_denied_total", "action", Denied::WORDS),
             overtakings: counters("flotilla_overtakings_total", "reason", Overtaking::WORDS),
             traffic: Traffic::new(),
+            top: Top::default(),
             trace_lines_lost: counter!("flotilla_trace_lines_lost_total"),
             no_subscribers: counter!("flotilla_messages_dropped_total", "reason" => "no_subscribers"),
             losses: Loss::ALL.map(Loss::label).map(dropped),

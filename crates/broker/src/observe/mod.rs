@@ -8,5 +8,7 @@ pub(crate) mod expired_sessions;
 pub(crate) mod logins;
 pub(crate) mod metrics;
 pub(crate) mod refusals;
+pub(crate) mod stories;
+pub(crate) mod top;
 pub(crate) mod trace;
 pub(crate) mod traffic;

@@ -17,6 +17,7 @@ use crate::node::Node;
 use crate::observe::drops::Loss;
 use crate::observe::expired_sessions::ExpiredSessions;
 use crate::observe::metrics::Metrics;
+use crate::observe::stories::Ended;
 use crate::ops::groups;
 use crate::ops::operator;
 use crate::ops::rebalance;
@@ -93,6 +94,19 @@ impl Observer for NodeObserver {
     fn owner_lost(&self, client: &str, epoch: Epoch) {
         // No need to wait until the connection is closed.
         let _ = self.registry.take_over(client, epoch, None);
+    }
+
+    fn owner_down(&self, client: &str, connection: proto::PastConnection) {
+        let ended = Ended {
+            node: NodeId(connection.node),
+            epoch: Epoch(connection.epoch),
+            user: Ended::user(&connection.user),
+            ending: connection.ending.unwrap_or_default(),
+            origin: None,
+        };
+        if let Some(node) = self.node.get().and_then(Weak::upgrade) {
+            node.note_end(client, ended);
+        }
     }
 
     fn session_ended(&self, client: &str, reason: &'static str) {
@@ -223,6 +237,18 @@ impl Observer for NodeObserver {
         page.search(query, &node.audit.ending_certificates.refusals(now_ms, now_s()));
         page.keep_newest(query);
         page
+    }
+
+    fn story(&self, client: &str) -> proto::Story {
+        let node = self.node.get().and_then(Weak::upgrade);
+        node.map_or_else(Default::default, |node| node.audit.stories.of(client))
+    }
+
+    fn top(&self, minutes: u32) -> proto::Top {
+        let node = self.node.get().and_then(Weak::upgrade);
+        node.map_or_else(Default::default, |node| {
+            self.metrics.top.of_last(minutes, node.steady_ms())
+        })
     }
 
     fn slowest(&self, limit: usize) -> Vec<proto::SlowSubscriber> {

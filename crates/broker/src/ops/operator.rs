@@ -34,6 +34,8 @@ use crate::routing::mailbox::{Close, DeliveryOptions};
 pub use crate::node::drain::DrainPhase;
 pub use crate::observe::cause::Cause;
 pub use crate::observe::refusals::Refused;
+pub use crate::observe::stories::STORY_CONNECTIONS;
+pub use crate::observe::top::TOP_MINUTES_MAX;
 pub use crate::observe::trace::Subject;
 pub use crate::ops::rebalance::Share;
 pub use crate::ops::receipt::beginning;
@@ -307,6 +309,7 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         resources: Some(resources(node)),
         is_admin_encrypted: node.config.admin.cert.is_some(),
         certificate_notices: node.certificates.notices(),
+        settings_digest: node.cluster.ops().settings_digest(),
         busy_groups: node.cluster.streams().busy_here(),
         conditions: node.audit.conditions.lock().clone(),
     }

@@ -109,7 +109,7 @@ fn store(
     for message in messages {
         if let Some(stored) = message.stored.take() {
             let of_shard = commands.entry(shards.shard_of_topic(&stored.topic)).or_default();
-            of_shard.push(retain(stored, None, has_qos_0(&message.published)));
+            of_shard.push(retain(shards.dated(stored), None, has_qos_0(&message.published)));
         }
     }
     let mut answers = Vec::new();

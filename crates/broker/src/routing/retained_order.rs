@@ -247,7 +247,8 @@ fn publish_in_turn(
     let mut published = Vec::with_capacity(count);
     for message in messages {
         let shard = dispatcher.cluster.shards().shard_of_topic(&message.stored.topic);
-        let command = retain(message.stored, message.published.source, message.may_sync_later);
+        let stored = dispatcher.cluster.shards().dated(message.stored);
+        let command = retain(stored, message.published.source, message.may_sync_later);
         published.push(message.published);
         match commands.iter_mut().find(|(known, ..)| *known == shard) {
             Some((.., commands)) => commands.push(command),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use cluster_proto::{
     Connect, Connected, Disconnect, DisconnectReason, EndSession, Ending, LastDisconnect, NodeDown, Owner,
-    ReceiptKind, ShardResponse, Will, rejected::Reason, shard_response::Response,
+    PastConnection, ReceiptKind, ShardResponse, Will, rejected::Reason, shard_response::Response,
 };
 
 use super::deadlines::Due;
@@ -166,7 +166,7 @@ impl ShardState {
             return Ok(None);
         }
         if command.records_takeover {
-            self.note_disconnect(context, id, DisconnectReason::Takeover.into(), None);
+            self.note_disconnect(context, id, DisconnectReason::Takeover.into(), None, effects);
         }
         Ok(self.resume(context, id, effects))
     }
@@ -255,7 +255,7 @@ impl ShardState {
             self.sessions.replace_will(id, None);
         }
         if command.reason != 0 {
-            self.note_disconnect(context, id, command.reason, command.reason_code);
+            self.note_disconnect(context, id, command.reason, command.reason_code, effects);
         }
         let departure = Departure {
             reason: command.reason,
@@ -275,12 +275,28 @@ impl ShardState {
         id: SessionId,
         reason: i32,
         reason_code: Option<u32>,
+        effects: &mut Vec<Effect>,
     ) {
-        if let Some((_, session)) = self.sessions.get_mut(id).filter(|(_, session)| session.connected) {
-            session.last_disconnect = Some(LastDisconnect {
-                at_ms: context.now_ms,
-                reason,
-                reason_code,
+        let Some((client, session)) = self.sessions.get_mut(id).filter(|(_, session)| session.connected)
+        else {
+            return;
+        };
+        session.last_disconnect = Some(LastDisconnect {
+            at_ms: context.now_ms,
+            reason,
+            reason_code,
+        });
+        if reason == i32::from(DisconnectReason::NodeDown) {
+            let connection = PastConnection {
+                node: session.owner.node,
+                epoch: session.owner.epoch,
+                user: session.user.to_string(),
+                ending: session.last_disconnect,
+                ..PastConnection::default()
+            };
+            effects.push(Effect::OwnerDown {
+                client: Arc::clone(client),
+                connection: Box::new(connection),
             });
         }
     }
@@ -367,7 +383,7 @@ impl ShardState {
             if let Some(id) = self.sessions.find(&client) {
                 self.report_lost_owner(&client, effects);
                 if command.is_recorded {
-                    self.note_disconnect(context, id, DisconnectReason::NodeDown.into(), None);
+                    self.note_disconnect(context, id, DisconnectReason::NodeDown.into(), None, effects);
                 }
                 self.report_departure(context, id, DisconnectReason::NodeDown.into(), effects);
                 self.connection_lost(context, id, None, effects);

@@ -26,6 +26,13 @@ pub enum Effect {
         /// The epoch of the lost connection.
         epoch: u64,
     },
+    /// A connection has ended because its node is down. That node cannot tell operators.
+    OwnerDown {
+        /// The client id.
+        client: Arc<str>,
+        /// The little that the session knows of the connection.
+        connection: Box<cluster_proto::PastConnection>,
+    },
     /// A session ended, with its subscriptions and messages.
     SessionEnded {
         /// The client id.

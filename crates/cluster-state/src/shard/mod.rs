@@ -35,6 +35,7 @@ mod receipts;
 mod record;
 mod retained;
 mod retained_copies;
+mod retained_tree;
 mod rising;
 mod session;
 mod share;

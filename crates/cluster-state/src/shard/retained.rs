@@ -25,7 +25,7 @@ const LEVELS_MAX: usize = 64;
 #[derive(Default, Debug)]
 pub(crate) struct Retained {
     /// The message of each topic. It is boxed, because up to half of a tree's slots are unused.
-    topics: BTreeMap<Arc<str>, Box<Publication>>,
+    pub(super) topics: BTreeMap<Arc<str>, Box<Publication>>,
     bytes: u64,
     /// Number and bytes of messages for each quota owner that has any.
     owners: BTreeMap<String, (u64, u64)>,
@@ -284,7 +284,7 @@ impl<'a> Search<'a> {
 }
 
 /// The string directly after a topic in topic order: no topic contains U+0000. [MQTT-4.7.3-2]
-fn just_after(topic: &str) -> String {
+pub(super) fn just_after(topic: &str) -> String {
     format!("{topic}\0")
 }
 

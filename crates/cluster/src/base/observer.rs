@@ -6,8 +6,8 @@
 
 use cluster_proto::{
     Author, ChangeSubscription, ClientSubscription, ClientsAt, ConnectionFacts, Epoch, ForwardMessage,
-    NodeId, NodeNumbers, PollTrace, RefusalQuery, RetainedAnswer, RetainedMessage, ShardId, ShareMember,
-    SlowSubscriber, SubscriptionQuery, TracedEvents,
+    NodeId, NodeNumbers, PastConnection, PollTrace, RefusalQuery, RetainedAnswer, RetainedMessage, ShardId,
+    ShareMember, SlowSubscriber, Story, SubscriptionQuery, Top, TracedEvents,
 };
 use cluster_state::DropReceiver;
 use tokio::sync::oneshot;
@@ -87,6 +87,10 @@ pub trait Observer: Send + Sync + 'static {
     /// The client's session was taken over from the connection with this epoch. Close that
     /// connection or an older one with 0x8E.
     fn owner_lost(&self, client: &str, epoch: Epoch);
+    /// A connection has ended because its node is down.
+    fn owner_down(&self, client: &str, connection: PastConnection) {
+        let _ = (client, connection);
+    }
     /// A session was deleted.
     fn session_ended(&self, client: &str, reason: &'static str);
     /// A session with this expiry interval has expired, in a shard that this node leads.
@@ -146,6 +150,16 @@ pub trait Observer: Send + Sync + 'static {
     fn refusals(&self, query: &RefusalQuery) -> RefusalPage {
         let _ = query;
         RefusalPage::default()
+    }
+    /// The ended connections of a client that this node remembers.
+    fn story(&self, client: &str) -> Story {
+        let _ = client;
+        Story::default()
+    }
+    /// The clients and topics with the most traffic in the last minutes.
+    fn top(&self, minutes: u32) -> Top {
+        let _ = minutes;
+        Top::default()
     }
     /// The connections for which the most bytes wait, the slowest first.
     fn slowest(&self, limit: usize) -> Vec<SlowSubscriber> {

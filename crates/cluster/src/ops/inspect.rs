@@ -6,11 +6,13 @@ mod authors;
 mod behind;
 mod connections;
 mod counts;
+mod recent;
 mod refusals;
 mod replica;
 mod routes;
 mod share_members;
 mod timers;
+mod tree;
 
 use std::time::Duration;
 
@@ -251,7 +253,7 @@ impl Ops {
     }
 
     /// Asks a node for state that only it has.
-    async fn ask_node(&self, node: NodeId, question: &Question) -> Option<Inspected> {
+    pub(super) async fn ask_node(&self, node: NodeId, question: &Question) -> Option<Inspected> {
         if node == self.local.id {
             return self.inspect_node(question).await;
         }
@@ -269,7 +271,7 @@ impl Ops {
     }
 
     /// The members, and whether they are declared down.
-    fn members(&self) -> Vec<(NodeId, bool)> {
+    pub(super) fn members(&self) -> Vec<(NodeId, bool)> {
         self.meta.read(|state| {
             let members = state.members();
             members.map(|member| (member.node_id(), member.down)).collect()

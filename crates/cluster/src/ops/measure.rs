@@ -115,9 +115,7 @@ impl Ops {
         handles.incomplete.set(incomplete.count() as f64);
         let leaderless = status.shards.iter().filter(|shard| shard.leader.is_none());
         handles.leaderless.set(leaderless.count() as f64);
-        handles
-            .without_majority
-            .set(status.shards_without_majority() as f64);
+        handles.without_majority.set(status.lost_shards().len() as f64);
         let differing = self.meta.read(|state| state.setting_differences().len());
         handles.differing_settings.set(differing as f64);
     }

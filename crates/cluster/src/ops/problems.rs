@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_proto::NodeId;
 
-use super::status::{MemberStatus, Status};
+use super::status::{MemberStatus, ShardStatus, Status};
 
 impl Status {
     /// The present faults, the gravest first. Empty if the cluster is complete.
@@ -28,7 +28,7 @@ impl Status {
             ));
             return problems;
         }
-        let stopped = self.shards_without_majority();
+        let stopped = self.lost_shards().len();
         if stopped > 0 {
             let remedy = if names.is_empty() {
                 "most of their copies are lost. See `flotilla recover --help`".to_owned()
@@ -45,11 +45,16 @@ impl Status {
         problems
     }
 
-    /// The number of shards with too few voters up. A voter that is no member has lost its disk.
-    pub(super) fn shards_without_majority(&self) -> usize {
+    /// The shards of which half of the voters or more are down.
+    pub fn lost_shards(&self) -> Vec<u16> {
         let up = self.members.iter().filter(|member| !self.is_down(member));
         let up: BTreeSet<NodeId> = up.map(|member| member.node).collect();
-        self.shards_stopped_by(|node| !up.contains(node))
+        let is_lost = |shard: &&ShardStatus| loses_majority(&shard.voters, |node| !up.contains(node));
+        self.shards
+            .iter()
+            .filter(is_lost)
+            .map(|shard| shard.shard)
+            .collect()
     }
 
     fn shards_stopped_by(&self, is_lost: impl Fn(&NodeId) -> bool + Copy) -> usize {

@@ -511,6 +511,7 @@ impl Shard {
             } if NodeId(node) == self.node.node_id && incarnation >= self.node.first_incarnation.0 => {
                 observer.owner_lost(&client, Epoch(epoch));
             }
+            Effect::OwnerDown { client, connection } => observer.owner_down(&client, *connection),
             Effect::SessionEnded {
                 client,
                 reason,

@@ -104,16 +104,12 @@ impl Tally {
 
     fn result(&mut self, now: Instant) -> Election {
         self.expire(now);
-        let digest = self.runner.map(|node| self.candidates[&node].1.digest);
-        let candidates = self.candidates.values().map(|(_, candidate)| candidate);
-        let differing =
-            candidates.filter(|candidate| digest.is_some_and(|digest| digest != candidate.digest));
         Election {
             runner: self.runner.unwrap_or(0),
             candidates: self.candidates.len() as u32,
             is_settled: self.is_settled(now),
-            differing_nodes: differing.map(|candidate| candidate.node_name.clone()).collect(),
             report: self.report.clone(),
+            ..Election::default()
         }
     }
 }

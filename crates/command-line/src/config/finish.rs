@@ -58,6 +58,7 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
     }
     if draft.mistakes.is_empty() {
         Ok(Loaded {
+            written_limits: config.limits.clone(),
             config,
             file: None,
             draft,

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use broker::config::{Config, Integration, Key, Listener, SectionReference, Stream};
+use broker::config::{Config, Form, Integration, Key, Listener, SectionReference, Stream};
 use serde::Deserialize;
 use toml::{Table, Value};
 
@@ -62,6 +62,19 @@ pub(super) fn key(section: &'static SectionReference, name: &str) -> Result<&'st
     })
 }
 
+/// Whether a reload applies a changed key, such as `limits.connections_max` or `streams[0].name`.
+pub(crate) fn is_reloadable(path: &str) -> bool {
+    let Some((block, name)) = path.rsplit_once('.') else {
+        return false;
+    };
+    let section_name = match block.split_once(['[', '.']) {
+        Some((outer @ (LISTENERS | STREAMS | INTEGRATIONS), _)) => outer,
+        _ => block,
+    };
+    let found = section(section_name).and_then(|section| key(section, name));
+    found.is_ok_and(Key::is_reloadable)
+}
+
 /// Names the sections that have a key. The keys of integrations are common words, which more likely
 /// are mistakes for other keys.
 fn section_of_key(name: &str) -> Option<String> {
@@ -118,10 +131,10 @@ pub(super) fn read_text(section: &str, key: &str, text: &str) -> Option<Value> {
 /// The message for a value of the wrong type.
 pub(super) fn unsuitable(key: &Key, value: &str) -> String {
     let value = if is_secret(key.name) { MASK } else { value };
-    let hint = match key.kind.as_str() {
-        "duration" => ", such as \"30s\" or \"1h30m\"",
-        "size" => ", such as \"64KiB\" or \"1MiB\"",
-        "address:port" => ", such as \"127.0.0.1:1883\" or \"[::1]:1883\"",
+    let hint = match key.form {
+        Form::Duration => ", such as \"30s\" or \"1h30m\"",
+        Form::Size => ", such as \"64KiB\" or \"1MiB\"",
+        Form::Address => ", such as \"127.0.0.1:1883\" or \"[::1]:1883\"",
         _ => "",
     };
     let bounds = key
@@ -129,7 +142,7 @@ pub(super) fn unsuitable(key: &Key, value: &str) -> String {
         .as_ref()
         .map(|(min, max)| format!(" between {min} and {max}"))
         .unwrap_or_default();
-    let kind = key.kind.replace('`', "");
+    let kind = key.form.to_string().replace('`', "");
     format!("{value} is not valid; expected: {kind}{bounds}{hint}")
 }
 

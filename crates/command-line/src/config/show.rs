@@ -3,12 +3,12 @@
 
 use std::fmt::{self, Write};
 
-use broker::config::{Config, SectionReference};
+use broker::config::{Mark, SectionReference};
 use clap::CommandFactory;
 use toml::{Table, Value};
 
 use super::draft::{Setting, Target};
-use super::keys::{self, INTEGRATIONS, LISTENERS, LISTS, STREAMS};
+use super::keys::{self, INTEGRATIONS, LISTENERS, LISTS};
 use super::{Loaded, Origin};
 use crate::arguments::Arguments;
 
@@ -40,7 +40,9 @@ impl fmt::Display for Loaded {
 }
 
 /// The sections and blocks of a configuration with their values.
-fn tables(effective: &Table) -> impl Iterator<Item = (&'static SectionReference, Target<'_>, &Table)> {
+pub(super) fn tables(
+    effective: &Table,
+) -> impl Iterator<Item = (&'static SectionReference, Target<'_>, &Table)> {
     keys::sections().iter().flat_map(|section| {
         let values: Vec<_> = match (section.name, section_in(effective, section.name)) {
             (LISTENERS, Some(Value::Array(blocks))) => (0..).map(Target::Listener).zip(blocks).collect(),
@@ -104,7 +106,7 @@ impl Loaded {
         let keys = section
             .keys
             .iter()
-            .filter(move |key| kind.is_none_or(|kind| kind.has(key)));
+            .filter(move |key| kind.is_none_or(|kind| key.is_for(kind)));
         keys.map(move |key| {
             let setting = self.setting(section.name, target, key.name);
             let value = values
@@ -258,8 +260,7 @@ A running node reloads the following when a file changes (`node.watch_files`), o
 - the keys of this configuration that are marked with `↻` below.
 
 Each node reads its own files. If any of them has a mistake, all previous settings stay in use.
-Other changed keys take effect at the next start; the answer of `flotilla ctl config reload` lists
-them.
+Other changed keys take effect at the next start; `flotilla ctl config compare` lists them.
 
 | setting | applies to connected clients |
 | --- | --- |
@@ -313,6 +314,8 @@ with the filter `acme/sensors/#`, and the group `$share/workers/acme/jobs/#`.
 Keys marked with `≡` need the same value on all nodes. A rolling restart can change them, except
 `storage.shards`: [Change settings](../operation/operations.md#change-settings) says what applies meanwhile.
 
+Keys marked with `¹` belong to one node. All others are [compared between nodes](../operation/nodes-that-differ.md).
+
 ## Unsafe settings
 
 Settings that expose clients or data beyond this machine have to be confirmed. Without the
@@ -360,10 +363,8 @@ fn write_section(text: &mut String, section: &SectionReference) -> fmt::Result {
     writeln!(text, "| key | value | default | bounds | meaning |")?;
     writeln!(text, "| --- | --- | --- | --- | --- |")?;
     for key in &section.keys {
-        let required = matches!((section.name, key.name), (LISTENERS, "bind") | (STREAMS, "name"));
         let default = match &key.default {
-            None if (section.name, key.name) == (INTEGRATIONS, "kind") => "required".to_owned(),
-            Some(_) if required => "required".to_owned(),
+            _ if key.is(Mark::Required) => "required".to_owned(),
             Some(value) => format!("`{value}`"),
             None => "not set".to_owned(),
         };
@@ -371,16 +372,19 @@ fn write_section(text: &mut String, section: &SectionReference) -> fmt::Result {
             .bounds
             .as_ref()
             .map_or(String::new(), |(min, max)| format!("{min} to {max}"));
-        let mark = match (section.name, key.name) {
-            (section, key) if Config::is_reloadable(section, key) => " ↻",
-            (section, key) if Config::must_agree(section, key) => " ≡",
-            _ => "",
+        let mark = if key.is_reloadable() { " ↻" } else { "" };
+        let scope = if key.is(Mark::MustAgree) {
+            " ≡"
+        } else if key.is(Mark::PerNode) {
+            " ¹"
+        } else {
+            ""
         };
-        let meaning = with_links(&key.documentation).replace('|', "\\|");
+        let meaning = with_links(&key.meaning()).replace('|', "\\|");
         writeln!(
             text,
-            "| `{}`{mark} | {} | {default} | {bounds} | {meaning} |",
-            key.name, key.kind
+            "| `{}`{scope}{mark} | {} | {default} | {bounds} | {meaning} |",
+            key.name, key.form
         )?;
     }
     Ok(())

@@ -84,7 +84,7 @@ fn reload_applies_exactly_the_reloadable_keys() {
             assert_ne!(new, before, "{}.{}", section.name, key.name);
             let mut after = before.clone();
             after.adopt(&new);
-            let at_once = Config::is_reloadable(section.name, key.name);
+            let at_once = key.is_reloadable();
             assert_eq!(after == new, at_once, "{}.{}", section.name, key.name);
             assert_eq!(after == before, !at_once, "{}.{}", section.name, key.name);
             checked += 1;

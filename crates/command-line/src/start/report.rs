@@ -28,7 +28,7 @@ pub(super) struct StartReport {
     screen: Screen,
     /// Whether the first screen and a text log share a terminal. The log then omits what the screen
     /// shows.
-    pub(super) is_interactive: bool,
+    is_interactive: bool,
 }
 
 impl StartReport {

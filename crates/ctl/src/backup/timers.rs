@@ -19,11 +19,14 @@ use crate::{Ctl, typed};
 
 const PATH: &str = "/api/v1/timers/backup";
 
-/// Whether the cluster has timers. It has none while a node's version lacks them.
+/// Whether the cluster may have timers. It has none while a node's version lacks them.
 pub(super) fn exist(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
     match ctl.get::<Page<Value>>("/api/v1/timers?limit=1") {
         Err(error) if status_of(&error) == Some(404) => Ok(false),
-        page => page.map(|page| !page.items.is_empty() || page.next.is_some()),
+        page => page.map(|page| {
+            let may_lack_some = page.covers.shards < page.covers.of;
+            !page.items.is_empty() || page.next.is_some() || may_lack_some
+        }),
     }
 }
 

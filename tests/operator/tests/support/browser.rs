@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -138,6 +139,11 @@ impl Page {
             .with_context(|| method.to_owned())?
     }
 
+    /// Makes this the visible page. The dashboard refreshes no other.
+    pub(crate) async fn bring_to_front(&mut self) -> Result<()> {
+        self.call("Page.bringToFront", json!({})).await.map(drop)
+    }
+
     /// Opens a URL.
     pub(crate) async fn open(&mut self, url: &str) -> Result<()> {
         self.call("Page.navigate", json!({"url": url})).await.map(drop)
@@ -219,6 +225,16 @@ impl Page {
         self.wait("document.querySelector('dialog') !== null").await?;
         self.click(label).await?;
         self.wait("document.querySelector('dialog') === null").await
+    }
+
+    /// Saves a picture of the whole page as `target/tmp/screenshots/NAME.png`, for people to look at.
+    pub(crate) async fn screenshot(&mut self, name: &str) -> Result<()> {
+        let whole = json!({"captureBeyondViewport": true});
+        let picture = self.call("Page.captureScreenshot", whole).await?;
+        let png = BASE64_STANDARD.decode(picture["data"].as_str().context("a picture")?)?;
+        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("screenshots");
+        std::fs::create_dir_all(&folder)?;
+        Ok(std::fs::write(folder.join(format!("{name}.png")), png)?)
     }
 
     /// Saves further downloads in this folder.

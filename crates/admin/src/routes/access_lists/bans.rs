@@ -1,16 +1,21 @@
 //! Bans of client ids, users and addresses.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use access_lists::bans;
 use api::{BanQuery, BanRequest, BanView, ListPage, ListQuery};
-use cluster::proto::{Ban, BanKind, ChangeAccess};
+use cluster::proto::{Ban, BanKind, ChangeAccess, SessionQuery};
 use cluster::{ClusterClock, DIGEST_PREFIX, shown_user};
 use tracing::info;
 use utoipa_axum::routes;
 
 use super::{Changed, Lists, Routes, invalid, page};
 use crate::http::{Json, Query};
+use crate::node::ThisNode;
+
+/// The time for which a ban may wait for the search of its clients.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(bans, ban, lift_ban))
@@ -41,20 +46,28 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
 
 /// Adds a ban.
 ///
-/// It replaces the ban of the same target, unless that ends later.
+/// It replaces the ban of the same target, unless that ends later. A warning says if it matches no
+/// client or user.
 #[utoipa::path(
     post, path = "/api/v1/bans",
     params(BanQuery),
     request_body = BanRequest,
     responses((status = 204, description = "In force on all nodes."), (status = 409)),
 )]
-async fn ban(lists: Lists, Query(query): Query<BanQuery>, Json(mut request): Json<BanRequest>) -> Changed {
+async fn ban(
+    this: ThisNode,
+    lists: Lists,
+    Query(query): Query<BanQuery>,
+    Json(mut request): Json<BanRequest>,
+) -> Changed {
     // Before the check, since a token may be longer than a ban's value.
     if request.kind.eq_ignore_ascii_case("user") {
         request.value = shown_user(&request.value).into_owned();
     }
     let bans = vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?];
-    let changed = lists
+    let search = tokio::time::timeout(SEARCH_TIMEOUT, matches_nobody(&lists, &bans[0]));
+    let matches_nobody = search.await.unwrap_or(false);
+    let mut changed = lists
         .commit(ChangeAccess {
             bans,
             keeps_longer_bans: !query.replace,
@@ -63,7 +76,49 @@ async fn ban(lists: Lists, Query(query): Query<BanQuery>, Json(mut request): Jso
         .await?;
     info!(target: "audit", event = "ban added", kind = request.kind, value = ?shown_user(&request.value),
         reason = ?request.reason, duration_s = request.duration_s);
+    if matches_nobody {
+        let advice = if this.config.tenants.is_on() {
+            "Write it with its tenant, as `flotilla ctl clients` does"
+        } else {
+            "`flotilla ctl clients` lists them"
+        };
+        changed.0.push(format!(
+            "the ban is in force, but no connection or session has the {} {:?}. {advice}",
+            request.kind, request.value
+        ));
+    }
     Ok(changed)
+}
+
+/// Whether a ban certainly names no present client, and no known user.
+async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
+    let ops = lists.cluster.ops();
+    let name = &ban.value;
+    match ban.kind() {
+        BanKind::Address => false,
+        BanKind::Client => matches!(ops.session(name, 0).await, Ok(None)),
+        BanKind::User => {
+            let is_in_file = lists
+                .around
+                .password_file
+                .as_ref()
+                .is_some_and(|file| file.knows(name));
+            if is_in_file
+                || lists
+                    .cluster
+                    .read_access(|state| state.users().get(name).is_some())
+            {
+                return false;
+            }
+            let query = SessionQuery {
+                user: Some(name.clone()),
+                limit: 1,
+                ..SessionQuery::default()
+            };
+            let found = ops.sessions(&query).await;
+            found.items.is_empty() && found.shards == usize::from(lists.cluster.shards().count())
+        }
+    }
 }
 
 /// Lifts a ban.

@@ -1,11 +1,11 @@
-//! Dead letters of a group: list, read, requeue and discard.
+//! Dead letters of a group: search, read, requeue and discard.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use api::encoding::encode;
-use api::{DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView};
+use api::{DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView, GroupDeadLetter};
 use api::{DeadLetterPartQuery, DeadLettersQuery, OneDeadLetter, Page, limit_of};
 use broker::operator::Operator;
 use cluster::DeadLetterRemoval;
@@ -14,14 +14,20 @@ use tokio::time::Instant;
 use tracing::info;
 use utoipa_axum::routes;
 
+use super::search::{PAGE_DURATION, Search};
 use super::{Routes, failure, find_group, message_of};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
+use crate::last_known::stream_status;
 use crate::node::{Node, ThisNode};
 use crate::routes::saved::{lifetime_s, properties_text};
 
 /// A part of a requeue or discard ends after this time.
 const PART_DURATION: Duration = Duration::from_secs(2);
+/// The dead letters that a search reads at once.
+const READ_COUNT: usize = 2048;
+/// The dead letters in the story of a client.
+const STORY_LETTERS: usize = 20;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -32,6 +38,8 @@ pub(super) fn routes() -> Routes {
 }
 
 /// The dead letters of a group, sorted by the two numbers of their ids.
+///
+/// A page of a search may be short or empty although more follow: continue until `next` is null.
 #[utoipa::path(
     get, path = "/api/v1/streams/dead-letters",
     params(DeadLettersQuery),
@@ -40,27 +48,92 @@ pub(super) fn routes() -> Routes {
 async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> Reply<Page<DeadLetterView>> {
     let operator = this.ready()?;
     let group = find_group(&operator, &query.name)?;
-    let limit = limit_of(query.limit);
-    let (mut partition, mut from) = match query.after.as_str() {
+    let search = Search::by_publisher(query.publisher).with_topic(&query.topic)?;
+    let wall_ms = operator.date().unix_ms();
+    let search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
+    let start = match query.after.as_str() {
         "" => (0, 0),
         after => parse_id(&group, after).map(|(partition, offset)| (partition, offset.saturating_add(1)))?,
     };
+    let deadline = Instant::now() + PAGE_DURATION;
+    let (items, next) =
+        find_letters(&operator, &group, &search, start, limit_of(query.limit), deadline).await?;
+    Ok(Json(this.page(&operator, items, next)))
+}
+
+/// The first dead letters of a publisher in all groups, and whether these are all.
+pub(in crate::routes) async fn dead_letters_of(
+    operator: &Operator,
+    client: &str,
+) -> (Vec<GroupDeadLetter>, bool) {
+    let search = Search::by_publisher(Some(client.to_owned()));
+    let all = stream_status(operator).await;
+    let deadline = Instant::now() + PAGE_DURATION;
+    let mut letters = Vec::new();
+    let mut is_complete = true;
+    for status in all {
+        is_complete &= !status.stream.is_group() || !status.partitions.contains(&None);
+        if status
+            .partitions
+            .iter()
+            .flatten()
+            .all(|facts| facts.dead_letters == 0)
+        {
+            continue;
+        }
+        let room = STORY_LETTERS - letters.len();
+        if room == 0 || Instant::now() > deadline {
+            return (letters, false);
+        }
+        let finding = find_letters(operator, &status.stream, &search, (0, 0), room, deadline);
+        let Ok(Ok((found, next))) = tokio::time::timeout(2 * PAGE_DURATION, finding).await else {
+            return (letters, false);
+        };
+        is_complete &= next.is_none();
+        letters.extend(found.into_iter().map(|letter| GroupDeadLetter {
+            group: status.stream.name.clone(),
+            letter,
+        }));
+    }
+    (letters, is_complete)
+}
+
+/// Searches from a partition and number on. Also returns the id after which to continue.
+async fn find_letters(
+    operator: &Operator,
+    group: &Stream,
+    search: &Search,
+    start: (usize, u64),
+    limit: usize,
+    deadline: Instant,
+) -> Result<(Vec<DeadLetterView>, Option<String>), AdminError> {
+    let (mut partition, mut from) = start;
     let mut items = Vec::new();
     // One more than requested shows whether there is another page.
-    while partition < group.shards.len() && items.len() <= limit {
-        let records = read(&operator, &group, partition, from, limit + 1 - items.len()).await?;
+    let mut count = limit + 1;
+    while partition < group.shards.len() {
+        let records = read(operator, group, partition, from, count).await?;
         for record in &records {
-            items.push(letter_view(&operator, &group, partition, record)?.0);
+            let (letter, message) = letter_view(operator, group, partition, record)?;
+            if !search.selects(&message, letter.stored_at_ms) {
+                count = READ_COUNT;
+            } else if items.len() < limit {
+                items.push(letter);
+            } else {
+                let next = items.last().map(|last| last.id.clone());
+                return Ok((items, next));
+            }
         }
         (partition, from) = match records.last() {
+            Some(last) if Instant::now() > deadline => {
+                return Ok((items, Some(format!("{partition}-{}", last.offset))));
+            }
             Some(last) => (partition, last.offset + 1),
             None => (partition + 1, 0),
         };
+        tokio::task::yield_now().await;
     }
-    let more = items.len() > limit;
-    items.truncate(limit);
-    let next = items.last().filter(|_| more).map(|last| last.id.clone());
-    Ok(Json(this.page(&operator, items, next)))
+    Ok((items, None))
 }
 
 /// One dead letter with its payload and properties.

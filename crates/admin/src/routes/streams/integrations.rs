@@ -7,15 +7,17 @@ use api::{
 };
 use axum::response::NoContent;
 use broker::operator::Operator;
-use cluster::StreamStatus;
 use cluster::proto::{self, DeadLetter, Election, Publication, Stream, change_integration::Field};
+use cluster::{NodeId, StreamStatus};
 use tracing::info;
 use utoipa_axum::routes;
 
 use super::{Routes, failure, not_found, stream_view};
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
-use crate::node::{Node, ThisNode};
+use crate::last_known::stream_status;
+use crate::node::{MemberNames, Node, ThisNode};
+use crate::routes::comparison::sorted_names;
 use crate::stream_metrics::integration_state;
 
 pub(super) fn routes() -> Routes {
@@ -35,8 +37,9 @@ pub(super) fn routes() -> Routes {
 )]
 async fn integrations(this: ThisNode, Query(query): Query<IntegrationsQuery>) -> Reply<IntegrationList> {
     let operator = this.operator()?;
-    let all = operator.cluster().streams().status().await;
-    let views = all.iter().filter_map(|status| view(status, operator.now_ms()));
+    let all = stream_status(&operator).await;
+    let names = MemberNames::of(&operator);
+    let views = all.iter().filter_map(|status| view(&operator, &names, status));
     let is_wanted = |view: &IntegrationView| query.name.as_ref().is_none_or(|name| *name == view.name);
     let integrations: Vec<_> = views.filter(is_wanted).collect();
     match query.name {
@@ -189,7 +192,7 @@ fn retried_view(message: &proto::RetriedMessage) -> RetriedMessage {
     }
 }
 
-fn view(status: &StreamStatus, now_ms: u64) -> Option<IntegrationView> {
+fn view(operator: &Operator, names: &MemberNames, status: &StreamStatus) -> Option<IntegrationView> {
     let name = status.stream.integration()?;
     let election = election(status);
     let report = election
@@ -197,19 +200,24 @@ fn view(status: &StreamStatus, now_ms: u64) -> Option<IntegrationView> {
         .unwrap_or_default();
     let is_run = election.is_some_and(|election| election.runner != 0 && election.runner == report.node);
     let has_error = !report.error.is_empty();
+    let state = match integration_state(&status.stream, election) {
+        // It does not deliver the messages of a lost partition.
+        "running" if status.partitions.contains(&None) => "unknown",
+        state => state,
+    };
+    let runner = NodeId(election.map_or(0, |election| election.runner));
+    let unlike = operator.cluster().ops().comparison().nodes_unlike(runner, name);
     Some(IntegrationView {
         name: name.to_owned(),
-        state: integration_state(&status.stream, election).to_owned(),
+        state: state.to_owned(),
         kind: report.kind,
         target: report.target,
         node: is_run.then_some(report.node_name),
-        differing_nodes: election
-            .map(|election| election.differing_nodes.clone())
-            .unwrap_or_default(),
+        differing_nodes: sorted_names(names, &unlike),
         last_error: has_error.then_some(report.error),
         last_error_at_ms: has_error.then_some(report.error_at_ms),
         retried: retried(status).map(retried_view),
         hints: report.hints,
-        stream: stream_view(status, Vec::new(), now_ms),
+        stream: stream_view(status, Vec::new(), operator.now_ms()),
     })
 }

@@ -1,4 +1,4 @@
-//! The stored messages of a stream or group, newest first.
+//! Lists and searches the stored messages of a stream or group, newest first.
 
 use std::ops::Range;
 
@@ -6,9 +6,13 @@ use api::encoding::encode;
 use api::{Page, StoredMessage, StoredMessagesQuery, limit_of};
 use broker::operator::Operator;
 use broker::operator::beginning;
-use cluster::proto::{OffsetRecord, ReadRecords, Records, Stream};
+use cluster::Date;
+use cluster::proto::{OffsetRecord, Publication, ReadRecords, Records, Stream};
+use futures_util::future::try_join_all;
+use tokio::time::Instant;
 use utoipa_axum::routes;
 
+use super::search::{PAGE_DURATION, Search};
 use super::{Routes, failure, find, message_of};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
@@ -18,13 +22,17 @@ const SHOWN_BYTES: usize = 4096;
 /// A page ends early after it has read payloads of this size.
 const READ_BYTES_MAX: u64 = 16 << 20;
 /// The most offsets that are read at once. The first read takes one, since messages may be large.
-const STEP_MAX: u64 = 64;
+const STEP_MAX: u64 = 2048;
+/// A message gets its time before its commit, so it may be stored behind ones that are this much newer.
+const DISORDER_MS: u64 = 30_000;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(stored_messages))
 }
 
 /// The messages that a stream or group stores, newest first. Reading them changes nothing.
+///
+/// A page of a search may be short or empty although more follow: continue until `next` is null.
 #[utoipa::path(
     get, path = "/api/v1/streams/messages",
     params(StoredMessagesQuery),
@@ -36,25 +44,32 @@ async fn stored_messages(
 ) -> Reply<Page<StoredMessage>> {
     let operator = this.ready()?;
     let stream = find(&operator, &query.name)?;
-    let mut readers = Vec::new();
-    for (partition, end) in ends_of(&query.after, &stream)?.into_iter().enumerate() {
-        readers.push(BackwardReader::open(&operator, &stream, partition, end).await?);
-    }
+    let deadline = Instant::now() + PAGE_DURATION;
+    let search = Search::by_publisher(query.publisher).with_topic(&query.topic)?;
+    let wall_ms = operator.date().unix_ms();
+    let search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
+    let ends = ends_of(&query.after, &stream)?.into_iter().enumerate();
+    let opening =
+        ends.map(|(partition, end)| BackwardReader::open(&operator, &stream, &search, partition, end));
+    let mut readers = try_join_all(opening).await?;
     let mut items = Vec::new();
     let mut bytes = 0;
+    // On slow lines, the time may be over before the search has moved.
+    let mut has_moved = false;
     while items.len() < limit_of(query.limit) && bytes < READ_BYTES_MAX {
-        for reader in &mut readers {
-            reader.fill().await?;
-        }
-        let newest = readers
-            .iter_mut()
-            .max_by_key(|reader| reader.buffer.last().map(|(_, message)| message.stored_at_ms));
-        let Some((_, message)) = newest.and_then(|reader| reader.buffer.pop()) else {
+        let Some(newest) = readers.iter_mut().max_by_key(|reader| reader.newest_ms()) else {
             break;
         };
-
-        bytes += message.bytes;
-        items.push(message);
+        if let Some((_, message)) = newest.buffer.pop() {
+            bytes += message.bytes;
+            items.push(message);
+            has_moved = true;
+        } else if newest.unread.is_empty() || (has_moved && Instant::now() > deadline) {
+            break;
+        } else {
+            newest.read_older().await?;
+            has_moved |= newest.buffer.is_empty();
+        }
     }
     let has_more = readers.iter().any(|reader| reader.end() > reader.unread.start);
     let ends: Vec<String> = readers.iter().map(|reader| reader.end().to_string()).collect();
@@ -84,14 +99,17 @@ fn ends_of(cursor: &str, stream: &Stream) -> Result<Vec<u64>, AdminError> {
     }
 }
 
-/// Reads a partition from its end.
+/// Searches a partition from its end.
 struct BackwardReader<'a> {
     operator: &'a Operator,
     stream: &'a Stream,
+    search: &'a Search,
     partition: usize,
     unread: Range<u64>,
+    /// The date of the oldest message that was read.
+    read_to_ms: u64,
     step: u64,
-    /// The messages behind `unread` with their offsets, oldest first.
+    /// The selected messages behind `unread` with their offsets, oldest first.
     buffer: Vec<(u64, StoredMessage)>,
 }
 
@@ -99,21 +117,47 @@ impl<'a> BackwardReader<'a> {
     async fn open(
         operator: &'a Operator,
         stream: &'a Stream,
+        search: &'a Search,
         partition: usize,
         end: u64,
     ) -> Result<Self, AdminError> {
         let mut reader = Self {
             operator,
             stream,
+            search,
             partition,
             unread: 0..0,
+            read_to_ms: u64::MAX,
             step: 1,
             buffer: Vec::new(),
         };
-        let oldest = reader.read(0, 1).await?;
-        let start = oldest.records.first().map_or(oldest.next, |record| record.offset);
-        reader.unread = start..end.min(oldest.end);
+        let period = &search.stored_ms;
+        let (start, stored_end) = reader.offset_at(period.start).await?;
+        reader.unread = start..end.min(stored_end);
+        let until_ms = period.end.saturating_add(DISORDER_MS);
+        if end == u64::MAX && until_ms < operator.date().unix_ms() {
+            reader.unread.end = reader.offset_at(until_ms).await?.0;
+        }
         Ok(reader)
+    }
+
+    /// The offset of the first message from a date on, and the end of the partition.
+    async fn offset_at(&self, date_ms: u64) -> Result<(u64, u64), AdminError> {
+        let clock = self.operator.cluster().clock();
+        let read = ReadRecords {
+            from_ms: if date_ms == 0 {
+                0
+            } else {
+                clock.start_of(Date::from_unix_ms(date_ms))
+            },
+            count_max: 1,
+            ..ReadRecords::default()
+        };
+        let found = self.request(read).await?;
+        Ok((
+            found.records.first().map_or(found.next, |record| record.offset),
+            found.end,
+        ))
     }
 
     /// The offset behind the newest message that was not returned yet.
@@ -123,24 +167,39 @@ impl<'a> BackwardReader<'a> {
             .map_or(self.unread.end, |(offset, _)| offset + 1)
     }
 
-    /// Reads the next older messages if the buffer is empty.
-    async fn fill(&mut self) -> Result<(), AdminError> {
-        while self.buffer.is_empty() && !self.unread.is_empty() {
-            let end = self.unread.end;
-            let mut from = end.saturating_sub(self.step).max(self.unread.start);
-            self.unread.end = from;
-            self.step = STEP_MAX.min(2 * self.step);
-            while from < end {
-                let found = self.read(from, end - from).await?;
-                for record in found.records.iter().filter(|record| record.offset < end) {
-                    self.buffer.push((record.offset, self.view(record)?));
+    /// The latest date that its next message can have. `None` if there is no further one.
+    fn newest_ms(&self) -> Option<u64> {
+        let buffered = self.buffer.last().map(|(_, message)| message.stored_at_ms);
+        buffered.or((!self.unread.is_empty()).then_some(self.read_to_ms))
+    }
+
+    /// Reads the next older messages into the empty buffer.
+    async fn read_older(&mut self) -> Result<(), AdminError> {
+        let end = self.unread.end;
+        let mut from = end.saturating_sub(self.step).max(self.unread.start);
+        self.unread.end = from;
+        let mut most_at_once = 0;
+        while from < end {
+            let found = self.read(from, end - from).await?;
+            let mut count = 0;
+            for record in found.records.iter().filter(|record| record.offset < end) {
+                let (message, stored_at_ms) = message_of(self.stream, self.partition, record)?;
+                self.read_to_ms = self.read_to_ms.min(stored_at_ms);
+                if self.search.selects(&message, stored_at_ms) {
+                    let view = view(self.partition, record, message, stored_at_ms);
+                    self.buffer.push((record.offset, view));
                 }
-                // A partition that was deleted meanwhile has no end.
-                from = if found.end < end { end } else { found.next };
+                count += 1;
             }
-            if self.buffer.is_empty() {
-                self.skip_gap().await?;
-            }
+            most_at_once = most_at_once.max(count);
+            // A partition that was deleted meanwhile has no end.
+            from = if found.end < end { end } else { found.next };
+            tokio::task::yield_now().await;
+        }
+        // A step takes a few requests, whatever the size of the messages.
+        self.step = (4 * most_at_once).clamp(1, STEP_MAX);
+        if most_at_once == 0 {
+            self.skip_gap().await?;
         }
         Ok(())
     }
@@ -164,29 +223,32 @@ impl<'a> BackwardReader<'a> {
             count_max: count as u32,
             ..ReadRecords::default()
         };
+        self.request(read).await
+    }
+
+    async fn request(&self, read: ReadRecords) -> Result<Records, AdminError> {
         let streams = self.operator.cluster().streams();
         let found = streams.read(self.stream, self.partition, read).await;
         found.map_err(|error| failure(&self.stream.name, &error))
     }
+}
 
-    fn view(&self, record: &OffsetRecord) -> Result<StoredMessage, AdminError> {
-        let (message, stored_at_ms) = message_of(self.stream, self.partition, record)?;
-        let truncated = message.payload.len() > SHOWN_BYTES;
-        let (payload, encoding) = encode(if truncated {
-            beginning(&message.payload, SHOWN_BYTES)
-        } else {
-            &message.payload
-        });
-        Ok(StoredMessage {
-            id: format!("{}-{}", self.partition, record.offset),
-            stored_at_ms,
-            bytes: message.payload.len() as u64,
-            topic: message.topic,
-            publisher: message.publisher,
-            payload,
-            encoding,
-            truncated,
-            is_finished: record.is_finished,
-        })
+fn view(partition: usize, record: &OffsetRecord, message: Publication, stored_at_ms: u64) -> StoredMessage {
+    let truncated = message.payload.len() > SHOWN_BYTES;
+    let (payload, encoding) = encode(if truncated {
+        beginning(&message.payload, SHOWN_BYTES)
+    } else {
+        &message.payload
+    });
+    StoredMessage {
+        id: format!("{partition}-{}", record.offset),
+        stored_at_ms,
+        bytes: message.payload.len() as u64,
+        topic: message.topic,
+        publisher: message.publisher,
+        payload,
+        encoding,
+        truncated,
+        is_finished: record.is_finished,
     }
 }

@@ -1,14 +1,12 @@
 //! Moves a group's position to a time.
 
 use api::{Rewind, Rewound};
-use broker::config::TimeSpan;
 use broker::operator::Operator;
 use cluster::Date;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tracing::info;
 use utoipa_axum::routes;
 
+use super::search::parse_time;
 use super::{Routes, failure, find_group};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
@@ -71,22 +69,9 @@ async fn backlog_of(operator: &Operator, group_id: u64) -> Option<u64> {
     partitions.map(|facts| Some(facts?.backlog)).sum()
 }
 
-/// Parses a time in RFC 3339, a duration ago, or `now`.
+/// The time since a date that is not in the future.
 fn millis_ago(text: &str, wall_ms: u64) -> Result<u64, String> {
-    let text = text.trim();
-    if text == "now" {
-        return Ok(0);
-    }
-    if let Ok(span) = text.parse::<TimeSpan>() {
-        return Ok(u64::try_from(span.get().as_millis()).unwrap_or(u64::MAX));
-    }
-    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| {
-        format!(
-            "{text:?} is not a time: write RFC 3339 with a zone, such as \"2026-03-01T08:00:00Z\", a \
-             duration ago, such as \"2h30m\", or \"now\""
-        )
-    })?;
-    let at_ms = u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
+    let at_ms = parse_time(text, wall_ms)?;
     if at_ms > wall_ms + CLOCK_SKEW_MS_MAX {
         return Err(format!(
             "{text:?} is in the future: check its time zone, or write \"now\" to skip the backlog"

@@ -14,13 +14,15 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use cluster::fault;
-use mqtt_codec::{PacketCounts, ProtocolVersion, WriteQueue};
+use cluster::proto::{DisconnectReason, LastDisconnect};
+use mqtt_codec::{PacketCounts, ProtocolVersion, ReasonCode, WriteQueue};
 use mqtt_session::{Delivery, Session};
 use tokio::time::Instant;
 
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::net::Origin;
 use crate::node::Node;
+use crate::observe::stories::Ended;
 use crate::observe::traffic::{Flow, Sums};
 use crate::routing::registry::ConnectionInfo;
 
@@ -178,12 +180,34 @@ impl Client {
         }
         let tally = std::mem::take(&mut self.tally);
         self.facts.activity.add(&tally.received, &tally.sent, self.steady);
+        let sent = u64::from(tally.sent.messages.iter().sum::<u32>());
+        if sent > 0 {
+            let top = &self.node.metrics.top;
+            top.sent(self.id(), sent, tally.sent.payload_bytes, self.steady);
+        }
         self.node.metrics.traffic.count(|Sums { received, sent }| {
             received.add_packets(&tally.received_packets);
             received.add_flow(&tally.received, self.origin.transport);
             sent.add_packets(&sent_packets);
             sent.add_flow(&tally.sent, self.origin.transport);
         });
+    }
+
+    /// Adds this connection to the client's story.
+    pub(super) fn note_end(&self, reason: DisconnectReason, reason_code: Option<ReasonCode>) {
+        let facts = &self.facts;
+        let ended = Ended {
+            node: self.node.cluster.node_id(),
+            epoch: self.handle.epoch,
+            user: Ended::user(self.access.user().unwrap_or_default()),
+            ending: LastDisconnect {
+                at_ms: self.now(),
+                reason: reason.into(),
+                reason_code: reason_code.map(|code| u32::from(code as u8)),
+            },
+            origin: Some((facts.since_ms, facts.peer, Arc::clone(&facts.listener))),
+        };
+        self.node.note_end(self.id(), ended);
     }
 
     /// Removes the tenant's prefix from a message. Returns `None` if it is not for this tenant.

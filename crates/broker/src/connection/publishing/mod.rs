@@ -267,6 +267,10 @@ impl Publishing {
             let entered = tenant.enter(publish.message.publication, bounds, &mut self.work.entered);
             publish.message.publication = entered.map_err(End::Protocol)?;
         }
+        let publication = &publish.message.publication;
+        let bytes = publication.payload_len() as u64;
+        let top = &client.node.metrics.top;
+        top.published(client.id(), publication.topic().as_str(), bytes, client.steady);
         if publish.message.has_owner() {
             publish.owner = Some(client.access.owner(&client.node.live().limits));
         }

@@ -206,6 +206,12 @@ impl Operator {
 
     /// Publishes messages that are either all retained or all not retained.
     async fn send(&self, publisher: &str, messages: Vec<LiveMessage>, retain: bool) -> Vec<RoutingResult> {
+        let now_ms = self.node.steady_ms();
+        for LiveMessage { publication, .. } in &messages {
+            let bytes = publication.payload_len() as u64;
+            let top = &self.node.metrics.top;
+            top.published(publisher, publication.topic().as_str(), bytes, now_ms);
+        }
         let login = proto::Login {
             user: String::new(),
             is_bridge: true,
@@ -417,8 +423,9 @@ impl Operator {
     async fn store(&self, messages: &[Option<LiveMessage>], outcomes: &mut [Outcome]) {
         let cluster = &self.node.cluster;
         let store = |message: &LiveMessage| {
+            let stored = to_owned(message, PUBLISHER, &self.owner_of(message));
             let retain = Command::Retain(proto::Retain {
-                publication: Some(to_owned(message, PUBLISHER, &self.owner_of(message))),
+                publication: Some(cluster.shards().dated(stored)),
                 ..proto::Retain::default()
             });
             let command = cluster::command(retain);

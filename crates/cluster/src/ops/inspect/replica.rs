@@ -26,25 +26,25 @@ fn clamp_items(limit: u64) -> usize {
 }
 
 /// Remaining room in a page.
-struct PageBudget {
+pub(super) struct PageBudget {
     items: usize,
     bytes: usize,
 }
 
 impl PageBudget {
-    fn new(limit: u64) -> Self {
+    pub(super) fn new(limit: u64) -> Self {
         Self {
             items: clamp_items(limit),
             bytes: PAGE_BYTES,
         }
     }
 
-    fn take(&mut self, bytes: usize) {
+    pub(super) fn take(&mut self, bytes: usize) {
         self.items = self.items.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.items == 0 || self.bytes == 0
     }
 }
@@ -107,16 +107,6 @@ impl Ops {
                         ..known
                     }
                 }
-                Question::Refusals(query) => {
-                    let query = query.clone();
-                    let page = self.observed(move |observer| observer.refusals(&query)).await;
-                    let counts = page.counts.into_iter();
-                    Inspected {
-                        refusals: page.items,
-                        refusal_counts: counts.map(|(kind, count)| RefusalCount { kind, count }).collect(),
-                        ..known
-                    }
-                }
                 Question::Slowest(ranking) => {
                     let limit = clamp_items(ranking.limit);
                     Inspected {
@@ -145,9 +135,30 @@ impl Ops {
                     counts: Some(self.shards.count_here(of)),
                     ..known
                 },
-                _ => return None,
+                _ => return self.inspect_memory(question, known).await,
             })
         })
+    }
+
+    /// Answers the questions about this node's recent past and its settings.
+    async fn inspect_memory(&self, question: &Question, mut answer: Inspected) -> Option<Inspected> {
+        match question {
+            Question::Refusals(query) => {
+                let query = query.clone();
+                let page = self.observed(move |observer| observer.refusals(&query)).await;
+                let counts = page.counts.into_iter();
+                answer.refusals = page.items;
+                answer.refusal_counts = counts.map(|(kind, count)| RefusalCount { kind, count }).collect();
+            }
+            Question::Story(of) => answer.story = Some(Box::new(self.local.observer.story(&of.client))),
+            &Question::Top(query) => {
+                let top = self.observed(move |observer| observer.top(query.minutes)).await;
+                answer.top = Some(Box::new(top));
+            }
+            Question::Settings(_) => answer.settings = Some(Box::new(self.shared_settings())),
+            _ => return None,
+        }
+        Some(answer)
     }
 
     /// Facts about a client that is connected to this node.
@@ -185,7 +196,11 @@ impl Ops {
                 Question::Totals(_) => totals(slot),
                 Question::Timers(query) => self.timers_here(slot, query.clone()).await,
                 Question::LongestQueues(ranking) => longest_queues(slot, clamp_items(ranking.limit)).await,
+                Question::Level(query) => super::tree::level(slot, query).await,
                 Question::Connected(_)
+                | Question::Story(_)
+                | Question::Top(_)
+                | Question::Settings(_)
                 | Question::Addresses(_)
                 | Question::Authors(_)
                 | Question::Counts(_)

@@ -4,7 +4,7 @@
 use cluster_proto::inspect::Question;
 use cluster_proto::{Inspected, ShardId, TimerPage, TimerQuery};
 use cluster_state::ShardState;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use std::sync::Arc;
 
 use super::super::Ops;
@@ -23,18 +23,17 @@ impl Ops {
             .slots
             .iter()
             .map(|slot| self.timers_in(slot.id, query));
-        let pages = try_join_all(pages).await?;
-        // The page ends where the first unfinished shard has stopped: beyond that, timers may be
-        // missing.
-        let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
-        let mut timers: Vec<_> = pages.into_iter().flat_map(|page| page.timers).collect();
-        timers.retain(|timer| next.as_ref().is_none_or(|next| timer.place <= *next));
-        timers.sort_by(|one, other| one.place.cmp(&other.place));
-        if timers.len() as u64 > query.limit {
-            timers.truncate(query.limit as usize);
-            next = timers.last().map(|last| last.place.clone());
-        }
-        Ok(TimerPage { timers, next })
+        Ok(merged(try_join_all(pages).await?, query.limit))
+    }
+
+    /// Like `timers`, but leaves out the shards that cannot be read. Returns the number of the others.
+    pub async fn available_timers(&self, query: &TimerQuery) -> (TimerPage, usize) {
+        let lost = self.status().lost_shards();
+        let shards = self.shards.slots.iter().filter(|slot| !lost.contains(&slot.id.0));
+        let pages = join_all(shards.map(|slot| self.timers_in(slot.id, query))).await;
+        let pages: Vec<TimerPage> = pages.into_iter().flatten().collect();
+        let shards = pages.len();
+        (merged(pages, query.limit), shards)
     }
 
     /// A page of the timers of one shard.
@@ -80,4 +79,18 @@ impl Ops {
             ..Inspected::default()
         })
     }
+}
+
+/// Joins the pages of several shards.
+fn merged(pages: Vec<TimerPage>, limit: u64) -> TimerPage {
+    // The page ends where the first unfinished shard has stopped: beyond that, timers may be missing.
+    let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
+    let mut timers: Vec<_> = pages.into_iter().flat_map(|page| page.timers).collect();
+    timers.retain(|timer| next.as_ref().is_none_or(|next| timer.place <= *next));
+    timers.sort_by(|one, other| one.place.cmp(&other.place));
+    if timers.len() as u64 > limit {
+        timers.truncate(limit as usize);
+        next = timers.last().map(|last| last.place.clone());
+    }
+    TimerPage { timers, next }
 }

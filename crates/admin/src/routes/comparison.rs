@@ -1,0 +1,74 @@
+//! The comparison of all nodes' settings and access files.
+
+use api::{ConfigComparison, KeyDifference, PendingKeys, ValueOnNodes};
+use cluster::{Comparison, NodeId};
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::http::{Json, Reply};
+use crate::node::{MemberNames, ThisNode};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(compare_config))
+}
+
+/// The settings and access files that differ between nodes, and those that wait for a restart.
+#[utoipa::path(
+    get, path = "/api/v1/config/compare",
+    responses((status = 200, body = ConfigComparison)),
+)]
+async fn compare_config(this: ThisNode) -> Reply<ConfigComparison> {
+    let operator = this.operator()?;
+    let names = MemberNames::of(&operator);
+    let ops = operator.cluster().ops();
+    let census = ops.census().await;
+    let comparison = ops.compare_settings(&census).await;
+    let mut notes = Vec::new();
+    for (node, numbers) in &census.members {
+        let reason = match (comparison.nodes.contains_key(node), numbers) {
+            (true, Some(_)) => continue,
+            (true, None) => "did not respond: its last known settings were compared",
+            (false, None) => "did not respond, and was not compared",
+            (false, Some(_)) => "is starting or has an older version, and was not compared",
+        };
+        notes.push(format!("{} {reason}.", names.get(*node)));
+    }
+    let differences = comparison.differences.iter();
+    Ok(Json(ConfigComparison {
+        nodes: sorted_names(&names, comparison.nodes.keys()),
+        differences: differences.map(|one| difference_view(&names, one)).collect(),
+        needs_restart: pending_keys(&names, &comparison),
+        notes,
+    }))
+}
+
+pub(crate) fn difference_view(names: &MemberNames, difference: &cluster::KeyDifference) -> KeyDifference {
+    let values = difference.values.iter().map(|(value, nodes)| ValueOnNodes {
+        value: value.as_ref().map(|value| value.shown.clone()),
+        nodes: sorted_names(names, nodes),
+    });
+    KeyDifference {
+        key: difference.key.clone(),
+        values: values.collect(),
+        is_exempt: difference.is_exempt,
+    }
+}
+
+pub(crate) fn pending_keys(names: &MemberNames, comparison: &Comparison) -> Vec<PendingKeys> {
+    let all = comparison.nodes.iter().map(|(node, settings)| PendingKeys {
+        node: names.get(*node),
+        keys: settings.needs_restart.clone(),
+    });
+    let mut pending: Vec<_> = all.filter(|pending| !pending.keys.is_empty()).collect();
+    pending.sort_by(|one, other| one.node.cmp(&other.node));
+    pending
+}
+
+pub(crate) fn sorted_names<'a>(
+    names: &MemberNames,
+    nodes: impl IntoIterator<Item = &'a NodeId>,
+) -> Vec<String> {
+    let mut all: Vec<String> = nodes.into_iter().map(|node| names.get(*node)).collect();
+    all.sort();
+    all
+}

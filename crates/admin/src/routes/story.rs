@@ -1,0 +1,69 @@
+//! The story of a client: its last connections on all nodes, and its dead letters.
+
+use std::cmp::Reverse;
+
+use api::{PastConnection, Story};
+use axum::extract::Path;
+use broker::operator::{Operator, STORY_CONNECTIONS};
+use cluster::{NodeId, proto};
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::clients::disconnect_view;
+use super::streams::dead_letters_of;
+use crate::http::{Json, Reply};
+use crate::node::{MemberNames, ThisNode};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(client_story))
+}
+
+/// The last connections of a client and how they ended, also without a session, and its dead
+/// letters.
+///
+/// Nodes keep the connections in memory. An unknown client has an empty story.
+#[utoipa::path(
+    get, path = "/api/v1/clients/{client}/story",
+    params(("client" = String, Path, description = "Client id.")),
+    responses((status = 200, body = Story)),
+)]
+async fn client_story(this: ThisNode, Path(client): Path<String>) -> Reply<Story> {
+    let operator = this.operator()?;
+    let names = MemberNames::of(&operator);
+    let ((parts, silent), (dead_letters, is_complete)) = tokio::join!(
+        operator.cluster().ops().stories(&client),
+        dead_letters_of(&operator, &client)
+    );
+    let since_ms = parts.iter().map(|part| part.since_ms).max().unwrap_or(0);
+    let mut connections: Vec<_> = parts.into_iter().flat_map(|part| part.connections).collect();
+    // Each replica reports a connection whose node was down. That node knows better, if it still can.
+    connections.sort_by_key(|one| (Reverse(one.epoch), one.began_ms.is_none()));
+    connections.dedup_by_key(|one| one.epoch);
+    connections.truncate(STORY_CONNECTIONS);
+    let mut notes = names.silence_notes(silent, "the connections that ended there");
+    if !is_complete {
+        notes.push("There may be more dead letters: search those of each group by publisher.".to_owned());
+    }
+    let views = connections.into_iter().map(|one| view(&operator, &names, one));
+    Ok(Json(Story {
+        connections: views.collect(),
+        since_ms: operator.date_of(since_ms).unix_ms(),
+        dead_letters,
+        notes,
+    }))
+}
+
+fn view(operator: &Operator, names: &MemberNames, past: proto::PastConnection) -> PastConnection {
+    let ending = past.ending.unwrap_or_default();
+    let known = |text: String| (!text.is_empty()).then_some(text);
+    PastConnection {
+        node: names.get(NodeId(past.node)),
+        user: past.user,
+        address: known(past.address),
+        listener: known(past.listener),
+        lasted_s: past
+            .began_ms
+            .map(|began_ms| ending.at_ms.saturating_sub(began_ms) / 1000),
+        ending: disconnect_view(operator, ending),
+    }
+}

@@ -1,0 +1,86 @@
+//! Selects stored messages and dead letters by topic, publisher and time.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use broker::config::TimeSpan;
+use cluster::proto::Publication;
+use mqtt_topic::{TopicFilter, TopicName};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::error::AdminError;
+
+/// A page ends after this time, even if it is empty. The next one continues the search.
+pub(super) const PAGE_DURATION: Duration = Duration::from_millis(600);
+
+/// The conditions of a search.
+pub(super) struct Search {
+    topic: Option<TopicFilter>,
+    publisher: Option<String>,
+    /// Dates in milliseconds since the Unix epoch.
+    pub(super) stored_ms: Range<u64>,
+}
+
+impl Search {
+    pub(super) fn by_publisher(publisher: Option<String>) -> Self {
+        Self {
+            topic: None,
+            publisher,
+            stored_ms: 0..u64::MAX,
+        }
+    }
+
+    /// An empty filter selects all topics.
+    pub(super) fn with_topic(mut self, filter: &str) -> Result<Self, AdminError> {
+        if !filter.is_empty() {
+            self.topic = Some(TopicFilter::parse(filter.into()).map_err(AdminError::invalid)?);
+        }
+        Ok(self)
+    }
+
+    pub(super) fn with_period(
+        mut self,
+        since: Option<&str>,
+        until: Option<&str>,
+        wall_ms: u64,
+    ) -> Result<Self, AdminError> {
+        let parse = |text: Option<&str>, default| text.map_or(Ok(default), |text| parse_time(text, wall_ms));
+        let start = parse(since, 0).map_err(AdminError::Invalid)?;
+        self.stored_ms = start..parse(until, u64::MAX).map_err(AdminError::Invalid)?;
+        if self.stored_ms.is_empty() {
+            return Err(AdminError::invalid("`since` must be earlier than `until`"));
+        }
+        Ok(self)
+    }
+
+    pub(super) fn selects(&self, message: &Publication, stored_at_ms: u64) -> bool {
+        let has_topic = |filter: &TopicFilter| {
+            TopicName::parse(message.topic.as_str().into()).is_ok_and(|topic| filter.matches(&topic))
+        };
+        self.stored_ms.contains(&stored_at_ms)
+            && self
+                .publisher
+                .as_ref()
+                .is_none_or(|wanted| *wanted == message.publisher)
+            && self.topic.as_ref().is_none_or(has_topic)
+    }
+}
+
+/// Parses a time in RFC 3339, a duration ago, or `now`, into milliseconds since the Unix epoch.
+pub(super) fn parse_time(text: &str, wall_ms: u64) -> Result<u64, String> {
+    let text = text.trim();
+    if text == "now" {
+        return Ok(wall_ms);
+    }
+    if let Ok(span) = text.parse::<TimeSpan>() {
+        return Ok(wall_ms.saturating_sub(u64::try_from(span.get().as_millis()).unwrap_or(u64::MAX)));
+    }
+    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| {
+        format!(
+            "{text:?} is not a time: write RFC 3339 with a zone, such as \"2026-03-01T08:00:00Z\", a \
+             duration ago, such as \"2h30m\", or \"now\""
+        )
+    })?;
+    Ok(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
+}

@@ -1,0 +1,71 @@
+//! The clients and topics with the most traffic, summed over all nodes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use api::{RankedItem, Ranking, Top, TopOrder, TopQuery, limit_of};
+use broker::operator::TOP_MINUTES_MAX;
+use cluster::proto::{self, Amount, Shares};
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::error::AdminError;
+use crate::http::{Json, Query, Reply};
+use crate::node::{MemberNames, ThisNode};
+
+const MINUTES: u32 = 5;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(top))
+}
+
+/// The publishers, topics and receivers with the most traffic in the last minutes.
+#[utoipa::path(get, path = "/api/v1/top", params(TopQuery), responses((status = 200, body = Top)))]
+async fn top(this: ThisNode, Query(query): Query<TopQuery>) -> Reply<Top> {
+    let minutes = query.minutes.unwrap_or(MINUTES);
+    if !(1..=TOP_MINUTES_MAX).contains(&minutes) {
+        let reason = format!("`minutes` must be from 1 to {TOP_MINUTES_MAX}");
+        return Err(AdminError::Invalid(reason));
+    }
+    let operator = this.operator()?;
+    let (tops, silent) = operator.cluster().ops().tops(minutes).await;
+    let rank = |part: fn(&proto::Top) -> &Option<Shares>| ranking(tops.iter().flat_map(part), &query);
+    Ok(Json(Top {
+        period_s: tops
+            .iter()
+            .map(|top| top.period_ms.div_ceil(1000))
+            .max()
+            .unwrap_or(0),
+        publishers: rank(|top| &top.publishers),
+        topics: rank(|top| &top.topics),
+        receivers: rank(|top| &top.receivers),
+        notes: MemberNames::of(&operator).silence_notes(silent, "its messages"),
+    }))
+}
+
+fn ranking<'a>(nodes: impl Iterator<Item = &'a Shares>, query: &TopQuery) -> Ranking {
+    let mut total = Amount::default();
+    let mut sums = BTreeMap::<&str, Amount>::new();
+    for shares in nodes {
+        total = total + shares.total.unwrap_or_default();
+        for named in &shares.largest {
+            let sum = sums.entry(&named.name).or_default();
+            *sum = *sum + named.amount.unwrap_or_default();
+        }
+    }
+    let mut ranked = Vec::from_iter(sums);
+    ranked.sort_by_key(|(_, amount)| match query.by {
+        TopOrder::Messages => Reverse(amount.count),
+        TopOrder::Bytes => Reverse(amount.bytes),
+    });
+    let items = ranked.into_iter().map(|(name, amount)| RankedItem {
+        name: name.to_owned(),
+        messages: amount.count,
+        bytes: amount.bytes,
+    });
+    Ranking {
+        messages: total.count,
+        bytes: total.bytes,
+        items: items.take(limit_of(query.limit)).collect(),
+    }
+}

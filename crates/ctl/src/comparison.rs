@@ -1,0 +1,53 @@
+//! `flotilla ctl config compare`: the settings and access files that differ between nodes.
+
+use std::process::ExitCode;
+
+use api::ConfigComparison;
+use terminal::{cell, exit_code, plain, table};
+
+use super::Ctl;
+use super::list::print_notes;
+
+pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    let comparison = ctl.show(
+        "GET",
+        "/api/v1/config/compare",
+        |comparison: &ConfigComparison| {
+            let pending = comparison.needs_restart.iter().map(|pending| {
+                plain(&format!(
+                    "{} needs a restart for: {}",
+                    pending.node,
+                    pending.keys.join(", ")
+                )) + "\n"
+            });
+            differences(comparison) + &pending.collect::<String>()
+        },
+    )?;
+    print_notes(&comparison.notes);
+    Ok(exit_code(comparison.differences.iter().all(|one| one.is_exempt)))
+}
+
+fn differences(comparison: &ConfigComparison) -> String {
+    if comparison.differences.is_empty() {
+        return format!(
+            "the same settings are in use on: {}\n",
+            plain(&comparison.nodes.join(", "))
+        );
+    }
+    let mut rows = Vec::new();
+    for difference in &comparison.differences {
+        let exempt = if difference.is_exempt { " (exempt)" } else { "" };
+        for (number, value) in (1..).zip(&difference.values) {
+            rows.push([
+                format!("{}{exempt}", difference.key),
+                number.to_string(),
+                cell(&value.nodes.join(", ")),
+                value
+                    .value
+                    .clone()
+                    .unwrap_or_else(|| "not set, or the default".to_owned()),
+            ]);
+        }
+    }
+    table(["KEY", "VARIANT", "NODES", "VALUE"], rows)
+}

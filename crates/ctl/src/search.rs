@@ -1,0 +1,78 @@
+//! `messages` of `flotilla ctl streams`, `shares` and `integrations`: searches stored messages.
+
+use std::process::ExitCode;
+
+use api::{Encoding, StoredMessage, StoredMessagesQuery};
+use clap::Args;
+use terminal::cell;
+
+use super::Ctl;
+use super::arguments::Paging;
+use super::list::fetch_all;
+use super::streams::timestamp;
+
+/// The characters of a payload that a table shows.
+const PREVIEW_MAX: usize = 60;
+
+#[derive(Debug, Args)]
+pub(crate) struct SearchFlags {
+    /// Only messages whose topics match this topic filter.
+    #[arg(long, value_name = "FILTER")]
+    pub(super) topic: Option<String>,
+    /// Only messages of the publisher with this client id.
+    #[arg(long, value_name = "ID", visible_alias = "client")]
+    pub(super) publisher: Option<String>,
+    /// Only messages stored from this time on: `2026-03-01T08:00:00Z`, or a duration ago such as `2h`.
+    #[arg(long, value_name = "TIME")]
+    pub(super) since: Option<String>,
+    /// Only messages stored before this time.
+    #[arg(long, value_name = "TIME")]
+    pub(super) until: Option<String>,
+    #[command(flatten)]
+    pub(super) paging: Paging,
+}
+
+pub(super) fn messages(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow::Result<ExitCode> {
+    let query = StoredMessagesQuery {
+        name: name.to_owned(),
+        topic: flags.topic.clone().unwrap_or_default(),
+        publisher: flags.publisher.clone(),
+        since: flags.since.clone(),
+        until: flags.until.clone(),
+        ..StoredMessagesQuery::default()
+    };
+    let head = [
+        "ID",
+        "STORED AT",
+        "FINISHED",
+        "PUBLISHER",
+        "BYTES",
+        "TOPIC",
+        "MESSAGE",
+    ];
+    let found = fetch_all(ctl, "streams/messages", &query, flags.paging.limit)?;
+    found.print(ctl, head, |one: &StoredMessage| {
+        [
+            cell(&one.id),
+            timestamp(one.stored_at_ms),
+            cell(&one.is_finished),
+            cell(&one.publisher),
+            cell(&one.bytes),
+            cell(&one.topic),
+            preview(&one.payload, one.encoding, one.truncated),
+        ]
+    })
+}
+
+/// The beginning of a payload, for a table.
+pub(super) fn preview(payload: &String, encoding: Encoding, is_truncated: bool) -> String {
+    if encoding == Encoding::Base64 {
+        return "(binary)".to_owned();
+    }
+    let text = cell(payload);
+    let mut preview: String = text.chars().take(PREVIEW_MAX).collect();
+    if preview.len() < text.len() || is_truncated {
+        preview.push('…');
+    }
+    preview
+}
