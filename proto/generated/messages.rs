@@ -206,6 +206,9 @@ pub struct Timer {
     /// The publisher's user name, for integrations.
     #[prost(string, tag = "8")]
     pub user: ::prost::alloc::string::String,
+    /// The hash of the tenant in whose turn it fires. 0: that of `owner`, if any. Since protocol 8.
+    #[prost(fixed32, tag = "9")]
+    pub tenant_key: u32,
 }
 /// Sent with a message that may overtake earlier ones of its outbox by any distance. A destination
 /// remembers the numbers of such messages one by one, and these facts let it forget them again. The
@@ -1979,6 +1982,9 @@ pub struct OutboxDone {
     /// The messages that remain up to this number wait for a lost shard. Since protocol 7.
     #[prost(uint64, tag = "3")]
     pub overtaken_to: u64,
+    /// Tenants take turns at the room that this makes for receipts and timers. Since protocol 8.
+    #[prost(bool, tag = "4")]
+    pub takes_turns: bool,
 }
 /// Sets the retained message of a topic. An empty payload deletes it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5280,6 +5286,11 @@ pub struct ShardRecord {
     /// The highest `OutboxDone.overtaken_to`.
     #[prost(uint64, tag = "11")]
     pub outbox_overtaken_to: u64,
+    /// The hashes of the tenants that had the last turns. Since protocol 8.
+    #[prost(fixed32, tag = "12")]
+    pub last_receipt_turn: u32,
+    #[prost(fixed32, tag = "13")]
+    pub last_timer_turn: u32,
 }
 /// The last entry applied from one node. Records are ordered by when their node was last heard from.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5480,6 +5491,9 @@ pub struct TimerRecord {
     pub owner: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub retain: bool,
+    /// As in `Timer`. Since protocol 8.
+    #[prost(fixed32, tag = "5")]
+    pub tenant_key: u32,
 }
 /// An event about a delivery.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -416,7 +416,7 @@ mod tests {
             ..NewMessage::default()
         };
         assert_eq!(
-            operator.publish(vec![message]).await[0].outcome,
+            operator.publish(vec![message], None).await[0].outcome,
             Outcome::Done(true)
         );
         assert!(operator.cluster().streams().local_facts().partitions[0].oldest_ms > 0);

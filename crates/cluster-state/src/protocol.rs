@@ -31,6 +31,8 @@ pub const ANY_TENANT: u32 = 8;
 pub const GROUP_WINDOWS: u32 = 8;
 /// A retained message has the date at which it was stored.
 pub const RETAINED_DATES: u32 = 8;
+/// Waiting receipts and due timers take turns by tenant.
+pub const TURNS: u32 = 8;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

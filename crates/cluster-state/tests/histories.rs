@@ -402,8 +402,8 @@ fn command() -> impl Strategy<Value = Command> {
         ),
         2 => (owner(), 0..4u32)
             .prop_map(|((client, epoch), packet_id)| Command::Release(Release { client, epoch, packet_id })),
-        1 => (numbers(), numbers()).prop_map(|(number, overtaken_to)| {
-            Command::OutboxDone(OutboxDone { up_to: 0, numbers: vec![number], overtaken_to })
+        1 => (numbers(), numbers(), any::<bool>()).prop_map(|(number, overtaken_to, takes_turns)| {
+            Command::OutboxDone(OutboxDone { up_to: 0, numbers: vec![number], overtaken_to, takes_turns })
         }),
         1 => numbers().prop_map(|up_to| Command::OutboxDone(OutboxDone { up_to, ..OutboxDone::default() })),
         1 => (numbers(), client()).prop_map(|(number, client)| {

@@ -46,9 +46,12 @@ pub use base::{
 };
 pub use cluster_proto as proto;
 pub use cluster_proto::{Date, Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
-pub use cluster_state::meta::{GroupLimit, GroupRoom, PARTITIONS_MAX, STREAMS_MAX, declaration_problems};
+pub use cluster_state::meta::{
+    GroupLimit, GroupRoom, PARTITIONS_MAX, STREAMS_MAX, declaration_problems, tenant_of,
+};
 pub use cluster_state::placement::{key_of, rank};
 pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
+pub use cluster_state::shard::TenantKey;
 pub use cluster_state::{
     DropReceiver, FILTER_LEVEL, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt, SettingDifference,
     is_other_user, shard_of, source_number,

@@ -295,9 +295,12 @@ impl Lane<'_> {
 
     /// Passes the results of an attempt on to the partition, the metrics and the reported state.
     fn settle(&mut self, attempt: &Attempt) {
-        let settled = self
-            .scheduler
-            .settle(attempt, &mut self.run.history.breaker.lock());
+        let has_tenants = self.run.context.operator.cluster().has_tenants();
+        let settled = {
+            let mut breaker = self.run.history.breaker.lock();
+            breaker.has_tenants = has_tenants;
+            self.scheduler.settle(attempt, &mut breaker)
+        };
         let health = &self.run.context.health;
         for offset in &settled.delivered {
             self.partition.finish(*offset);

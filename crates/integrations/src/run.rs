@@ -71,7 +71,7 @@ impl Run {
             stream.shards.len(),
         );
         // A reload may have changed the target that has asked for a pause.
-        history.breaker.lock().resumes_at = None;
+        history.breaker.lock().resume();
         let hurry = CancellationToken::new();
         Self {
             definition: Arc::clone(definition),

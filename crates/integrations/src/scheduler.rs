@@ -156,6 +156,7 @@ impl BatchScheduler {
         now: Instant,
         breaker: &Breaker,
     ) -> Option<Batch> {
+        self.apply_tenant_pause(now, breaker);
         let count_max = count_max.min(self.tracks[track as usize].limit.unwrap_or(count_max));
         let (places, overtakes) = match track {
             Track::Retry => match self.next_overtaking(now, breaker) {

@@ -7,11 +7,11 @@ use api::{Message, Outcome, Page, Receipts, ReceiverReceipt, RetainedView, WAIT_
 use api::{Messages, OneTopic, Outcomes, RetainedQuery, WatchQuery, limit_of};
 use axum::Extension;
 use axum::response::{IntoResponse, NoContent, Response};
-use broker::operator::{self, NewMessage, Operator, ReceiptTally, WatchError, beginning};
+use broker::operator::{self, NewMessage, Operator, ReceiptTally, WaitingPlace, WatchError, beginning};
 use cluster::proto::Publication;
 use mqtt_codec::MessageProperties;
 use mqtt_topic::{TopicFilter, TopicName};
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tracing::info;
 use utoipa_axum::routes;
 
@@ -35,7 +35,6 @@ const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 const WATCHED_MAX: usize = 1;
 /// Requests that may wait for receipts. They look idle, so a full listener would close them.
 const WAITING_MAX: usize = CONNECTIONS_MAX / 2;
-static WAITING: Semaphore = Semaphore::const_new(WAITING_MAX);
 
 pub(super) fn routes() -> Routes {
     with_restore_limit(Routes::new().routes(routes!(retained, retain)))
@@ -168,13 +167,13 @@ async fn publish(
             return Ok((Extension(published), refused).into_response());
         }
     }
-    let _permit = permit_waiting(&messages)?;
+    let place = waiting_place(&operator, &messages)?;
     let topics = topics_of(&messages);
     let mut messages = new_messages(messages)?;
     for message in &mut messages {
         message.token_name.clone_from(&granted.name);
     }
-    let results = operator.publish(messages).await;
+    let results = operator.publish(messages, place.as_ref()).await;
     let outcomes = topics.into_iter().zip(results).map(|(topic, published)| Outcome {
         id: published.id,
         timer: published.timer.map(hex::encode),
@@ -184,19 +183,26 @@ async fn publish(
     Ok(outcome_response(outcomes.collect()))
 }
 
-fn permit_waiting(messages: &[Message]) -> Result<Option<SemaphorePermit<'static>>, AdminError> {
-    let Some(longest) = messages.iter().filter_map(|message| message.wait_ms).max() else {
+/// The request counts for the tenant of the message that waits longest.
+fn waiting_place(operator: &Operator, messages: &[Message]) -> Result<Option<WaitingPlace>, AdminError> {
+    let waits = messages
+        .iter()
+        .filter_map(|message| Some((message.wait_ms?, &message.topic)));
+    let Some((longest, topic)) = waits.max() else {
         return Ok(None);
     };
     if longest > WAIT_MS_MAX {
         return Err(AdminError::Invalid(format!("`wait_ms` is at most {WAIT_MS_MAX}")));
     }
-    WAITING.try_acquire().map(Some).map_err(|_| {
-        AdminError::Unavailable(format!(
-            "{WAITING_MAX} requests wait for receipts already, so nothing was published: try again, or \
+    operator
+        .waiting_place(topic, WAITING_MAX)
+        .map(Some)
+        .ok_or_else(|| {
+            AdminError::Unavailable(format!(
+                "{WAITING_MAX} requests wait for receipts already, so nothing was published: try again, or \
              subscribe to $SYS/receipts/#"
-        ))
-    })
+            ))
+        })
 }
 
 fn receipts_of(tally: ReceiptTally) -> Receipts {

@@ -243,6 +243,7 @@ fn message_of(saved: SavedTimer) -> Result<Publication, AdminError> {
         expiry_s: saved.expiry_s,
         owner: saved.owner,
         user: saved.user,
+        ..Timer::default()
     };
     let content = decode_content(&saved.payload, Encoding::Base64, saved.properties.as_deref());
     let (payload, properties) =

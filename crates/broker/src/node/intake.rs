@@ -101,6 +101,9 @@ impl Node {
             timer.retain = std::mem::take(&mut message.retain);
             timer.expiry_s = expiry_s;
             timer.owner = owner.map(|owner| owner.name.clone()).unwrap_or_default();
+            if self.cluster.shards().takes_turns() {
+                timer.tenant_key = self.cluster.tenant_key(message.publication.topic().as_str()).0;
+            }
             if let Sender::Client(principal) = sender {
                 timer.user = principal.user.clone().unwrap_or_default();
             }
@@ -165,7 +168,8 @@ impl Node {
             return Ok(());
         }
         let has_receipts = message.timer.is_none() && self.dispatcher.tracked.covers(message);
-        let room = if has_receipts && !self.quotas.receipts.has_room(&self.cluster) {
+        let topic = message.publication.topic().as_str();
+        let room = if has_receipts && !self.quotas.receipts.has_room(&self.cluster, topic) {
             Err(Limited::Receipts)
         } else {
             owner.map_or(Ok(()), |owner| {

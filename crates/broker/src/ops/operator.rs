@@ -1,6 +1,7 @@
 //! Operations for the admin API. Requests and authorization are handled by its callers.
 
 mod access;
+mod places;
 mod publish;
 mod receipts;
 mod sessions;
@@ -39,6 +40,7 @@ pub use crate::observe::top::TOP_MINUTES_MAX;
 pub use crate::observe::trace::Subject;
 pub use crate::ops::rebalance::Share;
 pub use crate::ops::receipt::beginning;
+pub use places::WaitingPlace;
 pub use publish::{NewMessage, Outcome, Published};
 pub use receipts::{ReceiptTally, ReceiverState};
 pub use sessions::Restored;
@@ -59,6 +61,7 @@ pub struct Operator {
     watches: Arc<Semaphore>,
     traces: Arc<Semaphore>,
     receipts: Arc<receipts::Waiters>,
+    places: Arc<places::Places>,
 }
 
 /// Result of disconnecting a client.
@@ -83,6 +86,7 @@ impl Operator {
             watches: Arc::new(Semaphore::new(watch::WATCHES_MAX)),
             traces: Arc::new(Semaphore::new(trace::TRACES_MAX)),
             receipts: Arc::default(),
+            places: Arc::default(),
         }
     }
 

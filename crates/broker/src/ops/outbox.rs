@@ -17,7 +17,7 @@ mod stages;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::proto::{OutboxDone, OutboxGaps, Publication, shard_command::Command};
+use cluster::proto::{OutboxDone, OutboxGaps, Publication};
 use cluster::{OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RoundRole, ShardId, fault};
 use foldhash::{HashMap, HashSet};
 use futures_util::future::join_all;
@@ -276,11 +276,11 @@ impl OutboxSender<'_> {
     /// shard.
     async fn mark_done_singly(&mut self, mut taken: Vec<OrderKeys>, up_to: u64) -> Result<(), ProposeError> {
         taken.retain(|keys| !self.overtaking.must_wait(*keys));
-        let done = cluster::command(Command::OutboxDone(OutboxDone {
-            up_to: 0,
+        let done = self.node.cluster.shards().outbox_mark(OutboxDone {
             numbers: taken.iter().map(|keys| keys.number).collect(),
             overtaken_to: up_to,
-        }));
+            ..OutboxDone::default()
+        });
         if !taken.is_empty() || !self.overtaking.has_reached(up_to) {
             self.node.cluster.shards().request(self.shard, done).await?;
         }
@@ -318,10 +318,10 @@ async fn mark_done(node: &Node, shard: ShardId, up_to: u64, may_wait: bool) -> R
     let dispatcher = Arc::clone(&node.dispatcher);
     let forget = move || dispatcher.outbox_dedup.done(shard, 0..up_to + 1);
     if !may_wait || !shards.mark_outbox_later(shard, up_to, forget.clone()) {
-        let done = cluster::command(Command::OutboxDone(OutboxDone {
+        let done = shards.outbox_mark(OutboxDone {
             up_to,
             ..OutboxDone::default()
-        }));
+        });
         shards.request(shard, done).await?;
         forget();
     }

@@ -23,6 +23,7 @@ use super::queue::Queue;
 use super::record;
 use super::session::{Options, QueueLimits, SessionId, StoredSession, Sweep};
 use super::sources::Sources;
+use super::turns::TenantKey;
 use super::will::StoredWill;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of};
 use crate::placement::digest_of;
@@ -90,6 +91,8 @@ impl ShardState {
             unannounced_at: self.announcements.withdrawn_at(),
             streams_version: self.partitions.version,
             receipts: self.deferred.next_number() - 1,
+            last_receipt_turn: self.receipt_turns.last.0,
+            last_timer_turn: self.timers.turns.last.0,
         }
         .encode_to_vec()
     }
@@ -203,6 +206,9 @@ impl RecordsByKind {
         for (key, item) in self.outbox {
             state.restore_outbox(&key, item)?;
         }
+        state.restore_receipt_turns();
+        state.receipt_turns.last = TenantKey(shard.last_receipt_turn);
+        state.timers.turns.last = TenantKey(shard.last_timer_turn);
         for (key, timer) in self.timers {
             state.restore_timer(&key, timer)?;
         }

@@ -87,8 +87,12 @@ impl ShardState {
             self.messages.release(id, effects);
         }
         self.outbox.overtake(command.overtaken_to);
-        self.forward_receipts(effects);
-        self.fire_timers(context, effects);
+        self.forward_receipts(command.takes_turns, effects);
+        if command.takes_turns {
+            self.fire_timers_in_turns(context, effects);
+        } else {
+            self.fire_timers(context, effects);
+        }
         answer::done()
     }
 

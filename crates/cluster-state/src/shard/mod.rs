@@ -45,6 +45,7 @@ mod subscribe;
 mod surplus;
 mod tick;
 mod timers;
+mod turns;
 mod view;
 mod waiting;
 mod will;
@@ -66,6 +67,7 @@ pub use partition::{Block, DeadLetters, Partition};
 pub use receipts::Receipt;
 pub use surplus::{QueueLengths, REFERENCE_BYTES, Surplus, WorkLimit};
 pub use timers::PendingTimer;
+pub use turns::TenantKey;
 pub use view::{OwnedSession, QueueItem, SessionView};
 
 use announce::Announcements;
@@ -82,6 +84,7 @@ use sources::Sources;
 pub use sources::source_number;
 use subscribe::Subscribers;
 use timers::Timers;
+use turns::Turns;
 
 /// The log position and time of a command, the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,6 +128,8 @@ pub struct ShardState {
     outbox: Outbox,
     /// Receipts (events about deliveries) that wait for room in the outbox.
     deferred: Outbox,
+    /// The numbers in `deferred`, by the tenant of the receiver.
+    receipt_turns: Turns<u64>,
     /// The receipts of the current append, until they are sorted. `None` between commands.
     held_receipts: Option<Vec<Receipt>>,
     timers: Timers,

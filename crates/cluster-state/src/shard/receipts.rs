@@ -3,14 +3,14 @@
 //! outcome, whichever node fails.
 //!
 //! Receipts are published from the outbox, the shard's replicated queue of outgoing messages. It
-//! takes only a limited number of them, and the rest wait in `deferred`.
+//! takes only a limited number of them, and the rest wait in `deferred`, where tenants take turns.
 
 use std::sync::Arc;
 
 use cluster_proto::{ReceiptKind, ReceiptRecord};
 
-use super::session::SessionId;
-use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState};
+use super::session::{SessionId, space_of};
+use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState, TenantKey};
 
 /// An event about a delivery. It holds a reference to the message.
 #[derive(Clone, PartialEq, Debug)]
@@ -26,6 +26,10 @@ pub struct Receipt {
 }
 
 impl Receipt {
+    fn tenant(&self) -> TenantKey {
+        TenantKey::of(space_of(&self.client))
+    }
+
     pub(super) fn encode(&self) -> ReceiptRecord {
         ReceiptRecord {
             message: Some(self.message.encode()),
@@ -95,16 +99,41 @@ impl ShardState {
     }
 
     fn queue_receipt(&mut self, receipt: Receipt, effects: &mut Vec<Effect>) {
+        if !self.outbox.has_room_for_receipt() {
+            self.receipt_turns
+                .insert(receipt.tenant(), self.deferred.next_number());
+        }
         self.deferred.push(OutboxBody::Receipt(Box::new(receipt)), "");
-        self.forward_receipts(effects);
+        self.forward_receipts(false, effects);
     }
 
-    /// Moves receipts to the outbox in their order, as far as it has room for them.
-    pub(super) fn forward_receipts(&mut self, effects: &mut Vec<Effect>) {
-        while self.outbox.has_room_for_receipt()
-            && let Some(receipt) = self.deferred.take_done(u64::MAX)
-        {
-            self.put_in_outbox(receipt, "", effects);
+    /// Moves receipts to the outbox, as far as it has room for them. Those of one client keep their
+    /// order, and without `takes_turns` all do.
+    pub(super) fn forward_receipts(&mut self, takes_turns: bool, effects: &mut Vec<Effect>) {
+        while self.outbox.has_room_for_receipt() {
+            let turn = takes_turns.then(|| self.receipt_turns.next(|_| true));
+            let number = turn.flatten().unwrap_or(self.deferred.passed() + 1);
+            let Some(body) = self.deferred.remove(number) else {
+                break;
+            };
+            if let OutboxBody::Receipt(receipt) = &body {
+                self.receipt_turns.remove(receipt.tenant(), number);
+            }
+            self.put_in_outbox(body, "", effects);
         }
+    }
+
+    /// Puts the receipts of a checkpoint into their tenants' lines.
+    pub(super) fn restore_receipt_turns(&mut self) {
+        for item in self.deferred.after(0) {
+            if let OutboxBody::Receipt(receipt) = &item.body {
+                self.receipt_turns.insert(receipt.tenant(), item.number);
+            }
+        }
+    }
+
+    /// The number of receipts that wait for room in the outbox, by the tenant of their receiver.
+    pub fn deferred_receipts(&self) -> impl Iterator<Item = (TenantKey, u64)> {
+        self.receipt_turns.lengths()
     }
 }

@@ -1,7 +1,8 @@
 //! Timers: delayed messages, which clients publish to `$delayed/`. The caller stores their bodies.
 //!
 //! A due timer *fires*: its message moves to the outbox, the replicated queue that the shard's
-//! leader publishes. Timers fire in order of time, and wait while the outbox has no room.
+//! leader publishes. Timers fire in order of time, and wait while the outbox has no room. Tenants
+//! take turns at the room that comes free.
 //!
 //! A timer replaces an earlier one with the same id, which the publisher controls with a key. A
 //! message with a key and an empty payload only cancels the earlier timer.
@@ -16,6 +17,7 @@ use prost::Message;
 use super::connect::after;
 use super::messages::size_of;
 use super::sources::SourceCommand;
+use super::turns::{TenantKey, Turns};
 use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState, answer, record};
 use crate::encoding::{Changes, RestoreError, fault};
 
@@ -71,9 +73,19 @@ struct StoredTimer {
     due_ms: u64,
     message: MessageId,
     account: Arc<Account>,
+    /// The tenant of its topic, if the command has named one.
+    tenant: TenantKey,
 }
 
 impl StoredTimer {
+    /// The tenant in whose turn it fires.
+    fn turn(&self) -> TenantKey {
+        match self.tenant {
+            TenantKey::NONE => TenantKey::of(self.account.owner.strip_prefix("tenant:")),
+            named => named,
+        }
+    }
+
     fn pending(&self, id: TimerId) -> PendingTimer {
         PendingTimer {
             due_ms: self.due_ms,
@@ -88,6 +100,7 @@ impl StoredTimer {
             due_ms: self.due_ms,
             owner: self.account.owner.clone(),
             retain: self.account.retain,
+            tenant_key: self.tenant.0,
         }
         .encode_to_vec()
     }
@@ -97,6 +110,9 @@ impl StoredTimer {
 pub(crate) struct Timers {
     by_id: BTreeMap<TimerId, StoredTimer>,
     by_time: BTreeSet<PendingTimer>,
+    /// The timers up to `in_turns_to`, which moves on only while due timers wait for their turns.
+    pub(crate) turns: Turns<PendingTimer>,
+    in_turns_to: Option<PendingTimer>,
     accounts: BTreeMap<Arc<Account>, Amount>,
     pub(crate) all: Amount,
     pub(crate) retaining: Amount,
@@ -104,22 +120,37 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    fn insert(&mut self, timer: PendingTimer, account: Account, bytes: u64) {
+    fn insert(&mut self, timer: PendingTimer, account: Account, tenant: TenantKey, bytes: u64) {
         let account = match self.accounts.get_key_value(&account) {
             Some((known, _)) => Arc::clone(known),
             None => Arc::new(account),
         };
         self.change_amounts(&account, |amount| *amount = *amount + Amount { count: 1, bytes });
         let PendingTimer { due_ms, message, id } = timer;
-        self.by_id.insert(
-            id,
-            StoredTimer {
-                due_ms,
-                message,
-                account,
-            },
-        );
+        let stored = StoredTimer {
+            due_ms,
+            message,
+            account,
+            tenant,
+        };
+        if Some(timer) <= self.in_turns_to {
+            self.turns.insert(stored.turn(), timer);
+        }
+        self.by_id.insert(id, stored);
         self.by_time.insert(timer);
+    }
+
+    /// The due timer whose tenant has the next turn.
+    fn next_turn(&mut self, now_ms: u64) -> Option<PendingTimer> {
+        let start = self.in_turns_to.map_or(Bound::Unbounded, Bound::Excluded);
+        let later = self.by_time.range((start, Bound::Unbounded));
+        for timer in later.take_while(|timer| timer.due_ms <= now_ms) {
+            self.turns.insert(self.by_id[&timer.id].turn(), *timer);
+            self.in_turns_to = Some(*timer);
+        }
+        // An entry can have an earlier time than the one before. A restarted replica would not have
+        // the later timers in its lines, and must make the same choice.
+        self.turns.next(|timer| timer.due_ms <= now_ms)
     }
 
     /// Changes every amount that includes the timers of an account.
@@ -218,6 +249,7 @@ impl ShardState {
         self.timers.insert(
             PendingTimer { due_ms, message, id },
             account,
+            TenantKey(terms.tenant_key),
             size_of(&publication),
         );
         self.timers.changed.insert(id);
@@ -253,7 +285,11 @@ impl ShardState {
     fn remove_timer(&mut self, id: &[u8]) -> Option<MessageId> {
         let removed = self.timer_amount(id);
         let (id, timer) = self.timers.by_id.remove_entry(id)?;
-        self.timers.by_time.remove(&timer.pending(id));
+        let pending = timer.pending(id);
+        self.timers.by_time.remove(&pending);
+        if Some(pending) <= self.timers.in_turns_to {
+            self.timers.turns.remove(timer.turn(), pending);
+        }
         self.timers.change_amounts(&timer.account, |amount| {
             amount.count -= removed.count;
             amount.bytes -= removed.bytes;
@@ -265,6 +301,16 @@ impl ShardState {
     /// Moves due timers to the outbox, as far as it has room for them.
     pub(super) fn fire_timers(&mut self, context: &ApplyContext, effects: &mut Vec<Effect>) {
         while let Some(timer) = self.due_timer(context.now_ms)
+            && let Some(message) = self.remove_timer(&timer.id)
+        {
+            self.put_in_outbox(OutboxBody::Timer(message, timer.due_ms), "", effects);
+        }
+    }
+
+    /// Like `fire_timers`, but only the timers of each tenant keep their order.
+    pub(super) fn fire_timers_in_turns(&mut self, context: &ApplyContext, effects: &mut Vec<Effect>) {
+        while self.due_timer(context.now_ms).is_some()
+            && let Some(timer) = self.timers.next_turn(context.now_ms)
             && let Some(message) = self.remove_timer(&timer.id)
         {
             self.put_in_outbox(OutboxBody::Timer(message, timer.due_ms), "", effects);
@@ -342,6 +388,7 @@ impl ShardState {
             due_ms,
             owner,
             retain,
+            tenant_key,
         } = record;
         let message = MessageId::decode(message.unwrap_or_default());
         let Some(stored) = self.messages.get(message) else {
@@ -350,6 +397,7 @@ impl ShardState {
         self.timers.insert(
             PendingTimer { due_ms, message, id },
             Account { owner, retain },
+            TenantKey(tenant_key),
             stored.size,
         );
         self.messages.add_reference(message);

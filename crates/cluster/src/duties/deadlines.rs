@@ -63,7 +63,7 @@ impl ShardDuties<'_> {
         let timer = group.machine.read(|state| state.due_timer(now_ms));
         if timer.is_some() && group.machine.tick_due(now_ms) {
             // This only fires timers, which must not wait behind the older deadlines.
-            let fire = command(Command::OutboxDone(OutboxDone::default()));
+            let fire = self.shards.outbox_mark(OutboxDone::default());
             slot.proposer.propose(vec![fire], Box::new(|_| ()));
         }
         // A separate entry, because all commands of an entry are applied at the same time.

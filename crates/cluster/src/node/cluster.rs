@@ -149,6 +149,16 @@ impl Cluster {
         self.0.meta.read(|state| state.tenants().cloned())
     }
 
+    /// Whether the cluster separates its clients into tenants.
+    pub fn has_tenants(&self) -> bool {
+        self.0.meta.read(cluster_state::MetaState::has_tenants)
+    }
+
+    /// The tenant of a topic, as the key by which tenants take turns.
+    pub fn tenant_key(&self, topic: &str) -> crate::TenantKey {
+        crate::TenantKey::of(self.has_tenants().then(|| crate::tenant_of(topic)))
+    }
+
     /// The configuration keys that must agree between nodes, but do not.
     pub fn setting_differences(&self) -> Vec<SettingDifference> {
         self.0.meta.read(cluster_state::MetaState::setting_differences)

@@ -4,11 +4,13 @@
 //! may be narrowed to one owner (for sessions, a tenant) or topic. A single timer is selected by
 //! its id together with its topic.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use cluster_proto::measure::Kind;
 use cluster_proto::{Amount, Counts, CountsOf, Measure, PartitionBacklog, ShardCounts, ShardId, Totals};
+use cluster_state::shard::TenantKey;
 use cluster_state::{Partition, ShardState};
 
 use super::{Shard, Shards};
@@ -35,6 +37,19 @@ impl Shards {
     pub fn local_totals(&self) -> Totals {
         let held = self.replicas();
         sum(held.map(|replica| replica.machine.totals()))
+    }
+
+    /// The receipts that wait outside the outboxes of this node's replicas, by tenant.
+    pub fn deferred_receipts(&self) -> BTreeMap<TenantKey, u64> {
+        let mut by_tenant = BTreeMap::new();
+        for replica in self.replicas() {
+            replica.machine.read(|state| {
+                for (tenant, count) in state.deferred_receipts() {
+                    *by_tenant.entry(tenant).or_default() += count;
+                }
+            });
+        }
+        by_tenant
     }
 
     /// The shards that contribute to a measure.

@@ -12,8 +12,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cluster_proto::{OutboxDone, OutboxGaps, ShardId, shard_command::Command};
-use cluster_state::ShardState;
+use cluster_proto::{OutboxDone, OutboxGaps, ShardCommand, ShardId, shard_command::Command};
+use cluster_state::{MetaState, ShardState};
 
 use super::{Shard, Shards, Slot, command};
 use crate::base::{OutboxMessage, ProposeError, fault, protocol};
@@ -34,6 +34,19 @@ pub(super) struct OutboxCursor {
 }
 
 impl Shards {
+    /// Whether the shards let tenants take turns at waiting receipts and timers.
+    pub fn takes_turns(&self) -> bool {
+        self.uses_protocol(cluster_state::protocol::TURNS) && self.meta.read(MetaState::has_tenants)
+    }
+
+    /// The command for a mark.
+    pub fn outbox_mark(&self, done: OutboxDone) -> ShardCommand {
+        command(Command::OutboxDone(OutboxDone {
+            takes_turns: self.takes_turns(),
+            ..done
+        }))
+    }
+
     /// Whether outboxes go on without a shard, because it has too few live voters for a majority.
     pub fn is_lost(&self, shard: ShardId) -> bool {
         fault!(self.local.config.faults, blocks_outboxes => return false);
@@ -127,10 +140,10 @@ impl Shards {
                 }
             }
         };
-        let mark = vec![command(Command::OutboxDone(OutboxDone {
+        let mark = vec![self.outbox_mark(OutboxDone {
             up_to,
             ..OutboxDone::default()
-        }))];
+        })];
         let timing = self.rounds.timing_within(LONG_ROUND);
         slot.proposer.propose_at(timing, mark, &[], Box::new(ended));
         // A waiter that comes after this check flushes the proposer itself.

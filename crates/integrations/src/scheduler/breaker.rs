@@ -11,22 +11,38 @@
 //! - An open breaker delays attempts, but never stops them.
 //! - While the breaker is open, earlier deliveries are no evidence that a failing message is bad.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::{TenantKey, tenant_of};
 use tokio::time::Instant;
 
 use super::EVIDENCE_AGE_MAX;
 use crate::attempt::Attempt;
+use crate::failure::Failure;
+use crate::message::Message;
 use crate::pace::{DELAY_MAX, DELAY_MIN};
+
+/// A pause that the target has asked for with `Retry-After`.
+#[derive(Clone)]
+pub(super) struct Pause {
+    pub(super) tenant: TenantKey,
+    pub(super) failure: Arc<Failure>,
+    pub(super) until: Instant,
+}
 
 #[derive(Default)]
 pub(crate) struct Breaker {
+    /// Whether the cluster has tenants, which a target may throttle one by one.
+    pub(crate) has_tenants: bool,
     /// The start of the latest attempt that delivered a message.
     pub(crate) passed_at: Option<Instant>,
     /// The end of the pause that the target has asked of all messages.
     pub(crate) resumes_at: Option<Instant>,
-    /// The last order key (publisher or topic) that got `Retry-After`, and the end of its pause.
-    throttled: Option<(u32, Instant)>,
+    /// The last order key (publisher or topic) that got `Retry-After`, and its pause.
+    throttled: Option<(u32, Pause)>,
+    /// The pause of all messages of one tenant.
+    tenant_pause: Option<Pause>,
     /// The time at which the breaker opened, or `None` while it is closed.
     opened_at: Option<Instant>,
     /// The end of the latest attempt that delivered a message.
@@ -97,15 +113,44 @@ impl Breaker {
         }
     }
 
-    /// Records `Retry-After` for one order key. If another key is still paused, all messages pause.
-    pub(super) fn throttle(&mut self, key: u32, pause: Duration, now: Instant) {
-        let earlier = self.throttled.replace((key, now + pause));
-        if earlier.is_some_and(|(other, until)| other != key && now < until) {
-            self.resumes_at = self.resumes_at.max(Some(now + pause));
+    pub(super) fn tenant_of(&self, message: &Message) -> TenantKey {
+        TenantKey::of(self.has_tenants.then(|| tenant_of(&message.publication.topic)))
+    }
+
+    /// Records `Retry-After` for one order key. If another key of the same tenant is still paused,
+    /// that tenant's messages pause. If any other key is, all messages pause.
+    pub(super) fn throttle(&mut self, key: u32, pause: Pause, now: Instant) {
+        let earlier = self.throttled.take();
+        let earlier = earlier.filter(|(other, earlier)| *other != key && now < earlier.until);
+        let paused = earlier.as_ref().map(|(_, earlier)| earlier);
+        if let Some(paused) = paused.or(self.tenant_pause(now)) {
+            if paused.tenant != pause.tenant || pause.tenant == TenantKey::NONE {
+                self.resumes_at = self.resumes_at.max(Some(pause.until));
+            } else if self
+                .tenant_pause(now)
+                .is_none_or(|known| known.until < pause.until)
+            {
+                self.tenant_pause = Some(pause.clone());
+            }
         }
+        self.throttled = Some((key, pause));
+    }
+
+    pub(super) fn tenant_pause(&self, now: Instant) -> Option<&Pause> {
+        self.tenant_pause.as_ref().filter(|pause| now < pause.until)
+    }
+
+    /// Ends the pauses of all messages and of a tenant.
+    pub(crate) fn resume(&mut self) {
+        self.resumes_at = None;
+        self.tenant_pause = None;
     }
 
     pub(crate) fn is_throttled(&self, now: Instant) -> bool {
-        self.resumes_at > Some(now) || self.throttled.is_some_and(|(_, until)| now < until)
+        let is_key_paused = self
+            .throttled
+            .as_ref()
+            .is_some_and(|(_, pause)| now < pause.until);
+        self.resumes_at > Some(now) || is_key_paused || self.tenant_pause(now).is_some()
     }
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::breaker::Pause;
 use super::{BatchScheduler, Breaker, EVIDENCE_AGE_MAX, Entry, HeldKeys, Overtaking, TrackState};
 use crate::attempt::{Attempt, Track};
 use crate::failure::{Failure, Kind, Outcome};
@@ -49,6 +50,20 @@ pub(crate) struct RetryState {
 }
 
 impl RetryState {
+    fn new(entry: &Entry, failure: &Arc<Failure>, now: Instant) -> Self {
+        Self {
+            message: Arc::clone(&entry.message),
+            failure: Arc::clone(failure),
+            attempts: 0,
+            since: now,
+            due: now,
+            strikes: 0,
+            halvings: 0,
+            overtakings: 0,
+            may_be_overtaken: false,
+        }
+    }
+
     /// Adds the strikes or the halving that the latest failure earns. Returns true if the failure
     /// is blamed on this message, and false if the target may be at fault.
     fn blame(&mut self, fails_alone: bool, attempt: &Attempt, breaker: &mut Breaker) -> bool {
@@ -134,6 +149,23 @@ impl BatchScheduler {
             stays
         });
         offsets
+    }
+
+    /// Makes the first message of each order key of a paused tenant wait, as if the target had
+    /// throttled it too. The later ones wait behind it, and can be parked.
+    pub(super) fn apply_tenant_pause(&mut self, now: Instant, breaker: &Breaker) {
+        let Some(pause) = breaker.tenant_pause(now) else {
+            return;
+        };
+        let mut held = HeldKeys::default();
+        for entry in self.entries.iter().filter(|entry| !entry.is_in_flight) {
+            if !held.holds(entry) && breaker.tenant_of(&entry.message) == pause.tenant {
+                held.add(entry);
+                let retry = self.failures.entry(entry.message.offset);
+                let retry = retry.or_insert_with(|| RetryState::new(entry, &pause.failure, now));
+                retry.due = retry.due.max(pause.until);
+            }
+        }
     }
 
     pub(super) fn retain(&mut self, mut stays: impl FnMut(&mut Self, &mut Entry) -> bool) {
@@ -228,17 +260,7 @@ impl BatchScheduler {
     ) -> RetryState {
         let now = attempt.ended;
         let earlier = self.failures.remove(&entry.message.offset);
-        let mut retry = earlier.unwrap_or_else(|| RetryState {
-            message: Arc::clone(&entry.message),
-            failure: Arc::clone(failure),
-            attempts: 0,
-            since: now,
-            due: now,
-            strikes: 0,
-            halvings: 0,
-            overtakings: 0,
-            may_be_overtaken: false,
-        });
+        let mut retry = earlier.unwrap_or_else(|| RetryState::new(entry, failure, now));
         retry.failure = Arc::clone(failure);
         retry.attempts += 1;
         retry.overtakings += u32::from(attempt.batch.overtakes);
@@ -250,7 +272,12 @@ impl BatchScheduler {
         if !is_blamed && (!fails_alone || failure.kind.is_target_wide()) {
             breaker.trip(attempt.began, now);
             if failure.retry_after.is_some() {
-                breaker.throttle(entry.key, retry.due - now, now);
+                let pause = Pause {
+                    tenant: breaker.tenant_of(&entry.message),
+                    failure: Arc::clone(failure),
+                    until: retry.due,
+                };
+                breaker.throttle(entry.key, pause, now);
             }
         }
         retry

@@ -302,6 +302,27 @@ fn retry_after_pauses_all_only_when_a_second_publisher_gets_it() {
 }
 
 #[test]
+fn retry_after_pauses_a_tenant_and_only_with_a_second_tenant_all() {
+    let mut rig = Rig::new([]);
+    rig.breaker.has_tenants = true;
+    for client in ["acme/a", "acme/b"] {
+        rig.publish(client, "acme/alarm");
+        rig.run(1, |batch| throttled(batch, 600));
+    }
+    // More than the scheduler keeps in memory.
+    (0..10_000).for_each(|_| rig.publish("acme/c", "acme/alarm"));
+    rig.publish("globex/a", "globex/alarm");
+    rig.run(20, healthy);
+    assert_eq!(rig.taken, [10_002]);
+
+    rig.publish("globex/a", "globex/alarm");
+    rig.run(1, |batch| throttled(batch, 20));
+    assert!(rig.breaker.resumes_at > Some(rig.now));
+    rig.run(700, healthy);
+    assert_eq!(rig.taken.len(), 10_004);
+}
+
+#[test]
 fn frequent_reloads_do_not_keep_a_bad_message() {
     let mut rig = one_publisher(2, |offset| offset == 0);
     for _ in 0..4 {

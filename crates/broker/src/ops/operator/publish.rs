@@ -14,7 +14,7 @@ use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
 use mqtt_topic::TopicName;
 
-use super::{Operator, ReceiptTally};
+use super::{Operator, ReceiptTally, WaitingPlace};
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::observe::cause::Cause;
@@ -93,8 +93,8 @@ pub struct Published {
 impl Operator {
     /// Publishes messages in order, and returns once all destinations have answered. Retained
     /// messages are stored before they are delivered.
-    /// Waits for receipts where the messages ask for that.
-    pub async fn publish(&self, messages: Vec<NewMessage>) -> Vec<Published> {
+    /// Waits for receipts where the messages ask for that, as long as the request has its `place`.
+    pub async fn publish(&self, messages: Vec<NewMessage>, place: Option<&WaitingPlace>) -> Vec<Published> {
         let began = tokio::time::Instant::now();
         let waits: Vec<_> = messages
             .iter()
@@ -140,9 +140,9 @@ impl Operator {
             .into_iter()
             .zip(pending)
             .map(|(outcome, (id, timer, waiter))| async move {
-                let receipts = match (&outcome, waiter) {
-                    (Outcome::Done(_), Some((waiter, deadline))) => {
-                        self.await_receipts(waiter, deadline).await
+                let receipts = match (&outcome, waiter.zip(place)) {
+                    (Outcome::Done(_), Some(((waiter, deadline), place))) => {
+                        self.await_receipts(waiter, deadline, place).await
                     }
                     _ => None,
                 };

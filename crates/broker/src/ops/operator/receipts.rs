@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
-use super::{Operator, Watch, WatchError, Watched};
+use super::{Operator, WaitingPlace, Watch, WatchError, Watched};
 use crate::routing::lookup::look_up;
 
 /// Time without a waiting request after which the subscription ends.
@@ -217,13 +217,19 @@ impl Operator {
 
     /// Waits until a published message has an outcome for every receiver, or until the deadline.
     /// Returns `None` if its receivers are not known, because a shard does not answer.
-    pub(super) async fn await_receipts(&self, mut waiter: Waiter, deadline: Instant) -> Option<ReceiptTally> {
+    pub(super) async fn await_receipts(
+        &self,
+        mut waiter: Waiter,
+        deadline: Instant,
+        place: &WaitingPlace,
+    ) -> Option<ReceiptTally> {
         let keepers = self.awaited_sessions(&waiter).await?;
         let expected: u64 = keepers.iter().map(|keepers| keepers.count).sum();
-        // Receivers without an outcome count as waiting at the deadline, and when the node stops.
+        // Receivers without an outcome count as waiting if the wait ends in any other way.
         let complete = waiter
             .tally
             .wait_for(|tally| tally.delivered + tally.dropped >= expected);
+        let complete = place.ended.run_until_cancelled(complete);
         drop(timeout_at(deadline, self.node.stopping.run_until_cancelled(complete)).await);
         let mut tally = waiter.tally.borrow().clone();
         tally.waiting = expected.saturating_sub(tally.delivered + tally.dropped);

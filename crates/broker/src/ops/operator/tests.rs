@@ -35,7 +35,7 @@ async fn published_message_reports_whether_it_had_subscribers() {
         message("nobody", "2", 1),
         message("a/+", "3", 1),
     ];
-    let published = operator.publish(sent).await;
+    let published = operator.publish(sent, None).await;
     let outcomes: Vec<Outcome> = published.into_iter().map(|one| one.outcome).collect();
     assert_eq!(outcomes[..2], [Outcome::Done(true), Outcome::Done(false)]);
     assert!(matches!(outcomes[2], Outcome::Refused(_)), "{outcomes:?}");
@@ -135,7 +135,7 @@ async fn watch_shows_messages_and_removes_its_subscription() {
     let before = node.dispatcher.router.filters();
     let mut watch = operator.watch("a/#").await.unwrap();
     operator
-        .publish(vec![message("a/b", "1", 0), message("b", "2", 0)])
+        .publish(vec![message("a/b", "1", 0), message("b", "2", 0)], None)
         .await;
     let seen = watch.next().await.unwrap();
     assert_eq!((seen.topic.as_str(), &seen.payload[..]), ("a/b", &b"1"[..]));
