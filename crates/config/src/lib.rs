@@ -542,6 +542,7 @@ impl Config {
     pub fn adopt(&mut self, new: &Self) {
         self.drain.adopt(&new.drain);
         self.limits.adopt(&new.limits);
+        self.tenants.adopt(&new.tenants);
         self.queues.adopt(&new.queues);
         self.streams.clone_from(&new.streams);
         self.integrations.clone_from(&new.integrations);

@@ -37,33 +37,43 @@ section! {
         without: WithoutTenant = WithoutTenant::Refuse;
         /// Connections of one tenant to one node. Further ones are refused with 0x97 (quota
         /// exceeded). 0: no limit.
+        #[marks(Reloadable)]
         connections_max: u32 = 0, 0 => 10_000_000;
         /// Sessions of one tenant in the whole cluster, counted and refused as for
         /// `limits.sessions_max`. 0: no limit.
+        #[marks(Reloadable)]
         sessions_max: u32 = 0, 0 => 100_000_000;
         /// Subscriptions of one tenant's connected clients on one node, including those of resumed
         /// sessions. Further ones are refused with 0x97 (quota exceeded) in SUBACK. Subscriptions
         /// that are still being stored do not count yet. 0: no limit.
+        #[marks(Reloadable)]
         subscriptions_max: u32 = 0, 0 => 100_000_000;
         /// Messages that one tenant's clients may publish per second on one node, with bursts of
         /// one second's worth. Above the limit, the node reads from the tenant's clients in turn,
         /// at this rate. 0: no limit.
+        #[marks(Reloadable)]
         publish_messages_per_second_max: u32 = 0, 0 => 10_000_000;
         /// Bytes that one tenant's clients may publish per second on one node, limited in the same
         /// way. 0B: no limit.
+        #[marks(Reloadable)]
         publish_bytes_per_second_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(64);
         /// Retained messages of one tenant in the whole cluster, counted and refused as for
         /// `limits.retained_messages_max`. It replaces `limits.retained_messages_per_user_max` for
         /// the clients of tenants. 0: no limit.
+        #[marks(Reloadable)]
         retained_messages_max: u32 = 0, 0 => 100_000_000;
         /// Bytes of retained messages of one tenant, in the same way. 0B: no limit.
+        #[marks(Reloadable)]
         retained_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
         /// Timers of one tenant in the whole cluster, as for `limits.timers_max`. 0: no limit.
+        #[marks(Reloadable)]
         timers_max: u32 = 0, 0 => 100_000_000;
         /// Bytes of the messages of one tenant's timers. 0B: no limit.
+        #[marks(Reloadable)]
         timer_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
         /// Different quotas for single tenants, by name: `{ acme = { connections_max = 500 } }`, or
         /// a section `[tenants.quotas.acme]`.
+        #[marks(Reloadable)]
         quotas: BTreeMap<String, TenantQuotas> = BTreeMap::new();
     }
 }
@@ -98,7 +108,8 @@ impl Tenants {
         !self.from.is_empty()
     }
 
-    /// The settings for one tenant: its own quotas where it has any, and the common ones otherwise.
+    /// The quotas of one tenant: its own where it has any, and the common ones otherwise. The other
+    /// keys have their defaults.
     pub fn of(&self, name: &str) -> Self {
         let own = self.quotas.get(name).cloned().unwrap_or_default();
         self.with(&own)
@@ -119,8 +130,7 @@ impl Tenants {
             retained_bytes_max: own.retained_bytes_max.unwrap_or(self.retained_bytes_max),
             timers_max: own.timers_max.unwrap_or(self.timers_max),
             timer_bytes_max: own.timer_bytes_max.unwrap_or(self.timer_bytes_max),
-            quotas: BTreeMap::new(),
-            ..self.clone()
+            ..Self::default()
         }
     }
 

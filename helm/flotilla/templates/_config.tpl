@@ -215,6 +215,17 @@ limits:
   - will_delay_max
   - keep_alive_max
   - connects_per_second_max
+tenants:
+  - connections_max
+  - sessions_max
+  - subscriptions_max
+  - publish_messages_per_second_max
+  - publish_bytes_per_second_max
+  - retained_messages_max
+  - retained_bytes_max
+  - timers_max
+  - timer_bytes_max
+  - quotas
 queues:
   - messages_max
   - bytes_max

@@ -386,7 +386,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             ),
             (
                 name.map(QuotaScope::Tenant),
-                tenant.map_or(0, |tenant| tenant.quotas.connections_max),
+                tenant.map_or(0, |tenant| tenant.quotas().connections_max),
                 Rejected::ConnectionsPerTenant,
                 "too many connections of this tenant",
             ),

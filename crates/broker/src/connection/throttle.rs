@@ -67,6 +67,13 @@ impl Throttle {
         self.bytes.change(bytes, now_ms * 1000);
     }
 
+    /// Follows a change of the tenant's rate limit. A pause may get shorter, but not longer.
+    pub(super) fn set_tenant(&mut self, tenant: Option<Arc<Tenant>>) {
+        let allowed_at_ms = tenant.as_ref().map_or(0, |tenant| tenant.allowed_at_ms());
+        self.tenant_allowed_at_ms = self.tenant_allowed_at_ms.min(allowed_at_ms);
+        self.tenant = tenant;
+    }
+
     /// Charges a published message. Returns the limit that pauses reading from now on; `None` if
     /// there is no pause, or it began earlier.
     #[inline]

@@ -116,7 +116,7 @@ fn quota_of_all(limits: &Limits) -> Quota {
 fn quota_of(tenant: &Tenant) -> Quota {
     Quota {
         measure: Measure::sessions(tenant.name()),
-        max: sessions(tenant.quotas.sessions_max.into()),
+        max: sessions(tenant.quotas().sessions_max.into()),
     }
 }
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use access::{NameSource, Principal};
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
 use cluster::Cluster;
 use cluster::proto::{Amount, TenantSettings};
-use config::{self, CertificateName, TenantSource, WithoutTenant};
+use config::{self, CertificateName, Section, TenantSource, WithoutTenant};
 use foldhash::HashMap;
 use mqtt_codec::{Limit, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
@@ -38,9 +38,9 @@ pub(crate) type Reason = &'static str;
 pub(crate) struct Tenant {
     pub(crate) space: TopicSpace,
     /// Quotas of this tenant: its own where it has any, and the common ones otherwise.
-    pub(crate) quotas: config::Tenants,
-    /// The publish rate limit that the tenant's clients on this node share, if there is one.
-    rate: Option<Mutex<Rate>>,
+    quotas: ArcSwap<config::Tenants>,
+    /// The publish rate limit that the tenant's clients on this node share.
+    rate: Mutex<Rate>,
     /// Subscriptions of the tenant's clients that are connected to this node.
     subscriptions: AtomicU64,
     /// Sessions requested by this node whose creation is not confirmed yet.
@@ -98,21 +98,30 @@ impl TopicBounds {
 
 impl Tenant {
     fn new(space: TopicSpace, quotas: config::Tenants) -> Self {
-        let messages = quotas.publish_messages_per_second_max;
-        let bytes = quotas.publish_bytes_per_second_max.get();
-        let rate = (messages > 0 || bytes > 0).then(|| {
-            Mutex::new(Rate {
-                messages: RateLimiter::new(messages.into(), BURST_US),
-                bytes: RateLimiter::new(bytes, BURST_US),
-            })
-        });
+        let rate = Rate {
+            messages: RateLimiter::new(quotas.publish_messages_per_second_max.into(), BURST_US),
+            bytes: RateLimiter::new(quotas.publish_bytes_per_second_max.get(), BURST_US),
+        };
         Self {
             space,
-            quotas,
-            rate,
+            quotas: ArcSwap::from_pointee(quotas),
+            rate: Mutex::new(rate),
             subscriptions: AtomicU64::new(0),
             pending_sessions: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn quotas(&self) -> Guard<Arc<config::Tenants>> {
+        self.quotas.load()
+    }
+
+    fn set_quotas(&self, quotas: config::Tenants, now_ms: u64) {
+        let mut rate = self.rate.lock();
+        let messages = quotas.publish_messages_per_second_max.into();
+        rate.messages.change(messages, now_ms * 1000);
+        rate.bytes
+            .change(quotas.publish_bytes_per_second_max.get(), now_ms * 1000);
+        self.quotas.store(Arc::new(quotas));
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -121,15 +130,16 @@ impl Tenant {
 
     /// The account for the tenant's retained messages and timers.
     pub(crate) fn owner(&self) -> Owner {
+        let quotas = self.quotas();
         Owner {
             name: format!("tenant:{}", self.name()),
-            messages_max: self.quotas.retained_messages_max.into(),
-            bytes_max: self.quotas.retained_bytes_max.get(),
+            messages_max: quotas.retained_messages_max.into(),
+            bytes_max: quotas.retained_bytes_max.get(),
             limit: Limited::RetainedPerTenant,
             timers_limit: Limited::TimersPerTenant,
             timers_max: Amount {
-                count: self.quotas.timers_max.into(),
-                bytes: self.quotas.timer_bytes_max.get(),
+                count: quotas.timers_max.into(),
+                bytes: quotas.timer_bytes_max.get(),
             },
         }
     }
@@ -137,20 +147,20 @@ impl Tenant {
     /// Whether one of its clients may add another subscription. `besides` is the number of
     /// subscriptions that the client is already adding.
     pub(crate) fn admits_subscription(&self, besides: usize) -> bool {
-        let max = u64::from(self.quotas.subscriptions_max);
+        let max = u64::from(self.quotas().subscriptions_max);
         max == 0 || self.subscriptions.load(Relaxed) + (besides as u64) < max
     }
 
     /// Whether the tenant has a limit on its publish rate.
     pub(crate) fn is_rate_limited(&self) -> bool {
-        self.rate.is_some()
+        let quotas = self.quotas();
+        quotas.publish_messages_per_second_max > 0 || quotas.publish_bytes_per_second_max.get() > 0
     }
 
     /// Records a published message. Returns the time in milliseconds at which it is paid off; its
     /// client waits until then. Clients thus take turns, and none is woken before it may continue.
     pub(crate) fn charge(&self, bytes: usize, now_ms: u64) -> u64 {
-        let Some(rate) = &self.rate else { return 0 };
-        let mut rate = rate.lock();
+        let mut rate = self.rate.lock();
         rate.messages.charge(1, now_ms * 1000);
         rate.bytes.charge(bytes as u64, now_ms * 1000);
         rate.allowed_at_ms()
@@ -159,7 +169,7 @@ impl Tenant {
     /// Time at which everything published so far is paid off. It also applies to new connections,
     /// so that reconnecting does not reset the rate limit.
     pub(crate) fn allowed_at_ms(&self) -> u64 {
-        self.rate.as_ref().map_or(0, |rate| rate.lock().allowed_at_ms())
+        self.rate.lock().allowed_at_ms()
     }
 
     /// Translates a client's message to the cluster's view. `last` caches the last translated
@@ -282,6 +292,19 @@ impl Tenants {
             && let Some(agreed) = cluster.tenants()
         {
             self.adopt(&agreed);
+        }
+    }
+
+    /// Applies reloaded quotas, also to the tenants that have clients.
+    pub(crate) fn set_quotas(&self, new: &config::Tenants, now_ms: u64) {
+        // `follow` also replaces the configuration.
+        let _following = self.generation.lock();
+        let mut config = config::Tenants::clone(&self.config.load());
+        config.adopt(new);
+        let config = Arc::new(config);
+        self.config.store(Arc::clone(&config));
+        for (name, tenant) in &self.known.lock().by_name {
+            tenant.set_quotas(config.of(name), now_ms);
         }
     }
 

@@ -176,6 +176,7 @@ impl Node {
             .accepts
             .lock()
             .change(per_second, self.steady_ms() * 1000);
+        self.quotas.tenants.set_quotas(&config.tenants, self.steady_ms());
         self.live.store(Arc::new(ReloadableSettings::of(&config)));
     }
 

@@ -27,6 +27,7 @@ use tokio::sync::oneshot;
 use crate::limits::overload::Level;
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
+use crate::limits::tenants::Tenant;
 use crate::node::Node;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{login_of, to_owned, to_stored};
@@ -121,6 +122,11 @@ fn publish_rates(node: &Node) -> (u64, u64) {
     )
 }
 
+fn rate_limited_tenant(client: &Client) -> Option<Arc<Tenant>> {
+    let tenant = client.access.tenant.as_ref();
+    tenant.filter(|tenant| tenant.is_rate_limited()).cloned()
+}
+
 impl Publishing {
     /// `debt` is the part of its rate limits that the client's previous connection has used up.
     pub(super) fn new(
@@ -130,11 +136,7 @@ impl Publishing {
         will_topic: Option<&TopicName>,
     ) -> Self {
         let (messages, bytes) = publish_rates(&client.node);
-        let tenant = client
-            .access
-            .tenant
-            .clone()
-            .filter(|tenant| tenant.is_rate_limited());
+        let tenant = rate_limited_tenant(client);
         let is_limited = messages > 0 || bytes > 0 || tenant.is_some();
         let throttle = is_limited.then(|| {
             let mut throttle = Throttle::new(messages, bytes, tenant);
@@ -169,8 +171,10 @@ impl Publishing {
 
     pub(super) fn reload_limits(&mut self, client: &Client) {
         let (messages, bytes) = publish_rates(&client.node);
-        if let Some(throttle) = self.throttle(messages > 0 || bytes > 0) {
+        let tenant = rate_limited_tenant(client);
+        if let Some(throttle) = self.throttle(messages > 0 || bytes > 0 || tenant.is_some()) {
             throttle.change(messages, bytes, client.steady);
+            throttle.set_tenant(tenant);
         }
     }
 
