@@ -28,6 +28,9 @@ pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
 }
 
 fn differences(comparison: &ConfigComparison) -> String {
+    if let [only] = &comparison.nodes[..] {
+        return format!("there is no other node to compare {} with\n", plain(only));
+    }
     if comparison.differences.is_empty() {
         return format!(
             "the same settings are in use on: {}\n",

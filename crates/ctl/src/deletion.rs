@@ -67,9 +67,12 @@ pub(super) fn sessions(
     let mut deleted = 0;
     let mut queued = 0;
     let mut unknown_age = 0;
+    let mut similar = None;
     let list = format!("clients?connected=false&filter={}", escaped(prefix));
     let is_complete = for_each_page(ctl, &list, |mut page: Vec<ClientView>| {
         // The list's filter matches any part of a client id.
+        let other = page.iter().find(|one| !one.client_id.starts_with(prefix));
+        similar = similar.take().or(other.map(|one| one.client_id.clone()));
         page.retain(|one| one.client_id.starts_with(prefix));
         if let Some(age_min) = offline_for {
             unknown_age += page.iter().filter(|one| age(one).is_none()).count();
@@ -84,6 +87,12 @@ pub(super) fn sessions(
         deleted += delete_sessions(ctl, client_ids)?;
         Ok(())
     })?;
+    if let Some(similar) = similar.filter(|_| matched == 0) {
+        eprintln!(
+            "no session matches. The prefix has to begin the id, unlike in {}",
+            plain(&similar)
+        );
+    }
     if unknown_age > 0 {
         eprintln!(
             "{unknown_age} sessions skipped, since their age is unknown: select them by --prefix alone"

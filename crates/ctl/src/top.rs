@@ -9,6 +9,9 @@ use terminal::{cell, span, table};
 use super::Ctl;
 use super::list::print_notes;
 
+/// A longer name would make all rows of its table too wide. JSON has it in full.
+const NAME_CHARACTERS_MAX: usize = 100;
+
 #[derive(Debug, Args)]
 pub(crate) struct TopFlags {
     /// The measure to sort by.
@@ -49,7 +52,7 @@ fn ranking_table(title: &str, ranking: &Ranking) -> String {
             if one.name.is_empty() {
                 "(HTTP API)".to_owned()
             } else {
-                cell(&one.name)
+                shortened(&one.name)
             },
             cell(&one.messages),
             share(one.messages, ranking.messages),
@@ -58,4 +61,12 @@ fn ranking_table(title: &str, ranking: &Ranking) -> String {
         ]
     });
     table([title, "MESSAGES", "SHARE", "BYTES", "SHARE"], rows.collect())
+}
+
+fn shortened(name: &String) -> String {
+    let mut text = cell(name);
+    if let Some((end, _)) = text.char_indices().nth(NAME_CHARACTERS_MAX) {
+        text.replace_range(end.., "…");
+    }
+    text
 }

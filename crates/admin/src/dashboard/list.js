@@ -14,6 +14,11 @@ const REQUESTS_MAX = 50;
 /// Time after which a search shows what it has found so far.
 const SEARCH_MS = 4000;
 
+/// Removes the blanks around a search, except from a branch of topics, whose name may have some.
+export function trimmed(filter) {
+  return filter.endsWith('/') ? filter : filter.trim();
+}
+
 export class List {
   #options;
   #rows = h('div', {}, h('div', { class: 'empty' }, 'Loading…'));
@@ -54,7 +59,7 @@ export class List {
 
   #query() {
     const query = Object.fromEntries(new FormData(this.form));
-    return { ...query, filter: query.filter?.trim() };
+    return { ...query, filter: query.filter && trimmed(query.filter) };
   }
 
   #reloadAfter(delay) {

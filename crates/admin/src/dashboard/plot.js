@@ -129,7 +129,8 @@ function timeAxis({ from, to }, { width, height, x }) {
 }
 
 function bandLegend(incidents) {
-  const severities = new Map(incidents.map(({ title, severity }) => [title, severity]));
+  const noticesLast = incidents.toSorted((one, other) => (one.severity === 'notice') - (other.severity === 'notice'));
+  const severities = new Map(noticesLast.map(({ title, severity }) => [title, severity]));
   const entry = ([title, severity]) => h('span', {}, h('i', { class: severity }), title);
   const more = severities.size - LEGEND_MAX;
   return [[...severities].slice(0, LEGEND_MAX).map(entry), more > 0 && h('span', {}, `and ${more} more`)];

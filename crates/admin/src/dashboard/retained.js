@@ -4,7 +4,7 @@ import { ask, newestOnly } from './api.js';
 import { dialog } from './dialog.js';
 import { h, show, update } from './dom.js';
 import { bytes, counted, exactTime, expiry, whole } from './format.js';
-import { List } from './list.js';
+import { List, trimmed } from './list.js';
 import { mayWrite } from './live.js';
 import { preview, watchCard } from './watch.js';
 import {
@@ -31,7 +31,7 @@ const BATCH = 1000;
 export function retained(page, query) {
   const [trail, chosen] = [h('nav', { class: 'trail', 'aria-label': 'Branch' }), h('div', { class: 'optional' })];
   const search = searchField('A branch or filter: site/7, +/7/#', query.filter);
-  const searched = () => search.querySelector('input').value.trim();
+  const searched = () => trimmed(search.querySelector('input').value);
   const watching = watchCard(() => (hasWildcards(searched()) ? searched() : `${asPrefix(searched())}#`));
   const newest = newestOnly();
   const remove = (branch) => deleteBranch(branch).then(list.reload);
@@ -92,8 +92,8 @@ function columns(open, remove) {
   const ofMessage = (content) => (item) => messageOf(item) && content(messageOf(item));
   const name = (item) =>
     messageOf(item)
-      ? h('button', { class: 'link mono', onclick: reporting(() => open(item.topic)) }, item.topic)
-      : link(h('strong', { class: 'mono' }, item.topic), 'retained', { filter: item.topic });
+      ? h('button', { class: 'link mono blanks', onclick: reporting(() => open(item.topic)) }, item.topic)
+      : link(h('strong', { class: 'mono blanks' }, item.topic), 'retained', { filter: item.topic });
   const below = (item) => (messageOf(item) ? 0 : item.count);
   const storedAt = (item) => messageOf(item)?.stored_at_ms ?? 0;
   const removal = (item) => !messageOf(item) && iconButton('remove', `Delete ${item.topic}`, () => remove(item));
@@ -115,22 +115,30 @@ async function deleteBranch({ topic, count }) {
   if (count > items.length) lines.push(`and ${whole(count - items.length)} more`);
   return dialog({
     title: `Delete ${counted(count, 'retained message')}?`,
-    text: `This deletes all below ${topic} on all nodes. Subscribers are not notified. It cannot be undone.`,
+    text: `This deletes all below "${topic}" on all nodes. Subscribers are not notified. It cannot be undone.`,
     content: h('pre', { class: 'w6' }, lines.join('\n')),
     verb: 'Delete the branch',
     danger: true,
     async submit() {
-      let [deleted, after] = [0, ''];
-      do {
-        const found = await ask('retained', { query: { filter, after, limit: BATCH } });
-        const messages = found.items.map((one) => ({ topic: one.topic }));
-        if (messages.length) await ask('retained', { method: 'POST', body: { messages } });
-        deleted += messages.length;
-        after = found.next;
-      } while (after);
-      return `Deleted ${counted(deleted, 'retained message')}`;
+      const messages = await messagesUpTo(filter, count);
+      for (let start = 0; start < messages.length; start += BATCH)
+        await ask('retained', { method: 'POST', body: { messages: messages.slice(start, start + BATCH) } });
+      return `Deleted ${counted(messages.length, 'retained message')}`;
     },
   });
+}
+
+/// The topics that match a filter. Fails if there are more than the operator has confirmed.
+async function messagesUpTo(filter, count) {
+  const messages = [];
+  let after = '';
+  do {
+    const found = await ask('retained', { query: { filter, after, limit: BATCH } });
+    messages.push(...found.items.map(({ topic }) => ({ topic })));
+    if (messages.length > count) throw new Error('The branch has grown since this preview. Nothing was deleted.');
+    after = found.next;
+  } while (after);
+  return messages;
 }
 
 function messageCard(message, remove) {

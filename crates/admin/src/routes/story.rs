@@ -11,6 +11,7 @@ use utoipa_axum::routes;
 use super::Routes;
 use super::clients::disconnect_view;
 use super::streams::dead_letters_of;
+use super::tree::tenant_advice;
 use crate::http::{Json, Reply};
 use crate::node::{MemberNames, ThisNode};
 
@@ -40,9 +41,12 @@ async fn client_story(this: ThisNode, Path(client): Path<String>) -> Reply<Story
     connections.sort_by_key(|one| (Reverse(one.epoch), one.began_ms.is_none()));
     connections.dedup_by_key(|one| one.epoch);
     connections.truncate(STORY_CONNECTIONS);
-    let mut notes = names.silence_notes(silent, "the connections that ended there");
+    let mut notes = names.silence_or_age_notes(silent, "the connections that ended there");
     if !is_complete {
         notes.push("There may be more dead letters: search those of each group by publisher.".to_owned());
+    }
+    if connections.is_empty() && !client.contains('/') {
+        notes.extend(tenant_advice(&this.config));
     }
     let views = connections.into_iter().map(|one| view(&operator, &names, one));
     Ok(Json(Story {

@@ -136,7 +136,8 @@ async fn without_tenant(operator: &Operator, filters: &[String]) -> Vec<String> 
         if !first.is_some_and(|session| session.client.starts_with(&query.behind)) {
             warnings.push(format!(
                 "`{filter}` may match nothing: no connection or session belongs to a tenant `{tenant}`. \
-                 Write `TENANT/{filter}` for one tenant, or `+/{filter}` for all"
+                 If that is not a tenant's name, write `TENANT/{filter}` for one tenant, or \
+                 `+/{filter}` for all"
             ));
         }
     }

@@ -39,7 +39,7 @@ async fn top(this: ThisNode, Query(query): Query<TopQuery>) -> Reply<Top> {
         publishers: rank(|top| &top.publishers),
         topics: rank(|top| &top.topics),
         receivers: rank(|top| &top.receivers),
-        notes: MemberNames::of(&operator).silence_notes(silent, "its messages"),
+        notes: MemberNames::of(&operator).silence_or_age_notes(silent, "its messages"),
     }))
 }
 

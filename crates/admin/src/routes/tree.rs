@@ -72,8 +72,10 @@ pub(super) async fn nothing_matches(operator: &Operator, config: &Config, filter
     format!("No retained message matches `{filter}`. {advice}")
 }
 
-fn tenant_advice(config: &Config) -> Option<String> {
-    let advice = "The topics of a tenant begin with its name, as in `acme/site/7`.";
+/// Advice for a name that matches nothing, if the cluster has tenants.
+pub(super) fn tenant_advice(config: &Config) -> Option<String> {
+    let advice = "The topics and client ids of a tenant begin with its name, as in `acme/site/7`, and its `$` \
+                  topics with `$tenant/acme/`.";
     config.tenants.is_on().then(|| advice.to_owned())
 }
 

@@ -76,8 +76,11 @@ impl Ops {
     pub async fn compare_settings(&self, census: &Census) -> Arc<Comparison> {
         let known = self.settings.lock().digests.clone();
         let digests = census.members.iter();
+        // A census that has passed through an older node has no digests.
         let changed = digests
+            .filter(|(node, _)| *node != self.local.id)
             .filter_map(|(node, numbers)| Some((*node, numbers.as_ref()?.settings_digest)))
+            .chain([(self.local.id, self.settings_digest())])
             .filter(|(node, digest)| *digest != 0 && known.get(node) != Some(digest));
         let question = Question::Settings(AskSettings {});
         let asked = changed.map(async |(node, digest)| {

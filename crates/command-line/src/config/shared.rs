@@ -89,6 +89,9 @@ fn of_files(key: &Key, paths: &Value) -> (String, u32) {
             line.truncate(line.find(':').unwrap_or(0));
         }
     }
+    if key.is(Mark::PublicFile) {
+        lines = lines.iter().map(|line| with_single_blanks(line)).collect();
+    }
     let is_secret = !key.is(Mark::PublicFile) && !key.is(Mark::PasswordFile);
     (
         format!("a file, {unit}: {}", lines.len()),
@@ -110,6 +113,15 @@ fn lines_of(path: &Path) -> Vec<String> {
         .filter(|line| !line.starts_with('#'))
         .map(str::to_owned)
         .collect()
+}
+
+/// Undoes the alignment of columns. Blanks between double quotes belong to a name.
+fn with_single_blanks(line: &str) -> String {
+    let parts = line.split('"').enumerate().map(|(index, part)| match index % 2 {
+        0 => part.split_whitespace().collect::<Vec<_>>().join(" "),
+        _ => part.to_owned(),
+    });
+    parts.collect::<Vec<_>>().join("\"")
 }
 
 fn items(value: &Value) -> &[Value] {
@@ -160,6 +172,8 @@ mod tests {
             clean,
             rules("\u{feff}# new\r\ndeny publish a  \r\n\r\nallow all #")
         );
+        assert_eq!(clean, rules("  deny   publish\ta\nallow  all #"));
+        assert_ne!(rules("allow all \"a b\""), rules("allow all \"a  b\""));
         assert_ne!(clean, rules("allow all #\ndeny publish a\n"));
         let users = |content| shared("auth.password_file = FILE", content);
         assert_eq!(users("ida:old\nmax:old\n"), users("max:new\nida:old\n"));

@@ -77,7 +77,7 @@ async fn ban(
     info!(target: "audit", event = "ban added", kind = request.kind, value = ?shown_user(&request.value),
         reason = ?request.reason, duration_s = request.duration_s);
     if matches_nobody {
-        let advice = if this.config.tenants.is_on() {
+        let advice = if this.config.tenants.is_on() && !request.value.contains('/') {
             "Write it with its tenant, as `flotilla ctl clients` does"
         } else {
             "`flotilla ctl clients` lists them"

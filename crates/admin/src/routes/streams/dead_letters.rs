@@ -58,7 +58,11 @@ async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> 
     let deadline = Instant::now() + PAGE_DURATION;
     let (items, next) =
         find_letters(&operator, &group, &search, start, limit_of(query.limit), deadline).await?;
-    Ok(Json(this.page(&operator, items, next)))
+    let mut page = this.page(&operator, items, next);
+    if page.items.is_empty() && query.after.is_empty() {
+        page.notes = search.advice(&group, &this.config);
+    }
+    Ok(Json(page))
 }
 
 /// The first dead letters of a publisher in all groups, and whether these are all.

@@ -74,7 +74,11 @@ async fn stored_messages(
     let has_more = readers.iter().any(|reader| reader.end() > reader.unread.start);
     let ends: Vec<String> = readers.iter().map(|reader| reader.end().to_string()).collect();
     let next = has_more.then(|| ends.join("-"));
-    Ok(Json(this.page(&operator, items, next)))
+    let mut page = this.page(&operator, items, next);
+    if page.items.is_empty() && query.after.is_empty() {
+        page.notes = search.advice(&stream, &this.config);
+    }
+    Ok(Json(page))
 }
 
 /// The offset in each partition before which the page begins.

@@ -3,13 +3,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use broker::config::TimeSpan;
-use cluster::proto::Publication;
+use broker::config::{Config, TimeSpan};
+use cluster::proto::{Publication, Stream};
 use mqtt_topic::{TopicFilter, TopicName};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::error::AdminError;
+use crate::routes::tree::tenant_advice;
 
 /// A page ends after this time, even if it is empty. The next one continues the search.
 pub(super) const PAGE_DURATION: Duration = Duration::from_millis(600);
@@ -54,6 +55,27 @@ impl Search {
         Ok(self)
     }
 
+    /// The likely reasons why the search has found nothing in a stream.
+    pub(super) fn advice(&self, stream: &Stream, config: &Config) -> Vec<String> {
+        let mut notes = Vec::new();
+        let topic = self.topic.as_ref().map(TopicFilter::as_str);
+        if let Some(topic) = topic
+            && !stream.filters.iter().any(|filter| may_overlap(filter, topic))
+        {
+            let filters = stream.filters.join("`, `");
+            notes.push(format!(
+                "`{topic}` is outside the filters that are stored here: `{filters}`."
+            ));
+        }
+        if topic.is_some_and(|topic| topic.contains('*')) {
+            notes.push("`*` is no wildcard: write `+` for one level, or `#` for the rest.".to_owned());
+        }
+        if topic.is_some() || self.publisher.is_some() {
+            notes.extend(tenant_advice(config));
+        }
+        notes
+    }
+
     pub(super) fn selects(&self, message: &Publication, stored_at_ms: u64) -> bool {
         let has_topic = |filter: &TopicFilter| {
             TopicName::parse(message.topic.as_str().into()).is_ok_and(|topic| filter.matches(&topic))
@@ -64,6 +86,18 @@ impl Search {
                 .as_ref()
                 .is_none_or(|wanted| *wanted == message.publisher)
             && self.topic.as_ref().is_none_or(has_topic)
+    }
+}
+
+/// Whether two filters can match the same topic, apart from the rule for a leading `$`.
+fn may_overlap(one: &str, other: &str) -> bool {
+    let (mut ones, mut others) = (one.split('/'), other.split('/'));
+    loop {
+        match (ones.next(), others.next()) {
+            (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
+            (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
+            _ => return false,
+        }
     }
 }
 
