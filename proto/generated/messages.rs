@@ -61,7 +61,7 @@ pub struct RulesChange {
 pub struct Ban {
     #[prost(enumeration = "BanKind", tag = "1")]
     pub kind: i32,
-    /// A client id, a user name, an address, or a CIDR block without host bits.
+    /// A client id, a user name, a tenant, an address, or a CIDR block without host bits.
     #[prost(string, tag = "2")]
     pub value: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -119,6 +119,8 @@ pub enum BanKind {
     Client = 0,
     User = 1,
     Address = 2,
+    /// All clients of a tenant. Since protocol 8.
+    Tenant = 3,
 }
 impl BanKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -130,6 +132,7 @@ impl BanKind {
             Self::Client => "BAN_KIND_CLIENT",
             Self::User => "BAN_KIND_USER",
             Self::Address => "BAN_KIND_ADDRESS",
+            Self::Tenant => "BAN_KIND_TENANT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -138,6 +141,7 @@ impl BanKind {
             "BAN_KIND_CLIENT" => Some(Self::Client),
             "BAN_KIND_USER" => Some(Self::User),
             "BAN_KIND_ADDRESS" => Some(Self::Address),
+            "BAN_KIND_TENANT" => Some(Self::Tenant),
             _ => None,
         }
     }
@@ -2552,7 +2556,7 @@ pub struct Inspect {
     pub shard: u32,
     #[prost(
         oneof = "inspect::Question",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub question: ::core::option::Option<inspect::Question>,
 }
@@ -2612,7 +2616,48 @@ pub mod inspect {
         Top(super::TopQuery),
         #[prost(message, tag = "22")]
         Settings(super::AskSettings),
+        /// What tenants store in the shard. Since protocol 8.
+        #[prost(message, tag = "23")]
+        TenantsStored(super::TenantQuery),
+        /// The connections and traffic of tenants on the node. Ignores `shard`. Since protocol 8.
+        #[prost(message, tag = "24")]
+        TenantsTraffic(super::TenantQuery),
     }
+}
+/// Lists tenants by name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TenantQuery {
+    /// The lowest name that the list may have.
+    #[prost(string, tag = "1")]
+    pub first: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub limit: u64,
+    /// A shard answers only once all that is in its outbox now has been published.
+    #[prost(bool, tag = "3")]
+    pub awaits_outbox: bool,
+}
+/// A shard's or a node's part of what a tenant uses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TenantUsage {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub sessions: u64,
+    #[prost(message, optional, tag = "3")]
+    pub queued: ::core::option::Option<Amount>,
+    #[prost(message, optional, tag = "4")]
+    pub retained: ::core::option::Option<Amount>,
+    #[prost(message, optional, tag = "5")]
+    pub timers: ::core::option::Option<Amount>,
+    #[prost(uint64, tag = "6")]
+    pub connections: u64,
+    /// Since the node's start. The bytes are those of payloads.
+    #[prost(message, optional, tag = "7")]
+    pub published: ::core::option::Option<Amount>,
+    #[prost(message, optional, tag = "8")]
+    pub sent: ::core::option::Option<Amount>,
+    #[prost(uint64, tag = "9")]
+    pub refusals: u64,
 }
 /// Lists one level of the tree of retained topics, in order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2930,6 +2975,8 @@ pub struct Inspected {
     pub top: ::core::option::Option<::prost::alloc::boxed::Box<Top>>,
     #[prost(message, optional, boxed, tag = "23")]
     pub settings: ::core::option::Option<::prost::alloc::boxed::Box<SharedSettings>>,
+    #[prost(message, repeated, tag = "24")]
+    pub tenants: ::prost::alloc::vec::Vec<TenantUsage>,
 }
 /// A session's will, without its payload.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

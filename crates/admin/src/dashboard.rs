@@ -56,6 +56,7 @@ const FILES: &[(&str, &str, &str)] = files!(
     "stored.js" => JAVASCRIPT,
     "story.js" => JAVASCRIPT,
     "streams.js" => JAVASCRIPT,
+    "tenants.js" => JAVASCRIPT,
     "theme.js" => JAVASCRIPT,
     "timers.js" => JAVASCRIPT,
     "top.js" => JAVASCRIPT,

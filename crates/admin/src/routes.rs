@@ -16,6 +16,8 @@ mod saved;
 mod sessions;
 mod story;
 mod streams;
+mod tenant_metrics;
+mod tenants;
 mod timers;
 mod top;
 mod topics;
@@ -57,6 +59,8 @@ pub(crate) fn all() -> Routes {
         sessions::routes(),
         story::routes(),
         streams::routes(),
+        tenant_metrics::routes(),
+        tenants::routes(),
         timers::routes(),
         top::routes(),
         topics::routes(),

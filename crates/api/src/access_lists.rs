@@ -5,7 +5,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::ListPage;
 
-names!(BanKind: ["client", "user", "address"]);
+names!(BanKind: ["client", "user", "address", "tenant"]);
 
 /// A list that can be imported and exported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -280,10 +280,10 @@ pub struct BanQuery {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Ban)]
 pub struct BanView {
-    /// `client`, `user` or `address`.
+    /// `client`, `user`, `address`, or `tenant` for a suspension.
     #[schema(value_type = BanKind)]
     pub kind: String,
-    /// Client id, user name, address or CIDR block.
+    /// Client id, user name, tenant, address or CIDR block.
     pub value: String,
     /// The operator's reason. Clients do not get it.
     pub reason: String,
@@ -302,11 +302,11 @@ pub struct BanView {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct BanRequest {
-    /// `client`, `user` or `address`.
+    /// `client`, `user`, `address`, or `tenant` for a suspension.
     #[schema(value_type = BanKind)]
     #[param(value_type = BanKind, inline)]
     pub kind: String,
-    /// Client id, user name, address or CIDR block.
+    /// Client id, user name, tenant, address or CIDR block.
     pub value: String,
     /// The operator's reason.
     #[serde(default)]

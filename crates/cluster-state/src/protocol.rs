@@ -33,6 +33,8 @@ pub const GROUP_WINDOWS: u32 = 8;
 pub const RETAINED_DATES: u32 = 8;
 /// Waiting receipts and due timers take turns by tenant.
 pub const TURNS: u32 = 8;
+/// A tenant can be suspended, which is a ban of its own kind.
+pub const SUSPENSIONS: u32 = 8;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -18,6 +18,7 @@ use super::publish::PublishFlags;
 use super::rules::RulesCommand;
 use super::shares::SharesCommand;
 use super::streams::{StreamFlags, StreamsCommand};
+use super::tenants::{TenantFlags, TenantsCommand};
 use super::timers::{TimerFlags, TimersCommand};
 use super::top::TopFlags;
 use super::users::{GroupsCommand, UserFlags, UsersCommand};
@@ -146,6 +147,8 @@ pub(crate) enum CtlAbout {
     },
     /// Ban client ids, users and addresses, and list, lift, import and export bans.
     Bans(Noun<BanFlags, BansCommand>),
+    /// Tenants with their usage and quotas. Suspends and deletes them.
+    Tenants(Noun<TenantFlags, TenantsCommand>),
     /// Clear the cached answers of the login service on all nodes.
     ClearAuthCache,
     /// Who makes the traffic? Ranks the publishers, topics and receivers of the last minutes.

@@ -6,6 +6,7 @@ mod directory;
 pub(super) mod imported;
 mod once;
 pub(super) mod retained;
+pub(super) mod scope;
 mod timers;
 
 use std::os::unix::fs::PermissionsExt;
@@ -25,6 +26,7 @@ use super::backup_streams::status_of;
 use super::progress::Progress;
 use super::{Ctl, exit_code, sessions};
 use archive::{Archive, Section, SectionWriter};
+use scope::Scope;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -34,6 +36,9 @@ pub(crate) struct BackupFlags {
     /// newest COUNT.
     #[arg(long, value_name = "COUNT", requires = "path", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
+    /// Only what this tenant owns, without the access rules. Needs a file or standard output.
+    #[arg(long, value_name = "NAME", conflicts_with = "keep")]
+    tenant: Option<String>,
     #[command(flatten)]
     progress: ProgressFlag,
     /// The file, or an existing directory for a file named after the time. Default: standard
@@ -92,37 +97,32 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         flags.keep.is_none() || folder.is_some(),
         "--keep needs an existing directory, not a file"
     );
+    // There it would pass for the newest backup of the cluster.
+    ensure!(
+        flags.tenant.is_none() || folder.is_none(),
+        "--tenant needs the name of a file, not a directory"
+    );
+    let scope = Scope::of(ctl, flags.tenant.as_deref())?;
     let version = if timers::exist(ctl)? {
         archive::VERSION
     } else {
         archive::VERSION_WITHOUT_TIMERS
     };
-    let head = sessions::head(ctl, version)?;
+    let mut head = sessions::head(ctl, version)?;
+    if let Some(tenant) = &flags.tenant {
+        head["tenant"] = tenant.as_str().into();
+    }
     let is_old_node = is_old_node(ctl)?;
     let file = match folder {
         Some(folder) => Some(folder.join(directory::file_name(&head)?)),
         None => path.map(Path::to_owned),
     };
     file.as_deref().map(hide_from_others).transpose()?;
-    let progress = || Progress::new(flags.progress.progress);
     let mut writer = SectionWriter::start(BackupOutput::open(file.as_deref())?, &head)?;
     let mut parts = Vec::new();
     for section in Section::all_of(&head) {
-        let lines = writer.section();
-        match section {
-            Section::Timers => parts.push(timers::write(ctl, lines, progress())?),
-            Section::Rules => parts.push(access::write_rules(ctl, lines)?),
-            Section::Bans => parts.push(access::write_list(ctl, List::Bans, lines, progress())?),
-            Section::Users => parts.push(access::write_list(ctl, List::Users, lines, progress())?),
-            Section::Login => access::write_login(ctl, lines)?,
-            Section::Retained => {
-                parts.push(format!(
-                    "{} retained messages",
-                    retained::write(ctl, "", lines, progress())?
-                ));
-            }
-            Section::Sessions => parts.extend(sessions::write(ctl, lines, progress())?),
-        }
+        let progress = Progress::new(flags.progress.progress);
+        parts.extend(write_section(ctl, *section, &scope, writer.section(), progress)?);
     }
     writer.commit()?;
     let name = file.as_deref().unwrap_or(Path::new("standard output"));
@@ -136,6 +136,28 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         directory::delete_older(name, keep as usize)?;
     }
     Ok(exit_code(!is_old_node))
+}
+
+/// Returns descriptions of what it has written.
+fn write_section(
+    ctl: &Ctl<'_>,
+    section: Section,
+    scope: &Scope,
+    lines: &mut BackupOutput<'_>,
+    progress: Progress,
+) -> anyhow::Result<Vec<String>> {
+    Ok(match section {
+        Section::Timers => vec![timers::write(ctl, scope, lines, progress)?],
+        Section::Rules => vec![access::write_rules(ctl, scope, lines)?],
+        Section::Bans => vec![access::write_list(ctl, List::Bans, scope, lines, progress)?],
+        Section::Users => vec![access::write_list(ctl, List::Users, scope, lines, progress)?],
+        Section::Login => access::write_login(ctl, scope, lines).map(|()| Vec::new())?,
+        Section::Retained => {
+            let count = retained::write(ctl, &scope.filters(), lines, progress)?;
+            vec![format!("{count} retained messages")]
+        }
+        Section::Sessions => sessions::write(ctl, scope, lines, progress)?,
+    })
 }
 
 /// Whether the node takes an empty filter for `#`. The same versions lack this path.

@@ -41,6 +41,7 @@ mod sessions;
 mod shares;
 mod story;
 mod streams;
+mod tenants;
 mod timers;
 mod top;
 mod topics;
@@ -121,6 +122,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Groups(noun) => users::run_groups(&ctl, noun),
         CtlAbout::Rules { command } => rules::run(&ctl, command.as_ref()),
         CtlAbout::Bans(noun) => bans::run(&ctl, noun),
+        CtlAbout::Tenants(noun) => tenants::run(&ctl, noun),
         CtlAbout::Top(flags) => top::show(&ctl, flags),
         CtlAbout::Refusals(noun) => refusals::list(&ctl, noun.list_flags()),
         CtlAbout::Subscriptions(noun) => topics::subscriptions(&ctl, noun.list_flags()),

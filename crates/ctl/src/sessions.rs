@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::Ctl;
 use super::arguments::{ClientFlags, Noun, SessionsCommand};
 use super::backup::Outcome;
+use super::backup::scope::Scope;
 use super::backup_lines::{BackupLine, BackupLines};
 use super::backup_output::BackupOutput;
 use super::backup_pace::Pace;
@@ -46,7 +47,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
         }
         SessionsCommand::Backup { progress, file } => {
             let mut lines = BackupOutput::open(file.as_deref())?;
-            let written = write(ctl, &mut lines, Progress::new(progress.progress))?;
+            let written = write(ctl, &Scope::Cluster, &mut lines, Progress::new(progress.progress))?;
             lines.commit()?;
             written.iter().for_each(|part| eprintln!("{part} written"));
             Ok(ExitCode::SUCCESS)
@@ -96,10 +97,12 @@ fn end_of(sessions: &Count, streams: &StreamCount) -> Value {
 /// Writes a backup of sessions, streams and groups. Returns descriptions of its parts.
 pub(super) fn write(
     ctl: &Ctl<'_>,
+    scope: &Scope,
     lines: &mut BackupOutput<'_>,
     mut progress: Progress,
 ) -> anyhow::Result<Vec<String>> {
-    let definitions = backup_streams::definitions(ctl)?;
+    let mut definitions = backup_streams::definitions(ctl)?;
+    definitions.retain(|stream| scope.has_stream(&stream.name));
     let version = if definitions.is_empty() {
         VERSION_WITHOUT_STREAMS
     } else {
@@ -111,7 +114,7 @@ pub(super) fn write(
     for stream in declared {
         backup_streams::back_up(ctl, stream, lines, &mut streams, &mut progress)?;
     }
-    let count = write_sessions(ctl, lines, &mut progress)?;
+    let count = write_sessions(ctl, scope, lines, &mut progress)?;
     for group in undeclared {
         backup_streams::back_up(ctl, group, lines, &mut streams, &mut progress)?;
     }
@@ -175,6 +178,7 @@ pub(super) fn head_for(cluster_id: &Value, version: u64) -> anyhow::Result<Value
 
 fn write_sessions(
     ctl: &Ctl<'_>,
+    scope: &Scope,
     lines: &mut BackupOutput<'_>,
     progress: &mut Progress,
 ) -> anyhow::Result<Count> {
@@ -183,7 +187,9 @@ fn write_sessions(
     let mut written = Written::default();
     loop {
         let part: Value = ctl.get(&format!("/api/v1/sessions?after={}", escaped(&after)))?;
-        for line in items(&part) {
+        let is_wanted =
+            |line: &&Value| scope.has(&line.get("session").unwrap_or(&line["message"])["client_id"]);
+        for line in items(&part).iter().filter(is_wanted) {
             let mut line = line.clone();
             written.shorten(&mut line);
             lines.write_line(&line)?;

@@ -48,6 +48,24 @@ impl TopicSpace {
             .filter(|space| space.to_local_topic_text(text).is_some())
     }
 
+    /// The space that a stream or a shared subscription belongs to, by its global name.
+    pub fn of_stream(name: &str) -> Option<Self> {
+        match name.strip_prefix("$share/") {
+            Some(shared) => Self::containing(shared.split_once('/')?.1),
+            None => Self::containing(name),
+        }
+    }
+
+    /// The beginnings of all its global topics. Its client ids begin with the first.
+    pub fn prefixes(&self) -> [String; 2] {
+        [self.prefix.to_string(), format!("{DOLLAR_BRANCH}{}", self.prefix)]
+    }
+
+    /// Two filters that together match all its global topics.
+    pub fn filters(&self) -> [String; 2] {
+        self.prefixes().map(|prefix| prefix + "+/#")
+    }
+
     /// The name of the tenant.
     pub fn name(&self) -> &str {
         &self.prefix[..self.prefix.len() - 1]

@@ -19,6 +19,7 @@ import { settings } from './settings.js';
 import { streams } from './streams.js';
 import { themeSwitch } from './theme.js';
 import { timers } from './timers.js';
+import { tenants } from './tenants.js';
 import { top } from './top.js';
 import { users } from './users.js';
 import { banner, documentLink, hint, input, prose } from './widgets.js';
@@ -38,6 +39,7 @@ const SECTIONS = {
     ['timers', 'Timers', timers],
   ],
   Access: [
+    ['tenants', 'Tenants', tenants],
     ['users', 'Users', users],
     ['groups', 'User groups', groups],
     ['rules', 'Rules', rules],

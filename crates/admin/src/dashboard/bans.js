@@ -36,7 +36,7 @@ export function bans(page, query) {
     columns: [
       ['Banned', ({ kind, value }) => (kind === 'client' ? clientLink(value) : mono(value)), 'text'],
       ['Reason', (ban) => ban.reason, 'text wide'],
-      ['Kind', (ban) => KINDS[ban.kind], 'soft'],
+      ['Kind', (ban) => KINDS[ban.kind] ?? 'Tenant', 'soft'],
       ['Since', (ban) => dateAndTime(ban.since_ms), 'soft'],
       ['Expires', (ban) => expiry(ban.expires_in_s), 'soft'],
       mayWrite() && [

@@ -64,6 +64,7 @@ const ICONS = {
   clients: 'M9 3h6a2 2 0 0 1 2 2v14a2 2 0 0 1-2 2H9a2 2 0 0 1-2-2V5a2 2 0 0 1 2-2zM11 17.5h2',
   routes: 'M6 4v9a4 4 0 0 0 4 4h8M14 13l4 4-4 4M6 8h12M15 5l3 3-3 3',
   retained: 'M4 7l2-3h12l2 3v12a1 1 0 0 1-1 1H5a1 1 0 0 1-1-1zM4 8h16M10 12h4',
+  tenants: 'M4 20V5h9v15M13 10h7v10M3 20h18M7.5 9h2M7.5 13h2M16 14h1',
   top: 'M4 6h16M4 12h10M4 18h5',
   settings: 'M4 5h6v14H4zM14 5h6v14h-6zM6.5 9h1M6.5 13h1M16.5 9h1',
   timers: 'M12 6a7.5 7.5 0 1 0 0 15 7.5 7.5 0 0 0 0-15zM12 10v3.5l2.5 1.5M9.5 3h5',

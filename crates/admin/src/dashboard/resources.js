@@ -55,7 +55,7 @@ function room(view) {
 }
 
 export function roomTable({ cluster }) {
-  const column = (label, key) => [label, ({ node_id }) => room(numbersOf(node_id)?.resources?.[key])];
+  const column = (label, key) => [label, ({ node_id }) => room(numbersOf(node_id)?.resources?.[key]), 'text'];
   return table(
     [['Node', ({ node_id }) => nodeLink(node_id)], column('Disk', 'disk'), column('Memory', 'memory')],
     cluster.members,

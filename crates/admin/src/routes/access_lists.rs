@@ -5,6 +5,8 @@ mod bans;
 mod preview;
 mod retire;
 mod rules;
+mod tenant_deletion;
+mod tenants;
 mod timers;
 mod transfer;
 mod users;
@@ -16,10 +18,12 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::response::NoContent;
 use cluster::access::{ChangeError, refusal};
-use cluster::proto::ChangeAccess;
+use cluster::proto::{BanKind, ChangeAccess};
 use cluster::{Clock, Cluster, protocol};
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
+
+pub(super) use bans::ban_view;
 
 use super::Routes;
 use super::warned::Warned;
@@ -38,7 +42,11 @@ type Changed = Result<Warned<NoContent>, AdminError>;
 
 pub(super) fn routes() -> Routes {
     let lists = users::routes().merge(rules::routes()).merge(bans::routes());
-    lists.merge(transfer::routes()).merge(retire::routes())
+    let tenants = tenants::routes().merge(tenant_deletion::routes());
+    lists
+        .merge(tenants)
+        .merge(transfer::routes())
+        .merge(retire::routes())
 }
 
 /// Extractor for the stored lists.
@@ -142,6 +150,12 @@ impl Lists {
     async fn propose(&self, mut change: ChangeAccess) -> Result<(), AdminError> {
         if let Some(rules) = &change.rules {
             self.check_readable(rules.text())?;
+        }
+        if change.bans.iter().any(|ban| ban.kind() == BanKind::Tenant)
+            && !self.cluster.shards().uses_protocol(protocol::SUSPENSIONS)
+        {
+            let reason = "suspending a tenant needs version 0.6.0 on all nodes: finish the upgrade first";
+            return Err(AdminError::Conflict(reason.to_owned()));
         }
         change.request = rand::random();
         self.cluster

@@ -7,8 +7,25 @@ use cluster::proto::{Ban, BanKind};
 use cluster::{Clock, Cluster, shown_user};
 
 /// Describes the ban in force for this address, user or client id, for operators. The client id
-/// includes the tenant.
+/// includes the tenant, which may be suspended.
 pub(crate) fn find(
+    cluster: &Cluster,
+    address: Option<IpAddr>,
+    user: Option<&str>,
+    client: Option<&str>,
+) -> Option<String> {
+    find_own(cluster, address, user, client).or_else(|| suspension(cluster, client?))
+}
+
+fn suspension(cluster: &Cluster, client: &str) -> Option<String> {
+    let (tenant, _) = client.split_once('/')?;
+    let now_ms = cluster.clock().now_ms();
+    let ban = cluster.read_access(|state| state.bans().get(BanKind::Tenant, tenant, now_ms).map(describe));
+    ban.filter(|_| cluster.has_tenants())
+}
+
+/// Like `find`, without the suspension of a tenant. That keeps its data, such as timers.
+pub(crate) fn find_own(
     cluster: &Cluster,
     address: Option<IpAddr>,
     user: Option<&str>,
@@ -32,13 +49,14 @@ pub(crate) fn find(
 }
 
 fn describe(ban: &Ban) -> String {
-    let target = match ban.kind() {
-        BanKind::Client => "the client id",
-        BanKind::User => "the user",
-        BanKind::Address => &ban.value,
+    let fact = match ban.kind() {
+        BanKind::Client => "the client id is banned".to_owned(),
+        BanKind::User => "the user is banned".to_owned(),
+        BanKind::Address => format!("{} is banned", ban.value),
+        BanKind::Tenant => "the tenant is suspended".to_owned(),
     };
     match ban.reason.as_str() {
-        "" => format!("{target} is banned"),
-        reason => format!("{target} is banned: {reason}"),
+        "" => fact,
+        reason => format!("{fact}: {reason}"),
     }
 }

@@ -5,8 +5,8 @@
 //! `acme/lamp/1`. A name "enters" that view on its way from a client, and "leaves" it on its way to
 //! one. Clients of a tenant never see the prefix, or another tenant's topics.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use access::{NameSource, Principal};
 use arc_swap::{ArcSwap, Guard};
@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use crate::limits::rate_limiter::RateLimiter;
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
+use crate::observe::tenant_counts::{TenantCount, TenantCounts};
 
 /// Burst of a tenant's publish rate limits: the volume of one second may arrive at once.
 const BURST_US: u64 = 1_000_000;
@@ -45,6 +46,8 @@ pub(crate) struct Tenant {
     subscriptions: AtomicU64,
     /// Sessions requested by this node whose creation is not confirmed yet.
     pub(crate) pending_sessions: AtomicU64,
+    /// Its traffic, once a client has had any.
+    count: OnceLock<Arc<TenantCount>>,
 }
 
 /// A subscription that counts for a tenant until this is dropped.
@@ -108,11 +111,16 @@ impl Tenant {
             rate: Mutex::new(rate),
             subscriptions: AtomicU64::new(0),
             pending_sessions: AtomicU64::new(0),
+            count: OnceLock::new(),
         }
     }
 
     pub(crate) fn quotas(&self) -> Guard<Arc<config::Tenants>> {
         self.quotas.load()
+    }
+
+    pub(crate) fn count(&self, counts: &TenantCounts) -> &TenantCount {
+        self.count.get_or_init(|| counts.of(self.name()))
     }
 
     fn set_quotas(&self, quotas: config::Tenants, now_ms: u64) {
@@ -410,6 +418,11 @@ impl Tenants {
     /// Whether a client id in the cluster's view belongs to a tenant's client.
     pub(crate) fn is_of_a_tenant(&self, client: &str) -> bool {
         self.is_on() && client.contains('/')
+    }
+
+    /// The settings in force.
+    pub(crate) fn config(&self) -> Arc<config::Tenants> {
+        self.config.load_full()
     }
 
     pub(crate) fn is_on(&self) -> bool {

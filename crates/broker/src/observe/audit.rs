@@ -19,6 +19,7 @@ use crate::observe::drops::Loss;
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::{Refusals, Refused};
 use crate::observe::stories::Stories;
+use crate::observe::tenant_counts::TenantCounts;
 use crate::observe::trace::Traces;
 
 /// Average interval between log lines about denials, and between those about refused connections.
@@ -39,6 +40,7 @@ pub(crate) struct Audit {
     metrics: Arc<Metrics>,
     pub(crate) refusals: Refusals,
     pub(crate) stories: Stories,
+    pub(crate) tenants: TenantCounts,
     pub(crate) ending_certificates: EndingCertificates,
     pub(crate) traces: Arc<Traces>,
     /// The alarm conditions that this node's metrics currently meet.
@@ -63,6 +65,7 @@ impl Audit {
         Self {
             refusals: Refusals::new(Arc::clone(&clock)),
             stories: Stories::new(clock.now_ms()),
+            tenants: TenantCounts::default(),
             traces: Arc::new(Traces::new(metrics.trace_lines_lost.clone())),
             conditions: Mutex::default(),
             ending_certificates: EndingCertificates::default(),
@@ -93,6 +96,7 @@ impl Audit {
     /// Stores a refusal, and adds it to the traces of its client or topic.
     pub(crate) fn refused(&self, refused: Refused) {
         self.traces.refused(&refused, self.clock.now_ms());
+        self.tenants.refused(&refused.client_id);
         self.refusals.note(refused);
     }
 

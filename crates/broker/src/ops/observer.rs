@@ -251,6 +251,13 @@ impl Observer for NodeObserver {
         })
     }
 
+    fn tenants(&self, query: &proto::TenantQuery) -> Vec<proto::TenantUsage> {
+        let node = self.node.get().and_then(Weak::upgrade);
+        node.map_or_else(Vec::new, |node| {
+            operator::tenant_traffic(&node, &query.first, query.limit as usize)
+        })
+    }
+
     fn slowest(&self, limit: usize) -> Vec<proto::SlowSubscriber> {
         self.registry.slowest(limit)
     }

@@ -7,6 +7,7 @@ mod receipts;
 mod sessions;
 mod streams;
 mod subscriptions;
+mod tenants;
 mod timers;
 mod topics;
 mod trace;
@@ -36,6 +37,7 @@ pub use crate::node::drain::DrainPhase;
 pub use crate::observe::cause::Cause;
 pub use crate::observe::refusals::Refused;
 pub use crate::observe::stories::STORY_CONNECTIONS;
+pub use crate::observe::tenant_counts::COUNTED_TENANTS_MAX;
 pub use crate::observe::top::TOP_MINUTES_MAX;
 pub use crate::observe::trace::Subject;
 pub use crate::ops::rebalance::Share;
@@ -45,6 +47,7 @@ pub use publish::{NewMessage, Outcome, Published};
 pub use receipts::{ReceiptTally, ReceiverState};
 pub use sessions::Restored;
 pub use subscriptions::ChangeError;
+pub(crate) use tenants::tenant_traffic;
 pub use topics::{
     AccessDecision, Explained, MatchingGroup, MatchingShard, Member, PublisherIdentity, Receiver,
 };

@@ -334,6 +334,17 @@ impl Registry {
         page.iter().map(ToString::to_string).collect()
     }
 
+    /// Sets the connections of tenants that are sorted by name.
+    pub(crate) fn count_connections(&self, tenants: &mut [cluster::proto::TenantUsage]) {
+        self.for_each(|connected| {
+            if let Some((name, _)) = connected.mailbox.client.split_once('/')
+                && let Ok(place) = tenants.binary_search_by(|tenant| tenant.name.as_str().cmp(name))
+            {
+                tenants[place].connections += 1;
+            }
+        });
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.len.load(Relaxed)
     }

@@ -53,6 +53,12 @@ impl Bans {
         in_force.map(|(key, ban)| (key.as_str(), ban))
     }
 
+    /// The bans of one kind that are in force, in order.
+    pub fn of_kind(&self, kind: BanKind, now_ms: u64) -> impl Iterator<Item = &Ban> {
+        let bans = self.after(&key(kind, ""), now_ms).map(|(_, ban)| ban);
+        bans.take_while(move |ban| ban.kind() == kind)
+    }
+
     fn ended(&self, now_ms: u64) -> impl Iterator<Item = &String> {
         let ended = self.ends.iter().take_while(move |(end, _)| *end <= now_ms);
         ended.map(|(_, key)| key)

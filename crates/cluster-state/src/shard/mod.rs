@@ -43,6 +43,7 @@ mod small_map;
 mod sources;
 mod subscribe;
 mod surplus;
+mod tenants;
 mod tick;
 mod timers;
 mod turns;

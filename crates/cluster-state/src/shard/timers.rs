@@ -17,6 +17,7 @@ use prost::Message;
 use super::connect::after;
 use super::messages::size_of;
 use super::sources::SourceCommand;
+use super::tenants::OWNER_PREFIX;
 use super::turns::{TenantKey, Turns};
 use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState, answer, record};
 use crate::encoding::{Changes, RestoreError, fault};
@@ -81,7 +82,7 @@ impl StoredTimer {
     /// The tenant in whose turn it fires.
     fn turn(&self) -> TenantKey {
         match self.tenant {
-            TenantKey::NONE => TenantKey::of(self.account.owner.strip_prefix("tenant:")),
+            TenantKey::NONE => TenantKey::of(self.account.owner.strip_prefix(OWNER_PREFIX)),
             named => named,
         }
     }
@@ -173,6 +174,14 @@ impl Timers {
             .get(&Account { owner, retain })
             .copied()
             .unwrap_or_default()
+    }
+
+    /// The owners of all accounts from this one on, in order.
+    pub(crate) fn owners_from(&self, owner: String) -> impl Iterator<Item = &str> {
+        let first = Arc::new(Account { owner, retain: false });
+        self.accounts
+            .range(first..)
+            .map(|(account, _)| account.owner.as_str())
     }
 
     pub(crate) fn messages(&self) -> impl Iterator<Item = MessageId> {

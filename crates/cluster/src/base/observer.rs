@@ -7,7 +7,7 @@
 use cluster_proto::{
     Author, ChangeSubscription, ClientSubscription, ClientsAt, ConnectionFacts, Epoch, ForwardMessage,
     NodeId, NodeNumbers, PastConnection, PollTrace, RefusalQuery, RetainedAnswer, RetainedMessage, ShardId,
-    ShareMember, SlowSubscriber, Story, SubscriptionQuery, Top, TracedEvents,
+    ShareMember, SlowSubscriber, Story, SubscriptionQuery, TenantQuery, TenantUsage, Top, TracedEvents,
 };
 use cluster_state::DropReceiver;
 use tokio::sync::oneshot;
@@ -160,6 +160,11 @@ pub trait Observer: Send + Sync + 'static {
     fn top(&self, minutes: u32) -> Top {
         let _ = minutes;
         Top::default()
+    }
+    /// The connections and traffic of the first tenants.
+    fn tenants(&self, query: &TenantQuery) -> Vec<TenantUsage> {
+        let _ = query;
+        Vec::new()
     }
     /// The connections for which the most bytes wait, the slowest first.
     fn slowest(&self, limit: usize) -> Vec<SlowSubscriber> {

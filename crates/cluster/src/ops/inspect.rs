@@ -11,6 +11,7 @@ mod refusals;
 mod replica;
 mod routes;
 mod share_members;
+mod tenants;
 mod timers;
 mod tree;
 

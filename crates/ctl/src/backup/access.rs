@@ -5,9 +5,10 @@ use access_lists::export::Export;
 use anyhow::Context;
 use api::{Format, List, RulesView, UserPage};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Outcome;
+use super::scope::Scope;
 use crate::Ctl;
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
@@ -46,15 +47,21 @@ fn describe(rules: Option<&Vec<String>>) -> String {
 }
 
 /// Returns a description of what it has written.
-pub(super) fn write_rules(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<String> {
-    let saved = SavedRules { rules: rules(ctl)? };
+pub(super) fn write_rules(
+    ctl: &Ctl<'_>,
+    scope: &Scope,
+    lines: &mut BackupOutput<'_>,
+) -> anyhow::Result<String> {
+    let saved = SavedRules {
+        rules: rules(ctl)?.filter(|_| scope.is_cluster()),
+    };
     lines.write_line(&json!(saved))?;
     Ok(describe(saved.rules.as_ref()))
 }
 
-pub(super) fn write_login(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<()> {
+pub(super) fn write_login(ctl: &Ctl<'_>, scope: &Scope, lines: &mut BackupOutput<'_>) -> anyhow::Result<()> {
     lines.write_line(&json!(SavedLogin {
-        login_required: is_login_required(ctl)?
+        login_required: scope.is_cluster() && is_login_required(ctl)?
     }))
 }
 
@@ -62,6 +69,7 @@ pub(super) fn write_login(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow
 pub(super) fn write_list(
     ctl: &Ctl<'_>,
     list: List,
+    scope: &Scope,
     lines: &mut BackupOutput<'_>,
     mut progress: Progress,
 ) -> anyhow::Result<String> {
@@ -69,10 +77,13 @@ pub(super) fn write_list(
     let mut export = Export::new(list, Format::Json);
     export.is_json_lines = true;
     while let Some(after) = export.wanted() {
-        let page = ctl.get(&format!(
+        let mut page: Value = ctl.get(&format!(
             "/api/v1/{name}?limit={BATCH}&hashes=true&after={}",
             escaped(after)
         ))?;
+        if let Some(entries) = page["items"].as_array_mut() {
+            entries.retain(|entry| scope.has_entry(entry));
+        }
         lines.write(&export.piece(&page)?)?;
         progress.update(|| format!("writing {name}: {}", export.count));
     }

@@ -191,8 +191,10 @@ impl Archive {
     pub(super) fn description(&self) -> String {
         let cluster = plain(self.head["cluster_id"].as_str().unwrap_or_default());
         let time = timestamp(&self.head).unwrap_or_default();
+        let tenant = self.head["tenant"].as_str();
+        let part = tenant.map_or_else(String::new, |name| format!("tenant {} of ", plain(name)));
         format!(
-            "{}: complete backup of cluster {cluster}, taken {time}",
+            "{}: complete backup of {part}cluster {cluster}, taken {time}",
             self.name
         )
     }

@@ -36,35 +36,35 @@ pub(crate) fn back_up(
     progress: Progress,
 ) -> anyhow::Result<ExitCode> {
     let mut lines = BackupOutput::open(file)?;
-    let count = write(ctl, filter, &mut lines, progress)?;
+    let count = write(ctl, &[filter.to_owned()], &mut lines, progress)?;
     lines.commit()?;
     eprintln!("{count} retained messages written");
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes the messages that match a filter, or all if it is empty. Returns their number.
+/// Writes the messages that match the filters. An empty one matches all. Returns their number.
 pub(super) fn write(
     ctl: &Ctl<'_>,
-    filter: &str,
+    filters: &[String],
     lines: &mut BackupOutput<'_>,
     mut progress: Progress,
 ) -> anyhow::Result<u64> {
-    let (mut count, mut after) = (0, String::new());
-    loop {
-        let query = format!(
-            "filter={}&after={}&limit={BATCH}&full=true",
-            escaped(filter),
-            escaped(&after)
-        );
-        let page: Value = ctl.get(&format!("/api/v1/retained?{query}"))?;
-        for message in items(&page) {
-            lines.write_line(message)?;
-            count += 1;
-        }
-        progress.update(|| format!("writing retained messages: {count}"));
-        match page["next"].as_str() {
-            Some(next) => next.clone_into(&mut after),
-            None => break,
+    let mut count = 0;
+    for filter in filters {
+        let mut next = Some(String::new());
+        while let Some(after) = next {
+            let query = format!(
+                "filter={}&after={}&limit={BATCH}&full=true",
+                escaped(filter),
+                escaped(&after)
+            );
+            let page: Value = ctl.get(&format!("/api/v1/retained?{query}"))?;
+            for message in items(&page) {
+                lines.write_line(message)?;
+                count += 1;
+            }
+            progress.update(|| format!("writing retained messages: {count}"));
+            next = page["next"].as_str().map(str::to_owned);
         }
     }
     progress.finish(|| format!("writing retained messages: {count}"));

@@ -7,6 +7,7 @@ use cluster_proto::lineage;
 use serde_json::{Value, json};
 
 use super::directory::format_time;
+use super::scope::Scope;
 use super::{Outcome, RestoreFlags};
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
@@ -30,16 +31,18 @@ pub(super) fn exist(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
     }
 }
 
-/// Writes all timers, and returns a description of them.
+/// Writes the timers of a scope, and returns a description of them.
 pub(super) fn write(
     ctl: &Ctl<'_>,
+    scope: &Scope,
     lines: &mut BackupOutput<'_>,
     mut progress: Progress,
 ) -> anyhow::Result<String> {
     let mut count = 0;
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let page: Page<Value> = ctl.get(&format!("{PATH}?after={}", escaped(&after)))?;
+        let mut page: Page<Value> = ctl.get(&format!("{PATH}?after={}", escaped(&after)))?;
+        page.items.retain(|timer| scope.has(&timer["topic"]));
         page.items.iter().try_for_each(|timer| lines.write_line(timer))?;
         count += page.items.len();
         progress.update(|| format!("writing timers: {count}"));

@@ -95,7 +95,7 @@ async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
     let ops = lists.cluster.ops();
     let name = &ban.value;
     match ban.kind() {
-        BanKind::Address => false,
+        BanKind::Address | BanKind::Tenant => false,
         BanKind::Client => matches!(ops.session(name, 0).await, Ok(None)),
         BanKind::User => {
             let is_in_file = lists
@@ -161,11 +161,11 @@ fn stored_forms(lists: &Lists, wanted: Ban) -> Vec<Ban> {
 pub(super) fn shown_value(ban: &Ban) -> Cow<'_, str> {
     match ban.kind() {
         BanKind::User => shown_user(&ban.value),
-        BanKind::Client | BanKind::Address => Cow::Borrowed(&ban.value),
+        BanKind::Client | BanKind::Address | BanKind::Tenant => Cow::Borrowed(&ban.value),
     }
 }
 
-fn ban_view(ban: &Ban, clock: &ClusterClock, now_ms: u64) -> BanView {
+pub(in crate::routes) fn ban_view(ban: &Ban, clock: &ClusterClock, now_ms: u64) -> BanView {
     BanView {
         kind: bans::kind_name(ban.kind()).to_owned(),
         value: shown_value(ban).into_owned(),

@@ -149,7 +149,7 @@ async fn retained_topics(operator: &Operator, filters: &[String]) -> Result<Vec<
     Ok(topics.into_iter().collect())
 }
 
-async fn delete_retained(operator: &Operator, topics: &[String]) -> Result<(), AdminError> {
+pub(super) async fn delete_retained(operator: &Operator, topics: &[String]) -> Result<(), AdminError> {
     let deletions = topics.iter().map(|topic| NewMessage {
         topic: topic.clone(),
         ..NewMessage::default()

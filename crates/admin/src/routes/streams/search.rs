@@ -10,6 +10,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::error::AdminError;
+use crate::routes::topics::may_overlap;
 use crate::routes::tree::tenant_advice;
 
 /// A page ends after this time, even if it is empty. The next one continues the search.
@@ -86,18 +87,6 @@ impl Search {
                 .as_ref()
                 .is_none_or(|wanted| *wanted == message.publisher)
             && self.topic.as_ref().is_none_or(has_topic)
-    }
-}
-
-/// Whether two filters can match the same topic, apart from the rule for a leading `$`.
-fn may_overlap(one: &str, other: &str) -> bool {
-    let (mut ones, mut others) = (one.split('/'), other.split('/'));
-    loop {
-        match (ones.next(), others.next()) {
-            (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
-            (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
-            _ => return false,
-        }
     }
 }
 

@@ -185,6 +185,10 @@ impl Client {
             let top = &self.node.metrics.top;
             top.sent(self.id(), sent, tally.sent.payload_bytes, self.steady);
         }
+        if let Some(tenant) = &self.access.tenant {
+            let count = tenant.count(&self.node.audit.tenants);
+            count.add(&tally.received, &tally.sent);
+        }
         self.node.metrics.traffic.count(|Sums { received, sent }| {
             received.add_packets(&tally.received_packets);
             received.add_flow(&tally.received, self.origin.transport);

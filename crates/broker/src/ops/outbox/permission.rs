@@ -105,7 +105,7 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
 fn may_fire(node: &Node, publisher: &str, user: &str) -> bool {
     let client = Some(publisher).filter(|name| !name.is_empty());
     let user = Some(user).filter(|name| !name.is_empty());
-    let is_banned = bans::find(&node.cluster, None, user, client).is_some();
+    let is_banned = bans::find_own(&node.cluster, None, user, client).is_some();
     if is_banned {
         node.metrics.lost(Loss::Banned, publisher, 1);
     }

@@ -155,6 +155,10 @@ impl Ops {
                 let top = self.observed(move |observer| observer.top(query.minutes)).await;
                 answer.top = Some(Box::new(top));
             }
+            Question::TenantsTraffic(query) => {
+                let query = query.clone();
+                answer.tenants = self.observed(move |observer| observer.tenants(&query)).await;
+            }
             Question::Settings(_) => answer.settings = Some(Box::new(self.shared_settings())),
             _ => return None,
         }
@@ -197,7 +201,9 @@ impl Ops {
                 Question::Timers(query) => self.timers_here(slot, query.clone()).await,
                 Question::LongestQueues(ranking) => longest_queues(slot, clamp_items(ranking.limit)).await,
                 Question::Level(query) => super::tree::level(slot, query).await,
+                Question::TenantsStored(query) => self.tenants_here(slot, query).await,
                 Question::Connected(_)
+                | Question::TenantsTraffic(_)
                 | Question::Story(_)
                 | Question::Top(_)
                 | Question::Settings(_)
@@ -217,7 +223,7 @@ impl Ops {
 
 /// Visits the sessions after a client id until `visit` breaks, a slice at a time. Returns `None` if
 /// there is no replica here.
-async fn visit_sessions(
+pub(super) async fn visit_sessions(
     slot: &Slot,
     behind: &str,
     mut visit: impl FnMut(&str, SessionView) -> ControlFlow<()>,

@@ -1,0 +1,128 @@
+// Page of tenants: their usage beside their quotas. Suspends, resumes and deletes them.
+
+import { ask } from './api.js';
+import { dialog } from './dialog.js';
+import { h } from './dom.js';
+import { bytes, counted, dateAndTime, whole } from './format.js';
+import { List } from './list.js';
+import { mayWrite } from './live.js';
+import { button, empty, facts, field, heading, input, pill, prose, reporting, searchField } from './widgets.js';
+
+export function tenants(page, query) {
+  const change = (action, tenant) => () => action(tenant).then(list.reload);
+  const actions = (one) =>
+    h(
+      'span',
+      { class: 'row end' },
+      one.suspension ? button('Resume', change(resume, one)) : button('Suspend', change(suspend, one)),
+      button('Delete', change(remove, one), 'danger'),
+    );
+  const list = new List({
+    path: 'tenants',
+    controls: searchField('The beginning of a name', query.filter),
+    columns: [
+      ['Tenant', nameCell, 'text', (one) => one.name],
+      ['Connections', (one) => whole(one.connections), 'num', (one) => one.connections],
+      ['Sessions', (one) => used(one.sessions, one.quotas.sessions_max, whole), 'num', (one) => one.sessions],
+      ['Stored', (one) => bytes(stored(one)), 'num', stored],
+      ['Published', (one) => whole(one.published.messages), 'num', (one) => one.published.messages],
+      ['Refusals', (one) => whole(one.refusals), 'num', (one) => one.refusals],
+      mayWrite() && ['', actions, 'side-cell actions'],
+    ],
+    nothing: (isSearch) => empty(isSearch ? 'No tenant matches' : 'No tenants', null, 'tenants'),
+  });
+  page.append(
+    heading('Tenants', 'The customers that share this cluster. Traffic counts from the start of each node.'),
+    list.element,
+  );
+}
+
+function stored({ queued, retained, timers, streams }) {
+  return queued.bytes + retained.bytes + timers.bytes + streams.bytes;
+}
+
+function used(amount, max, format) {
+  return max > 0 ? `${format(amount)} of ${format(max)}` : format(amount);
+}
+
+function nameCell(tenant) {
+  const name = h('button', { class: 'link mono', onclick: reporting(() => details(tenant)) }, tenant.name);
+  return [name, tenant.suspension && [' ', pill('warn', 'suspended')]];
+}
+
+function details({ name, suspension, quotas, ...usage }) {
+  const volume = (amount, max = {}) =>
+    `${used(amount.messages, max.messages, whole)} messages, ${used(amount.bytes, max.bytes, bytes)}`;
+  const onEachNode = (max, format, unit = '') => max > 0 && `${format(max)}${unit} on each node`;
+  const rate = quotas.publish_per_second_max;
+  const all = facts({
+    Suspended: suspension && `since ${dateAndTime(suspension.since_ms)} ${suspension.reason}`,
+    Connections: whole(usage.connections),
+    'Connection quota': onEachNode(quotas.connections_max, whole),
+    Sessions: used(usage.sessions, quotas.sessions_max, whole),
+    'Subscription quota': onEachNode(quotas.subscriptions_max, whole),
+    Queued: volume(usage.queued),
+    Retained: volume(usage.retained, quotas.retained_max),
+    Timers: volume(usage.timers, quotas.timers_max),
+    'Streams and groups': volume(usage.streams),
+    Published: volume(usage.published),
+    'Message quota': onEachNode(rate.messages, whole, ' a second'),
+    'Byte quota': onEachNode(rate.bytes, bytes, ' a second'),
+    Sent: volume(usage.sent),
+    Refusals: whole(usage.refusals),
+  });
+  return dialog({ title: name, content: h('div', { class: 'w6' }, all) });
+}
+
+function pathOf(name, part) {
+  return `tenants/${encodeURIComponent(name)}/${part}`;
+}
+
+function suspend({ name }) {
+  return dialog({
+    title: `Suspend ${name}?`,
+    text: 'Its clients are disconnected and refused on all nodes. Its data stays.',
+    content: field('Reason', 'w6', input('reason')),
+    verb: 'Suspend the tenant',
+    danger: true,
+    submit: (body) => ask(pathOf(name, 'suspension'), { method: 'PUT', body }).then(() => `Suspended ${name}`),
+  });
+}
+
+function resume({ name }) {
+  return dialog({
+    title: `Resume ${name}?`,
+    text: 'Its clients can connect again at once.',
+    verb: 'Resume the tenant',
+    submit: () => ask(pathOf(name, 'suspension'), { method: 'DELETE' }).then(() => `Resumed ${name}`),
+  });
+}
+
+async function remove({ name }) {
+  const { removes, leaves } = await ask(pathOf(name, 'deletion'));
+  const lines = [
+    counted(removes.users, 'user'),
+    counted(removes.sessions, 'session'),
+    counted(removes.retained, 'retained message'),
+    counted(removes.timers, 'timer'),
+    ...removes.streams,
+  ];
+  return dialog({
+    title: `Delete ${name}?`,
+    text: 'This suspends the tenant, and deletes all that it owns. It cannot be undone.',
+    content: [
+      h('pre', { class: 'w6' }, lines.join('\n')),
+      h('p', { class: 'soft w6' }, prose(`These are the operator's, and stay: ${leaves.join('; ')}.`)),
+      field('Type its name to confirm', 'w6', input('confirmed', { required: true })),
+    ],
+    verb: 'Delete the tenant',
+    danger: true,
+    async submit({ confirmed }) {
+      if (confirmed !== name) throw new Error(`That is not ${name}. Nothing was deleted.`);
+      let step;
+      do step = await ask(pathOf(name, 'deletion'), { method: 'POST' });
+      while (!step.is_done);
+      return `Deleted ${name}`;
+    },
+  });
+}

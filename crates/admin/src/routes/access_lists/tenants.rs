@@ -1,0 +1,78 @@
+//! Suspends and resumes a tenant. A suspension is a ban of all its clients.
+
+use access_lists::bans;
+use api::{BanRequest, Suspend};
+use axum::extract::Path;
+use cluster::proto::{Ban, BanKind, ChangeAccess};
+use tracing::info;
+use utoipa_axum::routes;
+
+use super::{Changed, Lists, Routes, invalid};
+use crate::error::AdminError;
+use crate::http::Json;
+use crate::node::ThisNode;
+use crate::routes::tenants::space_of;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(suspend_tenant, resume_tenant))
+}
+
+/// Disconnects a tenant's clients on all nodes, and refuses them. Its data stays.
+#[utoipa::path(
+    put, path = "/api/v1/tenants/{tenant}/suspension",
+    params(("tenant" = String, Path, description = "Name of the tenant.")),
+    request_body = Suspend,
+    responses((status = 204, description = "In force on all nodes."), (status = 409)),
+)]
+async fn suspend_tenant(
+    this: ThisNode,
+    lists: Lists,
+    Path(name): Path<String>,
+    Json(request): Json<Suspend>,
+) -> Changed {
+    space_of(&this.operator()?, &name)?;
+    suspend(&lists, &name, request.reason).await
+}
+
+pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String) -> Changed {
+    let request = BanRequest {
+        kind: bans::kind_name(BanKind::Tenant).to_owned(),
+        value: tenant.to_owned(),
+        reason,
+        duration_s: None,
+    };
+    let change = ChangeAccess {
+        bans: vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?],
+        ..ChangeAccess::default()
+    };
+    let changed = lists.commit(change).await?;
+    info!(target: "audit", event = "tenant suspended", ?tenant, reason = ?request.reason);
+    Ok(changed)
+}
+
+/// Lets a suspended tenant's clients connect again.
+#[utoipa::path(
+    delete, path = "/api/v1/tenants/{tenant}/suspension",
+    params(("tenant" = String, Path, description = "Name of the tenant.")),
+    responses((status = 204, description = "In force on all nodes."), (status = 404)),
+)]
+async fn resume_tenant(lists: Lists, Path(tenant): Path<String>) -> Changed {
+    let Some(suspension) = suspension(&lists, &tenant) else {
+        return Err(AdminError::NotFound(format!(
+            "the tenant {tenant:?} is not suspended"
+        )));
+    };
+    let change = ChangeAccess {
+        lifted_bans: vec![suspension],
+        ..ChangeAccess::default()
+    };
+    let changed = lists.commit(change).await?;
+    info!(target: "audit", event = "tenant resumed", ?tenant);
+    Ok(changed)
+}
+
+pub(super) fn suspension(lists: &Lists, tenant: &str) -> Option<Ban> {
+    let now_ms = lists.now_ms();
+    let cluster = &lists.cluster;
+    cluster.read_access(|state| state.bans().get(BanKind::Tenant, tenant, now_ms).cloned())
+}

@@ -1,0 +1,150 @@
+//! Usage by tenant for Prometheus. Names of customers are not public, so it is part of the API.
+//!
+//! Each node reports its own traffic. Only the leader of the meta group reports what is stored, so
+//! the sum over all nodes is right for every metric.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use axum::http::header;
+use axum::response::IntoResponse;
+use broker::operator::{COUNTED_TENANTS_MAX, Operator};
+use cluster::proto::{Amount, TenantQuery, TenantUsage};
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::tenants::stream_amounts;
+use crate::METRICS_CONTENT_TYPE;
+use crate::error::AdminError;
+use crate::node::ThisNode;
+
+const PAGE: usize = 1000;
+
+/// A metric's name after `flotilla_tenant_`, its description, and its value.
+type Metric = (&'static str, &'static str, fn(&TenantUsage) -> u64);
+
+const TRAFFIC: [Metric; 6] = [
+    ("connections", "Clients connected to this node", |one| {
+        one.connections
+    }),
+    ("published_messages_total", "Messages from its clients", |one| {
+        count(one.published)
+    }),
+    ("published_bytes_total", "Their payloads", |one| {
+        bytes(one.published)
+    }),
+    ("sent_messages_total", "Messages sent to its clients", |one| {
+        count(one.sent)
+    }),
+    ("sent_bytes_total", "Their payloads", |one| bytes(one.sent)),
+    ("refusals_total", "Refused connections and packets", |one| {
+        one.refusals
+    }),
+];
+const STORED: [Metric; 4] = [
+    ("sessions", "Sessions in the cluster", |one| one.sessions),
+    ("queued_bytes", "Messages in the queues of its sessions", |one| {
+        bytes(one.queued)
+    }),
+    ("retained_bytes", "Retained messages", |one| bytes(one.retained)),
+    ("timer_bytes", "Messages of timers", |one| bytes(one.timers)),
+];
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(tenant_metrics))
+}
+
+/// Usage by tenant in the text format of Prometheus. Scrape every node, and add up.
+#[utoipa::path(
+    get, path = "/api/v1/metrics/tenants",
+    responses((status = 200, body = String, content_type = "text/plain")),
+)]
+async fn tenant_metrics(this: ThisNode) -> Result<impl IntoResponse, AdminError> {
+    let operator = this.operator()?;
+    let counting = operator.clone();
+    let traffic = tokio::task::spawn_blocking(move || counting.own_tenant_traffic());
+    let mut text = String::new();
+    write_metrics(
+        &mut text,
+        &TRAFFIC,
+        &traffic.await.map_err(AdminError::unavailable)?,
+    );
+    let status = operator.cluster().ops().status();
+    if status.meta_leader == Some(status.node)
+        && operator.cluster().has_tenants()
+        && let Some((stored, streams)) = all_stored(&operator).await
+    {
+        write_metrics(&mut text, &STORED, &stored);
+        let streams = streams.iter().map(|(name, amount)| (name.as_str(), amount.bytes));
+        write_metric(
+            &mut text,
+            "stream_bytes",
+            "Messages in its streams and groups",
+            streams,
+        );
+    }
+    Ok(([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], text))
+}
+
+/// Returns `None` if a shard does not respond: a gap is better than amounts that are too low.
+async fn all_stored(operator: &Operator) -> Option<(Vec<TenantUsage>, BTreeMap<String, Amount>)> {
+    let cluster = operator.cluster();
+    let mut all = Vec::<TenantUsage>::new();
+    loop {
+        let query = TenantQuery {
+            first: all
+                .last()
+                .map(|last| format!("{}\0", last.name))
+                .unwrap_or_default(),
+            limit: PAGE as u64,
+            awaits_outbox: false,
+        };
+        let page = cluster.ops().tenants_stored(&query).await;
+        if page.shards < usize::from(cluster.shards().count()) {
+            return None;
+        }
+        let is_last = page.items.len() < PAGE;
+        all.extend(page.items);
+        if is_last || all.len() >= COUNTED_TENANTS_MAX {
+            return Some((all, stream_amounts(operator).await));
+        }
+    }
+}
+
+fn count(amount: Option<Amount>) -> u64 {
+    amount.unwrap_or_default().count
+}
+
+fn bytes(amount: Option<Amount>) -> u64 {
+    amount.unwrap_or_default().bytes
+}
+
+fn write_metrics(text: &mut String, metrics: &[Metric], tenants: &[TenantUsage]) {
+    for (name, help, value) in metrics {
+        write_metric(
+            text,
+            name,
+            help,
+            tenants.iter().map(|one| (one.name.as_str(), value(one))),
+        );
+    }
+}
+
+fn write_metric<'a>(text: &mut String, name: &str, help: &str, values: impl Iterator<Item = (&'a str, u64)>) {
+    let kind = if name.ends_with("_total") {
+        "counter"
+    } else {
+        "gauge"
+    };
+    let name = format!("flotilla_tenant_{name}");
+    // Writing to a String cannot fail.
+    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    for (tenant, value) in values {
+        // A session from before the tenants may have any character before its slash.
+        let tenant = tenant
+            .replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n");
+        let _ = writeln!(text, "{name}{{tenant=\"{tenant}\"}} {value}");
+    }
+}

@@ -1,0 +1,196 @@
+//! Lists tenants with their usage and quotas.
+
+use std::collections::BTreeMap;
+
+use api::{Page, TenantQuotas, TenantView, TenantsQuery, Volume, limit_of};
+use axum::extract::Path;
+use broker::config::{self, TenantSource};
+use broker::operator::Operator;
+use cluster::proto::{Amount, BanKind, TenantQuery, TenantUsage};
+use mqtt_topic::TopicSpace;
+use utoipa_axum::routes;
+
+use super::Routes;
+use super::access_lists::ban_view;
+use super::warned::Warned;
+use crate::error::AdminError;
+use crate::http::{Json, Query, Reply};
+use crate::last_known::stream_status;
+use crate::node::{MemberNames, ThisNode};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(tenants)).routes(routes!(tenant))
+}
+
+/// The tenants that store anything, have had clients, or are suspended, sorted by name.
+#[utoipa::path(
+    get, path = "/api/v1/tenants",
+    params(TenantsQuery),
+    responses((status = 200, body = Page<TenantView>)),
+)]
+async fn tenants(this: ThisNode, Query(query): Query<TenantsQuery>) -> Reply<Page<TenantView>> {
+    let operator = this.operator()?;
+    if !operator.cluster().has_tenants() {
+        let mut page = this.page(&operator, Vec::new(), None);
+        page.notes.push(NO_TENANTS.to_owned());
+        return Ok(Json(page));
+    }
+    let limit = limit_of(query.limit);
+    let first = query.filter.clone().max(query.after + "\0");
+    // One more than requested shows whether there is another page.
+    let mut page = listed(&this, &operator, first, limit + 1).await;
+    page.items.retain(|tenant| tenant.name.starts_with(&query.filter));
+    page.next = (page.items.len() > limit).then(|| page.items[limit - 1].name.clone());
+    page.items.truncate(limit);
+    Ok(Json(page))
+}
+
+/// The usage and quotas of a tenant. Any valid name is a tenant, which may use nothing.
+#[utoipa::path(
+    get, path = "/api/v1/tenants/{tenant}",
+    params(("tenant" = String, Path, description = "Name of the tenant.")),
+    responses((status = 200, body = TenantView), (status = 409)),
+)]
+async fn tenant(this: ThisNode, Path(name): Path<String>) -> Result<Warned<Json<TenantView>>, AdminError> {
+    let operator = this.operator()?;
+    space_of(&operator, &name)?;
+    let mut page = listed(&this, &operator, name.clone(), 1).await;
+    if page.covers.shards < page.covers.of {
+        page.notes
+            .push("Some shards did not respond, so the stored amounts are too low.".to_owned());
+    }
+    let found = page.items.pop().filter(|tenant| tenant.name == name);
+    let found = found.unwrap_or_else(|| {
+        page.notes.push(format!(
+            "The tenant {name:?} stores nothing, and has had no client."
+        ));
+        let usage = TenantUsage {
+            name,
+            ..TenantUsage::default()
+        };
+        view(&operator, usage, Amount::default())
+    });
+    Ok(Warned(page.notes, Json(found)))
+}
+
+const NO_TENANTS: &str = "This cluster has no tenants: `tenants.from` is empty.";
+
+/// Checks the name of a tenant.
+pub(super) fn space_of(operator: &Operator, name: &str) -> Result<TopicSpace, AdminError> {
+    if !operator.cluster().has_tenants() {
+        return Err(AdminError::Conflict(NO_TENANTS.to_owned()));
+    }
+    TopicSpace::new(name).map_err(|_| {
+        AdminError::Invalid(format!(
+            "{name:?} is not a tenant's name: that is one topic level of at most 64 bytes, without + and #"
+        ))
+    })
+}
+
+/// The beginning of the names of a tenant's users, if user names can select this tenant.
+pub(super) fn user_prefix(settings: &config::Tenants, tenant: &str) -> Option<String> {
+    let prefix = format!("{tenant}{}", settings.user_separator);
+    let selects_it = prefix.find(&settings.user_separator) == Some(tenant.len());
+    (selects_it && settings.from.contains(&TenantSource::User)).then_some(prefix)
+}
+
+/// The messages in the streams and groups of each tenant that has any of those.
+pub(super) async fn stream_amounts(operator: &Operator) -> BTreeMap<String, Amount> {
+    let mut amounts = BTreeMap::<String, Amount>::new();
+    for status in stream_status(operator).await {
+        let Some(space) = TopicSpace::of_stream(&status.stream.name) else {
+            continue;
+        };
+        let amount = amounts.entry(space.name().to_owned()).or_default();
+        for facts in status.partitions.iter().flatten() {
+            amount.count += facts.messages;
+            amount.bytes += facts.bytes;
+        }
+    }
+    amounts
+}
+
+/// Up to `limit` tenants from the name `first` on.
+async fn listed(this: &ThisNode, operator: &Operator, first: String, limit: usize) -> Page<TenantView> {
+    let query = TenantQuery {
+        first,
+        limit: limit as u64,
+        awaits_outbox: false,
+    };
+    let ops = operator.cluster().ops();
+    let ((found, silent), streams) = tokio::join!(ops.tenants(&query), stream_amounts(operator));
+    let mut by_name: BTreeMap<_, _> = found
+        .items
+        .into_iter()
+        .map(|one| (one.name.clone(), one))
+        .collect();
+    for name in streams.keys().cloned().chain(suspended(operator)) {
+        by_name.entry(name).or_insert_with_key(|name| TenantUsage {
+            name: name.clone(),
+            ..TenantUsage::default()
+        });
+    }
+    let views = by_name.split_off(&query.first).into_iter().take(limit);
+    let views =
+        views.map(|(name, usage)| view(operator, usage, streams.get(&name).copied().unwrap_or_default()));
+    Page {
+        items: views.collect(),
+        covers: this.covers(operator, found.shards),
+        next: None,
+        notes: MemberNames::of(operator).silence_or_age_notes(silent, "its connections and traffic"),
+    }
+}
+
+fn suspended(operator: &Operator) -> Vec<String> {
+    let now_ms = operator.now_ms();
+    operator.cluster().read_access(|state| {
+        let bans = state.bans().of_kind(BanKind::Tenant, now_ms);
+        bans.map(|ban| ban.value.clone()).collect()
+    })
+}
+
+fn view(operator: &Operator, usage: TenantUsage, streams: Amount) -> TenantView {
+    let (cluster, now_ms) = (operator.cluster(), operator.now_ms());
+    let ban = cluster.read_access(|state| state.bans().get(BanKind::Tenant, &usage.name, now_ms).cloned());
+    let volume = |amount: Option<Amount>| {
+        let Amount { count, bytes } = amount.unwrap_or_default();
+        Volume {
+            messages: count,
+            bytes,
+        }
+    };
+    let settings = operator.tenant_settings();
+    TenantView {
+        suspension: ban.map(|ban| ban_view(&ban, &cluster.clock(), now_ms)),
+        connections: usage.connections,
+        sessions: usage.sessions,
+        queued: volume(usage.queued),
+        retained: volume(usage.retained),
+        timers: volume(usage.timers),
+        streams: volume(Some(streams)),
+        published: volume(usage.published),
+        sent: volume(usage.sent),
+        refusals: usage.refusals,
+        quotas: quotas_view(&settings.of(&usage.name)),
+        user_prefix: user_prefix(&settings, &usage.name),
+        name: usage.name,
+    }
+}
+
+fn quotas_view(quotas: &config::Tenants) -> TenantQuotas {
+    let volume = |messages: u32, bytes: config::ByteSize| Volume {
+        messages: messages.into(),
+        bytes: bytes.get(),
+    };
+    TenantQuotas {
+        connections_max: quotas.connections_max.into(),
+        sessions_max: quotas.sessions_max.into(),
+        subscriptions_max: quotas.subscriptions_max.into(),
+        publish_per_second_max: volume(
+            quotas.publish_messages_per_second_max,
+            quotas.publish_bytes_per_second_max,
+        ),
+        retained_max: volume(quotas.retained_messages_max, quotas.retained_bytes_max),
+        timers_max: volume(quotas.timers_max, quotas.timer_bytes_max),
+    }
+}

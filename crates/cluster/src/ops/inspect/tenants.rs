@@ -1,0 +1,100 @@
+//! Adds up what tenants store in the shards, and their traffic on the nodes.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use cluster_proto::inspect::Question;
+use cluster_proto::{Amount, Inspected, NodeId, TenantQuery, TenantUsage};
+use cluster_state::{SessionView, ShardState};
+
+use super::super::Ops;
+use super::ShardItems;
+use super::replica::visit_sessions;
+use crate::shard::{OutboxProgress, READ_TIMEOUT, Slot};
+
+/// The most tenants in one answer.
+const PAGE_MAX: u64 = 2000;
+
+impl Ops {
+    /// The first tenants that store anything.
+    pub async fn tenants_stored(&self, query: &TenantQuery) -> ShardItems<TenantUsage> {
+        let question = |_, _: Option<&TenantUsage>| Question::TenantsStored(query.clone());
+        let limit = query.limit as usize;
+        let found = self.list(limit, question, |page| &mut page.tenants).await;
+        ShardItems {
+            items: summed(found.items, limit),
+            shards: found.shards,
+        }
+    }
+
+    /// The first tenants that store anything or have had clients. Also returns the members without
+    /// an answer.
+    pub async fn tenants(&self, query: &TenantQuery) -> (ShardItems<TenantUsage>, Vec<NodeId>) {
+        let question = Question::TenantsTraffic(query.clone());
+        let (mut found, (answers, silent)) =
+            tokio::join!(self.tenants_stored(query), self.ask_nodes(&question));
+        let traffic = answers.into_iter().flat_map(|(_, answer)| answer.tenants);
+        found.items.extend(traffic);
+        found.items = summed(found.items, query.limit as usize);
+        (found, silent)
+    }
+
+    pub(super) async fn tenants_here(&self, slot: &Arc<Slot>, query: &TenantQuery) -> Option<Inspected> {
+        if query.awaits_outbox {
+            let index = self.shards.read_index(slot.id, READ_TIMEOUT).await.ok()?;
+            let replica = self.shards.replica_at(slot, index).await?;
+            let last = replica.machine.read(ShardState::outbox_end) - 1;
+            if self.shards.outbox_reached(slot, last).await != OutboxProgress::Passed(last) {
+                return None;
+            }
+        }
+        let limit = query.limit.min(PAGE_MAX) as usize;
+        let machine = slot.replica()?.machine.clone();
+        let mut tenants = machine.read(|state| state.tenants_from(&query.first, limit));
+        for tenant in tenants.iter_mut().filter(|tenant| tenant.sessions > 0) {
+            tenant.queued = Some(queued(slot, &format!("{}/", tenant.name)).await?);
+        }
+        Some(Inspected {
+            tenants,
+            ..Inspected::default()
+        })
+    }
+}
+
+/// The messages in the queues of the clients whose ids have this prefix.
+async fn queued(slot: &Slot, prefix: &str) -> Option<Amount> {
+    let mut queued = Amount::default();
+    let add = |client: &str, view: SessionView| {
+        if !client.starts_with(prefix) {
+            return ControlFlow::Break(());
+        }
+        queued.count += view.queued_messages;
+        queued.bytes += view.queued_bytes;
+        ControlFlow::Continue(())
+    };
+    visit_sessions(slot, prefix, add).await?;
+    tokio::task::consume_budget().await;
+    Some(queued)
+}
+
+/// Adds up the parts of each tenant, and keeps the first `limit` tenants.
+fn summed(parts: Vec<TenantUsage>, limit: usize) -> Vec<TenantUsage> {
+    let add = |sum: &mut Option<Amount>, part: Option<Amount>| {
+        *sum = Some(sum.unwrap_or_default() + part.unwrap_or_default());
+    };
+    let mut by_name = BTreeMap::<String, TenantUsage>::new();
+    for part in parts {
+        let sum = by_name.entry(part.name.clone()).or_default();
+        sum.sessions += part.sessions;
+        sum.connections += part.connections;
+        sum.refusals += part.refusals;
+        add(&mut sum.queued, part.queued);
+        add(&mut sum.retained, part.retained);
+        add(&mut sum.timers, part.timers);
+        add(&mut sum.published, part.published);
+        add(&mut sum.sent, part.sent);
+        sum.name = part.name;
+    }
+    by_name.into_values().take(limit).collect()
+}

@@ -1,0 +1,73 @@
+//! Selects what a backup has: all that the cluster stores, or what one tenant owns.
+
+use api::TenantView;
+use mqtt_topic::TopicSpace;
+use serde_json::Value;
+
+use crate::{Ctl, tenants};
+
+pub(crate) enum Scope {
+    Cluster,
+    Tenant {
+        space: TopicSpace,
+        user_prefix: Option<String>,
+    },
+}
+
+impl Scope {
+    pub(super) fn of(ctl: &Ctl<'_>, tenant: Option<&str>) -> anyhow::Result<Self> {
+        let Some(name) = tenant else {
+            return Ok(Self::Cluster);
+        };
+        let tenant: TenantView = ctl.get(&tenants::path(name))?;
+        Ok(Self::Tenant {
+            space: TopicSpace::new(name)?,
+            user_prefix: tenant.user_prefix,
+        })
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        matches!(self, Self::Cluster)
+    }
+
+    /// The filters of its retained messages. The empty one stands for all topics.
+    pub(super) fn filters(&self) -> Vec<String> {
+        match self {
+            Self::Cluster => vec![String::new()],
+            Self::Tenant { space, .. } => space.filters().into(),
+        }
+    }
+
+    /// Whether it has a topic or a client id.
+    pub(crate) fn has(&self, name: &Value) -> bool {
+        let Self::Tenant { space, .. } = self else {
+            return true;
+        };
+        let name = name.as_str().unwrap_or_default();
+        space.prefixes().iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    pub(crate) fn has_stream(&self, name: &str) -> bool {
+        match self {
+            Self::Cluster => true,
+            Self::Tenant { space, .. } => TopicSpace::of_stream(name).as_ref() == Some(space),
+        }
+    }
+
+    /// Whether it has a stored user or a ban. A tenant's backup lacks its suspension.
+    pub(super) fn has_entry(&self, entry: &Value) -> bool {
+        let Self::Tenant { user_prefix, .. } = self else {
+            return true;
+        };
+        let has_user = |name: &Value| {
+            let pair = name.as_str().zip(user_prefix.as_deref());
+            pair.is_some_and(|(name, prefix)| name.starts_with(prefix))
+        };
+        match entry["kind"].as_str() {
+            None => has_user(&entry["name"]),
+            Some("user") => has_user(&entry["value"]),
+            Some("client") => self.has(&entry["value"]),
+            Some(_) => false,
+        }
+    }
+}

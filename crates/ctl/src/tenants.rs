@@ -1,0 +1,215 @@
+//! `flotilla ctl tenants`: shows, suspends and deletes tenants.
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use api::{Belongings, DeletionPreview, DeletionStep, Suspend, TenantView, TenantsQuery, Volume};
+use clap::{Args, Subcommand};
+use terminal::{cell, plain, table};
+
+use super::arguments::{Noun, Paging};
+use super::http::escaped;
+use super::list::fetch_all;
+use super::streams::timestamp;
+use super::{Ctl, parse};
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct TenantFlags {
+    /// The beginning of the name.
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+    #[command(flatten)]
+    paging: Paging,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TenantsCommand {
+    /// List the tenants that store anything, have had clients, or are suspended.
+    List(TenantFlags),
+    /// Show what a tenant uses, beside its quotas.
+    Show {
+        /// The tenant.
+        name: String,
+    },
+    /// Disconnect a tenant's clients, and refuse them on all nodes. Its data stays.
+    Suspend {
+        /// The tenant.
+        name: String,
+        /// The reason, for operators. Clients do not get it.
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Let a suspended tenant's clients connect again.
+    Resume {
+        /// The tenant.
+        name: String,
+    },
+    /// Show what a tenant owns. With --yes, suspend the tenant and remove all of that.
+    Delete {
+        /// The tenant.
+        name: String,
+        /// Delete. It cannot be undone.
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+pub(super) fn path(tenant: &str) -> String {
+    format!("/api/v1/tenants/{}", escaped(tenant))
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TenantFlags, TenantsCommand>) -> anyhow::Result<ExitCode> {
+    match noun.command() {
+        None => list(ctl, &noun.flags),
+        Some(TenantsCommand::List(flags)) => list(ctl, flags),
+        Some(TenantsCommand::Show { name }) => {
+            ctl.show("GET", &path(name), details).map(|_| ExitCode::SUCCESS)
+        }
+        Some(TenantsCommand::Suspend { name, reason }) => {
+            let reason = reason.clone().unwrap_or_default();
+            ctl.send("PUT", &format!("{}/suspension", path(name)), &Suspend { reason })?;
+            ctl.done()
+        }
+        Some(TenantsCommand::Resume { name }) => ctl.change("DELETE", &format!("{}/suspension", path(name))),
+        Some(TenantsCommand::Delete { name, yes }) => delete(ctl, name, *yes),
+    }
+}
+
+fn list(ctl: &Ctl<'_>, flags: &TenantFlags) -> anyhow::Result<ExitCode> {
+    let query = TenantsQuery {
+        filter: flags.filter.clone().unwrap_or_default(),
+        ..TenantsQuery::default()
+    };
+    let head = [
+        "TENANT",
+        "STATE",
+        "CONNECTIONS",
+        "SESSIONS",
+        "STORED BYTES",
+        "PUBLISHED",
+        "SENT",
+        "REFUSALS",
+    ];
+    fetch_all(ctl, "tenants", &query, flags.paging.limit)?.print(ctl, head, |one: &TenantView| {
+        let stored = [one.queued, one.retained, one.timers, one.streams];
+        let sessions = match one.quotas.sessions_max {
+            0 => cell(&one.sessions),
+            max => format!("{} of {max}", one.sessions),
+        };
+        [
+            cell(&one.name),
+            one.suspension
+                .as_ref()
+                .map_or("active", |_| "suspended")
+                .to_owned(),
+            cell(&one.connections),
+            sessions,
+            cell(&stored.iter().map(|volume| volume.bytes).sum::<u64>()),
+            cell(&one.published.messages),
+            cell(&one.sent.messages),
+            cell(&one.refusals),
+        ]
+    })
+}
+
+fn details(tenant: &TenantView) -> String {
+    let quotas = &tenant.quotas;
+    let row = |what: &str, used: Option<u64>, max: u64, scope: &str| {
+        let quota = (max > 0).then(|| format!("{max}{scope}"));
+        [what.to_owned(), cell(&used), cell(&quota)]
+    };
+    let mut rows = vec![
+        row(
+            "connections",
+            Some(tenant.connections),
+            quotas.connections_max,
+            " on each node",
+        ),
+        row("sessions", Some(tenant.sessions), quotas.sessions_max, ""),
+        row("subscriptions", None, quotas.subscriptions_max, " on each node"),
+    ];
+    let none = Volume::default();
+    for (what, used, max, scope) in [
+        ("queued", tenant.queued, none, ""),
+        ("retained", tenant.retained, quotas.retained_max, ""),
+        ("timer", tenant.timers, quotas.timers_max, ""),
+        ("stream and group", tenant.streams, none, ""),
+        (
+            "published",
+            tenant.published,
+            quotas.publish_per_second_max,
+            " a second on each node",
+        ),
+        ("sent", tenant.sent, none, ""),
+    ] {
+        rows.push(row(
+            &format!("{what} messages"),
+            Some(used.messages),
+            max.messages,
+            scope,
+        ));
+        rows.push(row(&format!("{what} bytes"), Some(used.bytes), max.bytes, scope));
+    }
+    rows.push(row("refusals", Some(tenant.refusals), 0, ""));
+    let state = match &tenant.suspension {
+        Some(ban) => format!("suspended since {} {}", timestamp(ban.since_ms), ban.reason),
+        None => "active".to_owned(),
+    };
+    format!(
+        "{}\n\n{}\nTraffic and refusals count from the start of each node.\n",
+        plain(format!("{} is {state}", tenant.name).trim_end()),
+        table(["WHAT", "USED", "QUOTA"], rows)
+    )
+}
+
+fn delete(ctl: &Ctl<'_>, tenant: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
+    let path = format!("{}/deletion", path(tenant));
+    let preview: DeletionPreview = ctl.get(&path)?;
+    let lines = preview.leaves.iter().map(|place| format!("  {}\n", plain(place)));
+    let leaves = format!(
+        "These are the operator's, and stay:\n{}",
+        lines.collect::<String>()
+    );
+    if !is_confirmed {
+        let text = format!(
+            "would delete {}{leaves}Nothing has changed. To delete, add --yes.\n",
+            summary(&preview.removes)
+        );
+        return ctl.print(&preview, &text);
+    }
+    let mut all = Belongings::default();
+    loop {
+        let answer = ctl
+            .ask("POST", &path)
+            .context("the deletion is not complete, and can be repeated")?;
+        let DeletionStep { removed, is_done } = parse(&answer)?;
+        all.users += removed.users;
+        all.sessions += removed.sessions;
+        all.retained += removed.retained;
+        all.timers += removed.timers;
+        all.streams.extend(removed.streams);
+        if is_done {
+            let text = format!("deleted {}{leaves}The tenant stays suspended.\n", summary(&all));
+            return ctl.print(
+                &DeletionStep {
+                    removed: all,
+                    is_done,
+                },
+                &text,
+            );
+        }
+    }
+}
+
+fn summary(owned: &Belongings) -> String {
+    let streams = owned.streams.iter().map(|name| format!("  {}\n", plain(name)));
+    format!(
+        "{} users, {} sessions, {} retained messages, {} timers, and {} streams and groups\n{}",
+        owned.users,
+        owned.sessions,
+        owned.retained,
+        owned.timers,
+        owned.streams.len(),
+        streams.collect::<String>()
+    )
+}
