@@ -47,7 +47,7 @@ impl Blind {
         }
         (!self.lost_shards.is_empty()).then(|| {
             format!(
-                "Shards without a majority: {}. Their sessions and messages are missing, or are shown as \
+                "{} of the shards lack a majority. Their sessions and messages are missing, or are shown as \
                  last known and may be out of date.",
                 self.lost_shards.len()
             )

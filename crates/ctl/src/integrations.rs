@@ -14,7 +14,7 @@ use terminal::{cell, facts, span, table};
 use super::dead_letters::{self, DeadLettersCommand};
 use super::http::escaped;
 use super::search::{self, SearchFlags};
-use super::streams::{self, rate, storage_facts, timestamp, total};
+use super::streams::{self, rate, report_incomplete, storage_facts, timestamp, total};
 use super::{Ctl, parse, shares, typed};
 
 #[derive(Debug, Subcommand)]
@@ -133,6 +133,7 @@ pub(super) fn run(ctl: &Ctl<'_>, command: Option<&IntegrationsCommand>) -> anyho
 }
 
 fn list(all: &IntegrationList) -> String {
+    report_incomplete(all.integrations.iter().map(|one| &one.stream));
     let head = [
         "NAME",
         "KIND",
@@ -177,6 +178,7 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
     }
     let one: IntegrationView = typed(json)?;
     let stream = &one.stream;
+    report_incomplete([stream]);
     let mut known = vec![
         ("integration", cell(&one.name)),
         ("kind", cell(&one.kind)),

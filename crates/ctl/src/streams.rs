@@ -193,8 +193,8 @@ pub(super) fn show(
     Ok(ExitCode::SUCCESS)
 }
 
-fn report_incomplete(streams: &[StreamView]) {
-    for stream in streams.iter().filter(|stream| !stream.is_complete) {
+pub(super) fn report_incomplete<'a>(streams: impl IntoIterator<Item = &'a StreamView>) {
+    for stream in streams.into_iter().filter(|stream| !stream.is_complete) {
         let name = cell(&stream.name);
         eprintln!("incomplete: a partition of {name} did not answer, so its numbers are too low");
     }

@@ -270,6 +270,8 @@ async fn a_command_that_matches_nothing_succeeds_with_a_hint() -> Result<()> {
         ("streams declare short site/#", "`TENANT/site/#`"),
         ("shares declare $share/w/site/#", "`TENANT/site/#`"),
         ("streams declare whole acme/site/#", ""),
+        ("streams messages whole --publisher meter", "begin with its name"),
+        ("streams messages whole --topic other/#", "outside the filters"),
         ("retained delete acme/site/7/power", ""),
         ("bans add --client acme/meter", ""),
         ("bans add --user acme.ida", ""),

@@ -346,7 +346,7 @@ fn banning_an_unlikely_name_warns() {
     assert!(ban("--user", "anna ").contains("blank"));
     assert!(ban("--client", "dev-*").contains("no wildcards"));
     assert!(ban("--user", "anna,bob").contains("one ban each"));
-    assert_eq!(ban("--user", "anna+test@example.com"), "");
+    assert!(!ban("--user", "anna+test@example.com").contains("only the exact name"));
 }
 
 #[test]

@@ -35,11 +35,18 @@ async fn client_story(this: ThisNode, Path(client): Path<String>) -> Reply<Story
         operator.cluster().ops().stories(&client),
         dead_letters_of(&operator, &client)
     );
-    let since_ms = parts.iter().map(|part| part.since_ms).max().unwrap_or(0);
-    let mut connections: Vec<_> = parts.into_iter().flat_map(|part| part.connections).collect();
+    let since_ms = parts.iter().map(|(_, part)| part.since_ms).max().unwrap_or(0);
+    let mut connections: Vec<_> = parts.into_iter().flat_map(|(_, part)| part.connections).collect();
     // Each replica reports a connection whose node was down. That node knows better, if it still can.
     connections.sort_by_key(|one| (Reverse(one.epoch), one.began_ms.is_none()));
-    connections.dedup_by_key(|one| one.epoch);
+    connections.dedup_by(|other, kept| {
+        let is_same = other.epoch == kept.epoch;
+        // A frozen node notices the end only when it wakes.
+        if is_same && other.ending.unwrap_or_default().at_ms < kept.ending.unwrap_or_default().at_ms {
+            kept.ending = other.ending;
+        }
+        is_same
+    });
     connections.truncate(STORY_CONNECTIONS);
     let mut notes = names.silence_or_age_notes(silent, "the connections that ended there");
     if !is_complete {

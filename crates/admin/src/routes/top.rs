@@ -14,6 +14,8 @@ use crate::http::{Json, Query, Reply};
 use crate::node::{MemberNames, ThisNode};
 
 const MINUTES: u32 = 5;
+/// Nodes that have started within so many seconds count as having started together.
+const SAME_START_S: u64 = 2;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(top))
@@ -29,17 +31,28 @@ async fn top(this: ThisNode, Query(query): Query<TopQuery>) -> Reply<Top> {
     }
     let operator = this.operator()?;
     let (tops, silent) = operator.cluster().ops().tops(minutes).await;
-    let rank = |part: fn(&proto::Top) -> &Option<Shares>| ranking(tops.iter().flat_map(part), &query);
+    let rank = |part: fn(&proto::Top) -> &Option<Shares>| {
+        ranking(tops.iter().flat_map(|(_, top)| part(top)), &query)
+    };
+    let seconds = |top: &proto::Top| top.period_ms.div_ceil(1000);
+    let period_s = tops.iter().map(|(_, top)| seconds(top)).max().unwrap_or(0);
+    let names = MemberNames::of(&operator);
+    let mut notes = names.silence_or_age_notes(silent, "its messages");
+    for (node, top) in &tops {
+        if seconds(top) + SAME_START_S < period_s.min(u64::from(minutes) * 60) {
+            let name = names.get(*node);
+            notes.push(format!(
+                "{name} started {} s ago: its earlier messages are missing.",
+                seconds(top)
+            ));
+        }
+    }
     Ok(Json(Top {
-        period_s: tops
-            .iter()
-            .map(|top| top.period_ms.div_ceil(1000))
-            .max()
-            .unwrap_or(0),
+        period_s,
         publishers: rank(|top| &top.publishers),
         topics: rank(|top| &top.topics),
         receivers: rank(|top| &top.receivers),
-        notes: MemberNames::of(&operator).silence_or_age_notes(silent, "its messages"),
+        notes,
     }))
 }
 

@@ -55,7 +55,11 @@ fn block_name(section: &SectionReference, target: Target<'_>, values: &Table) ->
 }
 
 fn of_value(section: &SectionReference, key: &Key, value: &Value) -> (String, u32) {
-    let mut shown = keys::shown_in(section.name, key.name, value);
+    let mut shown = match key.name {
+        // Some targets of integrations take their key in the body.
+        "body" => "***".to_owned(),
+        _ => keys::shown_in(section.name, key.name, value),
+    };
     let is_secret = shown != value.to_string();
     if let Some((end, _)) = shown.char_indices().nth(SHOWN_MAX) {
         shown.replace_range(end.., "…");
@@ -188,6 +192,7 @@ mod tests {
             "auth.jwt_keys = [FILE]",
             "auth.http.headers = { key = 'SECRET' }",
             "integrations.out.password = 'SECRET'",
+            "integrations.out.body = 'key=SECRET'",
             "integrations.out.url = 'postgres://ida:SECRET@db/data'",
         ] {
             let [one, other] = ["hunter2", "hunter3"].map(|secret| {

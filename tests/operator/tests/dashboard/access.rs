@@ -248,6 +248,7 @@ async fn a_pasted_id_is_banned_and_a_new_reason_keeps_the_times() -> Result<()> 
     let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
     let api = Api::at(broker.admin_addr());
     let mut page = open(&browser, broker.admin_addr(), "bans").await?;
+    let _phone = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("phone")).await?;
     page.click("Add ban").await?;
     page.fill("value", "phone ").await?;
     page.fill("duration", "73").await?;

@@ -218,9 +218,9 @@ async fn a_read_token_sees_dead_letters_and_no_actions() -> Result<()> {
     wait_for_dead_letters(&mut page, 1).await?;
     fits(&mut page, "an integration").await?;
     let buttons = page
-        .eval("document.querySelectorAll('.act, .icon').length")
+        .eval("[...document.querySelectorAll('.act, .icon')].map((button) => button.textContent).join()")
         .await?;
-    assert_eq!(buttons, 0);
+    assert_eq!(buttons, "Show messages");
     Ok(())
 }
 

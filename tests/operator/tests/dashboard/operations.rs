@@ -86,7 +86,9 @@ async fn a_drain_can_be_undone_and_stays_in_the_history_after_a_crash() -> Resul
     for text in ["is out of service", "resolved after", "restarted"] {
         page.expect(text).await?;
     }
-    let runbook = page.eval("document.querySelector('.incidents a').href").await?;
+    let runbook = page
+        .eval("document.querySelector('.incidents a[href*=Flotilla]').href")
+        .await?;
     let mut page = browser.page(390, 844, true).await?;
     page.open(runbook.as_str().unwrap_or_default()).await?;
     page.expect("flotilla ctl undrain").await?;

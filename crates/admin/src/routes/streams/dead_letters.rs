@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tracing::info;
 use utoipa_axum::routes;
 
-use super::search::{PAGE_DURATION, Search};
+use super::search::{PAGE_DURATION, Search, is_lost};
 use super::{Routes, failure, find_group, message_of};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
@@ -59,9 +59,7 @@ async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> 
     let (items, next) =
         find_letters(&operator, &group, &search, start, limit_of(query.limit), deadline).await?;
     let mut page = this.page(&operator, items, next);
-    if page.items.is_empty() && query.after.is_empty() {
-        page.notes = search.advice(&group, &this.config);
-    }
+    search.explain(&mut page, query.after.is_empty(), &group, &operator, &this.config);
     Ok(Json(page))
 }
 
@@ -116,6 +114,10 @@ async fn find_letters(
     // One more than requested shows whether there is another page.
     let mut count = limit + 1;
     while partition < group.shards.len() {
+        if from == 0 && is_lost(operator, group, partition) {
+            partition += 1;
+            continue;
+        }
         let records = read(operator, group, partition, from, count).await?;
         for record in &records {
             let (letter, message) = letter_view(operator, group, partition, record)?;

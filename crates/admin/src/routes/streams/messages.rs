@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
-use super::search::{PAGE_DURATION, Search};
+use super::search::{PAGE_DURATION, Search, is_lost};
 use super::{Routes, failure, find, message_of};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
@@ -21,8 +21,10 @@ use crate::node::ThisNode;
 const SHOWN_BYTES: usize = 4096;
 /// A page ends early after it has read payloads of this size.
 const READ_BYTES_MAX: u64 = 16 << 20;
-/// The most offsets that are read at once. The first read takes one, since messages may be large.
+/// The most offsets that are read at once.
 const STEP_MAX: u64 = 2048;
+/// The size of a search's first read in each partition, going by the size of its oldest message.
+const FIRST_STEP_BYTES: u64 = 256 << 10;
 /// A message gets its time before its commit, so it may be stored behind ones that are this much newer.
 const DISORDER_MS: u64 = 30_000;
 
@@ -67,17 +69,24 @@ async fn stored_messages(
         } else if newest.unread.is_empty() || (has_moved && Instant::now() > deadline) {
             break;
         } else {
-            newest.read_older().await?;
-            has_moved |= newest.buffer.is_empty();
+            let empty = readers.iter_mut().filter(|reader| reader.buffer.is_empty());
+            let reading = empty
+                .filter(|reader| !reader.unread.is_empty())
+                .map(BackwardReader::read_older);
+            has_moved |= try_join_all(reading).await?.contains(&0);
         }
     }
     let has_more = readers.iter().any(|reader| reader.end() > reader.unread.start);
     let ends: Vec<String> = readers.iter().map(|reader| reader.end().to_string()).collect();
     let next = has_more.then(|| ends.join("-"));
     let mut page = this.page(&operator, items, next);
-    if page.items.is_empty() && query.after.is_empty() {
-        page.notes = search.advice(&stream, &this.config);
-    }
+    search.explain(
+        &mut page,
+        query.after.is_empty(),
+        &stream,
+        &operator,
+        &this.config,
+    );
     Ok(Json(page))
 }
 
@@ -101,6 +110,11 @@ fn ends_of(cursor: &str, stream: &Stream) -> Result<Vec<u64>, AdminError> {
         }
         _ => Err(AdminError::wrong_cursor("page")),
     }
+}
+
+/// The offset of the first message that was read, or of the next one that will be stored.
+fn offset_of(found: &Records) -> u64 {
+    found.records.first().map_or(found.next, |record| record.offset)
 }
 
 /// Searches a partition from its end.
@@ -135,18 +149,26 @@ impl<'a> BackwardReader<'a> {
             step: 1,
             buffer: Vec::new(),
         };
+        if is_lost(operator, stream, partition) {
+            return Ok(reader);
+        }
         let period = &search.stored_ms;
-        let (start, stored_end) = reader.offset_at(period.start).await?;
-        reader.unread = start..end.min(stored_end);
+        let first = reader.first_from(period.start).await?;
+        reader.unread = offset_of(&first)..end.min(first.end);
+        if search.is_narrow() {
+            let first_bytes = first.records.first().map_or(0, prost::Message::encoded_len);
+            // On a slow line, a page has time for only one step.
+            reader.step = (FIRST_STEP_BYTES / first_bytes.max(1) as u64).clamp(1, STEP_MAX);
+        }
         let until_ms = period.end.saturating_add(DISORDER_MS);
         if end == u64::MAX && until_ms < operator.date().unix_ms() {
-            reader.unread.end = reader.offset_at(until_ms).await?.0;
+            reader.unread.end = offset_of(&reader.first_from(until_ms).await?);
         }
         Ok(reader)
     }
 
-    /// The offset of the first message from a date on, and the end of the partition.
-    async fn offset_at(&self, date_ms: u64) -> Result<(u64, u64), AdminError> {
+    /// Reads the first message from a date on.
+    async fn first_from(&self, date_ms: u64) -> Result<Records, AdminError> {
         let clock = self.operator.cluster().clock();
         let read = ReadRecords {
             from_ms: if date_ms == 0 {
@@ -157,11 +179,7 @@ impl<'a> BackwardReader<'a> {
             count_max: 1,
             ..ReadRecords::default()
         };
-        let found = self.request(read).await?;
-        Ok((
-            found.records.first().map_or(found.next, |record| record.offset),
-            found.end,
-        ))
+        self.request(read).await
     }
 
     /// The offset behind the newest message that was not returned yet.
@@ -177,8 +195,8 @@ impl<'a> BackwardReader<'a> {
         buffered.or((!self.unread.is_empty()).then_some(self.read_to_ms))
     }
 
-    /// Reads the next older messages into the empty buffer.
-    async fn read_older(&mut self) -> Result<(), AdminError> {
+    /// Reads the next older messages into the empty buffer. Returns the number that it has selected.
+    async fn read_older(&mut self) -> Result<usize, AdminError> {
         let end = self.unread.end;
         let mut from = end.saturating_sub(self.step).max(self.unread.start);
         self.unread.end = from;
@@ -205,7 +223,7 @@ impl<'a> BackwardReader<'a> {
         if most_at_once == 0 {
             self.skip_gap().await?;
         }
-        Ok(())
+        Ok(self.buffer.len())
     }
 
     /// Bisects for the newest unread message. A group may have deleted millions behind it.

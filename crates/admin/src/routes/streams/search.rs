@@ -3,7 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use api::Page;
 use broker::config::{Config, TimeSpan};
+use broker::operator::Operator;
 use cluster::proto::{Publication, Stream};
 use mqtt_topic::{TopicFilter, TopicName};
 use time::OffsetDateTime;
@@ -56,8 +58,34 @@ impl Search {
         Ok(self)
     }
 
-    /// The likely reasons why the search has found nothing in a stream.
-    pub(super) fn advice(&self, stream: &Stream, config: &Config) -> Vec<String> {
+    /// Whether it may pass over most messages.
+    pub(super) fn is_narrow(&self) -> bool {
+        self.topic.is_some() || self.publisher.is_some()
+    }
+
+    /// Adds what a page lacks. If it is the first one and empty, also adds the likely reasons.
+    pub(super) fn explain<T>(
+        &self,
+        page: &mut Page<T>,
+        is_first: bool,
+        stream: &Stream,
+        operator: &Operator,
+        config: &Config,
+    ) {
+        let lost = (0..stream.shards.len()).filter(|partition| is_lost(operator, stream, *partition));
+        let lost = lost.count();
+        if lost > 0 {
+            page.covers.shards = page.covers.shards.saturating_sub(lost as u32);
+            let all = stream.shards.len();
+            page.notes.push(format!(
+                "{lost} of {all} partitions have no majority, and were not searched."
+            ));
+        } else if is_first && page.items.is_empty() {
+            page.notes = self.advice(stream, config);
+        }
+    }
+
+    fn advice(&self, stream: &Stream, config: &Config) -> Vec<String> {
         let mut notes = Vec::new();
         let topic = self.topic.as_ref().map(TopicFilter::as_str);
         if let Some(topic) = topic
@@ -71,7 +99,7 @@ impl Search {
         if topic.is_some_and(|topic| topic.contains('*')) {
             notes.push("`*` is no wildcard: write `+` for one level, or `#` for the rest.".to_owned());
         }
-        if topic.is_some() || self.publisher.is_some() {
+        if self.is_narrow() {
             notes.extend(tenant_advice(config));
         }
         notes
@@ -88,6 +116,13 @@ impl Search {
                 .is_none_or(|wanted| *wanted == message.publisher)
             && self.topic.as_ref().is_none_or(has_topic)
     }
+}
+
+/// Whether the shard of a partition has no majority.
+pub(super) fn is_lost(operator: &Operator, stream: &Stream, partition: usize) -> bool {
+    let lost = operator.cluster().ops().status().lost_shards();
+    lost.iter()
+        .any(|shard| u32::from(*shard) == stream.shards[partition])
 }
 
 /// Parses a time in RFC 3339, a duration ago, or `now`, into milliseconds since the Unix epoch.

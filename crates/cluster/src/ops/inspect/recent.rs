@@ -8,14 +8,14 @@ use super::super::Ops;
 
 impl Ops {
     /// Each node's part of a client's story. Also returns the members without an answer.
-    pub async fn stories(&self, client: &str) -> (Vec<Story>, Vec<NodeId>) {
+    pub async fn stories(&self, client: &str) -> (Vec<(NodeId, Story)>, Vec<NodeId>) {
         let client = client.to_owned();
         self.collect_recent(Question::Story(StoryOf { client }), |answer| answer.story)
             .await
     }
 
     /// Each node's largest traffic. Also returns the members without an answer.
-    pub async fn tops(&self, minutes: u32) -> (Vec<Top>, Vec<NodeId>) {
+    pub async fn tops(&self, minutes: u32) -> (Vec<(NodeId, Top)>, Vec<NodeId>) {
         self.collect_recent(Question::Top(TopQuery { minutes }), |answer| answer.top)
             .await
     }
@@ -24,11 +24,13 @@ impl Ops {
         &self,
         question: Question,
         part: impl Fn(Inspected) -> Option<Box<T>>,
-    ) -> (Vec<T>, Vec<NodeId>) {
+    ) -> (Vec<(NodeId, T)>, Vec<NodeId>) {
         let (answers, mut missing) = self.ask_nodes(&question).await;
         let down = self.members().into_iter().filter(|(_, is_down)| *is_down);
         missing.extend(down.map(|(node, _)| node).filter(|node| *node != self.local.id));
-        let parts = answers.into_iter().filter_map(|(_, answer)| part(answer));
-        (parts.map(|part| *part).collect(), missing)
+        let parts = answers
+            .into_iter()
+            .filter_map(|(node, answer)| Some((node, *part(answer)?)));
+        (parts.collect(), missing)
     }
 }
