@@ -79,6 +79,13 @@ impl Loaded {
         }
     }
 
+    /// The limits that are set, and would otherwise grow with the memory budget.
+    pub(crate) fn fixed_limits(&self) -> Vec<&'static str> {
+        let mut grown = Limits::default();
+        grown.grow_with_budget(u64::MAX, |key| !self.is_set("limits", key));
+        broker::config::Section::keys_unlike(&grown, &Limits::default())
+    }
+
     /// Whether any source sets a key, even if to its default value.
     pub(crate) fn is_set(&self, section: &'static str, key: &'static str) -> bool {
         self.draft.settings.contains_key(&(section, key))

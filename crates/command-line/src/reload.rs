@@ -91,7 +91,8 @@ impl Reloader {
         metrics.succeeded(&certificates, now_s(&broker));
         tokio::spawn(expiry::watch(Arc::clone(&certificates)));
         let written = loaded.as_written();
-        share(&broker, &written, shared_values(&written), Vec::new());
+        let shared = shared_values(&written, &loaded.fixed_limits());
+        share(&broker, &written, shared, Vec::new());
         Self {
             declarer: Declarer::start(&config, broker.clone()),
             integrations,
@@ -207,8 +208,9 @@ impl Reloader {
         let config = loaded.config.clone();
         let mut written = state.written.clone();
         written.adopt(&loaded.as_written());
+        let fixed_limits = loaded.fixed_limits();
         let reading = tokio::task::spawn_blocking(move || {
-            let shared = shared_values(&written);
+            let shared = shared_values(&written, &fixed_limits);
             (
                 tokens::read(&config.admin),
                 read_integrations(&config),

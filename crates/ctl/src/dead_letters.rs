@@ -94,11 +94,20 @@ fn list(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow::Result<ExitCo
     };
     let all = fetch_all(ctl, "streams/dead-letters", &query, flags.paging.limit)?;
     if name.starts_with("$integration/") {
-        let head = ["ID", "FAILED AT", "PUBLISHER", "BYTES", "TOPIC", "ANSWER"];
+        let head = [
+            "ID",
+            "STORED AT",
+            "FAILED AT",
+            "PUBLISHER",
+            "BYTES",
+            "TOPIC",
+            "ANSWER",
+        ];
         return all.print(ctl, head, |one: &DeadLetterView| {
             let at = timestamp(one.failed_at_ms);
             [
                 cell(&one.id),
+                timestamp(one.stored_at_ms),
                 at,
                 cell(&one.publisher),
                 cell(&one.bytes),
@@ -109,6 +118,7 @@ fn list(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow::Result<ExitCo
     }
     let head = [
         "ID",
+        "STORED AT",
         "FAILED AT",
         "DELIVERIES",
         "MEMBER",
@@ -120,6 +130,7 @@ fn list(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow::Result<ExitCo
     all.print(ctl, head, |one: &DeadLetterView| {
         [
             cell(&one.id),
+            timestamp(one.stored_at_ms),
             timestamp(one.failed_at_ms),
             cell(&one.deliveries),
             cell(&one.member),

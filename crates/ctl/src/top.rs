@@ -30,7 +30,8 @@ pub(super) fn show(ctl: &Ctl<'_>, flags: &TopFlags) -> anyhow::Result<ExitCode> 
     let path = format!("/api/v1/top?by={by}&minutes={minutes}&limit={limit}");
     let top = ctl.show("GET", &path, |top: &Top| {
         format!(
-            "in the last {}: {} messages with {} bytes were published, and {} with {} bytes sent\n\n{}\n{}\n{}",
+            "in the last {}: {} messages with {} bytes were published, and {} with {} bytes sent\n\
+             The rankings of a busy cluster are estimates.\n\n{}\n{}\n{}",
             span(Some(top.period_s)),
             top.publishers.messages,
             top.publishers.bytes,

@@ -75,7 +75,7 @@ async fn story_follows_a_clean_session_across_nodes(cluster: &Cluster) -> Result
 
 async fn rankings_and_the_tree_add_up_all_nodes(cluster: &Cluster) -> Result<()> {
     for node in cluster.all() {
-        let options = ConnectOptions::v5(&format!("sensor-{node}"));
+        let options = ConnectOptions::v5(format!("sensor-{node}"));
         let mut sensor = Client::connect(cluster.mqtt_addr(node), options).await?;
         let reading = |number| {
             Message::new(&format!("site/{node}/{number}"), "1")
@@ -147,7 +147,7 @@ async fn a_difference_is_named_until_it_is_exempt(cluster: &Cluster) -> Result<(
 async fn lost_shards_are_marked(cluster: &mut Cluster) -> Result<()> {
     let mut clients = Vec::new();
     for number in 0..64 {
-        let options = ConnectOptions::v5(&format!("device-{number}"));
+        let options = ConnectOptions::v5(format!("device-{number}"));
         let mut client = Client::connect(cluster.mqtt_addr(0), options).await?;
         client
             .publish(Message::new(&format!("$delayed/900/{number}"), "x").qos(1))

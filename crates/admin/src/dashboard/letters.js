@@ -43,6 +43,7 @@ function letterList(name, [causeTitle, causeOf]) {
       ['Publisher', (letter) => letter.publisher && clientLink(letter.publisher), 'text'],
       ['Deliveries', (letter) => letter.deliveries, 'num'],
       ['Id', (letter) => mono(letter.id), 'soft'],
+      ['Stored', (letter) => dateAndTime(letter.stored_at_ms), 'soft'],
       ['Failed', (letter) => dateAndTime(letter.failed_at_ms), 'soft'],
       ['Size', (letter) => bytes(letter.bytes), 'num'],
       mayWrite() && [

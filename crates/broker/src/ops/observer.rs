@@ -104,7 +104,11 @@ impl Observer for NodeObserver {
             ending: connection.ending.unwrap_or_default(),
             origin: None,
         };
-        if let Some(node) = self.node.get().and_then(Weak::upgrade) {
+        let is_planned = ended.ending.reason() != proto::DisconnectReason::NodeDown;
+        // The connection has noted its planned end itself, with more details.
+        if let Some(node) = self.node.get().and_then(Weak::upgrade)
+            && !(is_planned && ended.node == node.cluster.node_id())
+        {
             node.note_end(client, ended);
         }
     }

@@ -286,7 +286,12 @@ impl ShardState {
             reason,
             reason_code,
         });
-        if reason == i32::from(DisconnectReason::NodeDown) {
+        let ends_with_node = [
+            DisconnectReason::NodeDown,
+            DisconnectReason::ServerShutdown,
+            DisconnectReason::Moved,
+        ];
+        if ends_with_node.map(i32::from).contains(&reason) {
             let connection = PastConnection {
                 node: session.owner.node,
                 epoch: session.owner.epoch,

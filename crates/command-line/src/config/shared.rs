@@ -16,7 +16,8 @@ const SECRET_BITS: u32 = 0xffff;
 const SHOWN_MAX: usize = 200;
 
 /// All keys that are not for one node and do not have their defaults. Reads their files, and blocks.
-pub(crate) fn shared_values(config: &Config) -> Vec<SharedSetting> {
+/// The keys in `fixed_limits` count even with their defaults, since they would grow otherwise.
+pub(crate) fn shared_values(config: &Config, fixed_limits: &[&str]) -> Vec<SharedSetting> {
     let effective = Table::try_from(config).unwrap_or_default();
     let mut shared = Vec::new();
     for (section, target, values) in tables(&effective) {
@@ -26,7 +27,8 @@ pub(crate) fn shared_values(config: &Config) -> Vec<SharedSetting> {
             let Some(value) = values.get(key.name) else {
                 continue;
             };
-            if key.default == Some(value.to_string()) {
+            let is_fixed = section.name == "limits" && fixed_limits.contains(&key.name);
+            if key.default == Some(value.to_string()) && !is_fixed {
                 continue;
             }
             let (shown, digest) = if key.is_path() {
@@ -150,7 +152,8 @@ mod tests {
     fn shared(config: &str, content: &str) -> Vec<SharedSetting> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, content).unwrap();
-        shared_values(&toml::from_str(&config.replace("FILE", &format!("{:?}", file.path()))).unwrap())
+        let config = config.replace("FILE", &format!("{:?}", file.path()));
+        shared_values(&toml::from_str(&config).unwrap(), &[])
     }
 
     #[test]
@@ -166,6 +169,12 @@ mod tests {
                 "listeners.ws.protocol"
             ]
         );
+    }
+
+    #[test]
+    fn a_limit_that_would_grow_counts_if_it_is_set_to_its_default() {
+        let values = shared_values(&Config::default(), &["sessions_max"]);
+        assert!(values.iter().any(|one| one.key == "limits.sessions_max"));
     }
 
     #[test]

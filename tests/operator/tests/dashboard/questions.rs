@@ -44,7 +44,7 @@ async fn five_questions_have_their_answers_on_another_node_and_an_outage_is_mark
     let mut cluster = tokio::task::spawn_blocking(|| Cluster::start(ClusterOptions::default())).await??;
     ctl(cluster.admin_addr(0), "streams declare readings site/#", "")?;
     for number in 1..=30 {
-        let options = ConnectOptions::v5(&format!("meter-{number}"));
+        let options = ConnectOptions::v5(format!("meter-{number}"));
         let mut meter = Client::connect(cluster.mqtt_addr(0), options).await?;
         for (name, value) in [("power", 200 + number), ("energy/today", number)] {
             let reading = Message::new(&format!("site/{number}/{name}"), format!("{value} W"));

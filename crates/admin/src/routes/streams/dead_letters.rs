@@ -28,6 +28,8 @@ const PART_DURATION: Duration = Duration::from_secs(2);
 const READ_COUNT: usize = 2048;
 /// The dead letters in the story of a client.
 const STORY_LETTERS: usize = 20;
+/// The dead letters among which a story chooses the latest.
+const STORY_CANDIDATES: usize = 1000;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -63,11 +65,19 @@ async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> 
     Ok(Json(page))
 }
 
-/// The first dead letters of a publisher in all groups, and whether these are all.
+/// The latest dead letters of a publisher in all groups, and whether these are all.
 pub(in crate::routes) async fn dead_letters_of(
     operator: &Operator,
     client: &str,
 ) -> (Vec<GroupDeadLetter>, bool) {
+    let (mut letters, is_complete) = first_letters_of(operator, client).await;
+    let has_all = is_complete && letters.len() <= STORY_LETTERS;
+    letters.sort_by_key(|one| std::cmp::Reverse(one.letter.failed_at_ms));
+    letters.truncate(STORY_LETTERS);
+    (letters, has_all)
+}
+
+async fn first_letters_of(operator: &Operator, client: &str) -> (Vec<GroupDeadLetter>, bool) {
     let search = Search::by_publisher(Some(client.to_owned()));
     let all = stream_status(operator).await;
     let deadline = Instant::now() + PAGE_DURATION;
@@ -83,7 +93,7 @@ pub(in crate::routes) async fn dead_letters_of(
         {
             continue;
         }
-        let room = STORY_LETTERS - letters.len();
+        let room = STORY_CANDIDATES - letters.len();
         if room == 0 || Instant::now() > deadline {
             return (letters, false);
         }
