@@ -7,6 +7,7 @@ mod integrations;
 mod operations;
 mod questions;
 mod streams;
+mod tenants;
 mod timers;
 
 use std::net::SocketAddr;
@@ -88,6 +89,7 @@ async fn every_page_shows_its_data_at_any_width() -> Result<()> {
         ("streams", "No streams"),
         ("integrations", "No integrations"),
         ("refusals", "No refusals"),
+        ("tenants", "No tenants"),
         ("users", "No users in the cluster"),
         ("groups", "No groups"),
         ("rules", "No rules in the cluster"),

@@ -21,5 +21,6 @@ mod roles;
 mod streams;
 mod support;
 mod systemd;
+mod tenants;
 mod three_nodes;
 mod trace;

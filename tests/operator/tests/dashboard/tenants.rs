@@ -1,0 +1,43 @@
+//! The page of tenants.
+
+use anyhow::Result;
+use harness::{Broker, Client, ConnectOptions, Message, ctl};
+
+use super::{browser, looks_well, open};
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_tenant_is_shown_suspended_resumed_and_deleted() -> Result<()> {
+    let (browser, broker) = (
+        browser().await?,
+        Broker::with_config("[tenants]\nfrom = ['user']\nsessions_max = 50\n")?,
+    );
+    ctl(broker.admin_addr(), "users add acme.ida", "a long password")?;
+    let options = ConnectOptions::v5("meter")
+        .persistent()
+        .credentials("acme.ida", b"a long password");
+    let mut meter = Client::connect(broker.mqtt_addr(), options).await?;
+    meter
+        .publish(Message::new("power", "230").qos(1).retain())
+        .await?;
+    looks_well(&browser, broker.admin_addr(), &[("tenants", "1 of 50")]).await?;
+
+    let mut page = open(&browser, broker.admin_addr(), "tenants").await?;
+    page.click("acme").await?;
+    page.expect("Streams and groups").await?;
+    page.screenshot("tenant").await?;
+    page.submit("Close").await?;
+    page.click("Suspend").await?;
+    page.submit("Suspend the tenant").await?;
+    page.click("Resume").await?;
+    page.submit("Resume the tenant").await?;
+    page.click("Delete").await?;
+    page.expect("1 retained message").await?;
+    page.fill("confirmed", "acme").await?;
+    page.screenshot("tenant-deletion").await?;
+    page.submit("Delete the tenant").await?;
+    page.expect("0 of 50").await?;
+    page.expect("suspended").await?;
+    assert!(page.complaints.is_empty(), "{:?}", page.complaints);
+    Ok(())
+}
