@@ -13,7 +13,17 @@ pub(crate) struct RulesOnly(pub(crate) Gate);
 
 impl Authenticator for RulesOnly {
     fn login(&self, login: Login) -> BoxFuture<'_, Judgement> {
-        Anonymous.login(login)
+        // Such a user name stands for a token with the tenant's claim.
+        let tenant = login
+            .username
+            .as_ref()
+            .and_then(|name| name.strip_prefix("tenant:"));
+        let claim = tenant.map(|tenant| ("tenant".to_owned(), vec![tenant.to_owned()]));
+        Box::pin(async move {
+            let mut accepted = Anonymous.login(login).await?;
+            accepted.principal.claims.extend(claim);
+            Ok(accepted)
+        })
     }
 
     fn exchange(&self, _method: &str, _login: &Login) -> Option<Box<dyn Exchange>> {

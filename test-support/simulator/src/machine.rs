@@ -65,7 +65,7 @@ pub struct Setup {
     pub down_after: Duration,
     /// Replicas of each shard.
     pub replication_factor: usize,
-    /// Clients need a tenant. Those of the simulation have none.
+    /// Clients need a tenant. Those of a `Load` have none.
     pub has_tenants: bool,
     /// The node writes its checkpoints as version 0.1.0 did.
     pub keeps_layout_2: bool,

@@ -35,6 +35,7 @@ mod slow_takeover;
 mod split_votes;
 mod storm;
 mod streams;
+mod tenants;
 mod transfers;
 mod wills;
 mod without_followers;
