@@ -87,7 +87,8 @@ pub(crate) fn first_of(keys: &[String]) -> String {
     }
 }
 
-/// The alarm about settings and files that differ between nodes. Keys that must agree have their own.
+/// The alarm about settings and files that differ between nodes. Keys that must agree have their
+/// own.
 pub(crate) fn of_comparison(
     comparison: &Comparison,
     must_agree: &[SettingDifference],

@@ -23,9 +23,10 @@ use tracing::info;
 use crate::access::{Granted, Peer};
 
 /// The routes whose answers have payloads. A trace has its own line.
-const PAYLOAD_PATHS: [&str; 9] = [
+const PAYLOAD_PATHS: [&str; 10] = [
     "/api/v1/retained",
     "/api/v1/retained/message",
+    "/api/v1/retained/tree",
     "/api/v1/sessions",
     "/api/v1/streams/backup/messages",
     "/api/v1/streams/dead-letters/message",
@@ -85,6 +86,7 @@ struct Limits {
 struct PayloadRead {
     #[serde(skip)]
     path: String,
+    #[serde(alias = "branch")]
     filter: Option<String>,
     topic: Option<String>,
     name: Option<String>,

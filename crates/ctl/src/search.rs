@@ -22,7 +22,8 @@ pub(crate) struct SearchFlags {
     /// Only messages of the publisher with this client id.
     #[arg(long, value_name = "ID", visible_alias = "client")]
     pub(super) publisher: Option<String>,
-    /// Only messages stored from this time on: `2026-03-01T08:00:00Z`, or a duration ago such as `2h`.
+    /// Only messages stored from this time on: `2026-03-01T08:00:00Z`, or a duration ago such as
+    /// `2h`.
     #[arg(long, value_name = "TIME")]
     pub(super) since: Option<String>,
     /// Only messages stored before this time.

@@ -87,8 +87,9 @@ export function facts(values) {
 const orders = new WeakMap();
 
 /// A table. Each column is [title, function from item to content, classes, function from item to
-/// sort key]. On a narrow screen, a row becomes a block: `side-cell` is at its top right, and `wide`
-/// cells have their own line. A part of a list is not sortable, since its first row would mislead.
+/// sort key]. On a narrow screen, a row becomes a block: `side-cell` is at its top right, and
+/// `wide` cells have their own line. A part of a list is not sortable, since its first row would
+/// mislead.
 export function table(columns, items, { isPart = false, rowsMax } = {}) {
   const shown = columns.filter(Boolean);
   const order = isPart ? undefined : orders.get(columns);

@@ -37,7 +37,8 @@ async fn client_story(this: ThisNode, Path(client): Path<String>) -> Reply<Story
     );
     let since_ms = parts.iter().map(|(_, part)| part.since_ms).max().unwrap_or(0);
     let mut connections: Vec<_> = parts.into_iter().flat_map(|(_, part)| part.connections).collect();
-    // Each replica reports a connection whose node was down. That node knows better, if it still can.
+    // Each replica reports a connection whose node was down. That node knows better, if it still
+    // can.
     connections.sort_by_key(|one| (Reverse(one.epoch), one.began_ms.is_none()));
     connections.dedup_by(|other, kept| {
         let is_same = other.epoch == kept.epoch;

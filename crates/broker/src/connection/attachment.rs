@@ -113,7 +113,12 @@ impl Drop for Attachment {
             handle.shards().detach(handle.client(), handle.epoch);
         }
         let has_presence = handle.node.presence_name.is_some();
-        let (reason, reason_code) = if stays || has_presence {
+        // The replicas remember these ends for the client's story, since this node may stop.
+        let is_planned = matches!(
+            self.ending.0,
+            DisconnectReason::ServerShutdown | DisconnectReason::Moved
+        );
+        let (reason, reason_code) = if stays || has_presence || is_planned {
             self.ending
         } else {
             Default::default()

@@ -1,7 +1,8 @@
 //! The last connections of each client that have ended on this node, in bounded memory.
 //!
 //! Each client keeps only a few, so one that reconnects in a loop displaces nobody. Connections
-//! that ended with DISCONNECT have their own space, so scripts with random ids displace no failures.
+//! that ended with DISCONNECT have their own space, so scripts with random ids displace no
+//! failures.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

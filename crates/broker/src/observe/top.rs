@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use cluster::proto::{self, Amount, NamedAmount, Shares};
 use foldhash::HashMap;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use super::refusals::beginning;
 
@@ -49,7 +50,8 @@ struct Minute {
 #[derive(Clone, Default)]
 struct Table {
     total: Amount,
-    names: HashMap<Box<str>, Tally>,
+    /// Most names are short enough to need no allocation.
+    names: HashMap<SmallVec<[u8; 48]>, Tally>,
     /// The most that a dropped name may have had.
     dropped: Amount,
 }
@@ -154,7 +156,7 @@ impl Minute {
 impl Table {
     fn add(&mut self, name: &str, amount: Amount) {
         self.total = self.total + amount;
-        let name = beginning(name);
+        let name = beginning(name).as_bytes();
         if let Some(tally) = self.names.get_mut(name) {
             tally.amount = tally.amount + amount;
             return;
@@ -210,7 +212,7 @@ impl Table {
     fn into_shares(mut self) -> Shares {
         self.keep_largest();
         let largest = self.names.into_iter().map(|(name, tally)| NamedAmount {
-            name: name.into(),
+            name: String::from_utf8_lossy(&name).into_owned(),
             amount: Some(tally.amount),
         });
         Shares {

@@ -26,7 +26,8 @@ pub enum Effect {
         /// The epoch of the lost connection.
         epoch: u64,
     },
-    /// A connection has ended because its node is down or may stop. That node cannot tell operators.
+    /// A connection has ended because its node is down or may stop. That node cannot tell
+    /// operators.
     OwnerDown {
         /// The client id.
         client: Arc<str>,

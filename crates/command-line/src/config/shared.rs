@@ -15,8 +15,9 @@ const SECRET_BITS: u32 = 0xffff;
 /// The characters of a value that are shown.
 const SHOWN_MAX: usize = 200;
 
-/// All keys that are not for one node and do not have their defaults. Reads their files, and blocks.
-/// The keys in `fixed_limits` count even with their defaults, since they would grow otherwise.
+/// All keys that are not for one node and do not have their defaults. Reads their files, and
+/// blocks. The keys in `fixed_limits` count even with their defaults, since they would grow
+/// otherwise.
 pub(crate) fn shared_values(config: &Config, fixed_limits: &[&str]) -> Vec<SharedSetting> {
     let effective = Table::try_from(config).unwrap_or_default();
     let mut shared = Vec::new();

@@ -33,8 +33,8 @@ fn of_user(user: &str) -> TimerQuery {
     }
 }
 
-/// Cancels the timers of an author or a filter, and returns their number. Those that fired meanwhile have been
-/// published when it returns.
+/// Cancels the timers of an author or a filter, and returns their number. Those that fired
+/// meanwhile have been published when it returns.
 pub(super) async fn cancel(operator: &Operator, author: TimerQuery) -> Result<usize, AdminError> {
     // The last page by id waits for the timers that have fired.
     let query = TimerQuery {

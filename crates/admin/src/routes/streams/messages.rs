@@ -25,7 +25,8 @@ const READ_BYTES_MAX: u64 = 16 << 20;
 const STEP_MAX: u64 = 2048;
 /// The size of a search's first read in each partition, going by the size of its oldest message.
 const FIRST_STEP_BYTES: u64 = 256 << 10;
-/// A message gets its time before its commit, so it may be stored behind ones that are this much newer.
+/// A message gets its time before its commit, so it may be stored behind ones that are this much
+/// newer.
 const DISORDER_MS: u64 = 30_000;
 
 pub(super) fn routes() -> Routes {
@@ -195,7 +196,8 @@ impl<'a> BackwardReader<'a> {
         buffered.or((!self.unread.is_empty()).then_some(self.read_to_ms))
     }
 
-    /// Reads the next older messages into the empty buffer. Returns the number that it has selected.
+    /// Reads the next older messages into the empty buffer. Returns the number that it has
+    /// selected.
     async fn read_older(&mut self) -> Result<usize, AdminError> {
         let end = self.unread.end;
         let mut from = end.saturating_sub(self.step).max(self.unread.start);

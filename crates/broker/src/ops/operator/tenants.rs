@@ -13,7 +13,8 @@ impl Operator {
         self.node.tenants().config()
     }
 
-    /// The connections and traffic of all tenants on this node. Visits each connection, so it blocks.
+    /// The connections and traffic of all tenants on this node. Visits each connection, so it
+    /// blocks.
     pub fn own_tenant_traffic(&self) -> Vec<TenantUsage> {
         tenant_traffic(&self.node, "", usize::MAX)
     }

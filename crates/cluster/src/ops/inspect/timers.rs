@@ -26,7 +26,8 @@ impl Ops {
         Ok(merged(try_join_all(pages).await?, query.limit))
     }
 
-    /// Like `timers`, but leaves out the shards that cannot be read. Returns the number of the others.
+    /// Like `timers`, but leaves out the shards that cannot be read. Returns the number of the
+    /// others.
     pub async fn available_timers(&self, query: &TimerQuery) -> (TimerPage, usize) {
         let lost = self.status().lost_shards();
         let shards = self.shards.slots.iter().filter(|slot| !lost.contains(&slot.id.0));
@@ -83,7 +84,8 @@ impl Ops {
 
 /// Joins the pages of several shards.
 fn merged(pages: Vec<TimerPage>, limit: u64) -> TimerPage {
-    // The page ends where the first unfinished shard has stopped: beyond that, timers may be missing.
+    // The page ends where the first unfinished shard has stopped: beyond that, timers may be
+    // missing.
     let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut timers: Vec<_> = pages.into_iter().flat_map(|page| page.timers).collect();
     timers.retain(|timer| next.as_ref().is_none_or(|next| timer.place <= *next));
