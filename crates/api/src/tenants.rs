@@ -96,7 +96,7 @@ pub struct Belongings {
     pub sessions: u64,
     /// Retained messages on its topics.
     pub retained: u64,
-    /// Timers for its topics. A preview lacks those that clients without a tenant have set.
+    /// Timers for its topics.
     pub timers: u64,
     /// The names of its streams and groups.
     pub streams: Vec<String>,

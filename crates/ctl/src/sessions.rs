@@ -102,7 +102,7 @@ pub(super) fn write(
     mut progress: Progress,
 ) -> anyhow::Result<Vec<String>> {
     let mut definitions = backup_streams::definitions(ctl)?;
-    definitions.retain(|stream| scope.has_stream(&stream.name));
+    definitions.retain(|stream| scope.has_stream(stream));
     let version = if definitions.is_empty() {
         VERSION_WITHOUT_STREAMS
     } else {

@@ -66,6 +66,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TenantFlags, TenantsCommand>) -> an
             ctl.show("GET", &path(name), details).map(|_| ExitCode::SUCCESS)
         }
         Some(TenantsCommand::Suspend { name, reason }) => {
+            warn_if_unknown(ctl, name);
             let reason = reason.clone().unwrap_or_default();
             ctl.send("PUT", &format!("{}/suspension", path(name)), &Suspend { reason })?;
             ctl.done()
@@ -73,6 +74,12 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TenantFlags, TenantsCommand>) -> an
         Some(TenantsCommand::Resume { name }) => ctl.change("DELETE", &format!("{}/suspension", path(name))),
         Some(TenantsCommand::Delete { name, yes }) => delete(ctl, name, *yes),
     }
+}
+
+/// Prints the node's warnings about a tenant, such as that a mistyped one has had no client. A
+/// failure is left to the request that follows.
+fn warn_if_unknown(ctl: &Ctl<'_>, tenant: &str) {
+    drop(ctl.ask("GET", &path(tenant)));
 }
 
 fn list(ctl: &Ctl<'_>, flags: &TenantFlags) -> anyhow::Result<ExitCode> {
@@ -163,6 +170,7 @@ fn details(tenant: &TenantView) -> String {
 }
 
 fn delete(ctl: &Ctl<'_>, tenant: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
+    warn_if_unknown(ctl, tenant);
     let path = format!("{}/deletion", path(tenant));
     let preview: DeletionPreview = ctl.get(&path)?;
     let lines = preview.leaves.iter().map(|place| format!("  {}\n", plain(place)));

@@ -48,12 +48,16 @@ impl TopicSpace {
             .filter(|space| space.to_local_topic_text(text).is_some())
     }
 
-    /// The space that a stream or a shared subscription belongs to, by its global name.
-    pub fn of_stream(name: &str) -> Option<Self> {
-        match name.strip_prefix("$share/") {
-            Some(shared) => Self::containing(shared.split_once('/')?.1),
-            None => Self::containing(name),
+    /// The space that a shared subscription or a stream belongs to, by its global name. A stream
+    /// that also collects other topics belongs to none.
+    pub fn of_stream(name: &str, filters: &[String]) -> Option<Self> {
+        if let Some(shared) = name.strip_prefix("$share/") {
+            return Self::containing(shared.split_once('/')?.1);
         }
+        let space = Self::containing(name)?;
+        let prefixes = space.prefixes();
+        let is_inside = |filter: &String| prefixes.iter().any(|prefix| filter.starts_with(prefix));
+        filters.iter().all(is_inside).then_some(space)
     }
 
     /// The beginnings of all its global topics. Its client ids begin with the first.

@@ -48,7 +48,8 @@ async fn a_tenant_is_billed_suspended_deleted_and_restored_without_touching_its_
     let options = ClusterOptions::of(5, CONFIG);
     let mut cluster = tokio::task::spawn_blocking(|| Cluster::start(options)).await??;
     let admin = cluster.admin_addr(0);
-    ctl(admin, "streams declare everybody +/doors/#", "")?;
+    // Its name is one of the tenant's, but it has the topics of all.
+    ctl(admin, "streams declare acme/everybody +/doors/# +/gone", "")?;
     let mut devices = Vec::new();
     for tenant in TENANTS {
         devices.push(move_in(&cluster, tenant).await?);
@@ -76,7 +77,7 @@ async fn a_tenant_is_billed_suspended_deleted_and_restored_without_touching_its_
     let preview = ctl(admin, "tenants delete acme", "")?;
     let owned = "1 users, 2 sessions, 2 retained messages, 2 timers, and 2 streams";
     ensure!(
-        preview.contains(owned) && preview.contains("`everybody`"),
+        preview.contains(owned) && preview.contains("`acme/everybody`"),
         "{preview}"
     );
     cluster.kill9(4);
@@ -85,6 +86,8 @@ async fn a_tenant_is_billed_suspended_deleted_and_restored_without_touching_its_
         LIMIT,
     )
     .await?;
+    let wills = Api::at(admin).get("/api/v1/streams/messages?name=acme/everybody&topic=acme/gone")?;
+    ensure!(wills["items"] == json!([]), "{wills}");
     let left = Api::at(admin).get("/api/v1/tenants/acme/deletion")?;
     let nothing = json!({"users": 0, "sessions": 0, "retained": 0, "timers": 0, "streams": []});
     ensure!(left["removes"] == nothing, "{left}");
@@ -179,7 +182,7 @@ fn usage_adds_up_over_all_nodes(cluster: &Cluster) -> Result<()> {
 async fn quotas_change_with_a_reload(cluster: &Cluster) -> Result<()> {
     let file = cluster.data_dir(2).with_file_name("flotilla.toml");
     let before = std::fs::read_to_string(&file)?;
-    let quota = "\n[tenants.quotas.acme]\nsessions_max = 2\n";
+    let quota = "\n[tenants.quotas.acme]\nconnections_max = 1\n";
     for (more, expected) in [(quota, ReasonCode::QuotaExceeded), ("", ReasonCode::Success)] {
         std::fs::write(&file, format!("{before}{more}"))?;
         let reloaded = Api::at(cluster.admin_addr(2)).post("/api/v1/config/reload", &json!({}))?;
@@ -187,6 +190,7 @@ async fn quotas_change_with_a_reload(cluster: &Cluster) -> Result<()> {
         let third = login("acme", ConnectOptions::v5("third").session_expiry(1));
         ensure!(connack(cluster, 2, third).await? == expected);
     }
+    ensure!(show(cluster, "acme")?["refusals"] == 1);
     expect_holdings(cluster, "acme", json!([2, [1, 2, 2, 2]])).await
 }
 

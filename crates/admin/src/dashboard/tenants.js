@@ -13,7 +13,7 @@ export function tenants(page, query) {
   const actions = (one) =>
     h(
       'span',
-      { class: 'row end' },
+      { class: 'row end', style: { flexWrap: 'nowrap' } },
       one.suspension ? button('Resume', change(resume, one)) : button('Suspend', change(suspend, one)),
       button('Delete', change(remove, one), 'danger'),
     );

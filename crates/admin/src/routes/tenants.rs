@@ -98,7 +98,7 @@ pub(super) fn user_prefix(settings: &config::Tenants, tenant: &str) -> Option<St
 pub(super) async fn stream_amounts(operator: &Operator) -> BTreeMap<String, Amount> {
     let mut amounts = BTreeMap::<String, Amount>::new();
     for status in stream_status(operator).await {
-        let Some(space) = TopicSpace::of_stream(&status.stream.name) else {
+        let Some(space) = TopicSpace::of_stream(&status.stream.name, &status.stream.filters) else {
             continue;
         };
         let amount = amounts.entry(space.name().to_owned()).or_default();

@@ -17,7 +17,8 @@ pub(crate) fn find(
     find_own(cluster, address, user, client).or_else(|| suspension(cluster, client?))
 }
 
-fn suspension(cluster: &Cluster, client: &str) -> Option<String> {
+/// Describes the suspension of a client's tenant.
+pub(crate) fn suspension(cluster: &Cluster, client: &str) -> Option<String> {
     let (tenant, _) = client.split_once('/')?;
     let now_ms = cluster.clock().now_ms();
     let ban = cluster.read_access(|state| state.bans().get(BanKind::Tenant, tenant, now_ms).map(describe));

@@ -126,6 +126,8 @@ struct PendingConnection<'a, S> {
     read: Read,
     /// Client id and user name from the CONNECT, for logs of a refusal.
     unverified: (ByteString, ByteString),
+    /// The client's tenant, once its login has passed.
+    tenant: Option<Arc<Tenant>>,
     /// Details of a ban or of a refused login, which only operators may see.
     private_cause: Option<Cause>,
 }
@@ -150,6 +152,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             packet_size_max: u32::MAX,
             read: Read::default(),
             unverified: Default::default(),
+            tenant: None,
             private_cause: None,
         }
     }
@@ -172,6 +175,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let (mut admission, authentication_data) = self.authenticate(&connect, &handshake).await?;
         slot.inspect(|slot| slot.complete());
         let (client, tenant) = self.assign_tenant(&admission, &handshake)?;
+        self.tenant.clone_from(&tenant);
         self.check_bans(
             connect.version,
             admission.principal.user.as_deref(),
@@ -346,7 +350,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     }
 
     /// Takes a connection slot of the node, and one each of the client's address, user and tenant,
-    /// where those are limited. A client that takes over its own connection may go one beyond the
+    /// where those may be limited. A client that takes over its own connection may go one beyond the
     /// limit.
     fn take_slots(
         &self,
@@ -386,7 +390,11 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             ),
             (
                 name.map(QuotaScope::Tenant),
-                tenant.map_or(0, |tenant| tenant.quotas().connections_max),
+                // Without a quota the connection still counts, since a reload may add one.
+                tenant.map_or(0, |tenant| match tenant.quotas().connections_max {
+                    0 => u32::MAX,
+                    max => max,
+                }),
                 Rejected::ConnectionsPerTenant,
                 "too many connections of this tenant",
             ),
@@ -402,7 +410,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                 .node
                 .quotas
                 .connections
-                .take(scope, max + u32::from(takes_over));
+                .take(scope, max.saturating_add(takes_over.into()));
             let refused = || Refusal::new(why, version, ReasonCode::QuotaExceeded, detail);
             taken.push(slot.ok_or_else(refused)?);
         }

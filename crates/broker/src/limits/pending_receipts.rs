@@ -69,8 +69,9 @@ fn largest_holders(held: &BTreeMap<TenantKey, u64>) -> Refused {
         .iter()
         .filter(|(_, count)| **count * held.len() as u64 >= all);
     let tenants: BTreeSet<_> = large.map(|(tenant, _)| *tenant).collect();
-    // The messages of any tenant can cause receipts for a receiver without one.
-    if tenants.is_empty() || tenants.contains(&TenantKey::NONE) {
+    // A few receipts here do not tell whose flood fills the other nodes. And the messages of any
+    // tenant can cause receipts for a receiver without one.
+    if all < RECEIPTS_MAX / 10 || tenants.contains(&TenantKey::NONE) {
         return Refused::Everybody;
     }
     Refused::Tenants(tenants)
@@ -98,16 +99,12 @@ mod tests {
         assert_eq!(refused(&[(1, 300_000)]), tenants(&[1]));
         assert_eq!(refused(&[(0, 9), (1, 300_000), (2, 40)]), tenants(&[1]));
         assert_eq!(refused(&[(1, 900_000), (2, 90_000), (3, 1)]), tenants(&[1, 2]));
-        assert_eq!(
-            refused(&[(1, 5000), (2, 3)]),
-            tenants(&[1]),
-            "most are on other nodes"
-        );
+        assert_eq!(refused(&[(1, 50_000), (2, 3)]), tenants(&[1]));
     }
 
     #[test]
     fn receipts_of_unknown_origin_refuse_everybody() {
         assert_eq!(refused(&[(0, 300_000), (1, 5)]), Refused::Everybody);
-        assert_eq!(refused(&[]), Refused::Everybody);
+        assert_eq!(refused(&[(2, 3)]), Refused::Everybody);
     }
 }

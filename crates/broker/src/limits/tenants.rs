@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use crate::limits::rate_limiter::RateLimiter;
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
-use crate::observe::tenant_counts::{TenantCount, TenantCounts};
+use crate::limits::tenant_counts::{TenantCount, TenantCounts};
 
 /// Burst of a tenant's publish rate limits: the volume of one second may arrive at once.
 const BURST_US: u64 = 1_000_000;

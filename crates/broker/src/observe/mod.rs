@@ -9,7 +9,6 @@ pub(crate) mod logins;
 pub(crate) mod metrics;
 pub(crate) mod refusals;
 pub(crate) mod stories;
-pub(crate) mod tenant_counts;
 pub(crate) mod top;
 pub(crate) mod trace;
 pub(crate) mod traffic;

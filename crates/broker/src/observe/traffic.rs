@@ -61,6 +61,16 @@ pub(crate) struct Flow {
     pub(crate) messages: [u32; 3],
 }
 
+impl Flow {
+    /// The messages, and the size of their payloads.
+    pub(crate) fn payloads(&self) -> cluster::proto::Amount {
+        cluster::proto::Amount {
+            count: self.messages.iter().copied().map(u64::from).sum(),
+            bytes: self.payload_bytes,
+        }
+    }
+}
+
 /// The traffic of all connections in one direction.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Counts {

@@ -1,6 +1,6 @@
 //! Selects what a backup has: all that the cluster stores, or what one tenant owns.
 
-use api::TenantView;
+use api::{SavedStream, TenantView};
 use mqtt_topic::TopicSpace;
 use serde_json::Value;
 
@@ -47,10 +47,12 @@ impl Scope {
         space.prefixes().iter().any(|prefix| name.starts_with(prefix))
     }
 
-    pub(crate) fn has_stream(&self, name: &str) -> bool {
+    pub(crate) fn has_stream(&self, stream: &SavedStream) -> bool {
         match self {
             Self::Cluster => true,
-            Self::Tenant { space, .. } => TopicSpace::of_stream(name).as_ref() == Some(space),
+            Self::Tenant { space, .. } => {
+                TopicSpace::of_stream(&stream.name, &stream.filters).as_ref() == Some(space)
+            }
         }
     }
 

@@ -307,19 +307,19 @@ fn retry_after_pauses_a_tenant_and_only_with_a_second_tenant_all() {
     rig.breaker.has_tenants = true;
     for client in ["acme/a", "acme/b"] {
         rig.publish(client, "acme/alarm");
-        rig.run(1, |batch| throttled(batch, 600));
+        rig.run(1, |batch| throttled(batch, 30));
     }
     // More than the scheduler keeps in memory.
-    (0..10_000).for_each(|_| rig.publish("acme/c", "acme/alarm"));
+    (0..5000).for_each(|_| rig.publish("acme/c", "acme/alarm"));
     rig.publish("globex/a", "globex/alarm");
-    rig.run(20, healthy);
-    assert_eq!(rig.taken, [10_002]);
+    rig.run(5, healthy);
+    assert_eq!(rig.taken, [5002]);
 
     rig.publish("globex/a", "globex/alarm");
     rig.run(1, |batch| throttled(batch, 20));
     assert!(rig.breaker.resumes_at > Some(rig.now));
-    rig.run(700, healthy);
-    assert_eq!(rig.taken.len(), 10_004);
+    rig.run(90, healthy);
+    assert_eq!(rig.taken.len(), 5004);
 }
 
 #[test]

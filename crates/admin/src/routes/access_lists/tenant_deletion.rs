@@ -1,8 +1,8 @@
 //! Deletes all that a tenant owns, in steps that keep no state and can be repeated.
 //!
 //! A session can leave a will, a will can set a timer, and a timer can retain a message. So each
-//! step goes through them in this order, and waits for what is under way. It ends at the first kind
-//! of which it has removed anything. The deletion is done when a step finds nothing.
+//! step goes through them in this order, and waits for what is under way. It ends early while a kind
+//! may have more than a page.
 
 use api::{Belongings, DeletionPreview, DeletionStep, LIMIT_MAX};
 use axum::extract::Path;
@@ -38,11 +38,13 @@ async fn preview_tenant_deletion(this: ThisNode, Path(name): Path<String>) -> Re
     let operator = this.ready()?;
     let space = space_of(&operator, &name)?;
     let usage = usage(&operator, &space, false).await?;
+    let queries = timer_queries(&space);
+    let timers = try_join_all(queries.iter().map(|query| timers::count(&operator, query))).await?;
     let removes = Belongings {
         users: users(&operator, &space, usize::MAX).len() as u64,
         sessions: usage.sessions,
         retained: count_retained(&operator, &space).await?,
-        timers: usage.timers.unwrap_or_default().count,
+        timers: timers.into_iter().sum(),
         streams: streams(&operator, &space),
     };
     let leaves = other_holders(&operator, &this.config, &space);
@@ -88,20 +90,14 @@ async fn remove_some(
         return Ok(false);
     }
     // Retained messages also precede the timers, because each search for those reads all of them.
-    removed.retained = remove_retained(operator, space).await?;
-    if removed.retained > 0 {
+    if !remove_retained(operator, space, &mut removed.retained).await? {
         return Ok(false);
     }
     usage(operator, space, true).await?;
-    for filter in space.filters() {
-        let query = TimerQuery {
-            filter,
-            ..TimerQuery::default()
-        };
+    for query in timer_queries(space) {
         removed.timers += timers::cancel(operator, query).await? as u64;
     }
-    removed.retained = remove_retained(operator, space).await?;
-    if removed.retained > 0 {
+    if !remove_retained(operator, space, &mut removed.retained).await? {
         return Ok(false);
     }
     // Once only, since a group starts again if it has a member without a tenant.
@@ -216,8 +212,14 @@ async fn count_retained(operator: &Operator, space: &TopicSpace) -> Result<u64, 
     Ok(count)
 }
 
-async fn remove_retained(operator: &Operator, space: &TopicSpace) -> Result<u64, AdminError> {
-    let mut count = 0;
+/// Returns true if it has removed all that there were. It does not look again, since a back end may
+/// go on publishing.
+async fn remove_retained(
+    operator: &Operator,
+    space: &TopicSpace,
+    count: &mut u64,
+) -> Result<bool, AdminError> {
+    let mut is_last_page = true;
     for filter in space.filters() {
         let found = operator
             .cluster()
@@ -227,31 +229,45 @@ async fn remove_retained(operator: &Operator, space: &TopicSpace) -> Result<u64,
         let found = found.map_err(AdminError::unavailable)?;
         let topics: Vec<String> = found.into_iter().map(|message| message.topic).collect();
         delete_retained(operator, &topics).await?;
-        count += topics.len() as u64;
+        *count += topics.len() as u64;
+        is_last_page &= topics.len() < LIMIT_MAX;
     }
-    Ok(count)
+    Ok(is_last_page)
+}
+
+fn timer_queries(space: &TopicSpace) -> [TimerQuery; 2] {
+    space.filters().map(|filter| TimerQuery {
+        filter,
+        ..TimerQuery::default()
+    })
 }
 
 fn streams(operator: &Operator, space: &TopicSpace) -> Vec<String> {
     let all = operator.cluster().streams().all();
-    let names = all.iter().map(|stream| stream.name.clone());
-    names
-        .filter(|name| TopicSpace::of_stream(name).as_ref() == Some(space))
-        .collect()
+    let own = all
+        .iter()
+        .filter(|stream| owns(space, &stream.name, &stream.filters));
+    own.map(|stream| stream.name.clone()).collect()
+}
+
+fn owns(space: &TopicSpace, stream: &str, filters: &[String]) -> bool {
+    TopicSpace::of_stream(stream, filters).as_ref() == Some(space)
 }
 
 /// Describes what may hold the tenant's data or bring it back, but is the operator's.
 fn other_holders(operator: &Operator, config: &Config, space: &TopicSpace) -> Vec<String> {
     let own_filters = space.filters();
-    let is_own = |name: &str| TopicSpace::of_stream(name).as_ref() == Some(space);
     let overlaps = |filter: &String| own_filters.iter().any(|own| may_overlap(filter, own));
     let mut holders = Vec::new();
     for stream in operator.cluster().streams().all().iter() {
-        if !is_own(&stream.name) && stream.filters.iter().any(overlaps) {
+        if !owns(space, &stream.name, &stream.filters) && stream.filters.iter().any(overlaps) {
             holders.push(format!("its messages in `{}`", stream.name));
         }
     }
-    let declared = config.streams.iter().filter(|block| is_own(&block.name));
+    let declared = config
+        .streams
+        .iter()
+        .filter(|block| owns(space, &block.name, &block.filters));
     holders.extend(declared.map(|block| {
         format!(
             "the block of `{}` in the configuration, which declares it again",
@@ -262,7 +278,7 @@ fn other_holders(operator: &Operator, config: &Config, space: &TopicSpace) -> Ve
     let others = [
         (
             settings.without == broker::config::WithoutTenant::Allow,
-            "its messages in the queues of clients without a tenant",
+            "the queues of clients without a tenant, and what those publish to its topics later",
         ),
         (
             config.auth.password_file.is_some(),

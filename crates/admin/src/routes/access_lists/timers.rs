@@ -69,6 +69,18 @@ pub(super) async fn cancel(operator: &Operator, author: TimerQuery) -> Result<us
     ))
 }
 
+/// Counts the timers that a query selects.
+pub(super) async fn count(operator: &Operator, query: &TimerQuery) -> Result<u64, AdminError> {
+    let mut count = 0;
+    for shard in 0..operator.cluster().shards().count() {
+        let mut pages = Pages::new(ShardId(shard), query);
+        while let Some(messages) = pages.next(operator).await? {
+            count += messages.len() as u64;
+        }
+    }
+    Ok(count)
+}
+
 /// The clients of a user whose wills would set a timer.
 async fn with_delayed_wills(operator: &Operator, user: &str) -> Result<Vec<String>, AdminError> {
     let ops = operator.cluster().ops();

@@ -187,7 +187,7 @@ impl Client {
         }
         if let Some(tenant) = &self.access.tenant {
             let count = tenant.count(&self.node.audit.tenants);
-            count.add(&tally.received, &tally.sent);
+            count.add(tally.received.payloads(), tally.sent.payloads());
         }
         self.node.metrics.traffic.count(|Sums { received, sent }| {
             received.add_packets(&tally.received_packets);

@@ -111,6 +111,9 @@ impl Client {
             let refused = self.message_refusal(failure, topic);
             self.node.audit.traces.refused(&refused, self.node.clock.now_ms());
         }
+        if let Some(tenant) = &self.access.tenant {
+            tenant.count(&self.node.audit.tenants).refused();
+        }
         let repeats = self.repeats.get_or_insert_with(|| Repeats::new(self.steady));
         if let Some(topic) = repeats.count(failure, topic) {
             self.node

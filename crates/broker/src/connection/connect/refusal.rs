@@ -159,8 +159,16 @@ impl<S: Stream> PendingConnection<'_, S> {
     fn record(&self, cause: Cause, reason_code: Option<ReasonCode>) {
         debug!(address = %self.origin.peer, reason = &*cause.reason, ?reason_code, "connection refused");
         let (client_id, user) = &self.unverified;
+        let client_id = match &self.tenant {
+            Some(tenant) => {
+                // Only a tenant that has a count gets its refusals counted.
+                tenant.count(&self.node.audit.tenants);
+                tenant.space.to_global_text(client_id)
+            }
+            None => client_id.to_string(),
+        };
         self.node.audit.refused(Refused {
-            client_id: client_id.to_string(),
+            client_id,
             user: user.to_string(),
             reason_code,
             ..Refused::connect(&self.origin, cause)

@@ -87,6 +87,10 @@ impl AccessHandler<'_> {
             access.user(),
             Some(client_id),
         ) {
+            // A whole fleet's wills would reach back ends and streams that outlast the tenant.
+            if bans::suspension(&node.cluster, client_id).is_some() {
+                self.attachment.suppress_will();
+            }
             return Err(End::Banned(ban.into()));
         }
         check_admission(self.client)?;

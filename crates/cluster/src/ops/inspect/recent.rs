@@ -20,14 +20,23 @@ impl Ops {
             .await
     }
 
+    /// Like `ask_nodes`, but the members that are down also count as missing.
+    pub(super) async fn ask_all_members(
+        &self,
+        question: &Question,
+    ) -> (Vec<(NodeId, Inspected)>, Vec<NodeId>) {
+        let (answers, mut missing) = self.ask_nodes(question).await;
+        let down = self.members().into_iter().filter(|(_, is_down)| *is_down);
+        missing.extend(down.map(|(node, _)| node).filter(|node| *node != self.local.id));
+        (answers, missing)
+    }
+
     async fn collect_recent<T>(
         &self,
         question: Question,
         part: impl Fn(Inspected) -> Option<Box<T>>,
     ) -> (Vec<(NodeId, T)>, Vec<NodeId>) {
-        let (answers, mut missing) = self.ask_nodes(&question).await;
-        let down = self.members().into_iter().filter(|(_, is_down)| *is_down);
-        missing.extend(down.map(|(node, _)| node).filter(|node| *node != self.local.id));
+        let (answers, missing) = self.ask_all_members(&question).await;
         let parts = answers
             .into_iter()
             .filter_map(|(node, answer)| Some((node, *part(answer)?)));

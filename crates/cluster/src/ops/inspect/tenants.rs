@@ -33,7 +33,7 @@ impl Ops {
     pub async fn tenants(&self, query: &TenantQuery) -> (ShardItems<TenantUsage>, Vec<NodeId>) {
         let question = Question::TenantsTraffic(query.clone());
         let (mut found, (answers, silent)) =
-            tokio::join!(self.tenants_stored(query), self.ask_nodes(&question));
+            tokio::join!(self.tenants_stored(query), self.ask_all_members(&question));
         let traffic = answers.into_iter().flat_map(|(_, answer)| answer.tenants);
         found.items.extend(traffic);
         found.items = summed(found.items, query.limit as usize);

@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use cluster::proto::{Amount, TenantUsage};
 use parking_lot::RwLock;
 
-use crate::observe::traffic::Flow;
-
 /// The most tenants with counts of their own. Later ones are counted under the empty name.
 pub const COUNTED_TENANTS_MAX: usize = 20_000;
 
@@ -28,11 +26,10 @@ struct Volume {
 }
 
 impl Volume {
-    fn add(&self, flow: &Flow) {
-        let messages: u32 = flow.messages.iter().sum();
-        if messages > 0 {
-            self.messages.fetch_add(messages.into(), Relaxed);
-            self.bytes.fetch_add(flow.payload_bytes, Relaxed);
+    fn add(&self, amount: Amount) {
+        if amount.count > 0 {
+            self.messages.fetch_add(amount.count, Relaxed);
+            self.bytes.fetch_add(amount.bytes, Relaxed);
         }
     }
 
@@ -45,9 +42,13 @@ impl Volume {
 }
 
 impl TenantCount {
-    pub(crate) fn add(&self, received: &Flow, sent: &Flow) {
-        self.published.add(received);
+    pub(crate) fn add(&self, published: Amount, sent: Amount) {
+        self.published.add(published);
         self.sent.add(sent);
+    }
+
+    pub(crate) fn refused(&self) {
+        self.refusals.fetch_add(1, Relaxed);
     }
 }
 
@@ -68,7 +69,7 @@ impl TenantCounts {
         if let Some((tenant, _)) = client.split_once('/')
             && let Some(count) = self.0.read().get(tenant)
         {
-            count.refusals.fetch_add(1, Relaxed);
+            count.refused();
         }
     }
 
@@ -95,13 +96,9 @@ mod tests {
     fn tenants_beyond_the_bound_share_a_count_and_refusals_add_none() {
         let counts = TenantCounts::default();
         counts.refused("claimed/c");
-        let flow = Flow {
-            bytes: 20,
-            payload_bytes: 10,
-            messages: [0, 1, 0],
-        };
+        let one = Amount { count: 1, bytes: 10 };
         for number in (0..COUNTED_TENANTS_MAX + 2).chain([0]) {
-            counts.of(&number.to_string()).add(&flow, &Flow::default());
+            counts.of(&number.to_string()).add(one, Amount::default());
         }
         let all = counts.list("", usize::MAX);
         assert_eq!(all.len(), COUNTED_TENANTS_MAX + 1);
