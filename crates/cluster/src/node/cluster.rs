@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering;
 use cluster_proto::{Incarnation, NodeId, TenantSettings};
 use cluster_state::SettingDifference;
 use cluster_state::access::AccessState;
+use cluster_state::meta::tenant_of;
+use cluster_state::shard::TenantKey;
 
 use super::Node;
 use crate::base::FaultInjection;
@@ -155,8 +157,8 @@ impl Cluster {
     }
 
     /// The tenant of a topic, as the key by which tenants take turns.
-    pub fn tenant_key(&self, topic: &str) -> crate::TenantKey {
-        crate::TenantKey::of(self.has_tenants().then(|| crate::tenant_of(topic)))
+    pub fn tenant_key(&self, topic: &str) -> TenantKey {
+        TenantKey::of(self.has_tenants().then(|| tenant_of(topic)))
     }
 
     /// The configuration keys that must agree between nodes, but do not.
