@@ -5,7 +5,7 @@ use axum::http::Method;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use broker::operator::Operator;
-use cluster::{NodeId, StreamStatus};
+use cluster::{LeaveState, NodeId, StreamStatus};
 
 use crate::node::NodeCell;
 use crate::routes::warned::Warned;
@@ -16,6 +16,7 @@ const OWN_PATHS: [&str; 6] = ["access", "certificates", "config", "log", "node",
 /// The parts of the cluster of which this node has only their last known state.
 pub(crate) struct Blind {
     is_ready: bool,
+    has_left: bool,
     lost_shards: Vec<u16>,
     down_nodes: Vec<NodeId>,
 }
@@ -26,6 +27,7 @@ impl Blind {
         let down = status.members.iter().filter(|member| status.is_down(member));
         Self {
             is_ready: status.is_ready,
+            has_left: operator.cluster().ops().leaving() == LeaveState::Left,
             lost_shards: status.lost_shards(),
             down_nodes: down.map(|member| member.node).collect(),
         }
@@ -40,6 +42,9 @@ impl Blind {
 
     /// The reason why answers may be out of date.
     pub(crate) fn reason(&self) -> Option<String> {
+        if self.has_left {
+            return Some("This node has left the cluster, so it shows the last known state.".to_owned());
+        }
         if !self.is_ready {
             let reason = "This node is not ready, or cannot reach a majority. It shows the last known state, \
                           which may be out of date.";
