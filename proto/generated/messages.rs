@@ -2798,6 +2798,12 @@ pub struct TimerQuery {
     pub publisher: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
+    /// Only the timers for this tenant's topics. Empty: of any. Since protocol 8.
+    #[prost(string, tag = "7")]
+    pub tenant: ::prost::alloc::string::String,
+    /// Only the timers with these ids, in ascending order. It needs `by_id`. Since protocol 8.
+    #[prost(bytes = "bytes", repeated, tag = "8")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TimerPage {
@@ -2911,6 +2917,9 @@ pub struct RefusalQuery {
     /// Matches any part of the client id, the user name or the address.
     #[prost(string, tag = "6")]
     pub part: ::prost::alloc::string::String,
+    /// Empty: of any tenant, or none. Since protocol 8.
+    #[prost(string, tag = "7")]
+    pub tenant: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddressesOf {
@@ -3047,6 +3056,9 @@ pub mod measure {
         /// The sessions that queue messages of `topic`. The bytes are 0 if all of them are above
         /// their fair share with a message of `message_bytes`. Since protocol 8.
         Receivers = 3,
+        /// The bytes of a tenant's queues, retained messages, timers, streams and groups. Since
+        /// protocol 8.
+        Stored = 4,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3059,6 +3071,7 @@ pub mod measure {
                 Self::Retained => "RETAINED",
                 Self::Timers => "TIMERS",
                 Self::Receivers => "RECEIVERS",
+                Self::Stored => "STORED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3068,6 +3081,7 @@ pub mod measure {
                 "RETAINED" => Some(Self::Retained),
                 "TIMERS" => Some(Self::Timers),
                 "RECEIVERS" => Some(Self::Receivers),
+                "STORED" => Some(Self::Stored),
                 _ => None,
             }
         }
@@ -3190,6 +3204,9 @@ pub struct Refusal {
     /// The remedy, for operators.
     #[prost(string, tag = "13")]
     pub advice: ::prost::alloc::string::String,
+    /// The client's tenant. For a refused login, the one that it has claimed.
+    #[prost(string, tag = "14")]
+    pub tenant: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionFacts {

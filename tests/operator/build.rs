@@ -1,5 +1,5 @@
 //! Has tests ignored that need a missing tool.
 
 fn main() {
-    test_tools::ignore_missing(&["chromium"]);
+    test_tools::ignore_missing(&["chromium", "oauth2-proxy"]);
 }

@@ -25,8 +25,21 @@ pub fn secret_mistake(text: &str) -> Option<&'static str> {
     is_quoted.then_some("has quotes around it: write it without them")
 }
 
-/// Splits `@NAME TOKEN` into its parts. A name is shorter than any token, which may begin with `@`.
+/// Splits `tenant=NAME REST` into the tenant that a token is bound to, and the rest.
+pub fn split_tenant(text: &str) -> (Option<&str>, &str) {
+    match text
+        .strip_prefix("tenant=")
+        .and_then(|rest| rest.split_once([' ', '\t']))
+    {
+        Some((tenant, rest)) => (Some(tenant), rest.trim_start()),
+        None => (None, text),
+    }
+}
+
+/// Splits `@NAME TOKEN` into its parts, and skips a tenant in front. A name is shorter than any
+/// token, which may begin with `@`.
 pub fn split_name(text: &str) -> (Option<&str>, &str) {
+    let (_, text) = split_tenant(text);
     match text
         .strip_prefix('@')
         .and_then(|rest| rest.split_once([' ', '\t']))

@@ -1,25 +1,32 @@
-//! Access control of the API: by token, or, if none are configured, only from this machine and not
-//! through a proxy or from web pages of other hosts.
+//! Access control of the API: by token or JWT, or, if none are configured, only from this machine
+//! and not through a proxy or from web pages of other hosts.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::Role;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use mqtt_topic::{TopicFilter, TopicName};
+use mqtt_topic::{TopicFilter, TopicName, TopicSpace};
 use tokio::sync::watch;
 use tracing::{Instrument, Span, info_span};
 
 use crate::error::AdminError;
+use crate::sign_in::SignIn;
 
 /// Minimum length of a token.
 pub const TOKEN_BYTES_MIN: usize = 32;
 /// Headers in which a proxy names its client.
 const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
+/// The header in which oauth2-proxy passes an access token on.
+const FORWARDED_TOKEN: &str = "x-forwarded-access-token";
+/// Interval at which a long-running request is checked again, since its JWT expires.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The configured tokens. If there are none, callers on this machine have full access, and all
 /// others have none.
@@ -33,21 +40,45 @@ pub struct Access {
     pub publish: Vec<(String, Vec<TopicFilter>)>,
     /// The tokens that have a name, each with it.
     pub names: Vec<(String, String)>,
+    /// The tokens that are bound to a tenant.
+    pub tenants: HashMap<String, TopicSpace>,
+    /// The identity provider whose JWTs are accepted.
+    pub sign_in: Option<Arc<SignIn>>,
 }
 
 /// The role granted to a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Granted {
     pub(crate) role: Role,
-    /// `token` or `loopback`.
+    /// `token`, `jwt` or `loopback`.
     pub(crate) by: &'static str,
     /// The name of the token, if it has one.
     pub(crate) name: Option<String>,
+    /// The person that a JWT names.
+    pub(crate) person: Option<String>,
+    /// The tenant that the role is bound to. `scope` enforces it.
+    pub(crate) tenant: Option<TopicSpace>,
     /// The topics of the role `Publish`.
     filters: Vec<TopicFilter>,
 }
 
 impl Granted {
+    /// A role for the whole cluster, without a name.
+    pub(crate) fn new(role: Role, by: &'static str) -> Self {
+        Self {
+            role,
+            by,
+            name: None,
+            person: None,
+            tenant: None,
+            filters: Vec::new(),
+        }
+    }
+
+    pub(crate) fn tenant_name(&self) -> Option<&str> {
+        self.tenant.as_ref().map(TopicSpace::name)
+    }
+
     /// Checks that the role permits a request.
     fn permit(&self, method: &Method, path: &str) -> Result<(), AdminError> {
         let reason = match (self.role, method, path) {
@@ -88,19 +119,22 @@ impl Granted {
 
 /// The current tokens, shared by all requests.
 #[derive(Clone)]
-pub(crate) struct CurrentAccess(Arc<watch::Sender<Access>>);
+pub(crate) struct CurrentAccess(Arc<watch::Sender<Arc<Access>>>);
 
-/// Repeats the access check of a long-running request when the tokens change.
+/// Repeats the access check of a long-running request when the tokens change, or its JWT expires.
 #[derive(Clone)]
 pub(crate) struct AccessWatch {
-    access: watch::Receiver<Access>,
+    access: watch::Receiver<Arc<Access>>,
+    tenant: Option<TopicSpace>,
     peer: Peer,
     headers: HeaderMap,
 }
 
 impl CurrentAccess {
     pub(crate) fn new(access: Access) -> Self {
-        Self(Arc::new(watch::Sender::new(access)))
+        let current = Self(Arc::default());
+        current.set(access);
+        current
     }
 
     pub(crate) fn has_tokens(&self) -> bool {
@@ -108,7 +142,10 @@ impl CurrentAccess {
     }
 
     pub(crate) fn set(&self, access: Access) {
-        self.0.send_replace(access);
+        if let Some(sign_in) = &access.sign_in {
+            sign_in.start(self.0.borrow().sign_in.as_deref());
+        }
+        self.0.send_replace(Arc::new(access));
     }
 }
 
@@ -119,16 +156,19 @@ impl fmt::Debug for CurrentAccess {
 }
 
 impl AccessWatch {
-    /// Returns when the tokens have changed and the request would be refused now.
-    pub(crate) async fn revoked(&mut self) {
-        while self.access.changed().await.is_ok() {
-            let checked = self.access.borrow_and_update().check(self.peer, &self.headers);
-            if !checked.is_ok_and(|granted| granted.role >= Role::Read) {
+    /// Returns when the request would be refused now.
+    pub(crate) async fn revoked(mut self) {
+        loop {
+            if let Ok(Err(_)) = tokio::time::timeout(RECHECK_INTERVAL, self.access.changed()).await {
+                // The listener has stopped.
+                return;
+            }
+            let access = Arc::clone(&self.access.borrow_and_update());
+            let checked = access.check(self.peer, &self.headers).await;
+            if !checked.is_ok_and(|granted| granted.role >= Role::Read && granted.tenant == self.tenant) {
                 return;
             }
         }
-        // The tokens cannot change any more.
-        std::future::pending().await
     }
 }
 
@@ -159,20 +199,15 @@ impl fmt::Debug for Access {
 }
 
 impl Access {
-    /// Whether any token is configured.
+    /// Whether any token or an identity provider is configured.
     pub fn has_tokens(&self) -> bool {
-        !(self.read.is_empty() && self.write.is_empty() && self.publish.is_empty())
+        !(self.read.is_empty() && self.write.is_empty() && self.publish.is_empty() && self.sign_in.is_none())
     }
 
     /// Determines the role of a request, or the reason for refusing it.
-    fn check(&self, peer: Peer, headers: &HeaderMap) -> Result<Granted, AdminError> {
+    async fn check(&self, peer: Peer, headers: &HeaderMap) -> Result<Granted, AdminError> {
         if self.has_tokens() {
-            let token = bearer(headers).ok_or(AdminError::Unauthorized(
-                "a token is required: Authorization: Bearer TOKEN",
-            ))?;
-            return self
-                .grant(token)
-                .ok_or(AdminError::Unauthorized("this node does not know the token"));
+            return self.check_token(headers).await;
         }
         check_local(peer, headers).map_err(|reason| {
             AdminError::Forbidden(format!(
@@ -181,12 +216,26 @@ impl Access {
                  (Helm: admin.tokens.existingSecret)"
             ))
         })?;
-        Ok(Granted {
-            role: Role::Write,
-            by: "loopback",
-            name: None,
-            filters: Vec::new(),
-        })
+        Ok(Granted::new(Role::Write, "loopback"))
+    }
+
+    async fn check_token(&self, headers: &HeaderMap) -> Result<Granted, AdminError> {
+        let Some(token) = credential(headers) else {
+            let reason = "a token is required: Authorization: Bearer TOKEN";
+            return Err(AdminError::Unauthorized(reason.to_owned()));
+        };
+        let is_jwt = token.split('.').count() == 3;
+        match (bearer(headers).and_then(|token| self.grant(token)), &self.sign_in) {
+            (Some(granted), _) => Ok(granted),
+            // A proxy adds the JWT to each request that has its cookie, whichever page sent it.
+            (None, Some(_)) if is_jwt && is_cross_site(headers) => {
+                Err(AdminError::forbidden("requests from other web pages are refused"))
+            }
+            (None, Some(sign_in)) if is_jwt => sign_in.grant(token).await,
+            (None, _) => Err(AdminError::Unauthorized(
+                "this node does not know the token".to_owned(),
+            )),
+        }
     }
 
     /// Finds the role of a token. Compares all tokens completely, so that the response time reveals
@@ -205,10 +254,10 @@ impl Access {
         };
         let named = self.names.iter().find(|(known, _)| is_it(known));
         Some(Granted {
-            role,
-            by: "token",
             name: named.map(|(_, name)| name.clone()),
+            tenant: self.tenants.get(token).cloned(),
             filters,
+            ..Granted::new(role, "token")
         })
     }
 }
@@ -220,8 +269,8 @@ pub(crate) async fn guard(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let checked = current.0.borrow().check(peer, request.headers());
-    let granted = match checked {
+    let access = Arc::clone(&current.0.borrow());
+    let granted = match access.check(peer, request.headers()).await {
         Ok(granted) => granted,
         Err(refused) => return refused.into_response(),
     };
@@ -229,21 +278,52 @@ pub(crate) async fn guard(
     if let Err(refused) = granted.permit(request.method(), request.uri().path()) {
         return refused.into_response();
     }
-    // Each line that the handler logs then names the token.
-    let span = match &granted.name {
-        Some(token_name) => info_span!(target: "audit", "request", token_name),
-        None => Span::none(),
+    // Each line that the handler logs then names the caller.
+    let span = match (&granted.name, &granted.person, granted.tenant_name()) {
+        (None, None, None) => Span::none(),
+        (token_name, person, of_tenant) => {
+            info_span!(target: "audit", "request", token_name, person, of_tenant)
+        }
     };
+    let tenant = granted.tenant.clone();
     request.extensions_mut().insert(granted);
     if !changes {
         let watch = AccessWatch {
             access: current.0.subscribe(),
+            tenant,
             peer,
             headers: request.headers().clone(),
         };
         request.extensions_mut().insert(watch);
     }
     next.run(request).instrument(span).await
+}
+
+/// Middleware for `/metrics`, which names the streams of all tenants. Scrapers need no token. But
+/// once customers can have a role, they may reach the node through a proxy.
+pub(crate) async fn guard_metrics(
+    State(current): State<CurrentAccess>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let access = Arc::clone(&current.0.borrow());
+    let headers = request.headers();
+    let has_customers = access.sign_in.is_some() || !access.tenants.is_empty();
+    if has_customers && has_proxy_header(headers) {
+        match access.check_token(headers).await {
+            Ok(granted) if granted.tenant.is_none() && granted.role >= Role::Read => {}
+            Ok(_) => {
+                return AdminError::forbidden("metrics are only for operators of the cluster")
+                    .into_response();
+            }
+            Err(refused) => return refused.into_response(),
+        }
+    }
+    next.run(request).await
+}
+
+fn has_proxy_header(headers: &HeaderMap) -> bool {
+    PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
 /// Checks that a request comes directly from a program on this machine.
@@ -254,7 +334,7 @@ fn check_local(peer: Peer, headers: &HeaderMap) -> Result<(), &'static str> {
     if address != Ipv4Addr::LOCALHOST && address != Ipv6Addr::LOCALHOST {
         return Err("only requests from the node's own machine (127.0.0.1 or ::1) are accepted");
     }
-    if peer.is_proxied || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
+    if peer.is_proxied || has_proxy_header(headers) {
         return Err("requests through a proxy are refused");
     }
     // Protects from DNS rebinding: a web page whose host name resolves to this machine still sends
@@ -266,6 +346,10 @@ fn check_local(peer: Peer, headers: &HeaderMap) -> Result<(), &'static str> {
         return Err("requests from other web pages are refused");
     }
     Ok(())
+}
+
+fn credential(headers: &HeaderMap) -> Option<&str> {
+    bearer(headers).or_else(|| headers.get(FORWARDED_TOKEN)?.to_str().ok())
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -314,6 +398,14 @@ fn is_foreign_page(headers: &HeaderMap) -> bool {
     !origin.to_str().is_ok_and(own)
 }
 
+/// Like `is_foreign_page`, behind a proxy that may have changed the header `Host`.
+fn is_cross_site(headers: &HeaderMap) -> bool {
+    let is_own_page = headers
+        .get("sec-fetch-site")
+        .is_some_and(|site| site == "same-origin");
+    !is_own_page && is_foreign_page(headers)
+}
+
 /// Compares in constant time, regardless of the position of the first difference.
 fn equal(a: &[u8], b: &[u8]) -> bool {
     let differing = a.iter().zip(b).fold(0u8, |all, (a, b)| all | (a ^ b));
@@ -322,6 +414,8 @@ fn equal(a: &[u8], b: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
@@ -340,7 +434,7 @@ mod tests {
             address: SocketAddr::new(peer.parse().unwrap(), 4711),
             is_proxied: false,
         };
-        let granted = access.check(peer, &headers(lines));
+        let granted = access.check(peer, &headers(lines)).now_or_never().unwrap();
         granted
             .map(|granted| granted.role)
             .map_err(|error| error.into_response().status().as_u16())

@@ -67,7 +67,7 @@ impl Published {
     }
 }
 
-/// The limits of all callers, by address, role and the token's name.
+/// The limits of all callers, by address, role, and the name of the token or person.
 #[derive(Default)]
 pub(crate) struct Callers(Mutex<HashMap<Caller, Limits>>);
 
@@ -109,7 +109,11 @@ impl Callers {
         if callers.len() > CALLERS_MAX {
             callers.clear();
         }
-        let caller = (peer.address.ip(), granted.role as u8, granted.name.clone());
+        let caller = (
+            peer.address.ip(),
+            granted.role as u8,
+            granted.name.clone().or_else(|| granted.person.clone()),
+        );
         decide(callers.entry(caller).or_insert_with(Limits::new))
     }
 }
@@ -154,13 +158,15 @@ pub(crate) async fn log(
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let answer = next.run(request).await;
     let (by, path, token_name) = (granted.by, uri.path(), &granted.name);
+    let (person, of_tenant) = (&granted.person, granted.tenant_name());
     if matches!(method, Method::GET | Method::HEAD) {
         if answer.status().is_success()
             && let Some(read) = PayloadRead::of(&uri)
             && let Some(left_out) = callers.with(peer, &granted, |limits| limits.read_line(&read))
         {
             let subject = read.filter.or(read.topic).or(read.name).unwrap_or_default();
-            info!(target: "audit", event = "payloads read", %peer, by, path, ?subject, left_out, token_name);
+            info!(target: "audit", event = "payloads read", %peer, by, path, ?subject, left_out,
+                token_name, person, of_tenant);
         }
         return answer;
     }
@@ -178,7 +184,8 @@ pub(crate) async fn log(
     let published = answer.extensions().get::<Published>();
     info!(target: "audit", event = "operator change", %peer, by, %method, path,
         status = answer.status().as_u16(), messages = published.map(|published| published.count),
-        topics = published.map(|published| tracing::field::debug(&published.topics)), left_out, token_name);
+        topics = published.map(|published| tracing::field::debug(&published.topics)), left_out,
+                token_name, person, of_tenant);
     answer
 }
 

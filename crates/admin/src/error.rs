@@ -1,5 +1,7 @@
 //! Errors of the API: a status and one line of text.
 
+use std::time::Duration;
+
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
@@ -9,7 +11,7 @@ pub(crate) enum AdminError {
     /// The request is invalid.
     Invalid(String),
     /// The token is missing or unknown.
-    Unauthorized(&'static str),
+    Unauthorized(String),
     /// The caller does not have the permission.
     Forbidden(String),
     /// There is no such node, client or topic.
@@ -18,6 +20,8 @@ pub(crate) enum AdminError {
     Conflict(String),
     /// The request body is too large.
     TooLarge(String),
+    /// A rate limit is used up for so long.
+    TooFast(Duration),
     /// Temporarily unavailable: no majority, still starting, or stopping.
     Unavailable(String),
 }
@@ -25,6 +29,10 @@ pub(crate) enum AdminError {
 impl AdminError {
     pub(crate) fn invalid(reason: impl ToString) -> Self {
         Self::Invalid(reason.to_string())
+    }
+
+    pub(crate) fn forbidden(reason: impl ToString) -> Self {
+        Self::Forbidden(reason.to_string())
     }
 
     pub(crate) fn unavailable(reason: impl ToString) -> Self {
@@ -42,8 +50,15 @@ impl IntoResponse for AdminError {
         let (status, reason) = match self {
             Self::Invalid(reason) => (StatusCode::BAD_REQUEST, reason),
             Self::Unauthorized(reason) => {
-                let answer = refusal(StatusCode::UNAUTHORIZED, reason);
+                let answer = refusal(StatusCode::UNAUTHORIZED, &reason);
                 return ([(header::WWW_AUTHENTICATE, "Bearer")], answer).into_response();
+            }
+            Self::TooFast(wait) => {
+                let reason =
+                    "the tenant's publish rate is used up, so nothing was published: try again later";
+                let seconds = (wait.as_secs() + 1).to_string();
+                let answer = refusal(StatusCode::TOO_MANY_REQUESTS, reason);
+                return ([(header::RETRY_AFTER, seconds)], answer).into_response();
             }
             Self::Forbidden(reason) => (StatusCode::FORBIDDEN, reason),
             Self::NotFound(reason) => (StatusCode::NOT_FOUND, reason),

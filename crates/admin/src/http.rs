@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, NoContent, Response};
 use bytes::Bytes;
+use futures_util::StreamExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
@@ -93,13 +94,10 @@ pub(crate) fn stream<T: Serialize + Send + 'static>(
     receiver: mpsc::Receiver<T>,
     access: AccessWatch,
 ) -> Response {
-    let events = futures_util::stream::unfold((receiver, access), |(mut receiver, mut access)| async move {
-        let event = tokio::select! {
-            event = event(&mut receiver) => event?,
-            () = access.revoked() => return None,
-        };
-        Some((Ok::<_, Infallible>(event), (receiver, access)))
+    let events = futures_util::stream::unfold(receiver, |mut receiver| async move {
+        Some((Ok::<_, Infallible>(event(&mut receiver).await?), receiver))
     });
+    let events = events.take_until(access.revoked());
     let head = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),

@@ -18,6 +18,8 @@ mod openapi;
 mod process;
 mod routes;
 mod runbooks;
+mod scope;
+mod sign_in;
 mod stream_metrics;
 mod suggestions;
 mod tls;
@@ -46,6 +48,7 @@ use node::NodeCell;
 pub use node::{Node, Process, SharedBroker};
 pub use routes::document as openapi_document;
 pub use runbooks::Manual;
+pub use sign_in::SignIn;
 pub use tls::TlsCertificate;
 
 /// Interval for checking the rules of the alarms, and for moving histogram samples into buckets.
@@ -145,9 +148,10 @@ impl Admin {
                 last_known::warn,
             ))
             .layer(DefaultBodyLimit::max(http::BODY_BYTES_MAX))
+            .layer(middleware::from_fn_with_state(Arc::clone(&node), scope::guard))
             .layer(middleware::from_fn_with_state(Arc::default(), audit::log))
             .layer(middleware::from_fn_with_state(access.clone(), access::guard));
-        let router = router(shared)
+        let router = router(shared, access.clone())
             .merge(api)
             .merge(runbooks::routes(build.manual))
             .merge(dashboard::routes(Arc::clone(&node)))
@@ -208,13 +212,14 @@ impl Admin {
     }
 }
 
-fn router(shared: Shared) -> Router {
+fn router(shared: Shared, access: access::CurrentAccess) -> Router {
+    let guard = middleware::from_fn_with_state(access, access::guard_metrics);
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/startupz", get(startupz))
         .route("/healthz", get(readyz))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(metrics).layer(guard))
         .with_state(shared)
 }
 

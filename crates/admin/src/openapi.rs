@@ -9,7 +9,7 @@ const DESCRIPTION: &str = "Any node answers for the whole cluster, unless the de
     status and one line of text. Without tokens in the configuration, only \
     requests from the node's own machine are accepted, with full access.";
 const TOKEN: &str = "A token from `admin.read_tokens` (only for GET), `admin.write_tokens`, or \
-    `admin.publish_tokens` (only for publishing to its topics).";
+    `admin.publish_tokens` (only for publishing to its topics), or a JWT for `admin.jwt_audience`.";
 
 /// Status, name and meaning of the errors, which are one line of text.
 const ERRORS: [(&str, &str, &str); 7] = [
@@ -18,8 +18,8 @@ const ERRORS: [(&str, &str, &str); 7] = [
     (
         "403",
         "Forbidden",
-        "The token only permits reading; or no tokens are configured, and the request is not from the \
-         node's own machine.",
+        "The role does not permit it, or is bound to another tenant; or no tokens are configured, and the \
+         request is not from the node's own machine.",
     ),
     ("404", "NotFound", "Not found."),
     (

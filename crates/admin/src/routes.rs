@@ -88,12 +88,14 @@ async fn openapi() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], document())
 }
 
-/// The caller's role, and whether a token or the loopback address grants it.
+/// The caller's role, name and tenant.
 #[utoipa::path(get, path = "/api/v1/access", responses((status = 200, body = Caller)))]
 async fn access(Extension(granted): Extension<Granted>) -> Json<Caller> {
     Json(Caller {
         role: granted.role,
         by: granted.by.to_owned(),
+        name: granted.person.or(granted.name),
+        tenant: granted.tenant.map(|space| space.name().to_owned()),
     })
 }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-names!(GrantedBy: ["token", "loopback"]);
+names!(GrantedBy: ["token", "loopback", "jwt"]);
 
 /// The permissions of a caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -22,7 +22,15 @@ pub enum Role {
 pub struct Caller {
     /// The role.
     pub role: Role,
-    /// Whether a token or the loopback address grants it.
+    /// Whether a token, the loopback address or a person's JWT grants it.
     #[schema(value_type = GrantedBy)]
     pub by: String,
+    /// The person, or the name of the token. `None`: it has none.
+    #[serde(default)]
+    #[schema(required)]
+    pub name: Option<String>,
+    /// The tenant that the role is bound to. `None`: it is for the whole cluster.
+    #[serde(default)]
+    #[schema(required)]
+    pub tenant: Option<String>,
 }

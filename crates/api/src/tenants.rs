@@ -53,6 +53,13 @@ pub struct TenantView {
     pub user_prefix: Option<String>,
 }
 
+impl TenantView {
+    /// The bytes that count for `stored_bytes_max`.
+    pub fn stored_bytes(&self) -> u64 {
+        self.queued.bytes + self.retained.bytes + self.timers.bytes + self.streams.bytes
+    }
+}
+
 /// A number of messages, and their size.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
 pub struct Volume {
@@ -77,6 +84,8 @@ pub struct TenantQuotas {
     pub retained_max: Volume,
     /// Timers.
     pub timers_max: Volume,
+    /// The bytes of `queued`, `retained`, `timers` and `streams` together.
+    pub stored_bytes_max: u64,
 }
 
 /// A suspension.

@@ -65,6 +65,7 @@ pub fn file_problems(config: &Config) -> Vec<Problem> {
     let mut problems = gate::file_problems(config);
     problems.extend(config.admin.tokens().err());
     problems.extend(config.admin.publishers().err());
+    problems.extend(gate::TokenVerifier::open(&config.admin).err());
     for (index, listener) in config.listeners.iter().enumerate() {
         let found = tls::file_problems(listener).into_iter();
         problems

@@ -34,6 +34,15 @@ impl Measure {
         }
     }
 
+    /// All messages that a tenant stores.
+    pub fn stored(tenant: &str) -> Self {
+        Self {
+            kind: Kind::Stored.into(),
+            owner: tenant.to_owned(),
+            ..Self::default()
+        }
+    }
+
     /// The sessions that would queue a message of this topic and size.
     pub fn receivers(topic: &str, message_bytes: u64) -> Self {
         Self {
@@ -59,6 +68,8 @@ impl Measure {
                 totals.retained_bytes + totals.retaining_timer_bytes,
             ),
             Kind::Timers => (totals.timers, totals.timer_bytes),
+            // It is counted only for tenants.
+            Kind::Stored => (0, 0),
         };
         Amount { count, bytes }
     }

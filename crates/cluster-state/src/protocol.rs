@@ -35,6 +35,8 @@ pub const RETAINED_DATES: u32 = 8;
 pub const TURNS: u32 = 8;
 /// A tenant can be suspended, which is a ban of its own kind.
 pub const SUSPENSIONS: u32 = 8;
+/// Lists of timers and refusals can be limited to one tenant.
+pub const TENANT_QUERIES: u32 = 8;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -36,6 +36,7 @@ fn files_of_authorities(config: &Config) -> BTreeSet<&PathBuf> {
         &config.cluster.tls.ca,
         &config.auth.http.ca,
         &config.auth.jwt_keys_ca,
+        &config.admin.jwt_keys_ca,
     ];
     let of_listeners = config.listeners.iter().map(|listener| &listener.client_ca);
     let of_integrations = config.integrations.values().map(|entry| &entry.tls_ca);

@@ -3,8 +3,9 @@
 
 use std::path::PathBuf;
 
+use super::auth_http::check_url;
 use super::token::read_lines;
-use super::{Admin, Problem, PublishToken, Token};
+use super::{Admin, Auth, Problem, PublishToken, Token};
 
 impl Admin {
     /// The read tokens and the write tokens, including those in files. Blocks while it reads the
@@ -33,7 +34,7 @@ impl Admin {
             .into_iter()
             .find_map(|(key, file)| Some((key, file.as_ref()?)));
         match named {
-            Some((key, file)) if read.is_empty() && write.is_empty() => Err(Problem::new(
+            Some((key, file)) if read.is_empty() && write.is_empty() && !self.has_jwt() => Err(Problem::new(
                 key,
                 format!(
                     "{} contains no token. Without any token, everybody on this machine has full access to \
@@ -70,7 +71,64 @@ impl Admin {
 
     fn has_operator_tokens(&self) -> bool {
         let tokens = self.read_tokens.len() + self.write_tokens.len();
-        tokens > 0 || self.read_token_file.is_some() || self.write_token_file.is_some()
+        tokens > 0 || self.read_token_file.is_some() || self.write_token_file.is_some() || self.has_jwt()
+    }
+
+    fn has_jwt(&self) -> bool {
+        self.jwt_keys_url.is_some() || !self.jwt_keys.is_empty()
+    }
+
+    /// The settings for people's JWTs, in the form of those for clients.
+    pub fn jwt_settings(&self) -> Auth {
+        Auth {
+            jwt_keys_url: self.jwt_keys_url.clone(),
+            jwt_keys_ca: self.jwt_keys_ca.clone(),
+            jwt_keys: self.jwt_keys.clone(),
+            jwt_algorithms: self.jwt_algorithms.clone(),
+            jwt_issuer: self.jwt_issuer.clone(),
+            jwt_audience: self.jwt_audience.clone(),
+            jwt_user_claim: self.jwt_user_claim.clone(),
+            jwt_groups_claim: self.jwt_groups_claim.clone(),
+            ..Auth::default()
+        }
+    }
+
+    pub(super) fn check_jwt(&self, clients: &Auth, problems: &mut Vec<Problem>) {
+        if let Some(url) = &self.jwt_keys_url {
+            let ca = ("admin.jwt_keys_ca", self.jwt_keys_ca.is_some());
+            check_url(("admin.jwt_keys_url", url), ca, false, problems);
+        }
+        let has_groups = [
+            &self.jwt_read_groups,
+            &self.jwt_write_groups,
+            &self.jwt_tenant_read_groups,
+            &self.jwt_tenant_write_groups,
+        ]
+        .iter()
+        .any(|groups| !groups.is_empty());
+        let audience = self.jwt_audience.as_ref().filter(|audience| !audience.is_empty());
+        let mut report = |key: &str, message: &str| problems.push(Problem::new(key, message));
+        if !self.has_jwt() {
+            if has_groups || audience.is_some() {
+                report(
+                    "admin.jwt_keys_url",
+                    "is missing: no JWT can be checked without it or `jwt_keys`",
+                );
+            }
+            return;
+        }
+        if audience.is_none() {
+            let message = "is missing: set it to the `aud` of the JWTs for the API, such as the client id of your proxy";
+            report("admin.jwt_audience", message);
+        } else if audience == clients.jwt_audience.as_ref() {
+            let message = "is the same as `auth.jwt_audience`, so that tokens of devices would pass: give the API an \
+                           audience of its own";
+            report("admin.jwt_audience", message);
+        }
+        if !has_groups {
+            let message = "is missing, and no other group has a role: list the groups that may sign in";
+            report("admin.jwt_write_groups", message);
+        }
     }
 
     /// Warnings about the admin listener, logged at each start.

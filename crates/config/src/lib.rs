@@ -418,7 +418,8 @@ section! {
         #[marks(PerNode)]
         key: Option<PathBuf> = None;
         /// Tokens with read access, each of at least 32 characters, as `openssl rand -hex 32` makes
-        /// them. `"@NAME TOKEN"` gives any kind of token a name for the audit log.
+        /// them. `"@NAME TOKEN"` gives any kind of token a name for the audit log, and
+        /// `"tenant=acme @NAME TOKEN"` also binds it to a tenant.
         #[marks(Reloadable)]
         read_tokens: Vec<Token> = Vec::new();
         /// Tokens with read and write access.
@@ -437,6 +438,50 @@ section! {
         /// File with further publish tokens, one per line with its topic filters.
         #[marks(Reloadable)]
         publish_token_file: Option<PathBuf> = None;
+        /// URL of the key set (JWKS) of the identity provider with which people sign in;
+        /// `docs/operation/sign-in.md` explains it. It is fetched every ten minutes, and for an
+        /// unknown key. With it or `jwt_keys`, every request needs a JWT or a token.
+        #[marks(Reloadable)]
+        jwt_keys_url: Option<String> = None;
+        /// CA certificates in PEM that the server of `jwt_keys_url` is verified against, for
+        /// `https`.
+        #[marks(Reloadable, PublicFile)]
+        jwt_keys_ca: Option<PathBuf> = None;
+        /// Files with the identity provider's keys, as for `auth.jwt_keys`.
+        #[marks(Reloadable)]
+        jwt_keys: Vec<PathBuf> = Vec::new();
+        /// Accepted signature algorithms.
+        #[marks(Reloadable, Ordered)]
+        jwt_algorithms: Vec<JwtAlgorithm> = vec![JwtAlgorithm::Rs256, JwtAlgorithm::Es256];
+        /// Issuer (`iss`) that JWTs must have, if set.
+        #[marks(Reloadable)]
+        jwt_issuer: Option<String> = None;
+        /// Audience (`aud`) that JWTs must have. Required with keys. It must differ from
+        /// `auth.jwt_audience`, so that no device's token passes.
+        #[marks(Reloadable)]
+        jwt_audience: Option<String> = None;
+        /// Claim that names the person in the audit log. JWTs without it are refused.
+        #[marks(Reloadable)]
+        jwt_user_claim: String = String::from("email");
+        /// Claim with the person's groups. Dots reach nested claims, as in `realm_access.roles`.
+        #[marks(Reloadable)]
+        jwt_groups_claim: String = String::from("groups");
+        /// Claim with the person's tenant. If a JWT has it, any role is bound to that tenant.
+        #[marks(Reloadable)]
+        jwt_tenant_claim: String = String::from("tenant");
+        /// Groups whose members may read.
+        #[marks(Reloadable)]
+        jwt_read_groups: Vec<String> = Vec::new();
+        /// Groups whose members may read and change.
+        #[marks(Reloadable)]
+        jwt_write_groups: Vec<String> = Vec::new();
+        /// Groups whose members may read only within their tenant. A JWT without a tenant gets
+        /// nothing from them.
+        #[marks(Reloadable)]
+        jwt_tenant_read_groups: Vec<String> = Vec::new();
+        /// Groups whose members may read and change only within their tenant.
+        #[marks(Reloadable)]
+        jwt_tenant_write_groups: Vec<String> = Vec::new();
     }
 }
 
@@ -606,6 +651,7 @@ impl Config {
             problems.push(Problem::new("drain.load_balancer_wait", message));
         }
         self.admin.check(problems);
+        self.admin.check_jwt(&self.auth, problems);
         self.mqtt.check(problems);
         self.cluster.check(problems);
     }

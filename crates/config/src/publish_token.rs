@@ -37,6 +37,12 @@ impl PublishToken {
                 "has no topic filter: write `TOKEN commands/#`, or `TOKEN #` for all topics".to_owned(),
             );
         }
+        let tenant = token.tenant()?;
+        let is_foreign =
+            |word: &&str| *word != "#" && tenant.as_ref().is_some_and(|space| !space.contains(word));
+        if words.iter().any(is_foreign) {
+            return Err("has a filter outside of its tenant: begin it with the tenant's name".to_owned());
+        }
         // A comment behind the filters must not permit all topics.
         if words.len() > 1 && words.iter().any(|word| word.starts_with('#')) {
             return Err(

@@ -71,6 +71,11 @@ section! {
         /// Bytes of the messages of one tenant's timers. 0B: no limit.
         #[marks(Reloadable)]
         timer_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
+        /// Bytes of all messages that one tenant stores in the whole cluster: in queues, retained,
+        /// in timers, and in its streams and groups. Beyond it, messages from the tenant that
+        /// would be stored are refused with 0x97 (quota exceeded). 0B: no limit.
+        #[marks(Reloadable)]
+        stored_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024 * 1024);
         /// Different quotas for single tenants, by name: `{ acme = { connections_max = 500 } }`, or
         /// a section `[tenants.quotas.acme]`.
         #[marks(Reloadable)]
@@ -100,12 +105,21 @@ pub struct TenantQuotas {
     pub timers_max: Option<u32>,
     /// See `tenants.timer_bytes_max`.
     pub timer_bytes_max: Option<ByteSize>,
+    /// See `tenants.stored_bytes_max`.
+    pub stored_bytes_max: Option<ByteSize>,
 }
 
 impl Tenants {
     /// Whether tenants are configured.
     pub fn is_on(&self) -> bool {
         !self.from.is_empty()
+    }
+
+    /// The beginning of the names of a tenant's users, if user names can select this tenant.
+    pub fn user_prefix(&self, tenant: &str) -> Option<String> {
+        let prefix = format!("{tenant}{}", self.user_separator);
+        let selects_it = prefix.find(&self.user_separator) == Some(tenant.len());
+        (selects_it && self.from.contains(&TenantSource::User)).then_some(prefix)
     }
 
     /// The quotas of one tenant: its own where it has any, and the common ones otherwise. The other
@@ -130,6 +144,7 @@ impl Tenants {
             retained_bytes_max: own.retained_bytes_max.unwrap_or(self.retained_bytes_max),
             timers_max: own.timers_max.unwrap_or(self.timers_max),
             timer_bytes_max: own.timer_bytes_max.unwrap_or(self.timer_bytes_max),
+            stored_bytes_max: own.stored_bytes_max.unwrap_or(self.stored_bytes_max),
             ..Self::default()
         }
     }

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
-use access::secret_text::{secret_mistake, split_name};
+use access::secret_text::{secret_mistake, split_name, split_tenant};
+use mqtt_topic::TopicSpace;
 use serde::{Deserialize, Serialize};
 
 /// Minimum length; shorter tokens could be guessed.
@@ -25,6 +26,18 @@ impl Token {
         split_name(&self.0)
     }
 
+    /// The tenant that an API token is bound to.
+    ///
+    /// # Errors
+    /// Its name is invalid.
+    pub fn tenant(&self) -> Result<Option<TopicSpace>, String> {
+        let (tenant, _) = split_tenant(&self.0);
+        tenant.map(TopicSpace::new).transpose().map_err(|_| {
+            "has an invalid tenant name: that is one topic level of at most 64 bytes, without + and #"
+                .to_owned()
+        })
+    }
+
     /// Reads the tokens in a file, one per line. Empty lines and lines that start with `#` are
     /// skipped.
     ///
@@ -41,6 +54,9 @@ impl Token {
 
     /// The reason why this token is invalid, if it is.
     pub(super) fn problem(&self) -> Option<String> {
+        if let Err(problem) = self.tenant() {
+            return Some(problem);
+        }
         let (_, secret) = self.name_and_secret();
         if let Some(mistake) = secret_mistake(secret) {
             return Some(mistake.to_owned());
@@ -52,7 +68,7 @@ impl Token {
             ));
         }
         let plain = secret.bytes().all(|byte| byte.is_ascii_graphic());
-        (!plain).then(|| "may contain only ASCII letters, digits and punctuation; a name of up to 30 characters stands in front: `@NAME TOKEN`".to_owned())
+        (!plain).then(|| "may contain only ASCII letters, digits and punctuation; a name of up to 30 characters stands in front: `@NAME TOKEN`, or with a tenant `tenant=acme @NAME TOKEN`".to_owned())
     }
 }
 

@@ -173,5 +173,7 @@ pub(super) fn watch(ctl: &Ctl<'_>, filter: &str, client: Option<&str>) -> anyhow
         ))
         .map(drop)
     })?;
-    anyhow::bail!("the watch has ended: the node has stopped, or the token is no longer valid")
+    anyhow::bail!(
+        "the watch has ended: the node has stopped, the token is no longer valid, or another tenant needed its place"
+    )
 }

@@ -98,10 +98,9 @@ fn list(ctl: &Ctl<'_>, flags: &TenantFlags) -> anyhow::Result<ExitCode> {
         "REFUSALS",
     ];
     fetch_all(ctl, "tenants", &query, flags.paging.limit)?.print(ctl, head, |one: &TenantView| {
-        let stored = [one.queued, one.retained, one.timers, one.streams];
-        let sessions = match one.quotas.sessions_max {
-            0 => cell(&one.sessions),
-            max => format!("{} of {max}", one.sessions),
+        let beside = |used: u64, max: u64| match max {
+            0 => cell(&used),
+            max => format!("{used} of {max}"),
         };
         [
             cell(&one.name),
@@ -110,8 +109,8 @@ fn list(ctl: &Ctl<'_>, flags: &TenantFlags) -> anyhow::Result<ExitCode> {
                 .map_or("active", |_| "suspended")
                 .to_owned(),
             cell(&one.connections),
-            sessions,
-            cell(&stored.iter().map(|volume| volume.bytes).sum::<u64>()),
+            beside(one.sessions, one.quotas.sessions_max),
+            beside(one.stored_bytes(), one.quotas.stored_bytes_max),
             cell(&one.published.messages),
             cell(&one.sent.messages),
             cell(&one.refusals),
@@ -134,6 +133,12 @@ fn details(tenant: &TenantView) -> String {
         ),
         row("sessions", Some(tenant.sessions), quotas.sessions_max, ""),
         row("subscriptions", None, quotas.subscriptions_max, " on each node"),
+        row(
+            "stored bytes",
+            Some(tenant.stored_bytes()),
+            quotas.stored_bytes_max,
+            "",
+        ),
     ];
     let none = Volume::default();
     for (what, used, max, scope) in [

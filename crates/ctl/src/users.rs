@@ -1,10 +1,10 @@
-//! `flotilla ctl users` and `flotilla ctl groups`. Passwords are hashed here, so that they never
-//! cross the network.
+//! `flotilla ctl users` and `flotilla ctl groups`. An operator's passwords are hashed here, so that
+//! they never cross the network.
 
 use std::process::ExitCode;
 
 use anyhow::Context;
-use api::{GroupView, List, ListQuery, UserRequest, UserView};
+use api::{Caller, GroupView, List, ListQuery, UserRequest, UserView};
 use clap::{Args, Subcommand};
 
 use super::Ctl;
@@ -123,21 +123,19 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
             scram,
             no_password,
         }) => {
+            let password = (!no_password)
+                .then(|| ask_for_password(ctl, *scram))
+                .transpose()?;
             let user = UserRequest {
                 name: name.clone(),
                 groups: Some(group.clone()),
-                password_hash: (!no_password).then(|| ask_for_hash(*scram)).transpose()?,
-                ..UserRequest::default()
+                ..password.unwrap_or_default()
             };
             ctl.send("POST", "/api/v1/users", &user)?;
             ctl.done()
         }
         Some(UsersCommand::Passwd { name, scram }) => {
-            let hash = ask_for_hash(ctl.get::<UserView>(&path(name))?.scram || *scram)?;
-            let change = UserRequest {
-                password_hash: Some(hash),
-                ..UserRequest::default()
-            };
+            let change = ask_for_password(ctl, ctl.get::<UserView>(&path(name))?.scram || *scram)?;
             ctl.send("PUT", &path(name), &change)?;
             ctl.done()
         }
@@ -174,14 +172,21 @@ fn path(name: &str) -> String {
     format!("/api/v1/users/{}", escaped(name))
 }
 
-fn ask_for_hash(scram: bool) -> anyhow::Result<String> {
+/// Reads a password, and hashes it unless the caller is a tenant. A node takes no hash from those.
+fn ask_for_password(ctl: &Ctl<'_>, scram: bool) -> anyhow::Result<UserRequest> {
     let mut user = UserRequest {
         password: Some(read_password()?),
         scram: Some(scram),
         ..UserRequest::default()
     };
+    if ctl.get::<Caller>("/api/v1/access")?.tenant.is_some() {
+        return Ok(user);
+    }
     users::hash_password(&mut user, false)?;
-    Ok(user.password_hash.unwrap_or_default())
+    Ok(UserRequest {
+        password_hash: user.password_hash,
+        ..UserRequest::default()
+    })
 }
 
 fn cells(user: &UserView) -> [String; 4] {

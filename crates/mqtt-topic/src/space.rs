@@ -60,6 +60,16 @@ impl TopicSpace {
         filters.iter().all(is_inside).then_some(space)
     }
 
+    /// Whether a global topic or filter is in this space.
+    pub fn contains(&self, text: &str) -> bool {
+        self.to_local_topic_text(text).is_some()
+    }
+
+    /// Whether a shared subscription or a stream belongs to this space.
+    pub fn owns_stream(&self, name: &str, filters: &[String]) -> bool {
+        name.contains(&*self.prefix) && Self::of_stream(name, filters).as_ref() == Some(self)
+    }
+
     /// The beginnings of all its global topics. Its client ids begin with the first.
     pub fn prefixes(&self) -> [String; 2] {
         [self.prefix.to_string(), format!("{DOLLAR_BRANCH}{}", self.prefix)]

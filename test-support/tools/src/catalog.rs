@@ -102,6 +102,7 @@ pub const TOOLS: &[Tool] = &[
     tool("llvm-profdata", "bin/llvm-profdata", Source::Conda("llvm-tools=22")),
     tool("micropython", "bin/micropython", Source::Conda("micropython")),
     tool("mosquitto-recent", "bin/mosquitto_sub", Source::Conda("mosquitto>=2.0.20")),
+    tool("oauth2-proxy", "bin/oauth2-proxy", Source::Conda("oauth2-proxy")),
     tool("rabbitmq", "bin/rabbitmq-server", Source::Conda("rabbitmq-server=4.2")),
     tool("apache-kafka", "jars", Source::Maven("org.apache.kafka:kafka_2.13:4.4.0 org.slf4j:slf4j-simple:1.7.36")),
     tool("java-clients", "jars", Source::Maven(

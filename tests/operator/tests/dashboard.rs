@@ -6,6 +6,7 @@ mod https;
 mod integrations;
 mod operations;
 mod questions;
+mod sign_in;
 mod streams;
 mod tenants;
 mod timers;

@@ -18,6 +18,8 @@ mod publish;
 mod refusals;
 mod reload;
 mod roles;
+mod scopes;
+mod sign_in;
 mod streams;
 mod support;
 mod systemd;

@@ -2,6 +2,7 @@
 
 mod browser;
 mod http;
+pub(crate) mod provider;
 
 pub(crate) use browser::{Browser, Page};
 pub(crate) use http::Api;

@@ -142,7 +142,7 @@ pub(crate) static FULL: [Part; 15] = [
     },
     Part {
         name: "five-nodes",
-        tools: "chromium",
+        tools: "oauth2-proxy chromium",
         repeats: &[Repeat {
             title: "on five nodes",
             tests: &["tests/access::", "tests/operator::"],
@@ -208,7 +208,7 @@ pub(crate) static FULL: [Part; 15] = [
     },
     Part {
         name: "browser",
-        tools: "chromium",
+        tools: "oauth2-proxy chromium",
         tests: &["tests/operator::dashboard::"],
         ..EMPTY
     },

@@ -1,5 +1,5 @@
 // Requests to the API of the node that served this page. The token is kept in the session storage
-// of this tab, and only sent in the Authorization header.
+// of this tab, and only sent in the Authorization header. Cookies are for a proxy that signs in.
 
 import { showWarnings } from './warnings.js';
 
@@ -32,11 +32,13 @@ export function queryString(query) {
 
 async function request(path, { query = {}, headers = {}, ...options }) {
   if (token()) headers.Authorization = `Bearer ${token()}`;
+  // oauth2-proxy then answers an ended session with 401, instead of redirecting to the sign-in.
+  headers.Accept = 'application/json, */*';
   const response = await fetch(`./api/v1/${path}${queryString(query)}`, {
     ...options,
     headers,
     cache: 'no-store',
-    credentials: 'omit',
+    credentials: 'same-origin',
     referrerPolicy: 'no-referrer',
   }).catch((error) => {
     throw error.name === 'AbortError' ? error : new Error('The node does not respond.');

@@ -8,7 +8,7 @@ import { h, icon, show, update } from './dom.js';
 import { clock, counted } from './format.js';
 import { groups } from './groups.js';
 import { integrations } from './integrations.js';
-import { live, mayWrite, nodeLink, onLive, start, stop } from './live.js';
+import { isOperator, live, mayWrite, nodeLink, onLive, start, stop } from './live.js';
 import { node } from './node.js';
 import { overview } from './overview.js';
 import { refusals } from './refusals.js';
@@ -51,9 +51,18 @@ const SECTIONS = {
     ['settings', 'Compare nodes', settings],
   ],
 };
-const PAGES = Object.values(SECTIONS).flat();
+/// The pages for a role that is bound to a tenant.
+const TENANT_PAGES = ['clients', 'refusals', 'routes', 'streams', 'retained', 'timers', 'tenants', 'users'];
+const SIGN_IN_ENDED = 'Your sign-in has ended, or this node now requires one. Reload the page, or enter a token.';
 const app = document.getElementById('app');
 let cleanUp = null;
+
+/// The sections with the pages that the caller may see.
+function sections() {
+  const isOpen = ([name]) => isOperator() || TENANT_PAGES.includes(name);
+  const all = Object.entries(SECTIONS).map(([title, pages]) => [title, pages.filter(isOpen)]);
+  return all.filter(([, pages]) => pages.length > 0);
+}
 
 function brand() {
   return h('div', { class: 'brand' }, h('img', { src: './dashboard/icon.svg', alt: '' }), 'Flotilla');
@@ -107,7 +116,9 @@ async function open() {
   try {
     live.access = await ask('access');
   } catch (error) {
-    return login(error.status === 401 ? token() && 'Unknown token.' : error.message);
+    // Without a token of its own, the page may have got a proxy's JWT refused.
+    const reason = error.message.startsWith('a token is required') ? null : error.message;
+    return login(error.status === 401 && token() && reason?.includes('not know') ? 'Unknown token.' : reason);
   }
   if (live.access.role === 'publish') return login('This token may only publish. Use a read or write token.');
   stop();
@@ -119,7 +130,7 @@ async function open() {
 function navigation(alarmCount) {
   const entry = ([name, label]) =>
     h('a', { href: `#/${name}`, 'data-page': name }, icon(name), label, name === 'overview' && alarmCount);
-  const entries = Object.entries(SECTIONS).map(([title, pages]) => [h('h3', {}, title), pages.map(entry)]);
+  const entries = sections().map(([title, pages]) => [h('h3', {}, title), pages.map(entry)]);
   // Narrow screens show the first pages, and this button for the others.
   const more = h('button', { type: 'button', 'aria-expanded': 'false' }, icon('more'), 'More');
   const onclick = ({ target }) => {
@@ -150,17 +161,19 @@ function frame() {
     ),
   );
   onLive(({ overview: seen, error }) => {
-    if (error?.status === 401) return login('The token is no longer valid.');
-    const doubt = error ? `${error.message}${seen ? ` Last update: ${clock(live.receivedAt)}.` : ''}` : seen.last_known;
+    if (error?.status === 401) return login(token() ? 'The token is no longer valid.' : SIGN_IN_ENDED);
+    const doubt = error ? `${error.message}${seen ? ` Last update: ${clock(live.receivedAt)}.` : ''}` : seen?.last_known;
     update(outage, doubt && outageBanner(doubt, seen));
     app.classList.toggle('last-known', !!doubt);
-    if (!seen) return undefined;
+    const { name, tenant } = live.access;
     update(
       identity,
-      h('strong', { class: 'clip' }, seen.node.name),
-      hint(`Flotilla ${seen.node.version}`),
+      h('strong', { class: 'clip' }, tenant ?? seen?.node.name),
+      seen && hint(`Flotilla ${seen.node.version}`),
+      name && h('span', { class: 'clip soft' }, name),
       hint(mayWrite() ? 'full access' : 'read-only access'),
     );
+    if (!seen) return undefined;
     alarmCount.title = counted(seen.alarms.length, 'alarm');
     return update(alarmCount, seen.alarms.length || null);
   });
@@ -195,7 +208,8 @@ function route() {
   const target = document.getElementById('page');
   if (!target) return;
   const [, name, rest, query] = location.hash.match(/^#?\/?([^/?]*)\/?([^?]*)(.*)/);
-  const [page, label, build] = PAGES.find(([known]) => known === name) ?? PAGES[0];
+  const pages = sections().flatMap(([, some]) => some);
+  const [page, label, build] = pages.find(([known]) => known === name) ?? pages[0];
   for (const link of document.querySelectorAll('.nav a'))
     link.ariaCurrent = link.dataset.page === page ? 'page' : null;
   document.title = `${label} · Flotilla`;

@@ -5,7 +5,7 @@ import { addBan, liftBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { h, icon, update } from './dom.js';
 import { bytes, counted, dateAndTime, expiry, span, whole } from './format.js';
-import { mayWrite, nodeLink, onLive, refresh } from './live.js';
+import { isOperator, mayWrite, nodeLink, onLive, refresh } from './live.js';
 import { refusalCard } from './refusals.js';
 import { SUBSCRIPTION_COLUMNS } from './routes.js';
 import { endText, storyCards } from './story.js';
@@ -45,7 +45,7 @@ export function clientPage(page, id) {
   page.append(
     h('a', { href: '#/clients', class: 'back small' }, icon('back'), 'All clients'),
     heading(mono(id), state, actions),
-    ...sections.toSpliced(-1, 0, trace.element).toSpliced(2, 0, story.element),
+    ...sections.toSpliced(-1, 0, isOperator() ? trace.element : '').toSpliced(2, 0, story.element),
   );
   let identity = { client: id };
   const newest = newestOnly();
@@ -64,7 +64,7 @@ export function clientPage(page, id) {
       ban && banNotice(ban),
       error ? unavailable(error) : summary(client),
       refusalCard(refusals, id),
-      tenantLoginsHint(id),
+      isOperator() && tenantLoginsHint(id),
       session && subscriptionCard(client),
       session && queueCard(client),
     ];
@@ -76,9 +76,8 @@ export function clientPage(page, id) {
         session?.connected && button('Disconnect', () => disconnect(path)),
         session && button('Delete session', () => deleteSession(path), 'danger'),
         session && button('Retire', () => retire(path, session), 'danger'),
-        ban
-          ? button('Lift ban', () => liftBan(ban).then(refresh))
-          : button('Ban', () => addBan(identity).then(refresh), 'danger'),
+        ban && button('Lift ban', () => liftBan(ban).then(refresh)),
+        !ban && isOperator() && button('Ban', () => addBan(identity).then(refresh), 'danger'),
       ],
     );
   }
@@ -100,7 +99,7 @@ function readClient(path, id) {
   return Promise.all([
     ask(path).catch((error) => ({ error })),
     itemsOf('refusals', { client: id, limit: 20 }),
-    itemsOf('bans', { filter: id }),
+    isOperator() ? itemsOf('bans', { filter: id }) : [],
   ]);
 }
 
@@ -204,7 +203,7 @@ function summary({ session, connection, will, certificate }) {
     session.connected &&
     facts({
       Node: [
-        nodeLink(session.node_id, `clients/${encodeURIComponent(session.client_id)}`),
+        (isOperator() ? nodeLink(session.node_id, `clients/${encodeURIComponent(session.client_id)}`) : session.node),
         !connection && hint(' sent no details'),
       ],
       ...(connection && {

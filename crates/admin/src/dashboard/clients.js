@@ -7,7 +7,7 @@ import { connectCard } from './connect.js';
 import { h, show, update } from './dom.js';
 import { bytes, whole } from './format.js';
 import { List } from './list.js';
-import { live, nodeLink } from './live.js';
+import { isOperator, live, nodeLink } from './live.js';
 import { refusalCard, unnamedRefusalsHint } from './refusals.js';
 import { clientLink, empty, heading, input, searchField, select } from './widgets.js';
 
@@ -15,7 +15,7 @@ const COLUMNS = [
   ['Client', (client) => clientLink(client.client_id), 'text', (client) => client.client_id],
   ['State', statePill, 'side-cell'],
   ['User', (client) => userLink(client.user), 'text', (client) => client.user],
-  ['Node', (client) => client.node_id && nodeLink(client.node_id)],
+  ['Node', (client) => client.node_id && (isOperator() ? nodeLink(client.node_id) : client.node)],
   ['Address', (client) => client.address, 'soft'],
   ['Subscriptions', (client) => whole(client.subscriptions), 'num', (client) => client.subscriptions],
   [
@@ -40,7 +40,7 @@ export function clients(page, query, clientId) {
 
   async function loaded({ items }, search) {
     if (Object.values(search).some(Boolean)) show(welcome);
-    else if (!items.length && !welcome.firstChild) show(welcome, connectCard());
+    else if (isOperator() && !items.length && !welcome.firstChild) show(welcome, connectCard());
     latestSearch = search;
     const { user, address } = search;
     // Refusals are found by any part of their address, but not by a CIDR block.
@@ -93,5 +93,5 @@ export function clients(page, query, clientId) {
     refused,
   );
   // A search is about particular clients.
-  return query.filter || query.user || query.address ? undefined : showBehind(behind);
+  return query.filter || query.user || query.address || !isOperator() ? undefined : showBehind(behind);
 }

@@ -36,8 +36,9 @@ export async function refresh() {
   if (requesting) return;
   requesting = true;
   try {
-    const overview = await ask('overview');
-    Object.assign(live, { rates: ratesOf(overview), overview, receivedAt: Date.now(), error: null });
+    // A tenant sees no overview. Its request only shows that the node and the token still work.
+    const overview = isOperator() ? await ask('overview') : await ask('access').then(() => null);
+    Object.assign(live, { rates: overview && ratesOf(overview), overview, receivedAt: Date.now(), error: null });
   } catch (error) {
     live.error = error;
   }
@@ -87,6 +88,11 @@ export function nodeLink(nodeId, page = 'node') {
 export function roleOf(member) {
   if (member.leader) return 'leader';
   return member.voter ? 'follower' : 'learner';
+}
+
+/// Whether the role is for the whole cluster, and not bound to a tenant.
+export function isOperator() {
+  return !live.access?.tenant;
 }
 
 export function mayWrite() {

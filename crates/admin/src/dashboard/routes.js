@@ -4,7 +4,7 @@ import { h, show } from './dom.js';
 import { explainCard } from './explain.js';
 import { counted, whole } from './format.js';
 import { List } from './list.js';
-import { nodeLink } from './live.js';
+import { isOperator, nodeLink } from './live.js';
 import { clientLink, empty, heading, hint, input, mono, pill, searchField, tabs } from './widgets.js';
 
 export const SUBSCRIPTION_COLUMNS = [
@@ -29,6 +29,10 @@ const ROUTE_COLUMNS = [
 ];
 
 export function routes(page, query, view) {
+  if (!isOperator()) {
+    page.append(heading('Topics', 'The subscriptions of your clients.'), subscriptionList(query));
+    return;
+  }
   const list = h('div', {}, view === 'table' ? routeList(query) : subscriptionList(query));
   const choice = tabs(
     [

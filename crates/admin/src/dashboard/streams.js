@@ -6,7 +6,7 @@ import { h, icon, update } from './dom.js';
 import { bytes, counted, short, span, whole } from './format.js';
 import { HOUR_MS, loadHistory, period } from './history.js';
 import { deadLetterCard } from './letters.js';
-import { mayWrite, onLive, refresh } from './live.js';
+import { isOperator, mayWrite, onLive, refresh } from './live.js';
 import { plot } from './plot.js';
 import { storedMessageCard } from './stored.js';
 import {
@@ -85,6 +85,7 @@ function listPage(page, query) {
   const field = search.querySelector('input');
   const declaring = (kind) => mayWrite() && button(`Declare a ${kind}`, () => declare(kind).then(refresh));
   let known = null;
+  chart.element.hidden = !isOperator();
   page.append(
     heading('Streams', 'Backlogs of shared subscriptions, and streams that clients can replay.', search),
     notice,
@@ -141,7 +142,7 @@ function streamPage(page, name) {
     update(notice, error ? banner('bad', error.message) : [incompleteBanner(one), configBanner(one)]);
     // After another failure, the last numbers stay.
     if (!one && error?.status !== 404) return;
-    chart.element.hidden = one?.kind !== 'group';
+    chart.element.hidden = one?.kind !== 'group' || !isOperator();
     deadLetters.setCount(one?.dead_letters);
     latest = one;
     const buttons = one && [
@@ -163,7 +164,7 @@ export function watch(path, query, chart, tell) {
     if (requesting) return;
     requesting = true;
     // The frame reports a node that does not respond; the chart keeps its last samples.
-    const drawn = chart && loadHistory().then(chart.draw, chart.draw);
+    const drawn = chart && isOperator() && loadHistory().then(chart.draw, chart.draw);
     const [response] = await Promise.all([ask(path, { query }).catch((error) => ({ error })), drawn]);
     requesting = false;
     tell(response);

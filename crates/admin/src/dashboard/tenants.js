@@ -5,7 +5,7 @@ import { dialog } from './dialog.js';
 import { h } from './dom.js';
 import { bytes, counted, dateAndTime, whole } from './format.js';
 import { List } from './list.js';
-import { mayWrite } from './live.js';
+import { isOperator, mayWrite } from './live.js';
 import { button, empty, facts, field, heading, input, pill, prose, reporting, searchField } from './widgets.js';
 
 export function tenants(page, query) {
@@ -24,15 +24,16 @@ export function tenants(page, query) {
       ['Tenant', nameCell, 'text', (one) => one.name],
       ['Connections', (one) => whole(one.connections), 'num', (one) => one.connections],
       ['Sessions', (one) => used(one.sessions, one.quotas.sessions_max, whole), 'num', (one) => one.sessions],
-      ['Stored', (one) => bytes(stored(one)), 'num', stored],
+      ['Stored', (one) => used(stored(one), one.quotas.stored_bytes_max, bytes), 'num', stored],
       ['Published', (one) => whole(one.published.messages), 'num', (one) => one.published.messages],
       ['Refusals', (one) => whole(one.refusals), 'num', (one) => one.refusals],
-      mayWrite() && ['', actions, 'side-cell actions'],
+      mayWrite() && isOperator() && ['', actions, 'side-cell actions'],
     ],
     nothing: (isSearch) => empty(isSearch ? 'No tenant matches' : 'No tenants', null, 'tenants'),
   });
+  const subject = isOperator() ? 'The customers that share this cluster.' : 'What your tenant uses.';
   page.append(
-    heading('Tenants', 'The customers that share this cluster. Traffic counts from the start of each node.'),
+    heading('Tenants', `${subject} Traffic counts from the start of each node.`),
     list.element,
   );
 }
@@ -61,6 +62,7 @@ function details({ name, suspension, quotas, ...usage }) {
     'Connection quota': onEachNode(quotas.connections_max, whole),
     Sessions: used(usage.sessions, quotas.sessions_max, whole),
     'Subscription quota': onEachNode(quotas.subscriptions_max, whole),
+    Stored: used(stored(usage), quotas.stored_bytes_max, bytes),
     Queued: volume(usage.queued),
     Retained: volume(usage.retained, quotas.retained_max),
     Timers: volume(usage.timers, quotas.timers_max),

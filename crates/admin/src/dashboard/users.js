@@ -5,7 +5,7 @@ import { dialog, lockoutWarning } from './dialog.js';
 import { h, show } from './dom.js';
 import { counted } from './format.js';
 import { List } from './list.js';
-import { live, mayWrite } from './live.js';
+import { isOperator, live, mayWrite } from './live.js';
 import { exportFile, importFile } from './transfer.js';
 import {
   button,
@@ -63,8 +63,8 @@ export function users(page, query) {
           ),
   });
   const actions = mayWrite() && [
-    button('Import', change(importUsers)),
-    button('Export', () => exportFile('users', 'The file contains password hashes. Keep it secret.')),
+    isOperator() && button('Import', change(importUsers)),
+    isOperator() && button('Export', () => exportFile('users', 'The file contains password hashes. Keep it secret.')),
     button('Add user', change(addUser), 'main-act'),
   ];
   page.append(
@@ -91,7 +91,7 @@ async function firstPasswordWarning() {
   const text =
     'Every node then disconnects and refuses clients without valid credentials. ' +
     `Deleting the user does not undo this. Connected now: ${connected}.`;
-  return !enabled && lockoutWarning('The first password ends anonymous access', text);
+  return !enabled && isOperator() && lockoutWarning('The first password ends anonymous access', text);
 }
 
 function userFields({ groups = [], scram = false }, passwordHelp) {

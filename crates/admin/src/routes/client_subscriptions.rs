@@ -14,6 +14,7 @@ use super::warned::Warned;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query};
 use crate::node::{Node, ThisNode};
+use crate::scope::Scope;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(subscribe_client, unsubscribe_client))
@@ -27,10 +28,12 @@ pub(super) fn routes() -> Routes {
     responses((status = 204, description = "All nodes route by the subscription."), (status = 404)),
 )]
 async fn subscribe_client(
+    scope: Scope,
     this: ThisNode,
     Path(client): Path<String>,
     Json(request): Json<NewSubscription>,
 ) -> Result<Warned<NoContent>, AdminError> {
+    scope.check_client(&client)?;
     let qos = request.qos.unwrap_or(1);
     if qos > 2 {
         return Err(AdminError::invalid("`qos` must be 0, 1 or 2"));
@@ -50,10 +53,12 @@ async fn subscribe_client(
     responses((status = 204, description = "Removed."), (status = 404)),
 )]
 async fn unsubscribe_client(
+    scope: Scope,
     this: ThisNode,
     Path(client): Path<String>,
     Query(query): Query<OneSubscription>,
 ) -> Done {
+    scope.check_client(&client)?;
     change(&this, &client, &query.filter, None).await?;
     info!(target: "audit", event = "client unsubscribed", client_id = ?client, filter = ?query.filter);
     Ok(NoContent)

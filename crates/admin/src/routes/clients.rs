@@ -20,6 +20,7 @@ use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply, check_count};
 use crate::last_known::Blind;
 use crate::node::{MemberNames, Node, ThisNode};
+use crate::scope::Scope;
 
 /// Queued messages shown in the details of a client.
 const QUEUE_SHOWN: usize = 50;
@@ -43,7 +44,7 @@ pub(super) fn routes() -> Routes {
     params(ClientQuery),
     responses((status = 200, body = Page<ClientView>), (status = 404)),
 )]
-async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page<ClientView>> {
+async fn clients(scope: Scope, this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page<ClientView>> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let limit = limit_of(query.limit);
@@ -53,7 +54,7 @@ async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page
     };
     let node = query.node.as_deref().map(find).transpose()?;
     let session_query = SessionQuery {
-        behind: query.after,
+        behind: query.after.max(scope.prefix()),
         // One more than requested shows whether there is another page.
         limit: limit as u64 + 1,
         client_part: query.filter,
@@ -65,6 +66,9 @@ async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page
         Some(address) => sessions_at(&this, &session_query, address, limit).await?,
         None => sessions(&this, &session_query, limit).await?,
     };
+    scope.cut(&mut found, |facts| &facts.client);
+    // A search by address may have passed clients that it does not list.
+    found.next.take_if(|client| !scope.has_client(client));
     let (mut summaries, silent) = operator.cluster().ops().summaries(&found.items).await;
     let blind = Blind::of(&operator);
     let items = found.items.into_iter().map(|facts| {
@@ -174,7 +178,8 @@ async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behin
     params(("client" = String, Path, description = "Client id.")),
     responses((status = 200, body = ClientDetail), (status = 404)),
 )]
-async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetail> {
+async fn client(scope: Scope, this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetail> {
+    scope.check_client(&client)?;
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let cluster = operator.cluster();
@@ -246,10 +251,12 @@ async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetai
     ),
 )]
 async fn disconnect(
+    scope: Scope,
     this: ThisNode,
     Path(client): Path<String>,
     Query(query): Query<DisconnectQuery>,
 ) -> Done {
+    scope.check_client(&client)?;
     let operator = this.ready()?;
     match operator
         .disconnect(&client, query.session == SessionAction::End)
@@ -273,7 +280,15 @@ async fn disconnect(
     request_body = SessionIds,
     responses((status = 200, body = DeletedSessions)),
 )]
-async fn delete_sessions(this: ThisNode, Json(request): Json<SessionIds>) -> Reply<DeletedSessions> {
+async fn delete_sessions(
+    scope: Scope,
+    this: ThisNode,
+    Json(request): Json<SessionIds>,
+) -> Reply<DeletedSessions> {
+    request
+        .client_ids
+        .iter()
+        .try_for_each(|client| scope.check_client(client))?;
     check_count(request.client_ids.len(), "client ids")?;
     let operator = this.ready()?;
     let mut client_ids = Vec::new();

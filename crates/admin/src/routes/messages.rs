@@ -25,6 +25,7 @@ use crate::connection::CONNECTIONS_MAX;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, batch_status, check_count, stream};
 use crate::node::ThisNode;
+use crate::scope::Scope;
 
 /// Payload bytes shown in a list of retained messages or timers.
 pub(super) const SHOWN_BYTES: usize = 256;
@@ -51,18 +52,30 @@ pub(super) fn routes() -> Routes {
     params(RetainedQuery),
     responses((status = 200, body = Page<RetainedView>)),
 )]
-async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<Page<RetainedView>> {
+async fn retained(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<RetainedQuery>,
+) -> Reply<Page<RetainedView>> {
     let operator = this.operator()?;
     let filter = query.filter.as_str();
     check_filter(filter)?;
     let limit = limit_of(query.limit);
-    // One more than requested shows whether there is another page.
-    let found = operator
-        .cluster()
-        .shards()
-        .retained_page(filter, &query.after, limit + 1)
-        .await;
-    let mut found = found.map_err(AdminError::unavailable)?;
+    let filters = match scope.tenant() {
+        Some(space) if filter.is_empty() => space.filters().into(),
+        _ => vec![scope.narrow(filter)?],
+    };
+    let mut found = Vec::new();
+    for filter in &filters {
+        // One more than requested shows whether there is another page.
+        let page = operator
+            .cluster()
+            .shards()
+            .retained_page(filter, &query.after, limit + 1)
+            .await;
+        found.extend(page.map_err(AdminError::unavailable)?);
+    }
+    found.sort_by(|one, other| one.topic.cmp(&other.topic));
     let mut more = found.len() > limit;
     found.truncate(limit);
     if query.full {
@@ -84,7 +97,7 @@ async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<P
     let mut page = this.page(&operator, items, next);
     if found.is_empty() && query.after.is_empty() && !query.full && !matches!(filter, "" | "#") {
         page.notes
-            .push(nothing_matches(&operator, &this.config, filter).await);
+            .push(nothing_matches(&operator, &this.config, &filters[0]).await);
     }
     Ok(Json(page))
 }
@@ -95,7 +108,12 @@ async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<P
     params(OneTopic),
     responses((status = 200, body = RetainedView), (status = 404)),
 )]
-async fn retained_message(this: ThisNode, Query(OneTopic { topic }): Query<OneTopic>) -> Reply<RetainedView> {
+async fn retained_message(
+    scope: Scope,
+    this: ThisNode,
+    Query(OneTopic { topic }): Query<OneTopic>,
+) -> Reply<RetainedView> {
+    scope.check_topic(&topic)?;
     let operator = this.operator()?;
     TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
     let found = operator.cluster().shards().retained(&topic, 1).await;
@@ -115,9 +133,11 @@ async fn retained_message(this: ThisNode, Query(OneTopic { topic }): Query<OneTo
     responses((status = 204, description = "The topic has no retained message any more.")),
 )]
 async fn delete_retained(
+    scope: Scope,
     this: ThisNode,
     Query(OneTopic { topic }): Query<OneTopic>,
 ) -> Result<Warned<NoContent>, AdminError> {
+    scope.check_topic(&topic)?;
     let operator = this.ready()?;
     TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
     let found = operator.cluster().shards().retained(&topic, 1).await;
@@ -152,9 +172,11 @@ async fn delete_retained(
             status = 422, body = Outcomes,
             description = "At least one message is invalid. The others were accepted.",
         ),
+        (status = 429, description = "The token's tenant has used up its publish rate: see `Retry-After`."),
     ),
 )]
 async fn publish(
+    scope: Scope,
     this: ThisNode,
     Extension(granted): Extension<Granted>,
     Json(messages): Json<Messages>,
@@ -162,7 +184,7 @@ async fn publish(
     let messages = checked(messages)?;
     let operator = this.ready()?;
     for message in &messages {
-        if let Err(refused) = granted.permit_topic(operator.final_topic(&message.topic)) {
+        if let Err(refused) = permit(&granted, &scope, operator.final_topic(&message.topic), message) {
             let published = Published::to(std::iter::once(&message.topic));
             return Ok((Extension(published), refused).into_response());
         }
@@ -172,15 +194,32 @@ async fn publish(
     let mut messages = new_messages(messages)?;
     for message in &mut messages {
         message.token_name.clone_from(&granted.name);
+        message.tenant.clone_from(&granted.tenant);
+    }
+    if let Some(tenant) = scope.tenant() {
+        operator
+            .pace_tenant(tenant, &messages)
+            .await
+            .map_err(AdminError::TooFast)?;
     }
     let results = operator.publish(messages, place.as_ref()).await;
     let outcomes = topics.into_iter().zip(results).map(|(topic, published)| Outcome {
         id: published.id,
         timer: published.timer.map(hex::encode),
-        receipts: published.receipts.map(receipts_of),
+        receipts: published.receipts.map(|tally| receipts_of(tally, &scope)),
         ..outcome_of(topic, published.outcome)
     });
     Ok(outcome_response(outcomes.collect()))
+}
+
+/// Checks that the caller may publish a message that ends up on `topic`.
+fn permit(granted: &Granted, scope: &Scope, topic: &str, message: &Message) -> Result<(), AdminError> {
+    scope.check_topic(topic)?;
+    message
+        .wait_for
+        .iter()
+        .try_for_each(|client| scope.check_client(client))?;
+    granted.permit_topic(topic)
 }
 
 /// The request counts for the tenant of the message that waits longest.
@@ -195,7 +234,7 @@ fn waiting_place(operator: &Operator, messages: &[Message]) -> Result<Option<Wai
         return Err(AdminError::Invalid(format!("`wait_ms` is at most {WAIT_MS_MAX}")));
     }
     operator
-        .waiting_place(topic, WAITING_MAX)
+        .waiting_place(operator.final_topic(topic), WAITING_MAX)
         .map(Some)
         .ok_or_else(|| {
             AdminError::Unavailable(format!(
@@ -205,10 +244,11 @@ fn waiting_place(operator: &Operator, messages: &[Message]) -> Result<Option<Wai
         })
 }
 
-fn receipts_of(tally: ReceiptTally) -> Receipts {
+fn receipts_of(tally: ReceiptTally, scope: &Scope) -> Receipts {
     let receivers = tally
         .receivers
         .into_iter()
+        .filter(|(client_id, _)| scope.has_client(client_id))
         .map(|(client_id, state)| ReceiverReceipt {
             client_id,
             state: state.event,
@@ -237,8 +277,20 @@ fn receipts_of(tally: ReceiptTally) -> Receipts {
         ),
     ),
 )]
-async fn retain(this: ThisNode, Json(messages): Json<Messages>) -> Result<Response, AdminError> {
+async fn retain(
+    scope: Scope,
+    this: ThisNode,
+    Json(messages): Json<Messages>,
+) -> Result<Response, AdminError> {
     let messages = checked(messages)?;
+    for message in &messages {
+        scope.check_topic(&message.topic)?;
+        // A restore is exempt from quotas.
+        scope.forbid(
+            !message.payload.is_empty(),
+            "restore retained messages: publish them instead",
+        )?;
+    }
     if messages.iter().any(|message| message.wait_ms.is_some()) {
         return Err(AdminError::invalid("`wait_ms` is only for /api/v1/publish"));
     }
@@ -284,12 +336,13 @@ async fn retain_and_audit(
     ),
 )]
 async fn watch(
+    scope: Scope,
     this: ThisNode,
     Extension(access): Extension<AccessWatch>,
     Query(WatchQuery { filter, client }): Query<WatchQuery>,
 ) -> Result<Response, AdminError> {
     let operator = this.ready()?;
-    let watching = operator.watch(&filter).await;
+    let watching = operator.watch(&scope.narrow(&filter)?).await;
     let mut watching = watching.map_err(|error| match error {
         WatchError::Filter(reason) => AdminError::Invalid(reason),
         error => AdminError::Unavailable(error.to_string()),
@@ -391,6 +444,7 @@ fn new_message(message: Message) -> Result<NewMessage, AdminError> {
         properties,
         properties_wire,
         token_name: None,
+        tenant: None,
         wait: message.wait_ms.map(|ms| Duration::from_millis(ms.into())),
         wait_for: message.wait_for,
     })

@@ -10,6 +10,7 @@ use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::{MemberNames, ThisNode};
+use crate::scope::Scope;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(refusals))
@@ -22,7 +23,7 @@ pub(super) fn routes() -> Routes {
     params(RefusalQuery),
     responses((status = 200, body = Refusals)),
 )]
-async fn refusals(this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Refusals> {
+async fn refusals(scope: Scope, this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Refusals> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let limit = limit_of(query.limit);
@@ -36,6 +37,7 @@ async fn refusals(this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Re
             .map(checked_kind)
             .transpose()?,
         part: query.filter,
+        tenant: scope.tenant_name(),
         // One more than requested shows whether there are more.
         limit: limit as u64 + 1,
     };

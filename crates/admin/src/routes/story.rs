@@ -14,6 +14,7 @@ use super::streams::dead_letters_of;
 use super::tree::tenant_advice;
 use crate::http::{Json, Reply};
 use crate::node::{MemberNames, ThisNode};
+use crate::scope::Scope;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(client_story))
@@ -28,12 +29,13 @@ pub(super) fn routes() -> Routes {
     params(("client" = String, Path, description = "Client id.")),
     responses((status = 200, body = Story)),
 )]
-async fn client_story(this: ThisNode, Path(client): Path<String>) -> Reply<Story> {
+async fn client_story(scope: Scope, this: ThisNode, Path(client): Path<String>) -> Reply<Story> {
+    scope.check_client(&client)?;
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let ((parts, silent), (dead_letters, is_complete)) = tokio::join!(
         operator.cluster().ops().stories(&client),
-        dead_letters_of(&operator, &client)
+        dead_letters_of(&operator, &scope, &client)
     );
     let since_ms = parts.iter().map(|(_, part)| part.since_ms).max().unwrap_or(0);
     let mut connections: Vec<_> = parts.into_iter().flat_map(|(_, part)| part.connections).collect();

@@ -17,6 +17,7 @@ use broker::operator::Operator;
 use cluster::proto::{DeclareStream, OffsetRecord, PartitionFacts, Publication, SessionQuery, Stream};
 use cluster::{StreamError, StreamStatus};
 use mqtt_topic::expand_queue;
+use tokio::sync::Mutex;
 use tracing::info;
 use utoipa_axum::routes;
 
@@ -26,8 +27,12 @@ use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
 use crate::last_known::stream_status;
 use crate::node::ThisNode;
+use crate::scope::Scope;
 
 pub(super) use dead_letters::dead_letters_of;
+
+/// Tenants declare one at a time, so that parallel requests cannot exceed their shares.
+static TENANTS_DECLARING: Mutex<()> = Mutex::const_new(());
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -45,13 +50,16 @@ pub(super) fn routes() -> Routes {
     params(StreamsQuery),
     responses((status = 200, body = StreamList), (status = 404)),
 )]
-async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<StreamList> {
+async fn streams(scope: Scope, this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<StreamList> {
     let operator = this.operator()?;
     let name = query.name.as_deref().map(expand_queue);
+    name.iter()
+        .try_for_each(|name| scope.check_stream(&operator, name))?;
     let is_wanted = |stream: &Stream| {
         name.as_ref().is_none_or(|name| *name == stream.name)
             && query.kind.is_none_or(|kind| kind == kind_of(stream))
             && stream.name.contains(&query.filter)
+            && scope.has_stream(stream)
     };
     let all = stream_status(&operator).await;
     let now_ms = operator.now_ms();
@@ -80,12 +88,18 @@ async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<Str
     responses((status = 204, description = "All nodes store its messages."), (status = 409)),
 )]
 async fn declare_stream(
+    scope: Scope,
     this: ThisNode,
     Json(request): Json<StreamDeclaration>,
 ) -> Result<Warned<NoContent>, AdminError> {
     let operator = this.ready()?;
     let streams = operator.cluster().streams();
     let name = expand_queue(&request.name);
+    let _turn = match scope.tenant() {
+        Some(_) => Some(TENANTS_DECLARING.lock().await),
+        None => None,
+    };
+    check_tenants_declaration(&operator, &scope, &name, &request)?;
     if name.starts_with(Stream::INTEGRATION_PREFIX) {
         return Err(AdminError::Invalid(format!(
             "{name:?} belongs to an integration: change its section in the configuration"
@@ -104,7 +118,7 @@ async fn declare_stream(
         .iter()
         .filter_map(|filter| this.config.doubt_about_filter(filter));
     let mut warnings: Vec<String> = doubts.collect();
-    if this.config.tenants.is_on() {
+    if this.config.tenants.is_on() && scope.tenant().is_none() {
         warnings.extend(without_tenant(&operator, &stream.filters).await);
     }
     let partitions = stream.shards.len();
@@ -117,6 +131,31 @@ async fn declare_stream(
         warnings.push(format!("{name:?}: {difference}: update its `[[streams]]` block"));
     }
     Ok(Warned(warnings, NoContent))
+}
+
+/// A tenant declares only its own topics, and takes no more than its share of the cluster.
+fn check_tenants_declaration(
+    operator: &Operator,
+    scope: &Scope,
+    name: &str,
+    request: &StreamDeclaration,
+) -> Result<(), AdminError> {
+    let Some(tenant) = scope.tenant() else {
+        return Ok(());
+    };
+    scope.check_stream(operator, name)?;
+    scope.check_declaration(name, request.filters.as_deref().unwrap_or_default())?;
+    let streams = operator.cluster().streams();
+    let present = streams.find(name);
+    let partitions = present.as_ref().map(|stream| stream.shards.len() as u32);
+    let changes_partitions = request.partitions.is_some() && request.partitions != partitions;
+    scope.forbid(changes_partitions, "choose the number of partitions")?;
+    match streams.group_room().limit_of(tenant.name()) {
+        Some(_) if present.is_none() => Err(AdminError::Conflict(
+            "the tenant has its share of the cluster's streams and groups: delete one first".to_owned(),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Warns of each filter whose first level is not the name of a tenant with clients.
@@ -153,9 +192,10 @@ async fn without_tenant(operator: &Operator, filters: &[String]) -> Vec<String> 
     params(OneStream),
     responses((status = 204, description = "Deleted."), (status = 404), (status = 409)),
 )]
-async fn delete_stream(this: ThisNode, Query(query): Query<OneStream>) -> Done {
+async fn delete_stream(scope: Scope, this: ThisNode, Query(query): Query<OneStream>) -> Done {
     let operator = this.ready()?;
     let name = expand_queue(&query.name);
+    scope.check_stream(&operator, &name)?;
     integrations::refuse_if_configured(&operator, &name).await?;
     let deleted = operator.cluster().streams().delete(&name).await;
     deleted.map_err(|error| failure(&name, &error))?;
@@ -291,14 +331,15 @@ fn key_of(stream: &Stream) -> PartitionKey {
     }
 }
 
-fn find(operator: &Operator, name: &str) -> Result<Arc<Stream>, AdminError> {
+fn find(operator: &Operator, scope: &Scope, name: &str) -> Result<Arc<Stream>, AdminError> {
+    scope.check_stream(operator, name)?;
     let name = expand_queue(name);
     let found = operator.cluster().streams().find(&name);
     found.ok_or_else(|| not_found(&name))
 }
 
-fn find_group(operator: &Operator, name: &str) -> Result<Arc<Stream>, AdminError> {
-    let stream = find(operator, name)?;
+fn find_group(operator: &Operator, scope: &Scope, name: &str) -> Result<Arc<Stream>, AdminError> {
+    let stream = find(operator, scope, name)?;
     if !stream.is_group() {
         return Err(AdminError::Invalid(format!(
             "{name:?} is a stream, not a group: write a group as `$share/NAME/FILTER`"

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::{Page, TenantQuotas, TenantView, TenantsQuery, Volume, limit_of};
 use axum::extract::Path;
-use broker::config::{self, TenantSource};
+use broker::config;
 use broker::operator::Operator;
 use cluster::proto::{Amount, BanKind, TenantQuery, TenantUsage};
 use mqtt_topic::TopicSpace;
@@ -17,6 +17,7 @@ use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::last_known::stream_status;
 use crate::node::{MemberNames, ThisNode};
+use crate::scope::Scope;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(tenants)).routes(routes!(tenant))
@@ -28,11 +29,17 @@ pub(super) fn routes() -> Routes {
     params(TenantsQuery),
     responses((status = 200, body = Page<TenantView>)),
 )]
-async fn tenants(this: ThisNode, Query(query): Query<TenantsQuery>) -> Reply<Page<TenantView>> {
+async fn tenants(scope: Scope, this: ThisNode, Query(query): Query<TenantsQuery>) -> Reply<Page<TenantView>> {
     let operator = this.operator()?;
     if !operator.cluster().has_tenants() {
         let mut page = this.page(&operator, Vec::new(), None);
         page.notes.push(NO_TENANTS.to_owned());
+        return Ok(Json(page));
+    }
+    if let Some(own) = scope.tenant() {
+        let mut page = only(&this, &operator, own.name()).await;
+        page.items
+            .retain(|tenant| tenant.name.starts_with(&query.filter) && tenant.name > query.after);
         return Ok(Json(page));
     }
     let limit = limit_of(query.limit);
@@ -51,26 +58,37 @@ async fn tenants(this: ThisNode, Query(query): Query<TenantsQuery>) -> Reply<Pag
     params(("tenant" = String, Path, description = "Name of the tenant.")),
     responses((status = 200, body = TenantView), (status = 409)),
 )]
-async fn tenant(this: ThisNode, Path(name): Path<String>) -> Result<Warned<Json<TenantView>>, AdminError> {
+async fn tenant(
+    scope: Scope,
+    this: ThisNode,
+    Path(name): Path<String>,
+) -> Result<Warned<Json<TenantView>>, AdminError> {
     let operator = this.operator()?;
-    space_of(&operator, &name)?;
-    let mut page = listed(&this, &operator, name.clone(), 1).await;
+    let space = space_of(&operator, &name)?;
+    scope.forbid(scope.tenant() != Some(&space), "look at other tenants")?;
+    let mut page = only(&this, &operator, &name).await;
+    Ok(Warned(page.notes, Json(page.items.remove(0))))
+}
+
+/// A page with exactly this tenant.
+async fn only(this: &ThisNode, operator: &Operator, name: &str) -> Page<TenantView> {
+    let mut page = listed(this, operator, name.to_owned(), 1).await;
     if page.covers.shards < page.covers.of {
         page.notes
             .push("Some shards did not respond, so the stored amounts are too low.".to_owned());
     }
-    let found = page.items.pop().filter(|tenant| tenant.name == name);
-    let found = found.unwrap_or_else(|| {
+    page.items.retain(|tenant| tenant.name == name);
+    if page.items.is_empty() {
         page.notes.push(format!(
             "The tenant {name:?} stores nothing, and has had no client."
         ));
         let usage = TenantUsage {
-            name,
+            name: name.to_owned(),
             ..TenantUsage::default()
         };
-        view(&operator, usage, Amount::default())
-    });
-    Ok(Warned(page.notes, Json(found)))
+        page.items.push(view(operator, usage, Amount::default()));
+    }
+    page
 }
 
 const NO_TENANTS: &str = "This cluster has no tenants: `tenants.from` is empty.";
@@ -85,13 +103,6 @@ pub(super) fn space_of(operator: &Operator, name: &str) -> Result<TopicSpace, Ad
             "{name:?} is not a tenant's name: that is one topic level of at most 64 bytes, without + and #"
         ))
     })
-}
-
-/// The beginning of the names of a tenant's users, if user names can select this tenant.
-pub(super) fn user_prefix(settings: &config::Tenants, tenant: &str) -> Option<String> {
-    let prefix = format!("{tenant}{}", settings.user_separator);
-    let selects_it = prefix.find(&settings.user_separator) == Some(tenant.len());
-    (selects_it && settings.from.contains(&TenantSource::User)).then_some(prefix)
 }
 
 /// The messages in the streams and groups of each tenant that has any of those.
@@ -172,7 +183,7 @@ fn view(operator: &Operator, usage: TenantUsage, streams: Amount) -> TenantView 
         sent: volume(usage.sent),
         refusals: usage.refusals,
         quotas: quotas_view(&settings.of(&usage.name)),
-        user_prefix: user_prefix(&settings, &usage.name),
+        user_prefix: settings.user_prefix(&usage.name),
         name: usage.name,
     }
 }
@@ -192,5 +203,6 @@ fn quotas_view(quotas: &config::Tenants) -> TenantQuotas {
         ),
         retained_max: volume(quotas.retained_messages_max, quotas.retained_bytes_max),
         timers_max: volume(quotas.timers_max, quotas.timer_bytes_max),
+        stored_bytes_max: quotas.stored_bytes_max.get(),
     }
 }

@@ -23,6 +23,7 @@ use crate::access::Granted;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, batch_status, check_count};
 use crate::node::ThisNode;
+use crate::scope::Scope;
 
 /// Time after which a search returns an empty page.
 const SEARCH_LIMIT: Duration = Duration::from_secs(1);
@@ -42,7 +43,7 @@ pub(super) fn routes() -> Routes {
     params(TimersQuery),
     responses((status = 200, body = Page<TimerView>)),
 )]
-async fn timers(this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<TimerView>> {
+async fn timers(scope: Scope, this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<TimerView>> {
     let operator = this.operator()?;
     if query.filter.starts_with("$delayed/") {
         return Err(AdminError::invalid(
@@ -58,6 +59,8 @@ async fn timers(this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<
         by_id: false,
         publisher: query.client,
         user: query.user,
+        tenant: scope.tenant_name(),
+        ids: Vec::new(),
     };
     let began = Instant::now();
     let mut shards = usize::MAX;
@@ -87,13 +90,47 @@ async fn timers(this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<
     request_body = TimerIds,
     responses((status = 200, body = CancelledTimers)),
 )]
-async fn cancel_timers(this: ThisNode, Json(TimerIds { ids }): Json<TimerIds>) -> Reply<CancelledTimers> {
+async fn cancel_timers(
+    scope: Scope,
+    this: ThisNode,
+    Json(TimerIds { ids }): Json<TimerIds>,
+) -> Reply<CancelledTimers> {
     check_count(ids.len(), "ids")?;
-    let parsed = ids.iter().map(|id| parse_id(id)).collect::<Result<_, _>>()?;
-    let cancelled = this.ready()?.cancel_timers(parsed).await;
+    let mut parsed = ids.iter().map(|id| parse_id(id)).collect::<Result<_, _>>()?;
+    let operator = this.ready()?;
+    if scope.tenant().is_some() {
+        parsed = own_timers(&operator, &scope, parsed).await?;
+    }
+    let cancelled = operator.cancel_timers(parsed).await;
     let cancelled = cancelled.map_err(AdminError::unavailable)?;
     info!(target: "audit", event = "timers cancelled", cancelled, ids = ids.join(","));
     Ok(Json(CancelledTimers { cancelled }))
+}
+
+/// Those of the ids that belong to timers of the caller's tenant.
+async fn own_timers(
+    operator: &Operator,
+    scope: &Scope,
+    mut ids: Vec<Bytes>,
+) -> Result<Vec<Bytes>, AdminError> {
+    if ids.is_empty() {
+        return Ok(ids);
+    }
+    ids.sort_unstable();
+    ids.dedup();
+    let query = TimerQuery {
+        tenant: scope.tenant_name(),
+        by_id: true,
+        ids,
+        ..TimerQuery::default()
+    };
+    let mut own = Vec::new();
+    let keep = |message: Publication| own.extend(message.timer.map(|timer| timer.id));
+    operator
+        .visit_timers(&query, keep)
+        .await
+        .map_err(AdminError::Unavailable)?;
+    Ok(own)
 }
 
 /// One part of a backup of all timers. Continue until `next` is null, even after an empty part.

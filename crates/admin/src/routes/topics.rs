@@ -16,6 +16,7 @@ use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::{MemberNames, Node, ThisNode};
+use crate::scope::Scope;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -30,7 +31,11 @@ pub(super) fn routes() -> Routes {
     params(TopicQuery),
     responses((status = 200, body = Page<SubscriptionView>)),
 )]
-async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<Page<SubscriptionView>> {
+async fn subscriptions(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<TopicQuery>,
+) -> Reply<Page<SubscriptionView>> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let limit = limit_of(query.limit);
@@ -38,6 +43,8 @@ async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply
         "" => ("", ""),
         after => parse_cursor(after).ok_or_else(|| AdminError::wrong_cursor("page"))?,
     };
+    let prefix = scope.prefix();
+    let (client, filter) = (client, filter).max((&prefix, ""));
     let asked = SubscriptionQuery {
         behind_client: client.to_owned(),
         behind_filter: filter.to_owned(),
@@ -61,6 +68,7 @@ async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply
     let kept = kept.items.into_iter().map(|one| shown(one, None));
     let connected = connected.into_iter().map(|(node, one)| shown(one, Some(node)));
     let mut items: Vec<SubscriptionView> = kept.chain(connected).collect();
+    items.retain(|item| scope.has_client(&item.client_id));
     items.sort_by(|a, b| (&a.client_id, &a.filter).cmp(&(&b.client_id, &b.filter)));
     let more = items.len() > limit;
     items.truncate(limit);

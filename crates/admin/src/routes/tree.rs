@@ -11,6 +11,7 @@ use super::messages::retained_view;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::ThisNode;
+use crate::scope::Scope;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(retained_tree))
@@ -22,7 +23,11 @@ pub(super) fn routes() -> Routes {
     params(TreeQuery),
     responses((status = 200, body = Page<TreeEntry>)),
 )]
-async fn retained_tree(this: ThisNode, Query(query): Query<TreeQuery>) -> Reply<Page<TreeEntry>> {
+async fn retained_tree(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<TreeQuery>,
+) -> Reply<Page<TreeEntry>> {
     let operator = this.operator()?;
     let ops = operator.cluster().ops();
     let branch = query.branch.trim_end_matches('#');
@@ -31,9 +36,14 @@ async fn retained_tree(this: ThisNode, Query(query): Query<TreeQuery>) -> Reply<
         return Err(AdminError::invalid(reason));
     }
     let limit = limit_of(query.limit);
-    let prefix = as_prefix(branch);
+    let prefix = if branch.is_empty() {
+        scope.prefix()
+    } else {
+        as_prefix(branch)
+    };
+    scope.check_topic(&prefix)?;
     let mut entries = Vec::new();
-    if prefix != branch && query.after.is_empty() {
+    if prefix != branch && scope.has_topic(branch) && query.after.is_empty() {
         entries = ops.retained_level(&first_entry(branch)).await.items;
         entries.retain(|entry| entry.topic == branch);
     }

@@ -17,6 +17,7 @@ pub(crate) mod rate_limiter;
 pub(crate) mod refusal;
 pub(crate) mod retained_quota;
 pub(crate) mod session_quota;
+mod stored_quota;
 pub(crate) mod tenant_counts;
 pub(crate) mod tenants;
 pub(crate) mod timer_quota;

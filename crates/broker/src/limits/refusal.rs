@@ -125,6 +125,8 @@ pub(crate) enum Limited {
     Receipts,
     /// Room is tight, and all receivers are absent sessions above their fair share.
     FairShare,
+    /// `tenants.stored_bytes_max`
+    StoredPerTenant,
 }
 
 impl Limited {
@@ -135,13 +137,14 @@ impl Limited {
             Self::Overload => "the broker is short of memory",
             Self::FairShare => ABOVE_FAIR_SHARE,
             Self::Timers | Self::TimersPerTenant | Self::TimersPerUser => "no more timers can be stored",
+            Self::StoredPerTenant => "the tenant's quota for stored messages is used up",
             Self::Receipts => "too many receipts wait to be published",
             _ => "no more retained messages can be stored",
         }
     }
 
     /// Values of the label `kind`, in the order of the variants.
-    pub(crate) const WORDS: [&'static str; 18] = [
+    pub(crate) const WORDS: [&'static str; 19] = [
         "messages",
         "bytes",
         "overload",
@@ -160,5 +163,6 @@ impl Limited {
         "timers_per_user",
         "receipts",
         "fair_share",
+        "stored_per_tenant",
     ];
 }

@@ -64,9 +64,9 @@ impl TenantCounts {
         Arc::clone(all.entry(name.to_owned()).or_default())
     }
 
-    /// Counts a refusal of a client id. It adds no tenant, since the client may only claim one.
-    pub(crate) fn refused(&self, client: &str) {
-        if let Some((tenant, _)) = client.split_once('/')
+    /// Counts a refusal. It adds no tenant, since the client may only claim one.
+    pub(crate) fn refused(&self, tenant: &str) {
+        if !tenant.is_empty()
             && let Some(count) = self.0.read().get(tenant)
         {
             count.refused();

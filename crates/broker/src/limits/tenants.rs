@@ -363,7 +363,7 @@ impl Tenants {
         }
     }
 
-    fn named(&self, space: TopicSpace, now_ms: u64) -> Arc<Tenant> {
+    pub(crate) fn named(&self, space: TopicSpace, now_ms: u64) -> Arc<Tenant> {
         let mut known = self.known.lock();
         if let Some(tenant) = known.by_name.get(space.name()) {
             return Arc::clone(tenant);
@@ -406,13 +406,9 @@ impl Tenants {
         }
     }
 
-    /// The id in the cluster's view that a refused client has asked for. It creates no tenant.
-    pub(crate) fn claimed_client_id(&self, claimed: Principal) -> String {
-        let name = self.name_of(&claimed).ok().flatten();
-        match name.and_then(|name| TopicSpace::new(&name).ok()) {
-            Some(space) => space.to_global_text(&claimed.client_id),
-            None => claimed.client_id,
-        }
+    /// The tenant that a refused client has asked for. It creates no tenant.
+    pub(crate) fn claimed_space(&self, claimed: &Principal) -> Option<TopicSpace> {
+        TopicSpace::new(&self.name_of(claimed).ok()??).ok()
     }
 
     /// Whether a client id in the cluster's view belongs to a tenant's client.

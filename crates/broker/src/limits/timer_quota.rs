@@ -96,11 +96,14 @@ impl StorageQuotas<'_> {
     /// Whether a message replaces a timer that has taken room among the retained messages, and is
     /// about as large.
     pub(crate) fn renews_retaining(&self, message: NewTimer<'_>) -> bool {
+        self.find_timer(message, Kind::Retained).is_some() && self.renews_timer(message)
+    }
+
+    /// Whether a message replaces a timer that is about as large.
+    pub(crate) fn renews_timer(&self, message: NewTimer<'_>) -> bool {
         let bytes = amount_of(message.publication).bytes;
-        self.find_timer(message, Kind::Retained).is_some()
-            && self
-                .replaced_timer(message)
-                .is_some_and(|replaced| bytes <= replaced.bytes.max(SMALL_BYTES))
+        self.replaced_timer(message)
+            .is_some_and(|replaced| bytes <= replaced.bytes.max(SMALL_BYTES))
     }
 
     fn find_timer(&self, message: NewTimer<'_>, kind: Kind) -> Option<Amount> {

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use cluster::Cluster;
-use cluster::proto::{Amount, Measure};
+use cluster::proto::{Amount, Measure, measure::Kind};
 use config::Limits;
 use foldhash::{HashMap, HashSet};
 use parking_lot::Mutex;
@@ -20,6 +20,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 pub(super) const FRESH: Duration = Duration::from_millis(100);
 /// The maximum age of a count from other nodes that is still used far below the limit.
 const AGE_MAX: Duration = Duration::from_secs(10);
+/// The same for a tenant's stored bytes. A node cannot know how many queues store a message.
+const STORED_AGE_MAX: Duration = Duration::from_secs(1);
 /// Divisor of the remaining room. All nodes together may use that fraction before the next count.
 const ROOM_PARTS: u64 = 10;
 /// Pause between the starts of two counts. Requests that arrive meanwhile share the next one.
@@ -76,7 +78,12 @@ impl Count {
         let used = self.amount;
         let more = self.added + more;
         let max = quota.max;
-        self.at.elapsed() <= self.nodes.map_or(FRESH, |_| AGE_MAX)
+        let age_max = match (self.nodes, quota.measure.kind()) {
+            (None, _) => FRESH,
+            (Some(_), Kind::Stored) => STORED_AGE_MAX,
+            (Some(_), _) => AGE_MAX,
+        };
+        self.at.elapsed() <= age_max
             && fits(used.count, more.count, max.count)
             && fits(used.bytes, more.bytes, max.bytes)
     }
@@ -91,7 +98,7 @@ pub(crate) struct StorageQuotas<'a> {
 
 impl StorageQuotas<'_> {
     /// The amount in this node's shards, or at the last count if it lacks them.
-    pub(super) fn amount(&self, measure: &Measure) -> Amount {
+    pub(crate) fn amount(&self, measure: &Measure) -> Amount {
         let here = self.cluster.shards().amount_here(measure);
         here.unwrap_or_else(|| self.usage.counted(measure))
     }
@@ -207,6 +214,15 @@ impl Usage {
             let last = || state.counts.get(measure).map(|count| count.amount + count.added);
             let amount = amount.or_else(last).unwrap_or_default();
             state.record(measure, Count::new(at, amount, nodes));
+        }
+    }
+
+    /// Counts, unless the last count is fresh and nothing was admitted since. What was admitted may
+    /// have been delivered already.
+    pub(super) async fn recount(&self, cluster: &Cluster, measure: &Measure) {
+        let is_exact = |count: &Count| count.at.elapsed() < FRESH && count.added == Amount::default();
+        if !self.state.lock().counts.get(measure).is_some_and(is_exact) {
+            self.count(cluster, std::slice::from_ref(measure)).await;
         }
     }
 

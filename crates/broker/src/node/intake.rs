@@ -30,7 +30,7 @@ impl LiveMessage {
         self.retain || self.timer.is_some()
     }
 
-    fn as_timer(&self) -> Option<NewTimer<'_>> {
+    pub(super) fn as_timer(&self) -> Option<NewTimer<'_>> {
         Some(NewTimer {
             publication: &self.publication,
             timer: self.timer.as_ref()?,

@@ -4,6 +4,7 @@
 pub(crate) mod drain;
 mod intake;
 mod room;
+mod stored_quota;
 pub(crate) mod sys_topics;
 
 use std::sync::Arc;

@@ -96,7 +96,7 @@ impl Audit {
     /// Stores a refusal, and adds it to the traces of its client or topic.
     pub(crate) fn refused(&self, refused: Refused) {
         self.traces.refused(&refused, self.clock.now_ms());
-        self.tenants.refused(&refused.client_id);
+        self.tenants.refused(refused.tenant());
         self.refusals.note(refused);
     }
 

@@ -250,6 +250,11 @@ impl Cause {
                 "too many or too large timers of this tenant",
                 "raise tenants.timers_max or tenants.timer_bytes_max",
             ),
+            Limited::StoredPerTenant => (
+                "this tenant stores too many bytes",
+                "let its receivers catch up, delete what `flotilla ctl tenants show` lists, or raise \
+                 tenants.stored_bytes_max",
+            ),
             Limited::Receipts => (
                 "too many receipts wait to be published",
                 "publish more slowly to the topics of mqtt.receipts",

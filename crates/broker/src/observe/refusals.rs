@@ -28,6 +28,8 @@ pub struct Refused {
     pub action: &'static str,
     /// Client id; empty if it was not known yet.
     pub client_id: String,
+    /// The tenant that a refused CONNECT names; empty for none. `None`: the client id tells it.
+    pub claimed_tenant: Option<String>,
     /// User name: as claimed by the client for `connect`, authenticated otherwise. Empty for
     /// anonymous clients.
     pub user: String,
@@ -46,11 +48,18 @@ pub struct Refused {
 }
 
 impl Refused {
+    /// The client's tenant, in a cluster with tenants. Empty: none.
+    pub(crate) fn tenant(&self) -> &str {
+        let of_id = || Some(self.client_id.split_once('/')?.0);
+        self.claimed_tenant.as_deref().or_else(of_id).unwrap_or_default()
+    }
+
     /// A refused connection without details, to be filled in.
     pub(crate) fn new(cause: Cause) -> Self {
         Self {
             action: "connect",
             client_id: String::new(),
+            claimed_tenant: None,
             user: String::new(),
             address: String::new(),
             topic: String::new(),
@@ -150,6 +159,7 @@ fn to_proto(refused: Refused, count: u64, at_ms: u64) -> Refusal {
     Refusal {
         at_ms,
         count,
+        tenant: beginning(refused.tenant()).to_owned(),
         action: refused.action.to_owned(),
         client: shortened(refused.client_id),
         user: beginning(&cluster::shown_user(&refused.user)).to_owned(),

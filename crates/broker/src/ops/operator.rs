@@ -7,7 +7,9 @@ mod receipts;
 mod sessions;
 mod streams;
 mod subscriptions;
+mod tenant_deletion;
 mod tenants;
+mod timer_search;
 mod timers;
 mod topics;
 mod trace;
@@ -47,7 +49,9 @@ pub use publish::{NewMessage, Outcome, Published};
 pub use receipts::{ReceiptTally, ReceiverState};
 pub use sessions::Restored;
 pub use subscriptions::ChangeError;
+pub use tenant_deletion::Belongings;
 pub(crate) use tenants::tenant_traffic;
+pub use timer_search::TimerPages;
 pub use topics::{
     AccessDecision, Explained, MatchingGroup, MatchingShard, Member, PublisherIdentity, Receiver,
 };
@@ -61,7 +65,7 @@ const PAGE_MAX: usize = 10_000;
 #[derive(Clone)]
 pub struct Operator {
     node: Arc<Node>,
-    watches: Arc<Semaphore>,
+    watches: Arc<places::Places>,
     traces: Arc<Semaphore>,
     receipts: Arc<receipts::Waiters>,
     places: Arc<places::Places>,
@@ -86,7 +90,7 @@ impl Operator {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self {
             node,
-            watches: Arc::new(Semaphore::new(watch::WATCHES_MAX)),
+            watches: Arc::default(),
             traces: Arc::new(Semaphore::new(trace::TRACES_MAX)),
             receipts: Arc::default(),
             places: Arc::default(),

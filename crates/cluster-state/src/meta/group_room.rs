@@ -39,10 +39,15 @@ pub struct GroupRoom {
 impl GroupRoom {
     /// The limit that a new backlog for this shared subscription would exceed.
     pub fn limit_for(&self, group: &str) -> Option<GroupLimit> {
+        self.limit_of(tenant_of(&group_filter(group).unwrap_or_default()))
+    }
+
+    /// The limit that one more stream or group of a tenant would exceed.
+    pub fn limit_of(&self, tenant: &str) -> Option<GroupLimit> {
         if self.free == 0 {
             return Some(GroupLimit::Cluster);
         }
-        let used = self.by_tenant.get(tenant_of(&group_filter(group)?))?;
+        let used = self.by_tenant.get(tenant)?;
         (*used >= self.free).then_some(GroupLimit::Tenant)
     }
 }

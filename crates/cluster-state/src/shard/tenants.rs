@@ -5,7 +5,7 @@ use std::ops::Bound::{Included, Unbounded};
 
 use cluster_proto::{Amount, TenantUsage};
 
-use super::ShardState;
+use super::{Partition, ShardState};
 
 /// The beginning of the owner of a tenant's retained messages and timers.
 pub(super) const OWNER_PREFIX: &str = "tenant:";
@@ -33,6 +33,19 @@ impl ShardState {
             .take(limit)
             .map(|name| self.usage_of(name))
             .collect()
+    }
+
+    /// The bytes of a tenant's messages, including those in `streams`. Visits each of its sessions.
+    pub fn stored_bytes_of(&self, tenant: &str, streams: &[u64]) -> u64 {
+        let prefix = format!("{tenant}/");
+        let sessions = self.sessions.after(&prefix);
+        let own = sessions.take_while(|(client, ..)| client.starts_with(&prefix));
+        let queued: u64 = own.map(|(_, _, session)| session.queue.bytes()).sum();
+        let partitions = streams.iter().filter_map(|stream| self.partition(*stream));
+        let in_streams: u64 = partitions.map(Partition::bytes).sum();
+        let owner = format!("{OWNER_PREFIX}{tenant}");
+        let (_, retained) = self.retained.of_owner(&owner);
+        queued + in_streams + retained + self.timers_of(&owner).bytes
     }
 
     fn usage_of(&self, tenant: &str) -> TenantUsage {

@@ -362,6 +362,12 @@ impl ShardState {
             .collect()
     }
 
+    /// The timer with this id.
+    pub fn timer_with(&self, id: &[u8]) -> Option<PendingTimer> {
+        let (id, timer) = self.timers.by_id.get_key_value(id)?;
+        Some(timer.pending(*id))
+    }
+
     /// Number and bytes of the timers of a quota owner.
     pub fn timers_of(&self, owner: &str) -> Amount {
         self.timers.of_owner(owner, false) + self.timers.of_owner(owner, true)

@@ -20,6 +20,7 @@ impl RefusalPage {
         let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
         let matches = list.into_iter().filter(|one| {
             is(&query.client, &one.client)
+                && (query.tenant.is_empty() || query.tenant == one.tenant)
                 && is(&query.user, &one.user)
                 && is(&query.address, &one.address)
                 && [&one.client, &one.user, &one.address]

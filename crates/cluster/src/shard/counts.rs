@@ -12,6 +12,7 @@ use cluster_proto::measure::Kind;
 use cluster_proto::{Amount, Counts, CountsOf, Measure, PartitionBacklog, ShardCounts, ShardId, Totals};
 use cluster_state::shard::TenantKey;
 use cluster_state::{Partition, ShardState};
+use mqtt_topic::TopicSpace;
 
 use super::{Shard, Shards};
 use crate::base::sum;
@@ -64,9 +65,10 @@ impl Shards {
     /// The amount in the whole cluster, or `None` if this node lacks a shard that contributes.
     pub fn amount_here(&self, measure: &Measure) -> Option<Amount> {
         let mut shards = self.shards_of_measure(measure).map(ShardId);
+        let streams = self.streams_of(measure);
         shards.try_fold(Amount::default(), |sum, shard| {
             let replica = self.complete_replica(shard)?;
-            Some(sum + self.amount_in(shard, &replica.machine, measure))
+            Some(sum + self.amount_in(shard, &replica.machine, measure, &streams))
         })
     }
 
@@ -76,12 +78,13 @@ impl Shards {
             shards: Vec::new(),
             amounts: vec![Amount::default(); question.measures.len()],
         };
+        let streams: Vec<_> = question.measures.iter().map(|one| self.streams_of(one)).collect();
         for shard in question.shards.iter().copied().filter_map(ShardId::decode) {
             let Some(replica) = self.complete_replica(shard) else {
                 continue;
             };
-            for (sum, measure) in counts.amounts.iter_mut().zip(&question.measures) {
-                *sum = *sum + self.amount_in(shard, &replica.machine, measure);
+            for ((sum, measure), streams) in counts.amounts.iter_mut().zip(&question.measures).zip(&streams) {
+                *sum = *sum + self.amount_in(shard, &replica.machine, measure, streams);
             }
             counts.shards.push(ShardCounts {
                 shard: shard.into(),
@@ -97,7 +100,22 @@ impl Shards {
         counts
     }
 
-    fn amount_in(&self, shard: ShardId, machine: &Shard, measure: &Measure) -> Amount {
+    /// The ids of the streams and groups that a measure counts.
+    fn streams_of(&self, measure: &Measure) -> Vec<u64> {
+        if measure.kind() != Kind::Stored {
+            return Vec::new();
+        }
+        let Ok(space) = TopicSpace::new(&measure.owner) else {
+            return Vec::new();
+        };
+        self.meta.read(|state| {
+            let all = state.streams().iter();
+            let own = all.filter(|stream| space.owns_stream(&stream.name, &stream.filters));
+            own.map(|stream| stream.id).collect()
+        })
+    }
+
+    fn amount_in(&self, shard: ShardId, machine: &Shard, measure: &Measure, streams: &[u64]) -> Amount {
         let (count, bytes) = match (measure.kind(), measure.owner.as_str(), measure.topic.as_str()) {
             (_, "", "") => return measure.of_totals(&machine.totals()),
             (Kind::Receivers, _, topic) => {
@@ -105,6 +123,7 @@ impl Shards {
                 return machine.read(|state| state.receivers(topic, measure.message_bytes, share.as_ref()));
             }
             (Kind::Sessions, tenant, _) => (machine.read(|state| state.sessions_in(tenant)), 0),
+            (Kind::Stored, tenant, _) => (0, machine.read(|state| state.stored_bytes_of(tenant, streams))),
             (Kind::Timers, owner, "") => return machine.read(|state| state.timers_of(owner)),
             (Kind::Retained, ..) if !measure.timer.is_empty() => (
                 machine

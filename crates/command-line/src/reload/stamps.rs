@@ -20,7 +20,11 @@ pub(crate) fn files(file: Option<&Path>, config: &Config) -> Vec<PathBuf> {
         &config.admin.write_token_file,
         &config.admin.publish_token_file,
     ];
-    let named = named.into_iter().flatten().chain(&config.auth.jwt_keys);
+    let named = named
+        .into_iter()
+        .flatten()
+        .chain(&config.auth.jwt_keys)
+        .chain(&config.admin.jwt_keys);
     let listeners = config.listeners.iter();
     let listeners = listeners.flat_map(|listener| {
         let tls = listener.tls_files().map(|(_, file)| file);

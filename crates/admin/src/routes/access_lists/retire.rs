@@ -2,7 +2,7 @@
 
 use api::{Retire, Retired};
 use axum::extract::Path;
-use broker::operator::{Disconnected, NewMessage, Operator, Outcome};
+use broker::operator::{Disconnected, Operator};
 use cluster::proto::SessionQuery;
 use mqtt_topic::TopicFilter;
 use tracing::info;
@@ -12,6 +12,7 @@ use super::{Lists, Routes, timers, users};
 use crate::error::AdminError;
 use crate::http::{Json, Reply, check_count};
 use crate::node::ThisNode;
+use crate::scope::Scope;
 
 /// A device has few topics. A filter that matches more is most likely a mistake.
 const RETAINED_MAX: usize = 1000;
@@ -31,17 +32,26 @@ pub(super) fn routes() -> Routes {
     responses((status = 200, body = Retired), (status = 404), (status = 409)),
 )]
 async fn retire(
+    scope: Scope,
     this: ThisNode,
     lists: Lists,
     Path(client): Path<String>,
-    Json(request): Json<Retire>,
+    Json(mut request): Json<Retire>,
 ) -> Reply<Retired> {
     let operator = this.ready()?;
+    scope.check_client(&client)?;
+    request
+        .user
+        .iter()
+        .try_for_each(|user| scope.check_user(&operator, user))?;
+    for filter in &mut request.retained {
+        *filter = scope.narrow(filter)?;
+    }
     let sessions = operator.cluster().sessions();
     let session = operator.cluster().ops().session(&client, 0).await;
     let session = session.map_err(|_| AdminError::unavailable("the session's shard did not respond"))?;
     let logged_in_as = session.map(|session| session.facts.user);
-    let user = user_to_remove(&operator, (&client, logged_in_as.as_deref()), &request).await?;
+    let user = user_to_remove(&operator, &scope, (&client, logged_in_as.as_deref()), &request).await?;
     // Refuses wrong filters before anything changes.
     retained_topics(&operator, &request.retained).await?;
     let had_password = operator.cluster().read_access(|state| {
@@ -63,16 +73,20 @@ async fn retire(
     let ended = ended.map_err(AdminError::unavailable)?;
     let session = logged_in_as.is_some() || ended != Disconnected::Unknown;
     // Timers first, since one may retain a message.
-    let timers = timers::cancel(&operator, timers::of_client(&client)).await?;
+    let timers = operator.cancel_all_timers(timers::of_client(&client)).await;
+    let timers = timers.map_err(AdminError::Unavailable)?;
     let retained = retained_topics(&operator, &request.retained).await?;
     if !session && user.is_none() && timers == 0 && retained.is_empty() {
         let reason = format!("client `{client}` has no session, stored user, timer or such retained message");
         return Err(AdminError::NotFound(reason));
     }
-    delete_retained(&operator, &retained).await?;
+    operator
+        .delete_retained(&retained)
+        .await
+        .map_err(AdminError::Unavailable)?;
     info!(target: "audit", event = "client retired", client_id = ?client, user = ?user.as_deref().unwrap_or_default(), timers, retained = retained.len());
     if let Some(user) = &user {
-        notes.extend(timers::left_by(&operator, user, this.config.mqtt.delayed_messages).await);
+        notes.extend(timers::left_by(&operator, &scope, user, this.config.mqtt.delayed_messages).await);
     }
     let may_return = "No stored password was removed, so the device can connect again. Revoke its password, token \
                       or certificate, or ban its client id.";
@@ -89,6 +103,7 @@ async fn retire(
 /// The stored user to remove. `logged_in_as`: the user of the client's session.
 async fn user_to_remove(
     operator: &Operator,
+    scope: &Scope,
     (client, logged_in_as): (&str, Option<&str>),
     request: &Retire,
 ) -> Result<Option<String>, AdminError> {
@@ -106,7 +121,9 @@ async fn user_to_remove(
                 "the cluster stores no user `{named}`"
             )));
         }
-        (_, keeps) if keeps || !is_stored(user) => return Ok(None),
+        (_, keeps) if keeps || !is_stored(user) || scope.check_user(operator, user).is_err() => {
+            return Ok(None);
+        }
         _ => {}
     }
     let query = SessionQuery {
@@ -121,10 +138,16 @@ async fn user_to_remove(
         ));
     }
     match found.items.iter().find(|other| other.client != client) {
-        Some(other) => Err(AdminError::Conflict(format!(
-            "client `{}` also logs in as `{user}`: keep the user, or name it to remove it for all its clients",
-            other.client
-        ))),
+        Some(other) => {
+            let other = if scope.has_client(&other.client) {
+                format!("client `{}`", other.client)
+            } else {
+                "another client".to_owned()
+            };
+            Err(AdminError::Conflict(format!(
+                "{other} also logs in as `{user}`: keep the user, or name it to remove it for all its clients"
+            )))
+        }
         None => Ok(Some(user.to_owned())),
     }
 }
@@ -147,19 +170,4 @@ async fn retained_topics(operator: &Operator, filters: &[String]) -> Result<Vec<
         }
     }
     Ok(topics.into_iter().collect())
-}
-
-pub(super) async fn delete_retained(operator: &Operator, topics: &[String]) -> Result<(), AdminError> {
-    let deletions = topics.iter().map(|topic| NewMessage {
-        topic: topic.clone(),
-        ..NewMessage::default()
-    });
-    for (topic, outcome) in topics.iter().zip(operator.retain(deletions.collect()).await) {
-        if let Outcome::Refused(reason) | Outcome::Failed(reason) = outcome {
-            return Err(AdminError::unavailable(format!(
-                "the retained message of `{topic}` was not deleted: {reason}"
-            )));
-        }
-    }
-    Ok(())
 }

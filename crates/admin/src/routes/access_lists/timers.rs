@@ -6,18 +6,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use api::LIMIT_MAX;
-use broker::operator::Operator;
+use broker::operator::{Operator, TimerPages};
 use cluster::ShardId;
-use cluster::proto::{Publication, SessionQuery, TimerQuery};
+use cluster::proto::{SessionQuery, TimerQuery};
 use futures_util::future::try_join_all;
 
 use super::super::timers::unavailable;
 use crate::error::AdminError;
+use crate::scope::Scope;
 
 /// Time for which a removal counts the user's timers.
 const COUNT_LIMIT: Duration = Duration::from_secs(2);
-/// A search is repeated if a timer has fired between its listing and its cancellation.
-const PASSES_MAX: usize = 5;
 
 pub(super) fn of_client(client: &str) -> TimerQuery {
     TimerQuery {
@@ -31,54 +30,6 @@ fn of_user(user: &str) -> TimerQuery {
         user: user.to_owned(),
         ..TimerQuery::default()
     }
-}
-
-/// Cancels the timers of an author or a filter, and returns their number. Those that fired
-/// meanwhile have been published when it returns.
-pub(super) async fn cancel(operator: &Operator, author: TimerQuery) -> Result<usize, AdminError> {
-    // The last page by id waits for the timers that have fired.
-    let query = TimerQuery {
-        by_id: true,
-        ..author
-    };
-    let mut cancelled = 0;
-    for _ in 0..PASSES_MAX {
-        let mut missed = 0;
-        for shard in 0..operator.cluster().shards().count() {
-            let mut pages = Pages::new(ShardId(shard), &query);
-            while let Some(messages) = pages.next(operator).await? {
-                let found = messages.len();
-                let ids = messages
-                    .into_iter()
-                    .filter_map(|message| Some(message.timer?.id))
-                    .collect();
-                let done = operator
-                    .cancel_timers(ids)
-                    .await
-                    .map_err(AdminError::unavailable)?;
-                cancelled += done;
-                missed += found.saturating_sub(done);
-            }
-        }
-        if missed == 0 {
-            return Ok(cancelled);
-        }
-    }
-    Err(AdminError::unavailable(
-        "timers keep firing while they are cancelled: disconnect their client, and try again",
-    ))
-}
-
-/// Counts the timers that a query selects.
-pub(super) async fn count(operator: &Operator, query: &TimerQuery) -> Result<u64, AdminError> {
-    let mut count = 0;
-    for shard in 0..operator.cluster().shards().count() {
-        let mut pages = Pages::new(ShardId(shard), query);
-        while let Some(messages) = pages.next(operator).await? {
-            count += messages.len() as u64;
-        }
-    }
-    Ok(count)
 }
 
 /// The clients of a user whose wills would set a timer.
@@ -116,12 +67,11 @@ pub(super) async fn check_one_tenant(operator: &Operator, user: &str) -> Result<
     let tenant_of = |client: &str| client.split_once('/').map(|(tenant, _)| tenant.to_owned());
     let with_wills = with_delayed_wills(operator, user).await?;
     let mut tenants: BTreeSet<_> = with_wills.iter().map(|client| tenant_of(client)).collect();
-    for shard in 0..operator.cluster().shards().count() {
-        let mut pages = Pages::new(ShardId(shard), &of_user(user));
-        while let Some(messages) = pages.next(operator).await? {
-            tenants.extend(messages.iter().map(|message| tenant_of(&message.publisher)));
-        }
-    }
+    let query = of_user(user);
+    let visited = operator.visit_timers(&query, |message| {
+        _ = tenants.insert(tenant_of(&message.publisher))
+    });
+    visited.await.map_err(AdminError::Unavailable)?;
     if tenants.len() <= 1 {
         return Ok(());
     }
@@ -139,22 +89,29 @@ pub(super) async fn cancel_of_user(operator: &Operator, user: &str) -> Result<us
         let discarded = operator.cluster().sessions().discard_will(client).await;
         discarded.map_err(AdminError::unavailable)?;
     }
-    Ok(clients.len() + cancel(operator, of_user(user)).await?)
+    let cancelled = operator.cancel_all_timers(of_user(user)).await;
+    Ok(clients.len() + cancelled.map_err(AdminError::Unavailable)?)
 }
 
 /// A warning if a removed user has timers, or if that is unknown although timers are in use.
-pub(super) async fn left_by(operator: &Operator, user: &str, are_on: bool) -> Option<String> {
-    let (query, count) = (of_user(user), AtomicUsize::new(0));
+pub(super) async fn left_by(operator: &Operator, scope: &Scope, user: &str, are_on: bool) -> Option<String> {
+    let query = TimerQuery {
+        tenant: scope.tenant_name(),
+        ..of_user(user)
+    };
+    let count = AtomicUsize::new(0);
     let count_in = async |shard| {
-        let mut pages = Pages::new(ShardId(shard), &query);
-        while let Some(messages) = pages.next(operator).await? {
+        let mut pages = TimerPages::new(ShardId(shard), &query);
+        while let Some(messages) = pages.next(operator).await.map_err(AdminError::Unavailable)? {
             count.fetch_add(messages.len(), Ordering::Relaxed);
         }
         Ok::<_, AdminError>(())
     };
     let counting = async {
         if are_on {
-            count.fetch_add(with_delayed_wills(operator, user).await?.len(), Ordering::Relaxed);
+            let clients = with_delayed_wills(operator, user).await?;
+            let own = clients.iter().filter(|client| scope.has_client(client));
+            count.fetch_add(own.count(), Ordering::Relaxed);
         }
         try_join_all((0..operator.cluster().shards().count()).map(count_in)).await
     };
@@ -166,40 +123,12 @@ pub(super) async fn left_by(operator: &Operator, user: &str, are_on: bool) -> Op
         (count, true) => format!("has {count} timers"),
         (count, false) => format!("has at least {count} timers"),
     };
+    let command = match scope.tenant() {
+        Some(_) => "`flotilla ctl timers cancel --filter '#' --user NAME`",
+        None => "`flotilla ctl users remove --cancel-timers NAME` (API: cancel_timers=true)",
+    };
     Some(format!(
         "user {user:?} {pending}, which will still fire: see `flotilla ctl timers --user NAME`. To cancel timers, \
-         run `flotilla ctl users remove --cancel-timers NAME` (API: cancel_timers=true)"
+         run {command}"
     ))
-}
-
-/// Pages through the timers of one shard.
-struct Pages {
-    shard: ShardId,
-    /// `None` after the last page.
-    query: Option<TimerQuery>,
-}
-
-impl Pages {
-    fn new(shard: ShardId, query: &TimerQuery) -> Self {
-        let limit = LIMIT_MAX as u64;
-        let query = Some(TimerQuery {
-            limit,
-            ..query.clone()
-        });
-        Self { shard, query }
-    }
-
-    /// The messages of the next page that is not empty.
-    async fn next(&mut self, operator: &Operator) -> Result<Option<Vec<Publication>>, AdminError> {
-        while let Some(query) = self.query.take() {
-            let page = operator.cluster().ops().timers_in(self.shard, &query).await;
-            let page = page.map_err(unavailable)?;
-            self.query = page.next.map(|after| TimerQuery { after, ..query });
-            if !page.timers.is_empty() {
-                let messages = page.timers.into_iter().filter_map(|listed| listed.publication);
-                return Ok(Some(messages.collect()));
-            }
-        }
-        Ok(None)
-    }
 }

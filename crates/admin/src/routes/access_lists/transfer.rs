@@ -197,7 +197,7 @@ fn pieces(lists: Lists, list: List, format: Format) -> impl Iterator<Item = std:
             ..ListQuery::default()
         };
         Some(export.piece(&match list {
-            List::Users => json!(super::users::list(&lists, &query)),
+            List::Users => json!(super::users::list(&lists, "", &query)),
             List::Rules => json!(super::rules::list(&lists)),
             List::Bans => json!(super::bans::list(&lists, &query)),
         }))

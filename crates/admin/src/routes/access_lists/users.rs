@@ -7,7 +7,7 @@ use api::{GroupView, ListPage, ListQuery, RemovalQuery, UserPage, UserRequest, U
 use axum::Extension;
 use axum::extract::{ConnectInfo, Path};
 use axum::response::NoContent;
-use cluster::access::{User, refusal};
+use cluster::access::{AccessState, User, refusal};
 use cluster::proto::ChangeAccess;
 use cluster::shown_user;
 use tracing::info;
@@ -18,7 +18,11 @@ use super::{Changed, Lists, Routes, on_worker, page, permit_hashes, refuse_objec
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
-use crate::node::ThisNode;
+use crate::node::{Node, ThisNode};
+use crate::scope::Scope;
+
+/// A tenant adds no more users itself, since all tenants share the cluster's limit.
+const TENANT_USERS_MAX: usize = 20_000;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -30,29 +34,52 @@ pub(super) fn routes() -> Routes {
 /// The users that are stored in the cluster.
 #[utoipa::path(get, path = "/api/v1/users", params(ListQuery), responses((status = 200, body = UserPage)))]
 async fn users(
+    scope: Scope,
+    this: ThisNode,
     lists: Lists,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Extension(granted): Extension<Granted>,
     Query(query): Query<ListQuery>,
 ) -> Reply<UserPage> {
+    scope.forbid(query.hashes, "read password hashes")?;
     if query.hashes {
         permit_hashes(&granted, peer)?;
     }
-    Ok(Json(list(&lists, &query)))
+    Ok(Json(list(&lists, &scope.user_prefix(&this.operator()?)?, &query)))
 }
 
-pub(super) fn list(lists: &Lists, query: &ListQuery) -> UserPage {
+/// A page of the users whose names begin with `prefix`.
+pub(super) fn list(lists: &Lists, prefix: &str, query: &ListQuery) -> UserPage {
     lists.cluster.read_access(|state| {
         let users = state.users();
-        let page = page(users.after(&query.after), users.count(), query, |name, user| {
-            let is_member = query.group.is_empty() || user.groups().any(|group| group == query.group);
-            (is_member && name.contains(&query.filter)).then(|| user_view(name, user, query.hashes))
-        });
+        let total = if prefix.is_empty() {
+            users.count()
+        } else {
+            users_after(state, prefix, "").count()
+        };
+        let page = page(
+            users_after(state, prefix, &query.after),
+            total,
+            query,
+            |name, user| {
+                let is_member = query.group.is_empty() || user.groups().any(|group| group == query.group);
+                (is_member && name.contains(&query.filter)).then(|| user_view(name, user, query.hashes))
+            },
+        );
         UserPage {
             enabled: state.has_passwords(),
             page,
         }
     })
+}
+
+fn users_after<'a>(
+    state: &'a AccessState,
+    prefix: &'a str,
+    after: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a User)> {
+    let later = state.users().after(prefix.max(after));
+    later.take_while(move |(name, _)| name.starts_with(prefix))
 }
 
 /// One user.
@@ -61,7 +88,8 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> UserPage {
     params(("name" = String, Path, description = "User name.")),
     responses((status = 200, body = UserView), (status = 404)),
 )]
-async fn user(lists: Lists, Path(name): Path<String>) -> Reply<UserView> {
+async fn user(scope: Scope, this: ThisNode, lists: Lists, Path(name): Path<String>) -> Reply<UserView> {
+    scope.check_user(&this.operator()?, &name)?;
     find(&lists, &name).map(Json)
 }
 
@@ -80,7 +108,19 @@ fn find(lists: &Lists, name: &str) -> Result<UserView, AdminError> {
     request_body = UserRequest,
     responses((status = 204, description = "In force on all nodes."), (status = 409)),
 )]
-async fn add_user(lists: Lists, Json(user): Json<UserRequest>) -> Changed {
+async fn add_user(scope: Scope, this: ThisNode, lists: Lists, Json(user): Json<UserRequest>) -> Changed {
+    check_tenants_user(&this, &scope, &user.name, &user)?;
+    let prefix = scope.user_prefix(&this.operator()?)?;
+    let count = || {
+        lists
+            .cluster
+            .read_access(|state| users_after(state, &prefix, "").count())
+    };
+    let is_full = !prefix.is_empty() && count() >= TENANT_USERS_MAX;
+    scope.forbid(
+        is_full,
+        &format!("give a tenant more than {TENANT_USERS_MAX} users"),
+    )?;
     store(&lists, user, false).await
 }
 
@@ -91,11 +131,32 @@ async fn add_user(lists: Lists, Json(user): Json<UserRequest>) -> Changed {
     request_body = UserRequest,
     responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
 )]
-async fn change_user(lists: Lists, Path(name): Path<String>, Json(user): Json<UserRequest>) -> Changed {
+async fn change_user(
+    scope: Scope,
+    this: ThisNode,
+    lists: Lists,
+    Path(name): Path<String>,
+    Json(user): Json<UserRequest>,
+) -> Changed {
+    check_tenants_user(&this, &scope, &name, &user)?;
     if !user.name.is_empty() && user.name != name {
         return Err(AdminError::invalid("a user cannot be renamed: add a new one"));
     }
     store(&lists, UserRequest { name, ..user }, true).await
+}
+
+/// A tenant changes only its own users, and nothing about the logins of others.
+fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest) -> Result<(), AdminError> {
+    let operator = this.operator()?;
+    scope.check_user(&operator, name)?;
+    // A costly hash would occupy the threads that all logins share.
+    scope.forbid(user.password_hash.is_some(), "set a hash: send the password")?;
+    let needs_login =
+        this.config.auth.knows_users() || operator.cluster().read_access(|state| state.has_passwords());
+    scope.forbid(
+        user.password.is_some() && !needs_login,
+        "store the first password, which ends anonymous access",
+    )
 }
 
 /// Changes a user that `exists`, or adds one that does not.
@@ -133,12 +194,19 @@ async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Changed {
     responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
 )]
 async fn remove_user(
+    scope: Scope,
     this: ThisNode,
     lists: Lists,
     Path(name): Path<String>,
     Query(query): Query<RemovalQuery>,
 ) -> Changed {
     let operator = this.operator()?;
+    scope.check_user(&operator, &name)?;
+    // Clients of other tenants can have the same user name from a token or certificate.
+    scope.forbid(
+        query.cancel_timers,
+        "cancel timers by user name: cancel them with `flotilla ctl timers cancel`",
+    )?;
     if query.cancel_timers && this.config.tenants.is_on() {
         timers::check_one_tenant(&operator, &name).await?;
     }
@@ -146,7 +214,9 @@ async fn remove_user(
     if !query.cancel_timers {
         let mut removed = removed?;
         let are_on = this.config.mqtt.delayed_messages;
-        removed.0.extend(timers::left_by(&operator, &name, are_on).await);
+        removed
+            .0
+            .extend(timers::left_by(&operator, &scope, &name, are_on).await);
         return Ok(removed);
     }
     // The user may have been removed before, or may log in without being stored.

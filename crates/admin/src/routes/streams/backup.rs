@@ -18,6 +18,7 @@ use crate::http::{Json, Query, Reply, check_count};
 use crate::node::ThisNode;
 use crate::routes::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
 use crate::routes::with_restore_limit;
+use crate::scope::Scope;
 
 /// Maximum number of messages in one part of a backup.
 const PART_MESSAGES_MAX: u32 = 1000;
@@ -78,11 +79,12 @@ async fn save_streams(this: ThisNode, Query(query): Query<SavedStreamsQuery>) ->
     responses((status = 200, body = StreamMessages), (status = 404)),
 )]
 async fn save_stream_messages(
+    scope: Scope,
     this: ThisNode,
     Query(query): Query<StreamMessagesQuery>,
 ) -> Reply<StreamMessages> {
     let operator = this.ready()?;
-    let stream = find(&operator, &query.name)?;
+    let stream = find(&operator, &scope, &query.name)?;
     let position = match query.after.as_str() {
         "" => Position::start_of(0),
         after => Position::parse(&stream, after)?,

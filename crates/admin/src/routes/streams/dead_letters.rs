@@ -21,6 +21,7 @@ use crate::http::{Json, Query, Reply, check_count};
 use crate::last_known::stream_status;
 use crate::node::{Node, ThisNode};
 use crate::routes::saved::{lifetime_s, properties_text};
+use crate::scope::Scope;
 
 /// A part of a requeue or discard ends after this time.
 const PART_DURATION: Duration = Duration::from_secs(2);
@@ -47,9 +48,13 @@ pub(super) fn routes() -> Routes {
     params(DeadLettersQuery),
     responses((status = 200, body = Page<DeadLetterView>), (status = 404)),
 )]
-async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> Reply<Page<DeadLetterView>> {
+async fn dead_letters(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<DeadLettersQuery>,
+) -> Reply<Page<DeadLetterView>> {
     let operator = this.ready()?;
-    let group = find_group(&operator, &query.name)?;
+    let group = find_group(&operator, &scope, &query.name)?;
     let search = Search::by_publisher(query.publisher).with_topic(&query.topic)?;
     let wall_ms = operator.date().unix_ms();
     let search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
@@ -68,22 +73,23 @@ async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> 
 /// The latest dead letters of a publisher in all groups, and whether these are all.
 pub(in crate::routes) async fn dead_letters_of(
     operator: &Operator,
+    scope: &Scope,
     client: &str,
 ) -> (Vec<GroupDeadLetter>, bool) {
-    let (mut letters, is_complete) = first_letters_of(operator, client).await;
+    let (mut letters, is_complete) = first_letters_of(operator, scope, client).await;
     let has_all = is_complete && letters.len() <= STORY_LETTERS;
     letters.sort_by_key(|one| std::cmp::Reverse(one.letter.failed_at_ms));
     letters.truncate(STORY_LETTERS);
     (letters, has_all)
 }
 
-async fn first_letters_of(operator: &Operator, client: &str) -> (Vec<GroupDeadLetter>, bool) {
+async fn first_letters_of(operator: &Operator, scope: &Scope, client: &str) -> (Vec<GroupDeadLetter>, bool) {
     let search = Search::by_publisher(Some(client.to_owned()));
     let all = stream_status(operator).await;
     let deadline = Instant::now() + PAGE_DURATION;
     let mut letters = Vec::new();
     let mut is_complete = true;
-    for status in all {
+    for status in all.iter().filter(|status| scope.has_stream(&status.stream)) {
         is_complete &= !status.stream.is_group() || !status.partitions.contains(&None);
         if status
             .partitions
@@ -158,9 +164,13 @@ async fn find_letters(
     params(OneDeadLetter),
     responses((status = 200, body = DeadLetterDetail), (status = 404)),
 )]
-async fn dead_letter(this: ThisNode, Query(query): Query<OneDeadLetter>) -> Reply<DeadLetterDetail> {
+async fn dead_letter(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<OneDeadLetter>,
+) -> Reply<DeadLetterDetail> {
     let operator = this.ready()?;
-    let group = find_group(&operator, &query.name)?;
+    let group = find_group(&operator, &scope, &query.name)?;
     let (partition, offset) = parse_id(&group, &query.id)?;
     let records = read(&operator, &group, partition, offset, 1).await?;
     let record = records.first().filter(|record| record.offset == offset);
@@ -184,11 +194,12 @@ async fn dead_letter(this: ThisNode, Query(query): Query<OneDeadLetter>) -> Repl
     responses((status = 200, body = DeadLetterCount), (status = 404), (status = 409)),
 )]
 async fn requeue_dead_letters(
+    scope: Scope,
     this: ThisNode,
     Query(part): Query<DeadLetterPartQuery>,
     Json(selection): Json<DeadLetterSelection>,
 ) -> Reply<DeadLetterCount> {
-    take_out(&this, &selection, &part, false).await
+    take_out(&this, &scope, &selection, &part, false).await
 }
 
 /// Deletes dead letters.
@@ -199,22 +210,24 @@ async fn requeue_dead_letters(
     responses((status = 200, body = DeadLetterCount), (status = 404), (status = 409)),
 )]
 async fn discard_dead_letters(
+    scope: Scope,
     this: ThisNode,
     Query(part): Query<DeadLetterPartQuery>,
     Json(selection): Json<DeadLetterSelection>,
 ) -> Reply<DeadLetterCount> {
-    take_out(&this, &selection, &part, true).await
+    take_out(&this, &scope, &selection, &part, true).await
 }
 
 /// Requeues or discards dead letters, one partition after the other.
 async fn take_out(
     this: &Node,
+    scope: &Scope,
     selection: &DeadLetterSelection,
     part: &DeadLetterPartQuery,
     discards: bool,
 ) -> Reply<DeadLetterCount> {
     let operator = this.ready()?;
-    let group = find_group(&operator, &selection.name)?;
+    let group = find_group(&operator, scope, &selection.name)?;
     let streams = operator.cluster().streams();
     let (first, rest) = parse_part(&group, &part.after)?;
     let started = Instant::now();

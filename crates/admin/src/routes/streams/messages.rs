@@ -17,6 +17,7 @@ use super::{Routes, failure, find, message_of};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::ThisNode;
+use crate::scope::Scope;
 
 const SHOWN_BYTES: usize = 4096;
 /// A page ends early after it has read payloads of this size.
@@ -42,11 +43,12 @@ pub(super) fn routes() -> Routes {
     responses((status = 200, body = Page<StoredMessage>), (status = 404)),
 )]
 async fn stored_messages(
+    scope: Scope,
     this: ThisNode,
     Query(query): Query<StoredMessagesQuery>,
 ) -> Reply<Page<StoredMessage>> {
     let operator = this.ready()?;
-    let stream = find(&operator, &query.name)?;
+    let stream = find(&operator, &scope, &query.name)?;
     let deadline = Instant::now() + PAGE_DURATION;
     let search = Search::by_publisher(query.publisher).with_topic(&query.topic)?;
     let wall_ms = operator.date().unix_ms();

@@ -11,6 +11,7 @@ use super::{Routes, failure, find_group};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
+use crate::scope::Scope;
 
 /// A time up to this far ahead counts as now, since the caller's clock may differ from the node's.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
@@ -28,11 +29,11 @@ pub(super) fn routes() -> Routes {
     request_body = Rewind,
     responses((status = 200, body = Rewound), (status = 404), (status = 409)),
 )]
-async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewound> {
+async fn rewind_group(scope: Scope, this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewound> {
     let operator = this.ready()?;
     let wall_ms = operator.date().unix_ms();
     let ago_ms = millis_ago(&request.to, wall_ms).map_err(AdminError::Invalid)?;
-    let group = find_group(&operator, &request.name)?;
+    let group = find_group(&operator, &scope, &request.name)?;
     let name = &group.name;
     if ago_ms > 0 && group.keep_for_ms == 0 {
         let step = match group.integration() {

@@ -1,4 +1,4 @@
-//! JSON Web Key Sets fetched from `auth.jwt_keys_url`: at start, at regular intervals, and when a
+//! JSON Web Key Sets fetched from a `jwt_keys_url`: at start, at regular intervals, and when a
 //! token fits none of the keys.
 
 use std::sync::Arc;
@@ -24,6 +24,8 @@ const FETCH_LIMIT: Duration = Duration::from_secs(5);
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 pub(super) struct KeySets {
+    /// The section of the configuration with the URL, for the log.
+    section: &'static str,
     interval: Duration,
     interval_min: Duration,
     clock: Arc<dyn Clock>,
@@ -63,9 +65,15 @@ pub(super) fn client(auth: &Auth) -> Result<Option<KeySource>, String> {
 
 impl KeySets {
     /// Returns `None` if no URL is configured.
-    pub(super) fn new(auth: &Auth, clock: Arc<dyn Clock>, counted: &[Counter; 2]) -> Option<Arc<Self>> {
+    pub(super) fn new(
+        section: &'static str,
+        auth: &Auth,
+        clock: Arc<dyn Clock>,
+        counted: &[Counter; 2],
+    ) -> Option<Arc<Self>> {
         auth.jwt_keys_url.as_ref()?;
         Some(Arc::new(Self::with(
+            section,
             auth.jwt_keys_interval.get(),
             INTERVAL_MIN,
             clock,
@@ -74,12 +82,14 @@ impl KeySets {
     }
 
     pub(super) fn with(
+        section: &'static str,
         interval: Duration,
         interval_min: Duration,
         clock: Arc<dyn Clock>,
         counted: [Counter; 2],
     ) -> Self {
         Self {
+            section,
             interval,
             interval_min,
             clock,
@@ -93,6 +103,13 @@ impl KeySets {
     /// The most recent keys; empty before the first successful fetch.
     pub(super) fn keys(&self) -> Arc<KeySet> {
         self.keys.load_full()
+    }
+
+    /// Uses the keys of another instance until the first fetch succeeds.
+    pub(super) fn start_with(&self, other: &Self) {
+        self.keys.store(other.keys());
+        self.fetches
+            .send_modify(|fetches| fetches.has_succeeded = other.are_known());
     }
 
     /// Whether a fetch has succeeded.
@@ -155,7 +172,7 @@ impl KeySets {
             None => {
                 self.counted[0].increment(1);
                 if !was_known {
-                    info!("fetched the keys of auth.jwt_keys_url");
+                    info!("fetched the keys of {}.jwt_keys_url", self.section);
                 }
                 true
             }
@@ -168,7 +185,7 @@ impl KeySets {
                 };
                 warn!(
                     problem,
-                    "cannot fetch the keys of auth.jwt_keys_url: {consequence}"
+                    "cannot fetch the keys of {}.jwt_keys_url: {consequence}", self.section
                 );
                 false
             }

@@ -19,7 +19,7 @@ use mqtt_codec::ReasonCode;
 use tokio::time::Instant;
 
 use super::login_queue::{Attempt, LoginKeys, Progress};
-use super::policy::{Policy, Tokens};
+use super::policy::Policy;
 use super::sources::Passwords;
 use super::{BackendVerdict, GateState, LoginResult, Refusal, causes};
 use crate::auth::question::{Question, QuestionKind};
@@ -204,7 +204,14 @@ impl GateState {
         let Ok(token) = std::str::from_utf8(&password.0) else {
             return Ok(Decision::Unknown(None));
         };
-        Ok(match self.verify(tokens, token).await? {
+        let verified = tokens.verify(token, self.key_sets.as_deref(), || self.wall_clock().as_secs());
+        let Some(verified) = verified.await else {
+            return Err(Refusal::new(
+                ReasonCode::ServerUnavailable,
+                LoginResult::Unavailable,
+            ));
+        };
+        Ok(match verified {
             Ok(valid) => {
                 let mut principal = login.principal(Some(valid.user));
                 principal.groups = valid.groups;
@@ -220,42 +227,6 @@ impl GateState {
             Err(jwt::TokenError::Malformed) if !looks_like_token(password) => Decision::Unknown(None),
             Err(error) => Decision::Unknown(Some(causes::token(error))),
         })
-    }
-
-    /// Verifies a token with the keys from files, then with fetched keys, and fetches again if none
-    /// fits. Some issuers replace a key without a new key id.
-    ///
-    /// The outer error means that no keys could be fetched, the inner one that the token is
-    /// invalid.
-    async fn verify(
-        &self,
-        tokens: &Tokens,
-        token: &str,
-    ) -> Result<Result<jwt::ValidToken, jwt::TokenError>, Refusal> {
-        let by = |keys: &jwt::KeySet| {
-            let now_s = self.wall_clock().as_secs();
-            panics::contained(|| jwt::verify(token, &tokens.policy, keys, now_s))
-        };
-        let verified = by(&tokens.keys);
-        let (Some(fetched), Err(jwt::TokenError::NoKey | jwt::TokenError::Signature)) =
-            (&self.key_sets, &verified)
-        else {
-            return Ok(verified);
-        };
-        let verified = by(&fetched.keys());
-        if !matches!(verified, Err(jwt::TokenError::NoKey | jwt::TokenError::Signature)) {
-            return Ok(verified);
-        }
-        // Boxed, so that other logins do not carry its state.
-        Box::pin(fetched.fetch_unknown_key()).await;
-        if fetched.are_known() {
-            Ok(by(&fetched.keys()))
-        } else {
-            Err(Refusal::new(
-                ReasonCode::ServerUnavailable,
-                LoginResult::Unavailable,
-            ))
-        }
     }
 
     /// Asks the authentication service, if the client has sent any credentials. Services for EMQX and

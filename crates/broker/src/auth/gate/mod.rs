@@ -22,6 +22,7 @@ mod service;
 mod sources;
 mod stored;
 mod topics;
+mod verifier;
 
 use std::future::Future;
 use std::hash::RandomState;
@@ -56,6 +57,7 @@ use policy::Policy;
 use service::Service;
 use sources::StoredScope;
 use stored::Stored;
+pub use verifier::TokenVerifier;
 
 /// Maximum number of remembered keys with failed logins, for each kind of key: address, user name,
 /// and user name at an address.
@@ -233,7 +235,7 @@ impl Gate {
             topic_service: Service::new(config, Arc::clone(&clock), &Counter::noop()),
             superuser_service: Service::new(config, Arc::clone(&clock), &Counter::noop()),
             topic_problems: LogLimit::new(TOPIC_LOG_INTERVAL),
-            key_sets: KeySets::new(&auth, Arc::clone(&clock), &metrics.key_fetches),
+            key_sets: KeySets::new("auth", &auth, Arc::clone(&clock), &metrics.key_fetches),
             upgrades,
             hashing,
             login_queue: Arc::new(LoginQueue::new(

@@ -9,7 +9,7 @@ use access::{LineError, jwt};
 use config::{Access, Auth, Problem};
 
 use super::endpoint::{self, Endpoint};
-use super::key_sets;
+use super::key_sets::{self, KeySets};
 use crate::auth::question::QuestionKind;
 
 pub(super) struct Policy {
@@ -24,6 +24,31 @@ pub(super) struct Policy {
 pub(super) struct Tokens {
     pub(super) policy: jwt::TokenPolicy,
     pub(super) keys: jwt::KeySet,
+}
+
+impl Tokens {
+    /// Verifies a token with the keys from files, then with fetched keys, and fetches again if none
+    /// fits. Some issuers replace a key without a new key id. `None`: no keys could be fetched.
+    pub(super) async fn verify(
+        &self,
+        token: &str,
+        fetched: Option<&KeySets>,
+        now_s: impl Fn() -> u64,
+    ) -> Option<Result<jwt::ValidToken, jwt::TokenError>> {
+        let by = |keys: &jwt::KeySet| panics::contained(|| jwt::verify(token, &self.policy, keys, now_s()));
+        let verified = by(&self.keys);
+        let (Some(fetched), Err(jwt::TokenError::NoKey | jwt::TokenError::Signature)) = (fetched, &verified)
+        else {
+            return Some(verified);
+        };
+        let verified = by(&fetched.keys());
+        if !matches!(verified, Err(jwt::TokenError::NoKey | jwt::TokenError::Signature)) {
+            return Some(verified);
+        }
+        // Boxed, so that other logins do not carry its state.
+        Box::pin(fetched.fetch_unknown_key()).await;
+        fetched.are_known().then(|| by(&fetched.keys()))
+    }
 }
 
 impl Policy {
@@ -75,7 +100,7 @@ impl Policy {
     }
 }
 
-fn tokens(auth: &Auth) -> Result<Tokens, String> {
+pub(super) fn tokens(auth: &Auth) -> Result<Tokens, String> {
     let mut keys = jwt::KeySet::default();
     for path in &auth.jwt_keys {
         let bytes = text_file::read_bytes(path).map_err(|error| error.to_string())?;

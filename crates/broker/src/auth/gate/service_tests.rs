@@ -517,6 +517,7 @@ async fn keys_are_fetched_at_start_and_for_unknown_key_ids_at_a_limited_rate() {
 
     server.set_reply(Reply::Answer(KEYS));
     let key_sets = KeySets::with(
+        "auth",
         Duration::from_secs(3600),
         Duration::from_millis(20),
         Arc::new(cluster::SystemClock::default()),

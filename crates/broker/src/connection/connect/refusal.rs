@@ -3,6 +3,7 @@
 use access::Principal;
 use mqtt_codec::{ConnAck, Packet, ProtocolVersion, ReasonCode, encoded_len};
 use mqtt_session::ProtocolError;
+use mqtt_topic::TopicSpace;
 use tracing::{debug, info};
 
 use super::PendingConnection;
@@ -140,12 +141,10 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// sessions tell that after a restart, too.
     fn is_known_and_offline(&self) -> bool {
         let (client_id, user) = &self.unverified;
-        let claimed = Principal {
-            user: Some(user.to_string()),
-            certificate: self.origin.certificate.clone(),
-            ..Principal::anonymous(client_id.to_string(), self.origin.peer.ip())
+        let client = match self.claimed_space() {
+            Some(space) => space.to_global_text(client_id),
+            None => client_id.to_string(),
         };
-        let client = self.node.tenants().claimed_client_id(claimed);
         let session = self.node.cluster.sessions().session_info(&client);
         if session.as_ref().is_some_and(|session| session.connected)
             || self.node.registry.get(&client).is_some()
@@ -154,6 +153,16 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
         let has_session = !user.is_empty() && session.is_some_and(|session| session.user == **user);
         has_session || self.node.logins.knows(client_id, user)
+    }
+
+    /// The tenant of the user name or certificate, which may be unverified.
+    fn claimed_space(&self) -> Option<TopicSpace> {
+        let (client_id, user) = &self.unverified;
+        self.node.tenants().claimed_space(&Principal {
+            user: Some(user.to_string()),
+            certificate: self.origin.certificate.clone(),
+            ..Principal::anonymous(client_id.to_string(), self.origin.peer.ip())
+        })
     }
 
     fn record(&self, cause: Cause, reason_code: Option<ReasonCode>) {
@@ -167,8 +176,11 @@ impl<S: Stream> PendingConnection<'_, S> {
             }
             None => client_id.to_string(),
         };
+        let space = self.tenant.as_ref().map(|tenant| tenant.space.clone());
+        let space = space.or_else(|| self.claimed_space());
         self.node.audit.refused(Refused {
             client_id,
+            claimed_tenant: Some(space.as_ref().map_or("", TopicSpace::name).to_owned()),
             user: user.to_string(),
             reason_code,
             ..Refused::connect(&self.origin, cause)

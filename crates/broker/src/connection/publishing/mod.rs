@@ -286,17 +286,43 @@ impl Publishing {
         let waits_for_room =
             !client.node.has_ample_room(&publish.message) && self.needs_room(client, &publish);
         let is_uncounted = |owner| !client.node.uncounted(&[&publish.message], owner).is_empty();
-        if waits_for_room || publish.owner.as_ref().is_some_and(is_uncounted) {
+        let is_uncounted = publish.owner.as_ref().is_some_and(is_uncounted);
+        let unchecked_tenant = self.near_stored_quota(client, &publish.message);
+        if waits_for_room || is_uncounted || unchecked_tenant.is_some() {
             let has_own_answer = publish.packet_id.is_some();
             operation.start(prepare(
                 Arc::clone(&client.node),
                 Box::new(publish),
                 waits_for_room,
+                unchecked_tenant,
             ));
             operation.hold_message(waits_for_room && has_own_answer);
             return Ok(());
         }
         self.admit(client, publish, Ok(()))
+    }
+
+    /// The client's tenant, if its stored bytes have to be counted before the message can go on.
+    #[inline]
+    fn near_stored_quota(&mut self, client: &Client, message: &LiveMessage) -> Option<Arc<Tenant>> {
+        let tenant = client.access.tenant.as_ref()?;
+        if !tenant.has_stored_quota() {
+            return None;
+        }
+        let node = &client.node;
+        let publication = &message.publication;
+        let route = self
+            .work
+            .publisher(client)
+            .route(&node.dispatcher, publication.topic());
+        if !message.has_owner() && !route.may_store(message.qos) {
+            return None;
+        }
+        let live = node.live();
+        let is_admitted = node
+            .storage_quotas(&live.limits)
+            .admit_stored_at_once(tenant, publication.size());
+        (!is_admitted).then(|| Arc::clone(tenant))
     }
 
     /// Whether a message has to wait for room, as far as this node knows its route.
@@ -433,9 +459,19 @@ impl Publishing {
 }
 
 /// Waits for room, and lets other nodes count what the quotas of a message depend on.
-async fn prepare(node: Arc<Node>, publish: Box<HeldPublish>, waits_for_room: bool) -> Answer {
+async fn prepare(
+    node: Arc<Node>,
+    publish: Box<HeldPublish>,
+    waits_for_room: bool,
+    unchecked_tenant: Option<Arc<Tenant>>,
+) -> Answer {
     let mut room = Ok(());
-    if waits_for_room {
+    if let Some(tenant) = unchecked_tenant {
+        room = Box::pin(node.check_stored_quota(&tenant, &[&publish.message]))
+            .await
+            .remove(0);
+    }
+    if room.is_ok() && waits_for_room {
         room = node.wait_for_room(&publish.message, publish.is_kept).await;
     }
     if let (Ok(()), Some(owner)) = (room, &publish.owner) {

@@ -1,7 +1,7 @@
-//! The places of the API requests that wait for receipts.
+//! The places of the API requests that wait for receipts, or watch messages.
 //!
-//! If all are taken, a tenant gets one from the tenant that holds the most. The request that loses
-//! its place has published its messages, so it is answered at once with the receipts so far.
+//! If all are taken, a tenant gets one from the tenant that holds the most. A watch that loses its
+//! place ends. A waiting request has published its messages, so it gets the receipts so far.
 
 use cluster::TenantKey;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ struct Holder {
     ended: CancellationToken,
 }
 
-/// The right to wait for receipts, until this is dropped or another tenant needs it.
+/// The right to wait or watch, until this is dropped or another tenant needs it.
 #[derive(Debug)]
 pub struct WaitingPlace {
     pub(super) ended: CancellationToken,
@@ -31,7 +31,7 @@ impl Drop for WaitingPlace {
 }
 
 impl Places {
-    fn take(&self, tenant: TenantKey, max: usize) -> Option<WaitingPlace> {
+    pub(super) fn take(&self, tenant: TenantKey, max: usize) -> Option<WaitingPlace> {
         let mut holders = self.0.lock();
         holders.retain(|holder| !holder.ended.is_cancelled());
         if holders.len() >= max {

@@ -12,11 +12,12 @@ use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
-use mqtt_topic::TopicName;
+use mqtt_topic::{TopicName, TopicSpace};
 
 use super::{Operator, ReceiptTally, WaitingPlace};
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
+use crate::limits::tenants::Tenant;
 use crate::observe::cause::Cause;
 use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
@@ -51,10 +52,24 @@ pub struct NewMessage {
     pub properties_wire: Option<Bytes>,
     /// The name of the API token that publishes it.
     pub token_name: Option<String>,
+    /// The tenant that the token is bound to, whose topics and quotas apply. All messages of a
+    /// request have the same.
+    pub tenant: Option<TopicSpace>,
     /// The longest time to wait for its receipts.
     pub wait: Option<Duration>,
     /// The client id of the only receiver to wait for. Without it, all receivers are awaited.
     pub wait_for: Option<String>,
+}
+
+impl NewMessage {
+    /// About the bytes that it would have in MQTT.
+    pub(super) fn size(&self) -> usize {
+        let properties = match &self.properties_wire {
+            Some(wire) => wire.len(),
+            None => Publication::from_parts(TopicName::empty(), &self.properties, Bytes::new()).size(),
+        };
+        self.topic.len() + properties + self.payload.len()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -259,6 +274,22 @@ impl Operator {
         outcomes
     }
 
+    /// Deletes the retained messages of these topics. The error names one that may still be there.
+    pub async fn delete_retained(&self, topics: &[String]) -> Result<(), String> {
+        let deletions = topics.iter().map(|topic| NewMessage {
+            topic: topic.clone(),
+            ..NewMessage::default()
+        });
+        for (topic, outcome) in topics.iter().zip(self.retain(deletions.collect()).await) {
+            if let Outcome::Refused(reason) | Outcome::Failed(reason) = outcome {
+                return Err(format!(
+                    "the retained message of `{topic}` was not deleted: {reason}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// The account for a retained message or a timer: that of the tenant whose topic it has.
     fn owner_of(&self, message: &LiveMessage) -> Owner {
         let tenant = self
@@ -277,10 +308,7 @@ impl Operator {
     ) -> BoxFuture<'a, (Vec<Option<LiveMessage>>, Vec<Outcome>)> {
         Box::pin(async move {
             let node = &self.node;
-            let messages: Vec<_> = messages
-                .into_iter()
-                .map(|message| self.live_message(source, message))
-                .collect();
+            let messages = self.checked(source, messages).await;
             // A backup comes back whole, also if a quota is lower by now.
             let owner_of = |message: &LiveMessage| {
                 if source == Source::Restore {
@@ -325,6 +353,34 @@ impl Operator {
             });
             validated.unzip()
         })
+    }
+
+    /// Checks messages against MQTT. If their token is bound to a tenant, also against its topics
+    /// and its stored bytes.
+    async fn checked(
+        &self,
+        source: Source<'_>,
+        messages: Vec<NewMessage>,
+    ) -> Vec<Result<LiveMessage, String>> {
+        let space = messages.first().and_then(|message| message.tenant.clone());
+        let checked = messages
+            .into_iter()
+            .map(|message| self.live_message(source, message));
+        let Some(tenant) = space.map(|space| self.tenant(space)) else {
+            return checked.collect();
+        };
+        let own = |message: LiveMessage| check_topics(&tenant, &message.publication).map(|()| message);
+        let checked: Vec<_> = checked.map(|message| message.and_then(own)).collect();
+        let valid: Vec<_> = checked.iter().flatten().collect();
+        let mut rooms = self.node.check_stored_quota(&tenant, &valid).await.into_iter();
+        let mut admit = |message| match rooms.next() {
+            Some(Err(limited)) => Err(Cause::limited(limited).to_string()),
+            _ => Ok(message),
+        };
+        checked
+            .into_iter()
+            .map(|message| message.and_then(&mut admit))
+            .collect()
     }
 
     /// `are_ample`: there is room for all messages of the request together.
@@ -460,6 +516,21 @@ impl Operator {
             *outcome =
                 Outcome::Failed("this node has lost contact with a majority of the cluster".to_owned());
         }
+    }
+}
+
+/// A back end without a tenant would send its response into another tenant's topics.
+fn check_topics(tenant: &Tenant, message: &Publication) -> Result<(), String> {
+    let response_topic = message.properties().response_topic;
+    let mut topics = [message.topic().as_str()]
+        .into_iter()
+        .chain(response_topic.as_deref());
+    match topics.find(|topic| !tenant.space.contains(topic)) {
+        Some(topic) => Err(format!(
+            "{topic:?} is not a topic of the tenant {:?}",
+            tenant.name()
+        )),
+        None => Ok(()),
     }
 }
 

@@ -1,16 +1,56 @@
 //! This node's view of the tenants.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use cluster::proto::TenantUsage;
+use cluster::proto::{Amount, TenantUsage};
+use mqtt_topic::TopicSpace;
 
-use super::Operator;
+use super::{NewMessage, Operator};
+use crate::limits::refusal::Limited;
+use crate::limits::tenants::Tenant;
 use crate::node::Node;
+
+/// The longest wait of a request for its tenant's rate limits. It holds a connection meanwhile.
+const PACE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Operator {
     /// The settings and quotas in force on this node.
     pub fn tenant_settings(&self) -> Arc<config::Tenants> {
         self.node.tenants().config()
+    }
+
+    /// Counts the messages of a tenant's own token like those of its clients, and waits until its
+    /// rate limits let them go on.
+    ///
+    /// # Errors
+    /// The time that they would have to wait, if that is too long. Nothing is counted then.
+    pub async fn pace_tenant(&self, space: &TopicSpace, messages: &[NewMessage]) -> Result<(), Duration> {
+        let tenant = self.tenant(space.clone());
+        let now_ms = self.node.steady_ms();
+        let wait = Duration::from_millis(tenant.allowed_at_ms().saturating_sub(now_ms));
+        if wait > PACE_WAIT_MAX {
+            self.node.metrics.limited(Limited::Tenant);
+            tenant.count(&self.node.audit.tenants).refused();
+            return Err(wait);
+        }
+        let mut published = Amount::default();
+        for message in messages {
+            tenant.charge(message.size(), now_ms);
+            published.count += 1;
+            published.bytes += message.payload.len() as u64;
+        }
+        tenant
+            .count(&self.node.audit.tenants)
+            .add(published, Amount::default());
+        if !wait.is_zero() {
+            tokio::time::sleep(wait).await;
+        }
+        Ok(())
+    }
+
+    pub(super) fn tenant(&self, space: TopicSpace) -> Arc<Tenant> {
+        self.node.tenants().named(space, self.node.steady_ms())
     }
 
     /// The connections and traffic of all tenants on this node. Visits each connection, so it

@@ -9,15 +9,14 @@ use cluster::ProposeError;
 use mqtt_codec::QoS;
 use mqtt_topic::TopicFilter;
 use smallvec::SmallVec;
-use tokio::sync::OwnedSemaphorePermit;
 
-use super::Operator;
+use super::{Operator, WaitingPlace};
 use crate::node::Node;
 use crate::routing::mailbox::{DeliveryOptions, Event, Mailbox};
 use crate::routing::router::Subscriber;
 
 /// Maximum number of watches at the same time.
-pub(super) const WATCHES_MAX: usize = 16;
+const WATCHES_MAX: usize = 16;
 /// Maximum size of the messages waiting for the reader.
 const BYTES_MAX: usize = 1024 * 1024;
 
@@ -60,7 +59,7 @@ pub struct Watch {
     mailbox: Arc<Mailbox>,
     events: Vec<Event>,
     pending: VecDeque<Watched>,
-    permit: Option<OwnedSemaphorePermit>,
+    place: Option<WaitingPlace>,
 }
 
 impl Operator {
@@ -70,11 +69,11 @@ impl Operator {
     /// The filter is invalid, too many watches are running, or the other nodes could not be
     /// reached.
     pub async fn watch(&self, filter: &str) -> Result<Watch, WatchError> {
-        let permit = Arc::clone(&self.watches).try_acquire_owned();
-        let permit = permit.map_err(|_| WatchError::Busy)?;
+        let tenant = self.node.cluster.tenant_key(filter);
+        let place = self.watches.take(tenant, WATCHES_MAX).ok_or(WatchError::Busy)?;
         let bytes_max = self.node.live().queues.live_bytes_max.as_usize().min(BYTES_MAX);
         let mut watch = self.subscribe_to(filter, bytes_max).await?;
-        watch.permit = Some(permit);
+        watch.place = Some(place);
         Ok(watch)
     }
 
@@ -110,7 +109,7 @@ impl Operator {
             mailbox,
             events: Vec::new(),
             pending: VecDeque::new(),
-            permit: None,
+            place: None,
         };
         watch
             .node
@@ -123,10 +122,16 @@ impl Operator {
 }
 
 impl Watch {
-    /// The next message; `None` when the node stops.
+    /// The next message; `None` when the node stops, or another tenant needs the place.
     pub async fn next(&mut self) -> Option<Watched> {
         let stopping = self.node.stopping.clone();
+        let displaced = self
+            .place
+            .as_ref()
+            .map(|place| place.ended.clone())
+            .unwrap_or_default();
         tokio::select! {
+            () = displaced.cancelled() => None,
             watched = std::future::poll_fn(|context| self.poll_next(context)) => Some(watched),
             () = stopping.cancelled() => None,
         }

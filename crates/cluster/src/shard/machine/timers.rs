@@ -1,7 +1,7 @@
 //! Lists and fires timers. A timer is a message that a shard stores in order to publish it later.
 
 use cluster_proto::{ListedTimer, Publication, Timer, TimerPage, TimerQuery};
-use mqtt_topic::{TopicFilter, TopicName};
+use mqtt_topic::{TopicFilter, TopicName, TopicSpace};
 use prost::Message;
 use storage::StorageError;
 
@@ -25,11 +25,13 @@ pub(super) fn fire(publication: &mut Publication, due_ms: u64) -> Option<Box<Tim
     Some(timer)
 }
 
-/// Whether a timer's message is from the client and the user that a query asks for.
+/// Whether a timer's message is from the client, user and tenant that a query asks for.
 pub(crate) fn has_author(query: &TimerQuery, publication: &Publication) -> bool {
     let user = publication.timer.as_ref().map_or("", |timer| &timer.user);
     (query.publisher.is_empty() || query.publisher == publication.publisher)
         && (query.user.is_empty() || query.user == user)
+        && (query.tenant.is_empty()
+            || TopicSpace::containing(&publication.topic).is_some_and(|space| space.name() == query.tenant))
 }
 
 impl Shard {
@@ -39,7 +41,13 @@ impl Shard {
     /// A message cannot be read.
     pub(crate) fn timer_page(&self, query: &TimerQuery) -> Result<TimerPage, StorageError> {
         let filter = TopicFilter::parse(query.filter.as_str().into()).ok();
-        let timers = self.read(|state| state.timers_after(&query.after, query.by_id, CHECKED_MAX + 1));
+        let timers = self.read(|state| {
+            if query.ids.is_empty() {
+                return state.timers_after(&query.after, query.by_id, CHECKED_MAX + 1);
+            }
+            let later = query.ids.iter().filter(|id| **id > query.after);
+            later.filter_map(|id| state.timer_with(id)).collect()
+        });
         let mut page = TimerPage::default();
         let mut entry = DecodedEntry::default();
         let mut bytes = 0;

@@ -1,0 +1,252 @@
+//! Confines a role that is bound to a tenant.
+//!
+//! All routes are closed to such a role, except those in `SCOPED_ROUTES`. Their handlers take a
+//! `Scope`, and check each name with it. A name outside of the tenant is refused before anything is
+//! looked up, so the answer does not tell whether it exists.
+
+use std::convert::Infallible;
+
+use api::Page;
+use axum::Extension;
+use axum::extract::{FromRequestParts, MatchedPath, Request, State};
+use axum::http::Method;
+use axum::http::request::Parts;
+use axum::middleware::Next;
+use axum::response::Response;
+use broker::operator::Operator;
+use cluster::proto::{BanKind, Stream};
+use cluster::protocol;
+use mqtt_topic::{TopicSpace, expand_queue};
+
+use crate::access::Granted;
+use crate::error::AdminError;
+use crate::http::BODY_BYTES_MAX;
+use crate::node::NodeCell;
+
+/// The paths below `/api/v1` that are open to a tenant, with their methods.
+const SCOPED_ROUTES: [(&str, &str); 29] = [
+    ("access", "GET"),
+    ("clients", "GET"),
+    ("clients/{client}", "GET"),
+    ("clients/{client}/disconnect", "POST"),
+    ("clients/{client}/retire", "POST"),
+    ("clients/{client}/story", "GET"),
+    ("clients/{client}/subscriptions", "POST DELETE"),
+    ("openapi.json", "GET"),
+    ("publish", "POST"),
+    ("refusals", "GET"),
+    ("retained", "GET POST"),
+    ("retained/message", "GET DELETE"),
+    ("retained/tree", "GET"),
+    ("sessions/delete", "POST"),
+    ("streams", "GET POST DELETE"),
+    ("streams/dead-letters", "GET"),
+    ("streams/dead-letters/discard", "POST"),
+    ("streams/dead-letters/message", "GET"),
+    ("streams/dead-letters/requeue", "POST"),
+    ("streams/messages", "GET"),
+    ("streams/rewind", "POST"),
+    ("subscriptions", "GET"),
+    ("tenants", "GET"),
+    ("tenants/{tenant}", "GET"),
+    ("timers", "GET"),
+    ("timers/cancel", "POST"),
+    ("users", "GET POST"),
+    ("users/{name}", "GET PUT DELETE"),
+    ("watch", "GET"),
+];
+
+/// Middleware behind `access::guard`.
+pub(crate) async fn guard(
+    State(node): State<NodeCell>,
+    Extension(granted): Extension<Granted>,
+    request: Request,
+    next: Next,
+) -> Result<Response, AdminError> {
+    let Some(tenant) = granted.tenant_name() else {
+        return Ok(next.run(request).await);
+    };
+    let route = request.extensions().get().map_or("", MatchedPath::as_str);
+    permit(&node, tenant, request.method(), route)?;
+    // Some routes have a higher limit, which is only for restores.
+    let (head, body) = request.into_parts();
+    let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
+        let limit = BODY_BYTES_MAX >> 20;
+        AdminError::TooLarge(format!(
+            "the body is larger than {limit} MiB: split it into several requests"
+        ))
+    })?;
+    Ok(next.run(Request::from_parts(head, body.into())).await)
+}
+
+fn permit(node: &NodeCell, tenant: &str, method: &Method, route: &str) -> Result<(), AdminError> {
+    let method = if method == Method::HEAD {
+        "GET"
+    } else {
+        method.as_str()
+    };
+    let is_it = |(path, methods): &(&str, &str)| {
+        route.strip_prefix("/api/v1/") == Some(path) && methods.split(' ').any(|open| open == method)
+    };
+    if !SCOPED_ROUTES.iter().any(is_it) {
+        return Err(AdminError::Forbidden(format!(
+            "this is only for operators of the cluster, and your role is bound to the tenant {tenant:?}"
+        )));
+    }
+    let node = node
+        .get()
+        .ok_or_else(|| AdminError::unavailable("the node is still starting"))?;
+    let operator = node.operator()?;
+    let cluster = operator.cluster();
+    if !cluster.has_tenants() || !cluster.shards().uses_protocol(protocol::TENANT_QUERIES) {
+        node.ready()?;
+        let reason = "a role that is bound to a tenant needs `tenants.from`, and version 0.6.0 on all nodes";
+        return Err(AdminError::forbidden(reason));
+    }
+    // Otherwise its back end would bring back what a deletion removes.
+    let now_ms = operator.now_ms();
+    if method != "GET"
+        && cluster.read_access(|state| state.bans().get(BanKind::Tenant, tenant, now_ms).is_some())
+    {
+        return Err(AdminError::Forbidden(format!(
+            "the tenant {tenant:?} is suspended, and can only read"
+        )));
+    }
+    Ok(())
+}
+
+/// Extractor for the part of the cluster that the caller may see.
+#[derive(Clone, Debug)]
+pub(crate) struct Scope(Option<TopicSpace>);
+
+impl<S: Sync> FromRequestParts<S> for Scope {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        let granted = parts.extensions.get::<Granted>();
+        Ok(Self(granted.expect("`access::guard` has run").tenant.clone()))
+    }
+}
+
+impl Scope {
+    /// The caller's tenant. `None`: it sees the whole cluster.
+    pub(crate) fn tenant(&self) -> Option<&TopicSpace> {
+        self.0.as_ref()
+    }
+
+    /// The name of the caller's tenant, or an empty one.
+    pub(crate) fn tenant_name(&self) -> String {
+        self.tenant().map_or("", TopicSpace::name).to_owned()
+    }
+
+    /// The beginning of all client ids in the scope.
+    pub(crate) fn prefix(&self) -> String {
+        self.tenant()
+            .map(|space| space.to_global_text(""))
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn has_client(&self, client: &str) -> bool {
+        client.starts_with(&self.prefix())
+    }
+
+    /// Whether a topic, or all that a filter matches below the tenant's name, is in the scope.
+    pub(crate) fn has_topic(&self, topic: &str) -> bool {
+        self.tenant()
+            .is_none_or(|space| space.prefixes().iter().any(|prefix| topic.starts_with(prefix)))
+    }
+
+    pub(crate) fn has_stream(&self, stream: &Stream) -> bool {
+        self.tenant()
+            .is_none_or(|space| space.owns_stream(&stream.name, &stream.filters))
+    }
+
+    pub(crate) fn check_client(&self, client: &str) -> Result<(), AdminError> {
+        self.check(self.has_client(client), client, "client ids begin with `TENANT/`")
+    }
+
+    pub(crate) fn check_topic(&self, topic: &str) -> Result<(), AdminError> {
+        let rule = "topics begin with `TENANT/`, and its `$` topics with `$tenant/TENANT/`";
+        self.check(self.has_topic(topic), topic, rule)
+    }
+
+    /// Checks the name of a stream or group, and the filters that it has now.
+    pub(crate) fn check_stream(&self, operator: &Operator, name: &str) -> Result<(), AdminError> {
+        let name = expand_queue(name);
+        let present = operator.cluster().streams().find(&name);
+        self.check_declaration(&name, present.as_ref().map_or(&[], |stream| &stream.filters))
+    }
+
+    pub(crate) fn check_declaration(&self, name: &str, filters: &[String]) -> Result<(), AdminError> {
+        let is_own = self.tenant().is_none_or(|space| space.owns_stream(name, filters));
+        let rule =
+            "streams and their filters begin with `TENANT/`, and its groups are `$share/NAME/TENANT/FILTER`";
+        self.check(is_own, name, rule)
+    }
+
+    /// The beginning of the names of the users in the scope.
+    pub(crate) fn user_prefix(&self, operator: &Operator) -> Result<String, AdminError> {
+        let Some(space) = self.tenant() else {
+            return Ok(String::new());
+        };
+        let prefix = operator.tenant_settings().user_prefix(space.name());
+        prefix.ok_or_else(|| {
+            AdminError::forbidden("user names do not select this tenant, so it has no users to manage")
+        })
+    }
+
+    pub(crate) fn check_user(&self, operator: &Operator, user: &str) -> Result<(), AdminError> {
+        let prefix = self.user_prefix(operator)?;
+        self.check(
+            user.starts_with(&prefix),
+            user,
+            &format!("user names begin with `{prefix}`"),
+        )
+    }
+
+    /// Refuses what only an operator of the cluster may do.
+    pub(crate) fn forbid(&self, is_wanted: bool, what: &str) -> Result<(), AdminError> {
+        if is_wanted && self.tenant().is_some() {
+            return Err(AdminError::Forbidden(format!(
+                "only an operator of the cluster may {what}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Narrows a topic filter to the scope. A wildcard in its first level stands for the tenant.
+    pub(crate) fn narrow(&self, filter: &str) -> Result<String, AdminError> {
+        if self.tenant().is_none() {
+            return Ok(filter.to_owned());
+        }
+        let prefix = self.prefix();
+        let filter = match filter.strip_prefix("+/") {
+            Some(rest) => format!("{prefix}{rest}"),
+            None if filter == "#" => format!("{prefix}#"),
+            None => filter.to_owned(),
+        };
+        self.check_topic(&filter)?;
+        // `acme/#` also matches the topic `acme`, which is not the tenant's.
+        let is_whole = filter.strip_suffix('#').is_some_and(|branch| branch == prefix);
+        Ok(if is_whole { format!("{prefix}+/#") } else { filter })
+    }
+
+    /// Ends a list by client id where the scope ends.
+    pub(crate) fn cut<T>(&self, page: &mut Page<T>, client_of: impl Fn(&T) -> &str) {
+        let count = page.items.len();
+        page.items.retain(|item| self.has_client(client_of(item)));
+        if page.items.len() < count {
+            page.next = None;
+        }
+    }
+
+    fn check(&self, is_own: bool, name: &str, rule: &str) -> Result<(), AdminError> {
+        match self.tenant() {
+            Some(space) if !is_own => Err(AdminError::Forbidden(format!(
+                "{name:?} is outside of your tenant: its {}",
+                rule.replace("TENANT", space.name())
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
