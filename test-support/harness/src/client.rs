@@ -39,6 +39,7 @@ pub struct Client {
     last_packet_id: u16,
     connack: Option<ConnAck>,
     user: Option<ByteString>,
+    replaces_slashes: bool,
 }
 
 /// Subscription options with this QoS and all other fields 0.
@@ -74,7 +75,14 @@ impl Client {
             last_packet_id: 0,
             connack: None,
             user: None,
+            replaces_slashes: false,
         }
+    }
+
+    /// Sends blanks for the slashes in its client id. With tenants, other clients may have none.
+    pub fn without_slashes(mut self) -> Client {
+        self.replaces_slashes = true;
+        self
     }
 
     /// Adds this user name to a CONNECT that has none.
@@ -117,6 +125,9 @@ impl Client {
         let mut connect = options.connect;
         self.speak(connect.version);
         connect.username = connect.username.or_else(|| self.user.clone());
+        if self.replaces_slashes {
+            connect.client_id = connect.client_id.replace('/', " ").into();
+        }
         self.send(&Packet::Connect(Box::new(connect))).await
     }
 

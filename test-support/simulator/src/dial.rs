@@ -1,5 +1,6 @@
 //! Connections of clients to simulated nodes, with the MQTT client of the other tests.
 
+use std::cell::Cell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const SERVES_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 
+thread_local! {
+    /// Whether the simulation on this thread has the feature `tenants`.
+    pub(crate) static HAS_TENANTS: Cell<bool> = const { Cell::new(false) };
+}
+
 /// Opens a connection to a node and sends nothing.
 pub async fn open(node: usize) -> Result<Client> {
     open_port(node, MQTT_PORT).await
@@ -32,7 +38,12 @@ pub(crate) async fn open_port(node: usize, port: u16) -> Result<Client> {
         .context("connecting timed out")?;
     // A stream without a listener counts as one that requires authentication, so the client names a
     // user.
-    Ok(Client::on(stream?).as_user("simulated"))
+    let client = Client::on(stream?).as_user("simulated");
+    Ok(if HAS_TENANTS.get() {
+        client.without_slashes()
+    } else {
+        client
+    })
 }
 
 /// Connects to a node; an error unless it accepts.

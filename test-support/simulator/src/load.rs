@@ -15,6 +15,7 @@ mod picky;
 mod rollout;
 mod slow_devices;
 mod streams;
+mod tenants;
 mod twins;
 mod visits;
 mod wills;
@@ -48,6 +49,8 @@ use picky::Picky;
 use rollout::Rollout;
 use slow_devices::SlowDevices;
 use streams::Streams;
+use tenants::Tenants;
+pub(crate) use tenants::configure_tenants;
 use twins::Twins;
 use visits::Visits;
 pub(crate) use visits::{STEP_TIMEOUT, visit_all};
@@ -97,6 +100,8 @@ pub struct Features {
     pub gateway: bool,
     /// Absent devices are sent more files than the smallest disk holds.
     pub flood: bool,
+    /// A greedy tenant lives beside a modest one, and a third one is deleted.
+    pub tenants: bool,
 }
 
 impl Features {
@@ -122,6 +127,8 @@ impl Features {
         gateway: true,
         // It needs small machines.
         flood: false,
+        // It needs access rules, and changes the limits of all groups.
+        tenants: false,
     };
 }
 
@@ -148,6 +155,7 @@ pub struct Load {
     slow_devices: Option<SlowDevices>,
     gateway: Option<Gateway>,
     flood: Option<Flood>,
+    tenants: Option<Tenants>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -232,6 +240,9 @@ impl Load {
             flood: start_if(features.flood, Flood::start(world, name))
                 .await
                 .context("subscribing the displays")?,
+            tenants: start_if(features.tenants, Tenants::start(world, name))
+                .await
+                .context("starting the tenants")?,
             visits: features.visits.then(|| Visits::start(world)),
             twins: features.twins.then(|| Twins::start(world, name)),
         })
@@ -279,6 +290,7 @@ impl Load {
             async { OptionFuture::from(self.slow_devices.map(SlowDevices::judge)).await.transpose() },
             async { OptionFuture::from(self.gateway.map(Gateway::judge)).await.transpose() },
             async { OptionFuture::from(self.flood.map(Flood::judge)).await.transpose() },
+            async { OptionFuture::from(self.tenants.map(Tenants::judge)).await.transpose() },
         )?;
         let (acknowledged, received) = run.history().totals();
         self.world

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use broker::auth::gate::Gate;
 use broker::config;
+use broker::operator::Operator;
 use broker::{Broker, BrokerError};
 use cluster::proto::{ForwardMessage, ShareMember};
 use cluster::{
@@ -27,7 +28,7 @@ use crate::Damage;
 use crate::authenticator::RulesOnly;
 use crate::clock::SimulatedClock;
 use crate::firewall::Firewall;
-use crate::load::{Warehouse, configure_commands};
+use crate::load::{Warehouse, configure_commands, configure_tenants};
 use crate::net::SimulatedNet;
 use crate::simulation::{MachineSize, Options};
 use crate::slow_line;
@@ -92,7 +93,7 @@ impl Setup {
 }
 
 /// Work that runs on a machine, with its clock and its network.
-pub(crate) type Job = Box<dyn FnOnce(Cluster) -> BoxFuture<'static, ()> + Send>;
+pub(crate) type Job = Box<dyn FnOnce(Operator) -> BoxFuture<'static, ()> + Send>;
 
 /// The parts of a node that survive its crashes, and its state as tests see it.
 pub(crate) struct Machine {
@@ -277,7 +278,7 @@ impl Machine {
         loop {
             self.ready.store(broker.is_ready(), Ordering::Relaxed);
             for job in std::mem::take(&mut *self.jobs.lock()) {
-                tokio::spawn(job(broker.cluster()));
+                tokio::spawn(job(broker.operator()));
             }
             tokio::select! {
                 biased;
@@ -333,6 +334,9 @@ impl Machine {
         }
         if self.setup.lock().has_tenants {
             config.tenants.from = vec![config::TenantSource::Claim];
+        }
+        if self.options.features.tenants {
+            configure_tenants(&mut config, &self.options);
         }
         let clock = self.clock.clone();
         let gate = Gate::open(&config, clock.clone())

@@ -79,6 +79,10 @@ pub struct Options {
     pub forgetful_disks: bool,
     /// Fault injection: nodes do not hear that a session has another owner.
     pub deaf: bool,
+    /// Fault injection: a tenant is deleted without its suspension.
+    pub forgets_suspension: bool,
+    /// Fault injection: the greedy tenant has no quota.
+    pub forgets_quota: bool,
     /// Fault injection: the target of the integration confirms messages that it loses.
     pub lying_target: bool,
     /// Further fault injection.
@@ -127,6 +131,8 @@ impl Options {
             pause: Duration::from_millis(40),
             forgetful_disks: false,
             deaf: false,
+            forgets_suspension: false,
+            forgets_quota: false,
             lying_target: false,
             faults: FaultInjection::default(),
         }
@@ -178,6 +184,7 @@ fn simulate(
     story: Story,
     around: &mut dyn FnMut(&mut dyn FnMut()),
 ) -> (Result<()>, Vec<String>) {
+    crate::dial::HAS_TENANTS.set(options.features.tenants);
     cluster::simulate(Some(options.seed));
     let world = Arc::new(World::new(options));
     let outcome = Arc::new(Mutex::new(None));

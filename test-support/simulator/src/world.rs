@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use broker::operator::Operator;
 use cluster::{Cluster, NodeId, RecoverError};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -167,9 +168,23 @@ impl World {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
+        self.request(node, |operator| command(operator.cluster().clone()))
+            .await
+    }
+
+    /// Like `command`, for the operations that the broker offers to the API.
+    pub(crate) async fn request<T, F>(
+        &self,
+        node: usize,
+        command: impl FnOnce(Operator) -> F + Send + 'static,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
         ensure!(self.cluster(node).is_some(), "node {node} is not running");
         let (sender, done) = oneshot::channel();
-        let job = move |cluster| async move { drop(sender.send(command(cluster).await)) }.boxed();
+        let job = move |operator| async move { drop(sender.send(command(operator).await)) }.boxed();
         self.machines[node - 1].jobs.lock().push(Box::new(job));
         done.await
             .with_context(|| format!("node {node} stopped during a command"))

@@ -95,6 +95,7 @@ fn everything(seed: u64) -> Result<()> {
             gateway: seed % 6 != 5,
             // With more machines, the operator's procedures would be refused for lack of room.
             flood: machines == 3 && seed % 5 != 1,
+            tenants: seed % 11 < 6,
         },
         sizes: &SIZES,
         wipe_interval: Duration::from_secs([3600, 7, 20, 7][seed as usize % 4]),
@@ -300,6 +301,33 @@ fn an_early_timer_is_caught() {
 fn a_cancelled_timer_that_fires_is_caught() {
     catches("was cancelled or replaced", commands, &[], |options| {
         options.faults.ignores_timer_keys = true
+    });
+}
+
+fn tenants(seed: u64) -> Options {
+    let mut options = plain(seed);
+    options.features.tenants = true;
+    options
+}
+
+#[test]
+fn a_tenant_that_waits_behind_a_greedy_one_is_caught() {
+    catches("the modest tenant has waited", tenants, &[], |options| {
+        options.faults.forgets_tenants = true
+    });
+}
+
+#[test]
+fn a_tenant_beyond_its_quota_is_caught() {
+    catches("the greedy tenant stores", tenants, &[], |options| {
+        options.forgets_quota = true
+    });
+}
+
+#[test]
+fn a_deleted_tenant_that_comes_back_is_caught() {
+    catches("the deleted tenant has kept", tenants, &[], |options| {
+        options.forgets_suspension = true
     });
 }
 

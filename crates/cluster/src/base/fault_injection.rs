@@ -175,6 +175,8 @@ flags! {
     repeats_timers,
     /// Timers are due after half of their delay.
     halves_delays,
+    /// Timers wait in one line, whatever their tenant.
+    forgets_tenants,
     /// A timer does not replace or cancel the one with its key.
     ignores_timer_keys,
     /// No proposal waits for a round.

@@ -67,6 +67,10 @@ impl Operator {
 
     /// The load has no tenant, so it ends first.
     pub(super) async fn try_tenants(&mut self) -> Result<()> {
+        if self.world.options.features.tenants {
+            // They are on already.
+            return Ok(());
+        }
         self.judge_load().await?;
         let first = self.pick(1)[0];
         self.restart_with(first, |setup| setup.has_tenants = true).await?;

@@ -44,6 +44,7 @@ fn change_fields(faults: FaultInjection, command: &mut Command, now_ms: u64) {
                 return;
             };
             fault!(faults, halves_delays => timer.delay_s /= 2);
+            fault!(faults, forgets_tenants => timer.tenant_key = 1);
             let unique = timer.id.iter().copied().take(8).chain(now_ms.to_be_bytes());
             fault!(faults, ignores_timer_keys => timer.id = unique.collect());
         }
