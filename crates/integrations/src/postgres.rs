@@ -4,6 +4,7 @@ mod address;
 mod cancel;
 mod connection;
 mod errors;
+mod hosts;
 mod rows;
 mod schema;
 mod statements;

@@ -462,3 +462,20 @@ async fn a_certificate_of_version_1_is_accepted_and_its_authority_is_checked() -
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn a_server_that_accepts_and_hangs_does_not_hide_the_next() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    let hanging = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let hosts = format!("{},{}", hanging.local_addr()?, postgres.address);
+    let keys = keys(
+        postgres.address,
+        "?target_session_attrs=primary&connect_timeout=1",
+    );
+    let node = node_with(&keys.replace(&postgres.address.to_string(), &hosts))?;
+    publish(node.mqtt_addr(), "meter", numbered("data/1", 3)).await?;
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    ensure!(postgres.psql("app", "SELECT count(*) FROM mqtt_messages")? == "3");
+    Ok(())
+}

@@ -117,15 +117,16 @@ async fn an_equal_row_under_another_key_makes_no_repetition() -> Result<()> {
 #[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
 async fn a_user_who_may_only_insert_repeats_rows_with_an_id_without_dead_letters() -> Result<()> {
     let postgres = Postgres::new().await?;
-    let node = filling(
-        &postgres,
-        "(n serial PRIMARY KEY, id uuid UNIQUE); REVOKE SELECT ON t FROM app",
-        "columns = { id = '${id}' }",
-    )?;
-    deliver(&node, &["a", "b"]).await?;
-    ctl(node.admin_addr(), "integrations rewind out --to 1h")?;
-    ensure!(deliver(&node, &["c"]).await?.is_empty());
-    ensure!(postgres.psql("app", "GRANT SELECT ON t TO app; SELECT count(*) FROM t")? == "3");
+    let partitioned = "(n serial, id uuid, k int DEFAULT 1, UNIQUE (id, k), UNIQUE (n, k)) PARTITION BY LIST (k); \
+                       CREATE TABLE part PARTITION OF t DEFAULT";
+    for table in ["(n serial PRIMARY KEY, id uuid UNIQUE)", partitioned] {
+        let table = format!("{table}; REVOKE SELECT ON t FROM app");
+        let node = filling(&postgres, &table, "columns = { id = '${id}' }")?;
+        deliver(&node, &["a", "b"]).await?;
+        ctl(node.admin_addr(), "integrations rewind out --to 1h")?;
+        ensure!(deliver(&node, &["c"]).await?.is_empty(), "{table}");
+        ensure!(postgres.psql("app", "GRANT SELECT ON t TO app; SELECT count(*) FROM t")? == "3");
+    }
     Ok(())
 }
 

@@ -1,4 +1,5 @@
-//! Connection URLs as libpq reads them. The client library knows none of its keys for certificates.
+//! Connection URLs as libpq reads them. The client library lacks some of its keys, and all
+//! that are for certificates.
 
 use std::path::PathBuf;
 
@@ -24,7 +25,7 @@ fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
         return Err(mistake("write `postgres://USER@HOST/DATABASE`"));
     }
     let mut tls = secrets::tls_options(entry);
-    let (url, mode) = take_tls_keys(&entry.url, &mut tls);
+    let (url, mode) = translate_keys(&entry.url, &mut tls);
     let mut server: Config = url.parse().map_err(|error| mistake(&with_causes(&error)))?;
     let has_authority = tls.cafile.is_some() || tls.tls_use_os_certs;
     let mode = mode.unwrap_or_else(|| if has_authority { "verify-full" } else { "prefer" }.to_owned());
@@ -67,25 +68,48 @@ fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
     Ok((server, tls))
 }
 
-/// Returns the rest of the URL, and `sslmode`. The keys of the entry win over those of the URL.
-fn take_tls_keys(url: &str, tls: &mut TlsOptions) -> (String, Option<String>) {
+/// Returns the URL for the library, and `sslmode`. The keys of the entry win over those of the URL.
+fn translate_keys(url: &str, tls: &mut TlsOptions) -> (String, Option<String>) {
     let (base, query) = url.split_once('?').unwrap_or((url, ""));
     let mut others = Vec::new();
     let mut mode = None;
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
+        let (key, raw) = pair.split_once('=').unwrap_or((pair, ""));
+        let value = percent_decode_str(raw).decode_utf8_lossy().into_owned();
         match key {
             "sslmode" => mode = Some(value),
             "sslrootcert" if value == "system" => tls.tls_use_os_certs = true,
             "sslrootcert" => set_if_absent(&mut tls.cafile, value),
             "sslcert" => set_if_absent(&mut tls.cert, value),
             "sslkey" => set_if_absent(&mut tls.key, value),
-            _ => others.push(pair),
+            // Rows need a server that takes writes, which a primary does by default.
+            "target_session_attrs" if value == "primary" => {
+                others.push("target_session_attrs=read-write".to_owned())
+            }
+            "keepalives_count" => others.push(format!("keepalives_retries={raw}")),
+            "fallback_application_name" => others.insert(0, format!("application_name={raw}")),
+            _ if is_default(key, &value) => {}
+            _ => others.push(pair.to_owned()),
         }
     }
     let separator = if others.is_empty() { "" } else { "?" };
     (format!("{base}{separator}{}", others.join("&")), mode)
+}
+
+/// Whether a parameter of libpq asks only for what a connection does anyway. Others, such as
+/// `gssencmode=require`, stay errors, since ignoring them would weaken the connection.
+fn is_default(key: &str, value: &str) -> bool {
+    matches!(
+        (key, value.to_ascii_lowercase().as_str()),
+        ("gssencmode", "disable" | "prefer")
+            | ("client_encoding", "utf8" | "utf-8" | "auto")
+            | ("ssl_min_protocol_version", "tlsv1" | "tlsv1.1" | "tlsv1.2")
+            | ("ssl_max_protocol_version", "tlsv1.3")
+            | ("sslcertmode", "allow")
+            | ("sslsni", "1")
+            | ("gssdelegation", "0")
+            | ("sslcompression" | "krbsrvname" | "gsslib", _)
+    )
 }
 
 fn set_if_absent(file: &mut Option<PathBuf>, path: String) {
@@ -130,6 +154,26 @@ mod tests {
             "postgres://h?what=1",
         ] {
             assert!(settings(&entry(&format!("url = '{url}'"))).is_err(), "{url}");
+        }
+    }
+
+    #[test]
+    fn usual_parameters_of_libpq_are_accepted_unless_they_cannot_be_kept() {
+        let with = |query: &str| settings(&entry(&format!("url = 'postgres://u@h/d?{query}'")));
+        let (server, _) = with(
+            "target_session_attrs=primary&keepalives_count=3&gssencmode=disable&client_encoding=UTF8\
+             &application_name=own&fallback_application_name=other&sslcompression=0&sslsni=1",
+        )
+        .unwrap();
+        assert_eq!(server.get_target_session_attrs(), TargetSessionAttrs::ReadWrite);
+        assert_eq!(server.get_keepalives_retries(), Some(3));
+        assert_eq!(server.get_application_name(), Some("own"));
+        for query in [
+            "gssencmode=require",
+            "sslcrl=revoked.pem",
+            "client_encoding=LATIN1",
+        ] {
+            assert!(with(query).is_err(), "{query}");
         }
     }
 

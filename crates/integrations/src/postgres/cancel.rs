@@ -14,7 +14,7 @@ use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream}
 use tokio_postgres::{CancelToken, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-const DEFAULT_PORT: u16 = 5432;
+use super::hosts::port_of;
 
 /// Asks every address of the URL, since the library does not tell which one it uses. The others
 /// ignore the request, and the next attempt reports a server that is away.
@@ -29,12 +29,7 @@ async fn ask_host(
     place: usize,
     tls: &MakeRustlsConnect,
 ) -> io::Result<()> {
-    let ports = server.get_ports();
-    let port = ports
-        .get(place)
-        .or(ports.first())
-        .copied()
-        .unwrap_or(DEFAULT_PORT);
+    let port = port_of(server, place);
     let name = match server.get_hosts().get(place) {
         Some(Host::Unix(folder)) => {
             let socket = UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await?;

@@ -10,7 +10,8 @@ use tokio_postgres::{Client, Error, SimpleQueryMessage};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Settings;
-use super::errors::{failure_of, failure_of_connect, kind_of};
+use super::errors::{failure_of, kind_of};
+use super::hosts;
 use super::rows::Rows;
 use super::statements::Statements;
 use super::table::Table;
@@ -36,10 +37,9 @@ pub(super) struct PostgresConnection {
 
 impl PostgresConnection {
     pub(super) async fn open(settings: &Settings) -> Result<Self, Failure> {
-        let connected = settings.server.connect(settings.tls.clone()).await;
-        let (client, connection) = connected.map_err(|error| failure_of_connect(&error))?;
+        let (client, task) = hosts::connect(settings).await?;
         Ok(Self {
-            _task: AbortOnDropHandle::new(tokio::spawn(connection)),
+            _task: task,
             statements: settings.table.open(&client).await?,
             client,
             described_at: Instant::now(),

@@ -94,6 +94,22 @@ fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
+/// The condition that the block's last error is about this key. A partition reports an index of
+/// its own that inherits from the key. TimescaleDB puts a chunk's numbers before the key's name,
+/// and cuts the result to 63 bytes.
+fn is_violated(key: &str) -> String {
+    let key = literal(key);
+    let own_name = "substring(flotilla_key FROM '^(?:[0-9]+_[0-9]+|_hyper_[0-9]+_[0-9]+_chunk)_(.+)')";
+    format!(
+        "flotilla_key = {key} OR {own_name} = {key} \
+         OR (octet_length(flotilla_key) = 63 AND strpos({key}, {own_name}) = 1) \
+         OR EXISTS (WITH RECURSIVE up(id) AS ( \
+             SELECT oid FROM pg_catalog.pg_class WHERE relname = flotilla_key::name \
+             UNION SELECT inhparent FROM pg_catalog.pg_inherits JOIN up ON inhrelid = id) \
+             SELECT FROM up JOIN pg_catalog.pg_class ON oid = id WHERE relname = {key})"
+    )
+}
+
 impl Filled<'_> {
     /// The column's value in the block's current row.
     fn value_as(&self, kind: &str) -> String {
@@ -183,9 +199,7 @@ impl<'a> Writer<'a> {
     /// The condition that the block's present row repeats a stored one.
     fn is_repetition(&self) -> String {
         let with_id = self.keys.iter().filter(|key| self.has_id(key));
-        let mut ways: Vec<_> = with_id
-            .map(|key| format!("flotilla_key = {}", literal(&key.name)))
-            .collect();
+        let mut ways: Vec<_> = with_id.map(|key| is_violated(&key.name)).collect();
         let id = self
             .columns
             .iter()
