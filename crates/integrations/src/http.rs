@@ -280,9 +280,7 @@ impl Http {
             .get(RETRY_AFTER)
             .and_then(|value| value.to_str().ok());
         let retry_after = retry_after.and_then(|text| status::retry_after(text, self.clock.wall_ms()));
-        // Some services throttle with 403 or 500.
-        let is_throttled =
-            retry_after.is_some() && matches!(kind, Kind::RetryableRefusal | Kind::RetryableError);
+        let is_throttled = retry_after.is_some() && status::may_throttle(parts.status, kind);
         let kind = if is_throttled { Kind::Throttled } else { kind };
         Err(Failure {
             retry_after,

@@ -27,7 +27,8 @@ pub(crate) struct Request {
     status: u16,
 }
 
-/// A server that keeps all requests. Its responses have `Retry-After: 2` with the status 429.
+/// A server that keeps all requests. Its responses have `Retry-After: 2` with the status 429,
+/// and on the path `/later`.
 pub(crate) struct Server {
     pub(crate) link: Link,
     requests: Arc<Mutex<Vec<Request>>>,
@@ -71,8 +72,9 @@ impl Server {
             };
             request.status = status(&request, kept.len());
             let status = StatusCode::from_u16(request.status).unwrap();
+            let asks_to_wait = status == StatusCode::TOO_MANY_REQUESTS || request.uri == "/later";
             kept.push(request);
-            let pause = (status == StatusCode::TOO_MANY_REQUESTS).then_some([("retry-after", "2")]);
+            let pause = asks_to_wait.then_some([("retry-after", "2")]);
             (status, pause, [("location", "/elsewhere")], "that is the answer").into_response()
         };
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
@@ -350,5 +352,20 @@ async fn a_body_that_is_too_large_to_get_an_answer_holds_up_no_other() -> Result
     )
     .await?;
     ensure!(wait_drained(node.admin_addr()).await?.len() == 1);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn too_large_is_temporary_only_with_retry_after() -> Result<()> {
+    for (path, dead_letters) in [("/later", 0), ("/never", 1)] {
+        let server = Server::start(|_, earlier| if earlier == 0 { 413 } else { 200 }).await?;
+        let node = node_with(&server.keys(path))?;
+        publish(node.mqtt_addr(), "meter", numbered("data/1", 1)).await?;
+        ensure!(
+            wait_drained(node.admin_addr()).await?.len() == dead_letters,
+            "{path}"
+        );
+        ensure!(server.payloads().len() == 1 - dead_letters, "{path}");
+    }
     Ok(())
 }

@@ -24,6 +24,12 @@ pub(super) fn kind_of(status: StatusCode, has_varying_head: bool) -> Option<Kind
     })
 }
 
+/// Whether a failure is temporary if it has `Retry-After`. Some services throttle with 403 or 500,
+/// and RFC 9110 says so of 413.
+pub(super) fn may_throttle(status: StatusCode, kind: Kind) -> bool {
+    status == StatusCode::PAYLOAD_TOO_LARGE || matches!(kind, Kind::RetryableRefusal | Kind::RetryableError)
+}
+
 pub(super) fn describe(status: StatusCode, answer: &[u8]) -> String {
     match String::from_utf8_lossy(answer).trim() {
         _ if status.is_redirection() => {
