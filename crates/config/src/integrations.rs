@@ -14,7 +14,7 @@ use super::{
 
 const INTEGRATIONS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 64;
-const FROM_MAX: usize = 16;
+const FROM_MAX: usize = 100;
 const SUBSCRIBE_MAX: usize = 100;
 
 section! {
@@ -26,7 +26,7 @@ section! {
         /// The kind of the target.
         #[marks(Required)]
         kind: Option<IntegrationKind> = None;
-        /// Topic filters whose messages go to the target, at most 16.
+        /// Topic filters whose messages go to the target, at most 100.
         #[marks(Filters(FROM_MAX))]
         from: Vec<String> = Vec::new();
         /// Comparisons such as `'${payload.kw} > 10'`. Only messages that meet all of them are sent.
@@ -98,6 +98,17 @@ section! {
         /// longest prefix that fits a topic is replaced, in both directions.
         #[marks(For(&[Mqtt]))]
         prefixes: BTreeMap<String, String> = BTreeMap::new();
+        /// Whether Response Topics follow `prefixes` too, in both directions.
+        #[marks(For(&[Mqtt]))]
+        map_response_topics: bool = false;
+        /// Outgoing messages that have waited longer are dropped, except retained ones. With 0s,
+        /// only those are sent that were published during the present connection. Not set: no limit.
+        #[marks(For(&[Mqtt]))]
+        age_max: Option<TimeSpan> = None;
+        /// Whether the bridge has no session at the remote broker, which then keeps no messages for
+        /// `subscribe` while the bridge is away.
+        #[marks(For(&[Mqtt]))]
+        clean_session: bool = false;
         /// Client id at the remote broker. Not set: `flotilla-`, a part of the cluster's id,
         /// and the integration's name.
         #[marks(For(&[Mqtt]))]
@@ -198,6 +209,11 @@ section! {
 }
 
 impl Integration {
+    /// Whether a bridge passes RETAIN flags and retained messages on.
+    pub fn passes_retain(&self) -> bool {
+        self.retain
+    }
+
     /// The keys that name files, with their values.
     pub fn files(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
         let files = [

@@ -61,7 +61,7 @@ pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open),
             settings: Arc::clone(&settings),
             submissions,
             queue: Mutex::new(queue),
-            is_connected: watch::Sender::new(false),
+            connected_at_ms: watch::Sender::new(None),
             mirror: parking_lot::Mutex::default(),
         };
         Box::new(bridge) as Box<dyn Target>
@@ -73,13 +73,26 @@ struct Bridge {
     settings: Arc<Settings>,
     submissions: mpsc::Sender<Submission>,
     queue: Mutex<mpsc::Receiver<Submission>>,
-    is_connected: watch::Sender<bool>,
+    /// The start of the present connection, by the cluster's clock.
+    connected_at_ms: watch::Sender<Option<u64>>,
     mirror: parking_lot::Mutex<Mirror>,
 }
 
 impl Target for Bridge {
     fn batch_max(&self) -> usize {
         self.settings.batch_max
+    }
+
+    /// A retained message is state, and its topic would keep an older value without it.
+    fn is_outdated(&self, message: &Message, now_ms: u64) -> bool {
+        let entry = &self.settings.entry;
+        let stored_at_ms = message.record.stored_at_ms;
+        match entry.age_max.map(|age| age.get().as_millis() as u64) {
+            Some(_) if message.publication.retain && entry.passes_retain() => false,
+            Some(0) => self.connected_at_ms.borrow().is_none_or(|at| stored_at_ms < at),
+            Some(age_ms) => now_ms.saturating_sub(stored_at_ms) > age_ms,
+            None => false,
+        }
     }
 
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>> {
@@ -111,9 +124,15 @@ impl Target for Bridge {
 impl Bridge {
     /// Passes a batch to the connection, and waits for its outcomes. `None`: not connected.
     async fn submit(&self, batch: &[Arc<Message>]) -> Option<Vec<Outcome>> {
-        let mut is_connected = self.is_connected.subscribe();
-        let waiting = async { is_connected.wait_for(|is_connected| *is_connected).await.is_ok() };
-        tokio::time::timeout(CONNECTION_WAIT, waiting).await.ok()?;
+        let mut connected = self.connected_at_ms.subscribe();
+        if connected.borrow().is_none() {
+            let waiting = async { connected.wait_for(Option::is_some).await.is_ok() };
+            tokio::time::timeout(CONNECTION_WAIT, waiting).await.ok()?;
+            if self.settings.entry.age_max.is_some() {
+                // The lane checks their age again.
+                return None;
+            }
+        }
         let (reply, outcomes) = oneshot::channel();
         let submission = Submission {
             messages: batch.to_vec(),
@@ -142,7 +161,7 @@ impl Bridge {
             mirror: &self.mirror,
             requests,
         };
-        let takes_retained = self.settings.entry.retain && accepted.retain_available;
+        let takes_retained = self.settings.entry.passes_retain() && accepted.retain_available;
         tokio::select! {
             biased;
             failure = link.run(queue, &mut requested) => failure,
@@ -171,7 +190,7 @@ impl Bridge {
                 Some(Ok((connection, accepted))) => {
                     let since = Instant::now();
                     context.health.pass(Source::Connection);
-                    self.is_connected.send_replace(true);
+                    self.connected_at_ms.send_replace(Some(context.operator.now_ms()));
                     let mut link = Link::new(
                         &self.settings,
                         context,
@@ -185,7 +204,7 @@ impl Bridge {
                         .run_link(&mut link, &mut queue, context, &accepted, &mut cursors)
                         .await;
                     is_session_unknown &= !link.has_subscribed();
-                    self.is_connected.send_replace(false);
+                    self.connected_at_ms.send_replace(None);
                     while queue.try_recv().is_ok() {}
                     // If a message has ended the connection, the lane backs off instead.
                     if link.has_sent() || since.elapsed() >= STABLE_AFTER {

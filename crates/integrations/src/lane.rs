@@ -288,7 +288,10 @@ impl Lane<'_> {
 
     fn expire(&mut self) {
         let now_ms = self.run.context.operator.now_ms();
-        for offset in self.scheduler.remove(|message| message.has_expired(now_ms)) {
+        for offset in self
+            .scheduler
+            .remove(|message| self.run.has_expired(message, now_ms))
+        {
             self.partition.expire(offset);
         }
     }

@@ -162,6 +162,10 @@ impl Run {
         }
     }
 
+    pub(crate) fn has_expired(&self, message: &Message, now_ms: u64) -> bool {
+        message.has_expired(now_ms) || self.target.is_outdated(message, now_ms)
+    }
+
     pub(crate) fn batch_max(&self) -> usize {
         self.target.batch_max().min(self.pace.batch_max())
     }

@@ -26,6 +26,11 @@ pub trait Target: Send + Sync {
         true
     }
 
+    /// Whether a message has waited too long for this target. It then counts as expired.
+    fn is_outdated(&self, _message: &Message, _now_ms: u64) -> bool {
+        false
+    }
+
     /// Sends messages in their order, and returns an outcome for each. It has its own time limit.
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>>;
 

@@ -439,3 +439,88 @@ async fn a_wrong_value_of_the_state_topic_is_corrected() -> Result<()> {
     .await?;
     wait_for(&is_connected, LIMIT).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn a_live_bridge_forwards_no_command_of_an_outage_but_its_state() -> Result<()> {
+    for (version, age_max) in [("5.0", "0s"), ("3.1.1", "0s"), ("5.0", "1s")] {
+        let mosquitto = Mosquitto::new().await?;
+        let (remote, link) = (mosquitto.address, Link::to(mosquitto.address)?);
+        publish(remote, "cloud", [Message::new("in/ready", "1").retain()]).await?;
+        let node = node_with(&format!(
+            "kind = 'mqtt'\nurl = '{}'\nversion = '{version}'\nfrom = ['out/#']\nsubscribe = ['in/#']\n\
+             age_max = '{age_max}'\nclean_session = true",
+            link.address()
+        ))?;
+        let (mut here, mut there) = (
+            watcher(node.mqtt_addr(), "in/#").await?,
+            watcher(remote, "out/#").await?,
+        );
+        skip_to(&mut here, "in/ready", "1").await?;
+        link.cut(Cut::Refuse);
+        wait_state(node.admin_addr(), "retrying").await?;
+        publish(node.mqtt_addr(), "app", numbered("out/relay", 20)).await?;
+        publish(remote, "cloud", numbered("in/door", 20)).await?;
+        wait_drained(node.admin_addr()).await?;
+        publish(
+            node.mqtt_addr(),
+            "app",
+            [Message::new("out/mode", "eco").retain()],
+        )
+        .await?;
+        publish(remote, "cloud", [Message::new("in/ready", "2").retain()]).await?;
+        link.heal();
+        expect(&mut there, "out/mode", "eco", true).await?;
+        while next_message(&mut here).await.and_then(no_door)? != "2" {}
+        publish(node.mqtt_addr(), "app", [Message::new("out/relay", "now")]).await?;
+        skip_to(&mut there, "out/relay", "now").await?;
+        ensure!(node.metric("flotilla_integration_sessions_lost_total{integration=\"out\"}")? == 0.0);
+    }
+    Ok(())
+}
+
+fn no_door((topic, payload, _): (String, String, bool)) -> Result<String> {
+    ensure!(topic != "in/door", "a command of the outage has arrived");
+    Ok(payload)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn response_topics_follow_the_prefixes_of_a_bridge_with_many_filters() -> Result<()> {
+    let mosquitto = Mosquitto::new().await?;
+    let remote = mosquitto.address;
+    publish(remote, "cloud", [Message::new("site/in/ready", "1").retain()]).await?;
+    let from = Vec::from_iter((0..47).map(|number| format!("out/{number}")));
+    let node = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{remote}'\nfrom = {from:?}\nsubscribe = ['site/in/#']\n\
+         prefixes = {{ '' = 'site/' }}\nmap_response_topics = true"
+    ))?;
+    let (mut here, mut there) = (
+        watcher(node.mqtt_addr(), "in/#").await?,
+        watcher(remote, "site/out/#").await?,
+    );
+    skip_to(&mut here, "in/ready", "1").await?;
+    publish(
+        node.mqtt_addr(),
+        "app",
+        [Message::new("out/46", "?").response_topic("in/answer")],
+    )
+    .await?;
+    let request = there.receive().await?.publication.properties();
+    ensure!(
+        request.response_topic.as_deref() == Some("site/in/answer"),
+        "{request:?}"
+    );
+    publish(
+        remote,
+        "cloud",
+        [Message::new("site/in/ask", "?").response_topic("site/out/7")],
+    )
+    .await?;
+    loop {
+        if let Some(topic) = here.receive().await?.publication.properties().response_topic {
+            ensure!(topic == "out/7", "{topic}");
+            return Ok(());
+        }
+    }
+}

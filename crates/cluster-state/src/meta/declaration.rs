@@ -11,7 +11,9 @@ use mqtt_topic::SubscriptionFilter;
 
 /// Maximum number of partitions of a stream.
 pub const PARTITIONS_MAX: u32 = 16;
-const FILTERS_MAX: usize = 16;
+/// The most filters of a stream, and of an integration before protocol 8.
+pub const FILTERS_MAX: usize = 16;
+const INTEGRATION_FILTERS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 200;
 /// The allowed values of `deliveries_max`, the failed deliveries that make a message a dead letter.
 /// The first two failures may be the fault of other messages, so they are never enough.
@@ -31,7 +33,8 @@ pub fn declaration_problems(name: &str, declare: &DeclareStream) -> Vec<(&'stati
         let own_name = integration.unwrap_or(name);
         problems.extend(stream_name_problem(own_name).map(|problem| ("name", problem)));
         // A bridge that only receives has no filters.
-        let filters = filters_problem(own_name, &declare.filters, integration.is_none().into());
+        let counts = integration.map_or(1..=FILTERS_MAX, |_| 0..=INTEGRATION_FILTERS_MAX);
+        let filters = filters_problem(own_name, &declare.filters, counts);
         problems.extend(filters.map(|problem| ("filters", problem)));
     } else if !declare.filters.is_empty() {
         let problem = format!("the group {name:?} has its filter in its name: leave out the filters");
@@ -93,11 +96,12 @@ fn stream_name_problem(name: &str) -> Option<String> {
     ))
 }
 
-fn filters_problem(name: &str, filters: &[String], count_min: usize) -> Option<String> {
+fn filters_problem(name: &str, filters: &[String], counts: RangeInclusive<usize>) -> Option<String> {
     let count = filters.len();
-    if !(count_min..=FILTERS_MAX).contains(&count) {
+    if !counts.contains(&count) {
+        let (count_min, count_max) = counts.into_inner();
         return Some(format!(
-            "the stream {name:?} has {count} filters: give it {count_min} to {FILTERS_MAX}, such as \"sensors/#\""
+            "the stream {name:?} has {count} filters: give it {count_min} to {count_max}, such as \"sensors/#\""
         ));
     }
     filters

@@ -13,7 +13,7 @@ use cluster_proto::{
     change_stream::Change, meta_command::Command, partition_command::Action, shard_command,
     shard_response::Response,
 };
-use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
+use cluster_state::meta::{FILTERS_MAX, GroupLimit, NO_SUCH_STREAM, declaration_problems};
 use futures_util::future::BoxFuture;
 
 use super::dead_letters::block_body;
@@ -45,6 +45,11 @@ impl Streams {
         {
             return Err(StreamError::Conflict(format!(
                 "{name:?}: in_flight_max needs version 0.6.0 on all nodes: finish the upgrade first"
+            )));
+        }
+        if declare.filters.len() > FILTERS_MAX && !self.meta.uses_protocol(protocol::MORE_FILTERS) {
+            return Err(StreamError::Conflict(format!(
+                "{name:?}: more than {FILTERS_MAX} filters need version 0.6.0 on all nodes: finish the upgrade first"
             )));
         }
         declare.may_grow = self.meta.uses_protocol(protocol::GROWING_STREAMS);

@@ -13,7 +13,7 @@ use super::super::findings::{Findings, Severity, SourceLine};
 use super::super::output::{Lines, Output};
 use super::line::Line;
 use super::words::{self, Counterpart};
-use topics::TopicLine;
+use topics::{CleanSessions, TopicLine};
 
 const BRIDGES_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 64;
@@ -29,6 +29,7 @@ pub(super) struct Bridge {
     /// The first address, as `HOST:PORT`.
     address: Option<String>,
     topics: Vec<TopicLine>,
+    clean: CleanSessions,
     client_id: Option<String>,
     username: Option<String>,
     password: Option<String>,
@@ -68,6 +69,7 @@ impl Bridge {
             name: line.word().to_owned(),
             address: None,
             topics: Vec::new(),
+            clean: CleanSessions::default(),
             client_id: None,
             username: None,
             password: None,
@@ -85,6 +87,8 @@ impl Bridge {
             "address" | "addresses" => return self.take_addresses(line),
             "bridge_protocol_version" => return self.take_version(line),
             "topic" => self.topics.push(TopicLine::parse(line)?),
+            "cleansession" => self.clean.remote = line.boolean()?,
+            "local_cleansession" => self.clean.local = Some(line.boolean()?),
             "remote_clientid" | "clientid" => self.client_id = whole(),
             "remote_username" | "username" => self.username = whole(),
             "remote_password" | "password" => self.password = whole(),
@@ -169,7 +173,7 @@ impl Bridge {
         let mut lines = Lines::default();
         lines.set("kind", "mqtt");
         lines.set("url", format!("{scheme}://{address}"));
-        lines.append(topics::convert(&self.topics, findings).ok_or("it has no usable `topic`")?);
+        lines.append(topics::convert(&self.topics, self.clean, findings).ok_or("it has no usable `topic`")?);
         lines.append(tls);
         Ok(lines)
     }

@@ -65,13 +65,10 @@ pub(super) fn bridge_counterpart(line: &Line<'_>) -> Counterpart {
         // They only matter for further addresses and a lazy start, which are reported.
         "round_robin" | "idle_timeout" | "threshold" => Same,
         "bridge_attempt_unsubscribe" | "local_clientid" => Same,
-        "cleansession" | "local_cleansession" | "bridge_insecure" | "bridge_require_ocsp" if !is_on => Same,
+        "bridge_insecure" | "bridge_require_ocsp" if !is_on => Same,
         "try_private" if is_on => Same,
         "start_type" if line.word() == "automatic" => Same,
         "bridge_tls_version" if line.word() == "tlsv1.2" => Same,
-        "cleansession" | "local_cleansession" => {
-            Other("not configurable: messages are kept while the bridge is disconnected")
-        }
         "try_private" => Other("not configurable: the bridge bit is tried where it is needed"),
         "restart_timeout" => Other("not configurable: the bridge reconnects with an exponential back-off"),
         "start_type" => Missing("not supported: the bridge stays connected, and always reconnects"),
@@ -138,9 +135,9 @@ pub(super) fn counterpart(line: &Line<'_>) -> Counterpart {
         "max_inflight_bytes" => {
             Other("not supported: use `limits.in_flight_max`, which limits the number of messages")
         }
-        "queue_qos0_messages" => {
-            Missing("not supported: QoS 0 messages are not queued for offline clients; use QoS 1")
-        }
+        "queue_qos0_messages" => Missing(
+            "not supported: QoS 0 messages are not queued for offline clients; use QoS 1. For bridges, remove `age_max`",
+        ),
         "retain_expiry_interval" => Missing(
             "not supported: to let retained messages expire, publish them with a Message Expiry \
              Interval (MQTT 5.0)",

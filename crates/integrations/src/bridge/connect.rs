@@ -83,12 +83,12 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
     let is_try = context.stream.is_none();
     let receives = !is_try && !entry.subscribe.is_empty();
     // A lost session shows that the retained messages may be lost too.
-    let has_session = receives || !is_try && entry.retain;
+    let has_session = !entry.clean_session && (receives || !is_try && entry.passes_retain());
     let will = match &settings.state_topic {
         Some(topic) if !is_try => Some(Will {
             publication: Publication::new(topic.clone(), Bytes::from_static(b"0")),
             qos: settings.qos,
-            retain: entry.retain,
+            retain: entry.passes_retain(),
             delay_interval: 0,
         }),
         _ => None,
@@ -107,6 +107,8 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
     };
     if has_session && settings.version == ProtocolVersion::V5 {
         connect.properties.session_expiry_interval = Some(entry.session_expiry.get().as_secs() as u32);
+    }
+    if (has_session || receives) && settings.version == ProtocolVersion::V5 {
         connect.properties.receive_maximum = NonZeroU16::new(inbound::MESSAGES_MAX as u16);
     }
     connect

@@ -107,7 +107,7 @@ impl<'a> Inbound<'a> {
         if is_replay {
             self.replays.push(self.waiting.len());
         }
-        let publication = publish.publication;
+        let publication = self.settings.topics.response_to_local(publish.publication);
         self.bytes += publication.size();
         self.waiting.push(NewMessage {
             topic: self.settings.topics.to_local(publication.topic().as_str()),
@@ -130,7 +130,11 @@ impl<'a> Inbound<'a> {
             let context = self.context;
             let mirror = self.mirror;
             let entry = &self.settings.entry;
-            let outgoing = if entry.retain { &entry.from[..] } else { &[] };
+            let outgoing = if entry.passes_retain() {
+                &entry.from[..]
+            } else {
+                &[]
+            };
             self.storing = Some(Box::pin(async move {
                 let news = without_known(context, mirror, outgoing, messages, &replays).await;
                 publish(context, mirror, news).await;

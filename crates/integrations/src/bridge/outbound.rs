@@ -54,7 +54,7 @@ impl<'a> Outbound<'a> {
             in_flight_max: settings.in_flight_max.min(remote.receive_maximum.into()),
             packet_size_max: packet_size_max as usize,
             qos: settings.qos.min(remote.qos_max),
-            may_retain: settings.entry.retain && remote.retain_available,
+            may_retain: settings.entry.passes_retain() && remote.retain_available,
             has_sent: false,
             batch: None,
         }
@@ -130,6 +130,7 @@ impl<'a> Outbound<'a> {
             QoS::AtMostOnce => None,
             _ => PacketId::new(place as u16 + 1),
         };
+        let publication = Publication::with_properties(topic, stored.properties.clone(), expiry_s, payload);
         let packet = Packet::Publish(Publish {
             dup: false,
             qos: self.qos,
@@ -137,7 +138,7 @@ impl<'a> Outbound<'a> {
             packet_id,
             topic_alias: None,
             subscription_ids: Vec::new(),
-            publication: Publication::with_properties(topic, stored.properties.clone(), expiry_s, payload),
+            publication: self.settings.topics.response_to_remote(publication),
         });
         match mqtt_codec::encoded_len(&packet, self.settings.version).map_err(|error| error.to_string())? {
             size if size <= self.packet_size_max => Ok(packet),

@@ -56,7 +56,7 @@ impl<'a> Subscriptions<'a> {
     ) -> Self {
         if !has_session && !state.borrow().remote_filters.is_empty() {
             state.send_modify(|state| state.remote_filters.clear());
-            if !settings.entry.subscribe.is_empty() {
+            if !settings.entry.subscribe.is_empty() && !settings.entry.clean_session {
                 context.health.counters.sessions_lost.increment(1);
                 context.health.note(
                     "the remote broker has lost the bridge's session",

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use config::Integration;
+use mqtt_codec::Publication;
 use mqtt_topic::{SubscriptionFilter, TopicName};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
@@ -16,6 +17,7 @@ const IN_LEVEL: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%').ad
 pub(super) struct Topics {
     /// Pairs of a local and a remote prefix.
     prefixes: Vec<(String, String)>,
+    maps_responses: bool,
     template: Option<Template>,
     /// Filters that match at least the outgoing topics at the remote broker.
     sent: Vec<String>,
@@ -51,6 +53,7 @@ impl Topics {
         let mut topics = Self {
             prefixes: entry.prefixes.clone().into_iter().collect(),
             template: template.transpose().map_err(|message| ("topic", message))?,
+            maps_responses: entry.map_response_topics,
             sent: Vec::new(),
             subscribed: Vec::new(),
             may_loop: false,
@@ -125,6 +128,25 @@ impl Topics {
 
     pub(super) fn to_local(&self, topic: &str) -> String {
         replace_prefix(topic, self.prefixes.iter().map(|(local, remote)| (remote, local)))
+    }
+
+    /// Gives an outgoing message its Response Topic at the remote broker.
+    pub(super) fn response_to_remote(&self, message: Publication) -> Publication {
+        self.map_response(message, Self::to_remote)
+    }
+
+    /// Gives an incoming message its local Response Topic.
+    pub(super) fn response_to_local(&self, message: Publication) -> Publication {
+        self.map_response(message, Self::to_local)
+    }
+
+    /// A Response Topic is removed if the result is no topic.
+    fn map_response(&self, message: Publication, map: fn(&Self, &str) -> String) -> Publication {
+        if !self.maps_responses {
+            return message;
+        }
+        let is_valid = |topic: &String| TopicName::parse(topic.as_str().into()).is_ok();
+        message.map_response_topic(|topic| Some(map(self, topic)).filter(is_valid))
     }
 
     fn to_remote(&self, topic: &str) -> String {

@@ -9,7 +9,7 @@ use super::super::super::findings::{Findings, SourceLine};
 use super::super::super::output::Lines;
 use super::super::line::Line;
 
-const FROM_MAX: usize = 16;
+const FROM_MAX: usize = 100;
 const SUBSCRIBE_MAX: usize = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -256,6 +256,24 @@ impl<'a> Mapping<'a> {
         filters
     }
 
+    /// Whether a direction has only QoS 0, which Mosquitto does not keep during an outage. Warns of
+    /// lines with QoS 0 that will be kept, because others of their direction need it.
+    fn is_only_live(&self, direction: Direction, findings: &mut Findings) -> bool {
+        let lines = self
+            .lines
+            .iter()
+            .filter(|line| line.directions.contains(&direction));
+        let (live, kept): (Vec<&&TopicLine>, Vec<_>) = lines.partition(|line| line.qos == 0);
+        if !kept.is_empty() {
+            for line in &live {
+                let text = "after an outage, the bridge delivers these messages too, since other topics have a \
+                            higher QoS: if they must not come late, give them a bridge of their own";
+                findings.warning(&line.place, "topic", text);
+            }
+        }
+        kept.is_empty() && !live.is_empty()
+    }
+
     fn report(&self, qos: u8, findings: &mut Findings) {
         for (line, reason) in &self.left_out {
             findings.warning(&line.place, "topic", format!("{reason}; the line is left out"));
@@ -287,8 +305,16 @@ fn key_and_limit(direction: Direction) -> (&'static str, usize) {
     }
 }
 
-/// The keys for filters, prefixes and QoS. `None`: no line can be converted.
-pub(super) fn convert(topics: &[TopicLine], findings: &mut Findings) -> Option<Lines> {
+/// The options `cleansession` and `local_cleansession`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CleanSessions {
+    pub(super) remote: bool,
+    /// `None`: the same as `remote`.
+    pub(super) local: Option<bool>,
+}
+
+/// The keys for filters, prefixes, QoS and outages. `None`: no line can be converted.
+pub(super) fn convert(topics: &[TopicLine], clean: CleanSessions, findings: &mut Findings) -> Option<Lines> {
     let mappings = [false, true].map(|prefers_long| Mapping::of(topics, prefers_long));
     let mapping = mappings.iter().min_by_key(|mapping| mapping.left_out.len())?;
     let qos = mapping.lines.iter().map(|line| line.qos.min(1)).max();
@@ -307,6 +333,14 @@ pub(super) fn convert(topics: &[TopicLine], findings: &mut Findings) -> Option<L
             .map(|entry| (entry.local.as_str(), entry.remote.as_str()));
         lines.set("prefixes", pairs.collect::<BTreeMap<_, _>>());
     }
-    lines.set("qos", i64::from(qos?));
+    let qos = qos?;
+    lines.set("qos", i64::from(qos));
+    if clean.local.unwrap_or(clean.remote) || mapping.is_only_live(Direction::Out, findings) {
+        lines.set("age_max", "0s");
+    }
+    // A remote broker keeps nothing for a subscription with QoS 0.
+    if clean.remote || qos > 0 && mapping.is_only_live(Direction::In, findings) {
+        lines.set("clean_session", true);
+    }
     Some(lines)
 }

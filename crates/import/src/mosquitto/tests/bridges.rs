@@ -80,6 +80,30 @@ fn defaults_are_those_of_mosquitto() {
 }
 
 #[test]
+fn what_mosquitto_drops_during_an_outage_is_dropped_or_reported() {
+    // Whether outgoing and incoming messages are dropped, and the lines with a warning.
+    for (options, expected) in [
+        ("topic a both 1\n", (false, false, vec![])),
+        ("topic a out 0\ntopic b in 1\n", (true, false, vec![])),
+        ("topic a out 1\ntopic b in 0\n", (false, true, vec![])),
+        ("topic a both 1\ncleansession true\n", (true, true, vec![])),
+        (
+            "topic a both 1\ncleansession true\nlocal_cleansession false\n",
+            (false, true, vec![]),
+        ),
+        ("topic a out 1\ntopic b out 0\n", (false, false, vec![4])),
+    ] {
+        let (bridge, findings) = bridge(options);
+        let found = (
+            bridge.age_max.is_some(),
+            bridge.clean_session,
+            lines(&findings, Severity::Warning),
+        );
+        assert_eq!(found, expected, "{options}");
+    }
+}
+
+#[test]
 fn prefixes_of_several_lines_become_one_table() {
     for (topics, expected) in [
         (
@@ -144,7 +168,7 @@ fn a_parent_topic_with_another_prefix_is_reported() {
 
 #[test]
 fn filters_beyond_the_limits_are_reported() {
-    for (direction, max) in [("out", 16), ("in", 100)] {
+    for (direction, max) in [("out", 100), ("in", 100)] {
         let topics = Vec::from_iter((0..=max).map(|number| format!("topic t/{number} {direction}\n")));
         let (bridge, findings) = bridge(&topics.concat());
         assert_eq!(bridge.from.len() + bridge.subscribe.len(), max);
@@ -169,7 +193,7 @@ fn unsupported_bridge_options_cause_warnings() {
         "local_username bridge",
         "start_type lazy",
     ] {
-        let (bridge, findings) = bridge(&format!("topic a out 0\nbridge_cafile ca.pem\n{option}\n"));
+        let (bridge, findings) = bridge(&format!("topic a out 1\nbridge_cafile ca.pem\n{option}\n"));
         assert_eq!(bridge.url, "mqtts://far.example:1883");
         assert_eq!(lines(&findings, Severity::Warning), [5], "{option}: {findings}");
     }
