@@ -1,7 +1,7 @@
 //! A fake node that records requests, and answers as a test needs.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_proto::{
@@ -26,6 +26,8 @@ pub(crate) struct Fake {
     calls: Mutex<Vec<u64>>,
     forwarded: Mutex<Vec<u64>>,
     seen: Mutex<Vec<(u64, String)>>,
+    /// The streams that were opened for another node.
+    pub(crate) misdirected: AtomicU64,
     /// The sightings of the last opening.
     pub(crate) heard: Mutex<Vec<Sighting>>,
     /// Addresses that the certificate of every caller must name.
@@ -107,6 +109,7 @@ impl PeerService for Fake {
             });
         }
         if NodeId(opening.to) != self.node {
+            self.misdirected.fetch_add(1, Ordering::Relaxed);
             return Err(Failed {
                 reason: failed::Reason::Refused.into(),
                 leader: 0,

@@ -232,6 +232,10 @@ async fn a_refused_lane_is_retried_until_it_is_accepted() {
     peers.set_address(NodeId(2), "two:1");
     let done = Done::default();
     done.forward(&peers, 0..5);
+    // More refusals than the node has streams, so that the lane has met one.
+    let refusals = || other.misdirected.load(std::sync::atomic::Ordering::Relaxed);
+    wait_for("the wrong node to refuse", || refusals() > 8).await;
+    assert_eq!(done.count(), 0);
     peers.set_address(NodeId(2), "three:1");
     wait_for("the right node to acknowledge", || done.count() == 1).await;
     assert!(other.forwarded().is_empty());
