@@ -103,6 +103,13 @@ pub struct SubArguments {
     /// Exit when the subscriptions are acknowledged. Queued messages stay in the session.
     #[arg(short = 'E', long)]
     pub(crate) exit_after_subscribe: bool,
+    /// Print the current state, and exit: all retained messages, and with -c all queued ones. It
+    /// publishes a marker to itself, and ends when that returns (MQTT 5.0).
+    #[arg(long, conflicts_with_all = ["exit_after_subscribe", "retained_only", "count"])]
+    pub(crate) snapshot: bool,
+    /// The topic of that marker. Default: one below `flotilla/markers/`.
+    #[arg(long, value_name = "TOPIC", value_parser = topic_name, requires = "snapshot")]
+    pub(crate) marker: Option<TopicName>,
     /// Exit with code 27 after this time.
     #[arg(short = 'W', long, value_name = "SECONDS", value_parser = positive_seconds)]
     pub(crate) wait: Option<Duration>,

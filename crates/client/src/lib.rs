@@ -14,6 +14,7 @@ mod input;
 mod job;
 mod json;
 mod link;
+mod marker;
 pub mod net;
 mod outbox;
 mod output;

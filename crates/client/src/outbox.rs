@@ -12,8 +12,8 @@ use crate::link::{Link, unexpected};
 use crate::net::pubrel;
 use crate::refusal;
 
-/// The lowest packet id of a message. SUBSCRIBE and UNSUBSCRIBE use the ones below.
-const PACKET_ID_MIN: u16 = 3;
+/// The lowest packet id of a message. SUBSCRIBE, UNSUBSCRIBE and a marker use the ones below.
+const PACKET_ID_MIN: u16 = 4;
 
 struct Flight {
     /// Position among all messages, counted from 1.

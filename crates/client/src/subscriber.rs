@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mqtt_codec::{Packet, Publication, Publish, QoS, SubscriptionIds};
+use mqtt_codec::{Acknowledgement, Packet, Publication, Publish, QoS, SubscriptionIds};
 use mqtt_topic::TopicName;
 use time::OffsetDateTime;
 
@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::format::Format;
 use crate::job::{Job, Start};
 use crate::link::Link;
+use crate::marker::Marker;
 use crate::net::Inbox;
 use crate::outbox::Outbox;
 use crate::output::Output;
@@ -46,6 +47,7 @@ pub(crate) struct Subscriber<'a> {
     keeps_session: bool,
     aliases: HashMap<NonZeroU16, TopicName>,
     removals: Outbox,
+    marker: Option<Marker>,
 }
 
 pub(crate) fn prepare(arguments: &SubArguments) -> anyhow::Result<(Settings, Subscriber<'_>)> {
@@ -57,6 +59,14 @@ pub(crate) fn prepare(arguments: &SubArguments) -> anyhow::Result<(Settings, Sub
     settings.run_for = arguments.wait;
     if arguments.retain_as_published {
         settings.require_v5("--retain-as-published")?;
+    }
+    let mut subscriptions = Subscriptions::new(arguments, &settings)?;
+    let mut marker = None;
+    if arguments.snapshot {
+        // Earlier versions cannot report a denied marker, so the command would wait for ever.
+        settings.require_v5("--snapshot")?;
+        let client_id = arguments.common.session.id.as_deref();
+        subscriptions.add(marker.insert(Marker::new(arguments.marker.as_ref(), client_id)));
     }
     let connect = &settings.connect;
     let keeps_session = !connect.clean_start || connect.properties.session_expiry_interval > Some(0);
@@ -71,7 +81,8 @@ pub(crate) fn prepare(arguments: &SubArguments) -> anyhow::Result<(Settings, Sub
     };
     let subscriber = Subscriber {
         arguments,
-        subscriptions: Subscriptions::new(arguments, &settings)?,
+        subscriptions,
+        marker,
         format,
         is_terminal: io::stdout().is_terminal(),
         output: Output::default(),
@@ -105,17 +116,39 @@ impl Subscriber<'_> {
             || (self.keeps_session && self.inbox.awaits_release())
     }
 
-    fn receive_message(&mut self, publish: &Publish) -> Result<(), Failure> {
+    fn receive_message(&mut self, link: &mut Link, publish: &Publish) -> Result<(), Failure> {
         let is_repeated = publish.dup && self.inbox.is_repeated(publish);
         if !is_repeated {
             self.is_ending |= self.arguments.retained_only && !publish.retain;
             if self.is_ending {
                 return Ok(());
             }
-            self.consume(publish)?;
+            match &self.marker {
+                Some(marker) if marker.is(&publish.publication) => {
+                    self.is_ending = true;
+                    if self.keeps_session {
+                        self.subscriptions.remove(marker, link)?;
+                    }
+                }
+                Some(marker) if marker.hides(&publish.publication) => {}
+                _ => self.consume(publish)?,
+            }
         }
         self.output.acks.extend(self.inbox.accept(publish));
         Ok(())
+    }
+
+    fn send_marker(&mut self, link: &mut Link) -> Result<(), Failure> {
+        match &mut self.marker {
+            Some(marker) if !self.is_ending => marker.send(link),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_for_marker(&mut self, ack: &Acknowledgement) -> Result<bool, Failure> {
+        self.marker
+            .as_mut()
+            .map_or(Ok(false), |marker| marker.check_puback(ack))
     }
 
     fn consume(&mut self, publish: &Publish) -> Result<(), Failure> {
@@ -187,6 +220,7 @@ impl Job for Subscriber<'_> {
     fn connected(&mut self, link: &mut Link, start: Start) -> Result<(), Failure> {
         self.output.forget_acks();
         self.aliases.clear();
+        self.marker.iter_mut().for_each(Marker::reset);
         self.removals.connected(link, start);
         if start == Start::SessionLost {
             self.inbox = Inbox::default();
@@ -196,9 +230,9 @@ impl Job for Subscriber<'_> {
         }
         // Subscribing again in the same session would repeat the retained messages.
         if start == Start::First || !link.accepted.session_present || self.subscriptions.awaits_answer() {
-            self.subscriptions.send(link)?;
+            return self.subscriptions.send(link);
         }
-        Ok(())
+        self.send_marker(link)
     }
 
     fn can_receive(&self, link: &Link) -> bool {
@@ -209,10 +243,15 @@ impl Job for Subscriber<'_> {
         match packet {
             Packet::Publish(publish) => {
                 let publish = self.resolve_alias(publish)?;
-                self.receive_message(&publish)
+                self.receive_message(link, &publish)
             }
             Packet::PubRel(release) => link.send(&self.inbox.release(release.packet_id)),
-            Packet::SubAck(ack) => self.subscriptions.check_suback(&ack, link.console),
+            Packet::SubAck(ack) => {
+                self.subscriptions
+                    .check_suback(&ack, self.marker.as_ref(), link.console)?;
+                self.send_marker(link)
+            }
+            Packet::PubAck(ref ack) if self.is_for_marker(ack)? => Ok(()),
             Packet::UnsubAck(ack) => self.subscriptions.check_unsuback(&ack),
             other => self.removals.receive(link, &other),
         }
@@ -250,12 +289,16 @@ impl Job for Subscriber<'_> {
 
     fn awaits_answer(&self) -> bool {
         let awaits_release = self.is_ending && self.output.is_idle() && self.inbox.awaits_release();
-        awaits_release || self.subscriptions.awaits_answer() || self.removals.awaits_answer()
+        awaits_release
+            || self.marker.as_ref().is_some_and(Marker::awaits_answer)
+            || self.subscriptions.awaits_answer()
+            || self.removals.awaits_answer()
     }
 
     fn stop(&mut self, stop: Stop) -> Result<(), Failure> {
         self.is_ending = true;
-        let has_goal = self.arguments.count.is_some() || self.arguments.exit_after_subscribe;
+        let has_goal =
+            self.arguments.count.is_some() || self.arguments.exit_after_subscribe || self.arguments.snapshot;
         match stop {
             Stop::TimeLimit => Err(Failure::TimedOut),
             Stop::Signal if has_goal => Err(Failure::Interrupted),

@@ -2,13 +2,14 @@
 
 use anyhow::{Context, ensure};
 use mqtt_codec::{
-    Packet, PacketId, SubAck, Subscribe, SubscribeFilter, SubscriptionOptions, UnsubAck, Unsubscribe,
+    Packet, PacketId, QoS, SubAck, Subscribe, SubscribeFilter, SubscriptionOptions, UnsubAck, Unsubscribe,
 };
 
 use crate::arguments::{SubArguments, subscription};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::link::Link;
+use crate::marker::Marker;
 use crate::refusal;
 use crate::settings::Settings;
 
@@ -63,6 +64,21 @@ impl Subscriptions {
         })
     }
 
+    /// Adds the subscription of a marker.
+    pub(crate) fn add(&mut self, marker: &Marker) {
+        self.subscribe.filters.push(SubscribeFilter {
+            filter: marker.topic().into(),
+            options: SubscriptionOptions::with_qos(QoS::AtLeastOnce),
+        });
+    }
+
+    /// Removes the subscription of a marker from a session that stays.
+    pub(crate) fn remove(&mut self, marker: &Marker, link: &mut Link) -> Result<(), Failure> {
+        self.subscribe.filters.clear();
+        self.unsubscribe.filters = vec![marker.topic().into()];
+        self.send(link)
+    }
+
     pub(crate) fn awaits_answer(&self) -> bool {
         self.awaits_suback || self.awaits_unsuback
     }
@@ -79,7 +95,12 @@ impl Subscriptions {
         Ok(())
     }
 
-    pub(crate) fn check_suback(&mut self, ack: &SubAck, console: Console) -> Result<(), Failure> {
+    pub(crate) fn check_suback(
+        &mut self,
+        ack: &SubAck,
+        marker: Option<&Marker>,
+        console: Console,
+    ) -> Result<(), Failure> {
         self.awaits_suback = false;
         if ack.reason_codes.len() != self.subscribe.filters.len() {
             return Err(Failure::Fatal(
@@ -87,11 +108,15 @@ impl Subscriptions {
             ));
         }
         for (entry, code) in self.subscribe.filters.iter().zip(&ack.reason_codes) {
-            let request = format!("the subscription to \"{}\"", entry.filter);
+            let marker = marker.filter(|marker| entry.filter == marker.topic());
+            let request = match marker {
+                Some(marker) => marker.request("the subscription to the marker"),
+                None => format!("the subscription to \"{}\"", entry.filter),
+            };
             if code.is_error() {
                 return Err(refusal::of_request(&request, *code, ack.reason_string.as_deref()));
             }
-            if code.code() < entry.options.qos as u8 {
+            if code.code() < entry.options.qos as u8 && marker.is_none() {
                 console.warn(format_args!("the broker limits {request} to QoS {}", code.code()));
             }
         }

@@ -267,19 +267,18 @@ impl Outbound {
         apart.unwrap_or_else(|| packet_id_of(sequence))
     }
 
-    /// Adds a delivery to the window, under a free packet id.
+    /// Adds a delivery to the window, under a free packet id. Later ones may have gone before it.
     pub(crate) fn begin(&mut self, sequence: u64, packet_id: PacketId, stage: DeliveryStage) {
-        if !self.skip_to(sequence) {
-            return;
-        }
+        let is_next = self.skip_to(sequence);
         self.in_flight += 1;
         self.window.sent(packet_id);
-        if packet_id == packet_id_of(sequence) {
-            self.stages.push_back(stage);
-        } else {
-            self.apart
-                .get_or_insert_default()
-                .insert(sequence, packet_id, stage);
+        if is_next && packet_id == packet_id_of(sequence) {
+            return self.stages.push_back(stage);
+        }
+        self.apart
+            .get_or_insert_default()
+            .insert(sequence, packet_id, stage);
+        if is_next {
             self.stages.push_back(DeliveryStage::Done);
             self.advance();
         }
@@ -289,9 +288,9 @@ impl Outbound {
     pub(crate) fn skip(&mut self, sequence: u64, end: DeliveryEnd) {
         if self.skip_to(sequence) {
             self.stages.push_back(DeliveryStage::Done);
-            self.finish(sequence, end);
             self.advance();
         }
+        self.finish(sequence, end);
     }
 
     /// Makes a number the next one. Dropped messages leave gaps of any size. False: it has passed.

@@ -460,13 +460,18 @@ impl Session {
         self.outbound.next_sequence()
     }
 
+    /// Whether the next delivery of a persistent session may have been sent by an earlier connection.
+    pub fn has_redeliveries(&self) -> bool {
+        self.next_sequence() < self.sent_before
+    }
+
     /// Whether the packet id of a delivery is not in use. QoS 2 of a persistent session needs that.
     pub fn has_free_packet_id(&self, sequence: u64) -> bool {
         !self.outbound.is_in_use(packet_id_of(sequence))
     }
 
     /// Sends a delivery of a persistent session. The caller has checked `send_quota`, and for
-    /// QoS 2 `has_free_packet_id`.
+    /// QoS 2 `has_free_packet_id`. It passes each number once, in any order.
     pub fn send_durable(
         &mut self,
         sequence: u64,

@@ -78,15 +78,18 @@ pub(crate) enum Overtaking {
     RetainedResent,
     /// Too many topics have changed while a subscriber receives its retained messages.
     TooManyTopics,
+    /// Too many of a client's own messages have waited for its retained messages.
+    TooManyOwn,
 }
 
 impl Overtaking {
-    const WORDS: [&str; 5] = [
+    const WORDS: [&str; 6] = [
         "connection_ended",
         "qos0_unconfirmed",
         "queue_unknown",
         "retained_resent",
         "too_many_topics",
+        "too_many_own",
     ];
 }
 

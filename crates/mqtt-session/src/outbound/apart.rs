@@ -1,5 +1,5 @@
-//! Deliveries in flight that are not found by counting from the oldest one. Either 65,534 later
-//! ones have passed them, or their own packet id was in use and they have another.
+//! Deliveries in flight that are not found by counting from the oldest one. They were sent after
+//! later ones, or 65,534 later ones have passed them, or their own packet id was in use.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -11,6 +11,7 @@ use mqtt_session::{Delivery, DeliveryOutcome, DeliveryRef};
 
 use super::Delivering;
 use super::live_order::Precedence;
+use super::own_messages::LiveDelivery;
 use crate::connection::Client;
 use crate::limits::queue_memory::LARGE_BYTES;
 use crate::routing::mailbox::{Batch, DeliveryOptions, Event, LiveMessage};
@@ -116,8 +117,13 @@ impl Delivering {
         }
         let is_new_value = *retain && self.awaits_copies();
         let retain = *retain && grant.retain_as_published;
-        let precedence = Precedence::of(batch, message);
-        let is_held = qos == QoS::AtMostOnce && self.would_overtake(client, precedence);
+        let is_own = batch.publisher == self.client_key;
+        let mut precedence = Precedence::of(batch, message);
+        if is_own {
+            precedence.follow_queue(client);
+        }
+        let follows_retained = self.follows_retained(is_own, publication.topic().as_str());
+        let is_held = follows_retained || qos == QoS::AtMostOnce && self.would_overtake(client, precedence);
         // Fast path: most messages are encoded without being copied.
         if goes_as_it_is && !is_held && !self.has_to_wait(client, qos) {
             let sending = DeliveryRef {
@@ -158,7 +164,13 @@ impl Delivering {
             expires_at,
             share: None,
         };
-        if is_held {
+        if follows_retained {
+            self.wait_for_retained(LiveDelivery {
+                delivery,
+                is_new_value,
+                precedence,
+            });
+        } else if is_held {
             self.hold(client, delivery, is_new_value, precedence);
         } else {
             self.deliver_live(client, delivery, is_new_value);

@@ -56,7 +56,7 @@ pub(super) struct LiveOrder {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Precedence {
     /// The key of the publisher's client id.
-    publisher: u64,
+    pub(super) publisher: u64,
     position: Position,
     /// The node and the time by which the publisher's earlier messages were proposed. With `None`,
     /// this message only has to follow its publisher's held messages.
@@ -72,6 +72,15 @@ impl Precedence {
             position: batch.position,
             follows: if is_qos_0 { batch.follows } else { None },
         }
+    }
+
+    /// Makes a client's own message follow all that its queue has now, from any publisher.
+    #[cold]
+    pub(super) fn follow_queue(&mut self, client: &Client) {
+        self.follows = Some(Follows {
+            node: client.node.cluster.node_id(),
+            at: Instant::now(),
+        });
     }
 }
 
@@ -261,20 +270,27 @@ impl Delivering {
 
     /// Sends the held messages whose turn has come.
     pub(super) fn release_held(&mut self, client: &mut Client) {
-        while let Some(order) = &mut self.work.live_order
+        while let Some(order) = &self.work.live_order
             && let Some((_, first)) = order.held.first_key_value()
             && let Some(after) = first.after
             && client.out.len() < client.out_max()
         {
+            let publisher = first.precedence.publisher;
             let is_due = if client.session.is_durable() {
-                after <= self.sent_to
+                let topic = first.delivery.publication.topic().as_str();
+                after <= self.sent_to && !self.follows_waiting(publisher == self.client_key, topic)
             } else {
                 order.entered - after >= client.session.queued().0 as u64
             };
             if !is_due {
                 return;
             }
-            let Some(held) = order.pop(first.precedence.publisher) else {
+            let Some(held) = self
+                .work
+                .live_order
+                .as_mut()
+                .and_then(|order| order.pop(publisher))
+            else {
                 return;
             };
             self.deliver_live(client, held.delivery, held.is_new_value);

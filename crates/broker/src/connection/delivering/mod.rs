@@ -10,6 +10,7 @@ mod behind;
 mod farewell;
 mod live;
 mod live_order;
+mod own_messages;
 mod queue;
 mod retained;
 pub(super) mod retained_page;
@@ -36,6 +37,7 @@ use super::subscribing::Subscriptions;
 use super::throttle::DeliveryLimiter;
 use super::{Client, End, Operation};
 use live_order::LiveOrder;
+use own_messages::{OwnMessages, OwnTurn};
 use retained::Cursors;
 use superseded_topics::SupersededTopics;
 pub(super) use undelivered::{hand_over, shed};
@@ -48,6 +50,8 @@ pub(super) struct Delivering {
     fetch_from: u64,
     /// The replicated queue has no unsent messages before this number.
     sent_to: u64,
+    /// The hash of the client id, which marks its own messages.
+    client_key: u64,
     /// Memory of messages that wait in the session or for the socket.
     memory: HeldMemory,
     work: Work,
@@ -64,6 +68,9 @@ struct Work {
     is_queue_paused: bool,
     /// The QoS 0 messages that wait for queued ones. It is allocated on first use.
     live_order: Option<Box<LiveOrder>>,
+    own_turn: OwnTurn,
+    /// The client's own messages that wait for retained ones, if any.
+    own: Option<Box<OwnMessages>>,
     /// The measurement of the client's speed, while it has no room for shared messages.
     behind: Option<Box<behind::Period>>,
     /// The wait for the last messages of a client that has to move.
@@ -104,9 +111,16 @@ impl Delivering {
             limiter,
             fetch_from: client.session.next_sequence(),
             sent_to: client.session.next_sequence(),
+            client_key: cluster::name_hash(client.id()),
             memory: client.handle.mailbox.memory(),
             work: Work {
                 pull: client.session.is_durable(),
+                // The previous connection may have left a parked message.
+                own_turn: if client.session.has_redeliveries() {
+                    OwnTurn::AfterQueue
+                } else {
+                    OwnTurn::AfterRetained
+                },
                 ..Work::default()
             },
         }
@@ -158,13 +172,18 @@ impl Delivering {
         if let Some(borrowing) = subscriptions.borrowing_mut() {
             progress |= borrowing.poll(client, self, operation, cx)?;
         }
-        Ok(progress | self.poll_retained(client, cx)?)
+        progress |= self.poll_retained(client, cx)?;
+        Ok(progress | self.poll_own(client, cx))
     }
 
     /// The next time at which something is due. `borrows` is true if streams may lend messages.
     pub(super) fn deadline(&self, client: &Client, borrows: bool) -> Option<u64> {
         let work = &self.work;
-        let has_waiting = work.pull || borrows || client.session.queued().0 > 0 || !work.retained.is_empty();
+        let has_waiting = work.pull
+            || borrows
+            || client.session.queued().0 > 0
+            || !work.retained.is_empty()
+            || work.own.is_some();
         let paced = if has_waiting {
             self.paced_until(client)
         } else {
@@ -184,7 +203,8 @@ impl Delivering {
     /// count themselves.
     pub(super) fn count_waiting(&mut self, client: &Client) {
         let (messages, bytes) = client.session.queued();
-        let slots = (messages + self.held()) * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
+        let slots =
+            (messages + self.held() + self.waiting_own()) * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
         self.memory.set(slots + client.out.copied_len());
         let is_caught_up = messages == 0 && client.out.is_empty() && client.line_room > 0;
         client.handle.mailbox.note_session(bytes, is_caught_up);

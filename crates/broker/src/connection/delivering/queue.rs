@@ -77,6 +77,9 @@ impl Delivering {
                     self.fetch_from = next_sequence;
                     self.catch_up_with_mailbox(client);
                     for queued in messages {
+                        if self.passes_by(client, &queued) {
+                            continue;
+                        }
                         let is_qos_2 = queued.received || queued.qos == 2;
                         if is_qos_2 && !client.session.has_free_packet_id(queued.sequence) {
                             self.work.needs_packet_id = true;

@@ -286,6 +286,7 @@ impl Delivering {
         match step {
             Step::Read(parts) => self.store_page(client, parts),
             Step::Stored(parts) => {
+                self.note_stored_page(client, parts.iter().any(|part| part.is_refused));
                 let parts = self.still_wanted(parts);
                 self.take_page(client, parts);
                 // An empty fetch resets `unfetched`, if the copies were refused or fetched already.
