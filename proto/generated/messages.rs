@@ -236,6 +236,14 @@ pub struct SequenceRange {
     #[prost(uint64, tag = "2")]
     pub last: u64,
 }
+/// The position of the command that has stored a message in its shard.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MessageReference {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint32, tag = "2")]
+    pub command: u32,
+}
 /// An amount of disk space and of memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Size {
@@ -1410,7 +1418,7 @@ pub struct Origin {
 pub struct ShardCommand {
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -1476,7 +1484,29 @@ pub mod shard_command {
         SetTimer(super::SetTimer),
         #[prost(message, tag = "29")]
         CancelTimers(super::CancelTimers),
+        #[prost(message, tag = "30")]
+        CancelDeliveries(super::CancelDeliveries),
     }
+}
+/// Removes messages from queues, unless they may have been sent. Since protocol 8.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CancelDeliveries {
+    #[prost(message, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<QueuedCopies>,
+}
+/// The copies of one command in a client's queue. All of them are cancelled, or none.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueuedCopies {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub messages: ::prost::alloc::vec::Vec<MessageReference>,
+}
+/// The answer to `CancelDeliveries`, with one result for each queue.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Cancellations {
+    #[prost(enumeration = "Cancellation", repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<i32>,
 }
 /// Stores a message until its timer is due, in place of one with the same id. Since protocol 5.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2112,7 +2142,7 @@ pub struct RestoreLimits {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardResponse {
-    #[prost(oneof = "shard_response::Response", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "shard_response::Response", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub response: ::core::option::Option<shard_response::Response>,
 }
 /// Nested message and enum types in `ShardResponse`.
@@ -2139,6 +2169,8 @@ pub mod shard_response {
         /// The answer to `assign`: the earlier assignments that stay in place of requested ones.
         #[prost(message, tag = "9")]
         Assigned(super::Assignments),
+        #[prost(message, tag = "10")]
+        Cancellations(super::Cancellations),
     }
 }
 /// The session is over, and a part of what it held was released: repeat the command.
@@ -2317,6 +2349,35 @@ pub struct Downtime {
     #[prost(uint32, tag = "3")]
     pub session_expiry_min_s: u32,
 }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Cancellation {
+    NotQueued = 0,
+    Cancelled = 1,
+    MayHaveBeenSent = 2,
+}
+impl Cancellation {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NotQueued => "CANCELLATION_NOT_QUEUED",
+            Self::Cancelled => "CANCELLATION_CANCELLED",
+            Self::MayHaveBeenSent => "CANCELLATION_MAY_HAVE_BEEN_SENT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CANCELLATION_NOT_QUEUED" => Some(Self::NotQueued),
+            "CANCELLATION_CANCELLED" => Some(Self::Cancelled),
+            "CANCELLATION_MAY_HAVE_BEEN_SENT" => Some(Self::MayHaveBeenSent),
+            _ => None,
+        }
+    }
+}
 /// The receipts that a delivery causes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2365,6 +2426,8 @@ pub enum ReceiptKind {
     NoSubscribers = 8,
     /// The session was above its `FairShare`. Since protocol 8.
     NoRoom = 9,
+    /// Since protocol 8.
+    Cancelled = 10,
 }
 impl ReceiptKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2383,6 +2446,7 @@ impl ReceiptKind {
             Self::Refused => "RECEIPT_KIND_REFUSED",
             Self::NoSubscribers => "RECEIPT_KIND_NO_SUBSCRIBERS",
             Self::NoRoom => "RECEIPT_KIND_NO_ROOM",
+            Self::Cancelled => "RECEIPT_KIND_CANCELLED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2398,6 +2462,7 @@ impl ReceiptKind {
             "RECEIPT_KIND_REFUSED" => Some(Self::Refused),
             "RECEIPT_KIND_NO_SUBSCRIBERS" => Some(Self::NoSubscribers),
             "RECEIPT_KIND_NO_ROOM" => Some(Self::NoRoom),
+            "RECEIPT_KIND_CANCELLED" => Some(Self::Cancelled),
             _ => None,
         }
     }
@@ -2556,7 +2621,7 @@ pub struct Inspect {
     pub shard: u32,
     #[prost(
         oneof = "inspect::Question",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     pub question: ::core::option::Option<inspect::Question>,
 }
@@ -2622,7 +2687,33 @@ pub mod inspect {
         /// The connections and traffic of tenants on the node. Ignores `shard`. Since protocol 8.
         #[prost(message, tag = "24")]
         TenantsTraffic(super::TenantQuery),
+        /// Since protocol 8.
+        #[prost(message, tag = "25")]
+        Command(super::CommandQuery),
     }
+}
+/// Searches the queues of a shard for a message that has receipts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommandQuery {
+    /// The id in its receipts.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Only the queue of this client. Empty: of any whose id begins with `prefix`.
+    #[prost(string, tag = "2")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The client id after which the search begins.
+    #[prost(string, tag = "4")]
+    pub after: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommandPage {
+    #[prost(message, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<QueuedCopies>,
+    /// The last client that was searched. Absent: there are no more.
+    #[prost(string, optional, tag = "2")]
+    pub next: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Lists tenants by name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2986,6 +3077,8 @@ pub struct Inspected {
     pub settings: ::core::option::Option<::prost::alloc::boxed::Box<SharedSettings>>,
     #[prost(message, repeated, tag = "24")]
     pub tenants: ::prost::alloc::vec::Vec<TenantUsage>,
+    #[prost(message, optional, tag = "25")]
+    pub command: ::core::option::Option<CommandPage>,
 }
 /// A session's will, without its payload.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3257,6 +3350,9 @@ pub struct QueuedFacts {
     pub topic: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "7")]
     pub payload_bytes: ::core::option::Option<u64>,
+    /// Set if the delivery causes a receipt, and was read. Since protocol 8.
+    #[prost(string, optional, tag = "8")]
+    pub receipt_id: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Keepers {
@@ -5309,14 +5405,6 @@ impl Restriction {
             _ => None,
         }
     }
-}
-/// Identifies a message: the index of its Raft entry and the position of its command in that entry.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MessageReference {
-    #[prost(uint64, tag = "1")]
-    pub index: u64,
-    #[prost(uint32, tag = "2")]
-    pub command: u32,
 }
 /// Key `c`: the state of the shard that belongs to no single session.
 #[derive(Clone, PartialEq, ::prost::Message)]

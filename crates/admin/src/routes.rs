@@ -5,6 +5,7 @@ mod access_lists;
 mod client_subscriptions;
 mod clients;
 mod cluster;
+mod commands;
 pub(crate) mod comparison;
 mod history;
 mod login_service;
@@ -50,6 +51,7 @@ pub(crate) fn all() -> Routes {
         client_subscriptions::routes(),
         login_service::routes(),
         cluster::routes(),
+        commands::routes(),
         comparison::routes(),
         history::routes(),
         messages::routes(),

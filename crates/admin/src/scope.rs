@@ -24,7 +24,7 @@ use crate::http::BODY_BYTES_MAX;
 use crate::node::NodeCell;
 
 /// The paths below `/api/v1` that are open to a tenant, with their methods.
-const SCOPED_ROUTES: [(&str, &str); 29] = [
+const SCOPED_ROUTES: [(&str, &str); 30] = [
     ("access", "GET"),
     ("clients", "GET"),
     ("clients/{client}", "GET"),
@@ -32,6 +32,7 @@ const SCOPED_ROUTES: [(&str, &str); 29] = [
     ("clients/{client}/retire", "POST"),
     ("clients/{client}/story", "GET"),
     ("clients/{client}/subscriptions", "POST DELETE"),
+    ("commands/cancel", "POST"),
     ("openapi.json", "GET"),
     ("publish", "POST"),
     ("refusals", "GET"),

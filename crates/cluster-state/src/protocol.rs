@@ -37,6 +37,10 @@ pub const TURNS: u32 = 8;
 pub const SUSPENSIONS: u32 = 8;
 /// Lists of timers and refusals can be limited to one tenant.
 pub const TENANT_QUERIES: u32 = 8;
+/// An integration can have more than 16 filters.
+pub const MORE_FILTERS: u32 = 8;
+/// A queued message that has receipts can be cancelled.
+pub const CANCELLING: u32 = 8;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///

@@ -219,7 +219,7 @@ fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
     ))?;
     if !detail.queue.is_empty() {
         let rows = detail.queue.iter().map(queue_row).collect();
-        let head = ["DELIVERY", "QOS", "STATE", "EXPIRES IN", "BYTES", "TOPIC"];
+        let head = ["DELIVERY", "QOS", "STATE", "EXPIRES IN", "BYTES", "TOPIC", "ID"];
         ctl.write(&format!("\n{}", table(head, rows)))?;
     }
     ctl.write(&story_section)?;
@@ -297,7 +297,7 @@ fn certificate_facts(certificate: ClientCertificate) -> [(&'static str, String);
     ]
 }
 
-fn queue_row(message: &QueuedView) -> [String; 6] {
+fn queue_row(message: &QueuedView) -> [String; 7] {
     let state = match (message.received, message.sent_before) {
         // QoS 2: the client has sent PUBREC.
         (true, _) => "received",
@@ -311,5 +311,6 @@ fn queue_row(message: &QueuedView) -> [String; 6] {
         span(message.expires_in_s),
         cell(&message.bytes),
         cell(&message.topic),
+        cell(&message.receipt_id),
     ]
 }

@@ -12,6 +12,7 @@ mod backup_pace;
 mod backup_payloads;
 mod backup_streams;
 mod bans;
+mod cancel;
 mod clients;
 mod cluster;
 mod comparison;
@@ -137,6 +138,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             user,
         } => topics::explain(&ctl, topic, *qos, &[("client", client), ("user", user)]),
         CtlAbout::Retained(noun) => retained::run(&ctl, noun),
+        CtlAbout::Cancel(flags) => cancel::run(&ctl, flags),
         CtlAbout::Timers(noun) => timers::run(&ctl, noun),
         CtlAbout::Publish(flags) => publish::run(&ctl, flags),
         CtlAbout::Watch { filter, client } => publish::watch(&ctl, filter, client.as_deref()),

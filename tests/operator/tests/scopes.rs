@@ -66,6 +66,7 @@ const NAMED: &str = r#"
     GET watch?filter=@/%23
     POST publish {"topic": "@/command", "qos": 1}
     POST publish {"topic": "$delayed/3600/@/command"}
+    POST commands/cancel {"id": "1-1-1", "client_id": "@/meter"}
     POST clients/{client}/subscriptions {"filter": "@/more"}
     POST streams {"name": "@/second", "filters": ["@/more"]}
     POST streams {"name": "acme/third", "filters": ["@/more"]}

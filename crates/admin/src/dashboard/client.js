@@ -20,6 +20,7 @@ import {
   field,
   heading,
   hint,
+  iconButton,
   input,
   link,
   mono,
@@ -270,7 +271,33 @@ function subscriptionCard({ subscriptions, notes }) {
 
 function queueCard({ queue, session }) {
   const count = `${queue.length < session.queued_messages ? `first ${queue.length} of ` : ''}${whole(session.queued_messages)}`;
-  return queue.length > 0 && card('Queued messages', hint(count), table(QUEUE_COLUMNS, queue));
+  const cancelButton = (message) =>
+    mayWrite() &&
+    message.receipt_id &&
+    !message.sent_before &&
+    !session.connected &&
+    iconButton('remove', `Cancel the command to ${message.topic}`, () =>
+      cancelCommand(session.client_id, message),
+    );
+  const columns = [...QUEUE_COLUMNS, ['', cancelButton, 'num side-cell']];
+  return queue.length > 0 && card('Queued messages', hint(count), table(columns, queue));
+}
+
+async function cancelCommand(client_id, { receipt_id: id, topic }) {
+  const isDone = await dialog({
+    title: 'Cancel this command?',
+    text: `${client_id} will not get the message to ${topic}. Other devices still get it.`,
+    verb: 'Discard the command',
+    danger: true,
+    async submit() {
+      const answer = await ask('commands/cancel', { method: 'POST', body: { id, client_id } });
+      if (answer.cancelled) return 'Cancelled';
+      return answer.may_have_been_sent
+        ? 'Not cancelled: the command may have been sent'
+        : 'Not cancelled: the command has left the queue';
+    },
+  });
+  if (isDone) refresh();
 }
 
 function deliveryState({ received, sent_before }) {

@@ -434,6 +434,7 @@ fn queued_view(item: &QueuedFacts, session: &SessionFacts, now_ms: u64) -> Queue
         retain: item.retain,
         received: item.received,
         sent_before: item.sequence < session.sent_before,
+        receipt_id: item.receipt_id.clone(),
         expires_in_s: expires.map(|at| at.saturating_sub(now_ms) / 1000),
     }
 }

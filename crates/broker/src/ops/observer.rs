@@ -23,6 +23,8 @@ use crate::ops::operator;
 use crate::ops::rebalance;
 use crate::routing::incoming;
 use crate::routing::mailbox::{Close, Event, OperatorChange, Successor};
+use crate::routing::message::from_stored;
+use crate::routing::receipts::id_of;
 use crate::routing::registry::Registry;
 use crate::routing::retained_order;
 use crate::routing::router::Router;
@@ -75,6 +77,10 @@ pub(crate) struct NodeObserver {
 }
 
 impl Observer for NodeObserver {
+    fn receipt_id(&self, message: &proto::Publication) -> Option<String> {
+        id_of(&from_stored(message)?.publication)
+    }
+
     fn outbox_ready(&self, shard: ShardId) {
         self.outboxes.set(shard);
     }

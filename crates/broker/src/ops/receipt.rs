@@ -83,6 +83,7 @@ fn words(kind: ReceiptKind) -> (&'static str, Option<&'static str>) {
         ReceiptKind::QueueFull => "queue_full",
         ReceiptKind::NoRoom => "no_room",
         ReceiptKind::SessionEnded => "session_ended",
+        ReceiptKind::Cancelled => "cancelled",
         ReceiptKind::Denied => "denied",
         ReceiptKind::TooLarge => "too_large",
         ReceiptKind::Refused => "refused",

@@ -12,6 +12,7 @@ mod answer;
 mod append;
 mod assignments;
 mod backup;
+mod cancel;
 pub(crate) mod check;
 mod checkpoint;
 mod connect;
@@ -243,6 +244,7 @@ impl ShardState {
             Command::TrackStream(track) => self.track_stream(track),
             Command::SetTimer(set) => self.set_timer(context, set, effects),
             Command::CancelTimers(cancel) => self.cancel_timers(&cancel, effects),
+            Command::CancelDeliveries(cancel) => self.cancel_deliveries(context, &cancel, effects),
             Command::Tick(tick) => self.tick(context, &tick, effects),
             Command::EndSession(end) => self.end_session(context, &end, effects),
             Command::DiscardWill(discard) => self.discard_will(&discard.client),

@@ -292,5 +292,6 @@ fn has_plain_answer(command: &Command) -> bool {
             | Command::Release(_)
             | Command::Unannounce(_)
             | Command::CancelTimers(_)
+            | Command::CancelDeliveries(_)
     )
 }

@@ -30,6 +30,8 @@ pub struct QueueItem {
     pub received: bool,
     /// Whether a shared subscription selected this session.
     pub from_share: bool,
+    /// Whether its outcome is reported in a receipt.
+    pub is_tracked: bool,
     /// Expiry time, after which the message must not be sent for the first time. 0: never.
     pub expires_at_ms: u64,
 }
@@ -123,6 +125,7 @@ impl ShardState {
                 subscription_ids: session.queue.subscription_ids(delivery),
                 received: delivery.received(),
                 from_share: delivery.is_from_share(),
+                is_tracked: delivery.is_tracked(),
                 expires_at_ms: stored.expires_at_ms,
             });
         }

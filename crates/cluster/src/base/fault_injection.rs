@@ -177,6 +177,8 @@ flags! {
     halves_delays,
     /// Timers wait in one line, whatever their tenant.
     forgets_tenants,
+    /// The messages that a connection has sent count as unsent once it has ended.
+    forgets_sent,
     /// A timer does not replace or cancel the one with its key.
     ignores_timer_keys,
     /// No proposal waits for a round.

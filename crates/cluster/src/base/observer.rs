@@ -91,6 +91,11 @@ pub trait Observer: Send + Sync + 'static {
     fn owner_down(&self, client: &str, connection: PastConnection) {
         let _ = (client, connection);
     }
+    /// The id that a message has in its receipts, if any. It is among its MQTT properties.
+    fn receipt_id(&self, message: &cluster_proto::Publication) -> Option<String> {
+        let _ = message;
+        None
+    }
     /// A session was deleted.
     fn session_ended(&self, client: &str, reason: &'static str);
     /// A session with this expiry interval has expired, in a shard that this node leads.

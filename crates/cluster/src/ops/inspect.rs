@@ -4,6 +4,7 @@
 
 mod authors;
 mod behind;
+mod commands;
 mod connections;
 mod counts;
 mod recent;
@@ -281,9 +282,10 @@ impl Ops {
 
     async fn inspect_peer(&self, node: NodeId, shard: u32, question: &Question) -> Option<Inspected> {
         let within = match question {
-            Question::ChangeSubscription(_) | Question::Timers(_) | Question::TenantsStored(_) => {
-                SLOW_REQUEST_TIMEOUT
-            }
+            Question::ChangeSubscription(_)
+            | Question::Command(_)
+            | Question::Timers(_)
+            | Question::TenantsStored(_) => SLOW_REQUEST_TIMEOUT,
             _ => Inspect::TIMEOUT,
         };
         let question = Some(question.clone());

@@ -1,6 +1,7 @@
 //! Answers to operators from this node: from its replicas of shards, and from its own connections.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{
@@ -194,11 +195,12 @@ impl Ops {
             self.shards.catch_up(slot).await;
             match question {
                 Question::Sessions(query) => sessions(slot, query).await,
-                Question::Session(of) => session(slot, of).await,
+                Question::Session(of) => session(slot, of, self.local.observer.clone()).await,
                 Question::Subscriptions(query) => subscriptions(slot, query).await,
                 Question::Keepers(of) => keepers(slot, of),
                 Question::Totals(_) => totals(slot),
                 Question::Timers(query) => self.timers_here(slot, query.clone()).await,
+                Question::Command(query) => self.command_here(slot, query.clone()).await,
                 Question::LongestQueues(ranking) => longest_queues(slot, clamp_items(ranking.limit)).await,
                 Question::Level(query) => super::tree::level(slot, query).await,
                 Question::TenantsStored(query) => self.tenants_here(slot, query).await,
@@ -286,7 +288,7 @@ async fn longest_queues(slot: &Slot, limit: usize) -> Option<Inspected> {
     })
 }
 
-async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
+async fn session(slot: &Slot, of: &SessionOf, observer: Arc<dyn Observer>) -> Option<Inspected> {
     let replica = slot.replica()?;
     let found = replica.machine.read(|state| {
         let view = state.session(&of.client)?;
@@ -300,7 +302,7 @@ async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
     let queue = if queue.is_empty() {
         Vec::new()
     } else {
-        simulation_env::blocking(move || replica.machine.describe_queue(&queue))
+        simulation_env::blocking(move || replica.machine.describe_queue(&queue, &*observer))
             .await
             .unwrap_or_default()
     };

@@ -35,6 +35,9 @@ fn change_fields(faults: FaultInjection, command: &mut Command, now_ms: u64) {
             fault!(faults, shares_in_order => append.source_floor = None);
             fault!(faults, forgets_tracking => append.set_tracking(Tracking::None));
         }
+        Command::Disconnect(disconnect) => {
+            fault!(faults, forgets_sent => disconnect.sent_before = Some(0));
+        }
         Command::SetTimer(set) => {
             let Some(timer) = set
                 .publication

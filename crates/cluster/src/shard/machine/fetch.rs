@@ -2,17 +2,17 @@
 //! The state mostly holds only message ids, so these reads add the bodies from the cache or the
 //! disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_proto::{Epoch, Publication, QueuedFacts};
-use cluster_state::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, QueueItem};
+use cluster_proto::{CommandPage, CommandQuery, Epoch, Publication, QueuedFacts};
+use cluster_state::{MessageId, OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, QueueItem};
 use memory::SESSION_READ_BYTES;
 use storage::StorageError;
 
 use super::Shard;
 use super::bodies::DecodedEntry;
-use crate::base::{Fetch, OutboxKind, OutboxMessage, ProposeError, Queued, simulation_env};
+use crate::base::{Fetch, Observer, OutboxKind, OutboxMessage, ProposeError, Queued, simulation_env};
 
 /// Payload bytes that are read to describe a queue. Later messages lack their topic and size.
 const DESCRIBED_BYTES_MAX: usize = 4 << 20;
@@ -76,7 +76,7 @@ impl Shard {
 
     /// Describes queued messages for an operator. May read from disk. A message that cannot be read
     /// is listed without its topic and size.
-    pub(crate) fn describe_queue(&self, items: &[QueueItem]) -> Vec<QueuedFacts> {
+    pub(crate) fn describe_queue(&self, items: &[QueueItem], observer: &dyn Observer) -> Vec<QueuedFacts> {
         let mut entry = DecodedEntry::default();
         let mut bytes = 0;
         let describe = |item: &QueueItem| {
@@ -85,6 +85,8 @@ impl Shard {
             } else {
                 None
             };
+            let tracked = body.as_ref().filter(|_| item.is_tracked);
+            let receipt_id = tracked.and_then(|body| observer.receipt_id(body));
             let (topic, size) = body.map(|body| (body.topic, body.payload.len())).unzip();
             bytes += size.unwrap_or(0);
             QueuedFacts {
@@ -95,9 +97,36 @@ impl Shard {
                 expires_at_ms: item.expires_at_ms,
                 topic,
                 payload_bytes: size.map(|size| size as u64),
+                receipt_id,
             }
         };
         items.iter().map(describe).collect()
+    }
+
+    /// A page of the queues that have a command. Blocks.
+    pub(crate) fn command_page(
+        &self,
+        query: &CommandQuery,
+        observer: &dyn Observer,
+    ) -> Result<CommandPage, StorageError> {
+        let mut page = self.read(|state| state.tracked_page(query));
+        let tracked = page.queues.iter().flat_map(|queue| &queue.messages);
+        let tracked: BTreeSet<MessageId> = tracked.copied().map(MessageId::from).collect();
+        let mut entry = DecodedEntry::default();
+        let mut copies = BTreeSet::new();
+        for message in tracked {
+            let body = self.body(message, &mut entry)?;
+            if body.is_some_and(|body| observer.receipt_id(&body).as_ref() == Some(&query.id)) {
+                copies.insert(message);
+            }
+        }
+        page.queues.retain_mut(|queue| {
+            queue
+                .messages
+                .retain(|message| copies.contains(&(*message).into()));
+            !queue.messages.is_empty()
+        });
+        Ok(page)
     }
 
     /// A batch of the outbox's messages after a number, oldest first.

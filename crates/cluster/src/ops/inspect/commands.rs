@@ -1,0 +1,83 @@
+//! Finds a command (a message that has receipts) in the queues, and cancels it. The search sees every
+//! delivery that was acknowledged before the request.
+
+use cluster_proto::inspect::Question;
+use cluster_proto::{
+    CancelDeliveries, Cancellation, CommandQuery, Inspected, QueuedCopies, ShardId, shard_command::Command,
+    shard_response::Response,
+};
+use futures_util::future::join_all;
+
+use super::super::Ops;
+use super::ShardUnavailable;
+use crate::base::simulation_env;
+use crate::shard::{READ_TIMEOUT, Slot};
+
+/// Most queues in one log entry.
+const QUEUES_MAX: usize = 1000;
+
+impl Ops {
+    /// Cancels a command, and calls `report` for each queue that has it, once that is committed.
+    ///
+    /// # Errors
+    /// A shard has no quorum, or cannot read a message. The others have done their part.
+    pub async fn cancel_command(
+        &self,
+        query: &CommandQuery,
+        report: &(dyn Fn(&str, Cancellation) + Sync),
+    ) -> Result<(), ShardUnavailable> {
+        let mut shards: Vec<ShardId> = self.shards.slots.iter().map(|slot| slot.id).collect();
+        if !query.client.is_empty() {
+            shards = vec![self.shards.shard_of_client(&query.client)];
+        }
+        let cancelling = shards.into_iter().map(|shard| async move {
+            let cancelled = self.cancel_in(shard, query.clone(), report).await;
+            cancelled.ok_or(ShardUnavailable(shard))
+        });
+        join_all(cancelling).await.into_iter().collect()
+    }
+
+    async fn cancel_in(
+        &self,
+        shard: ShardId,
+        mut query: CommandQuery,
+        report: &(dyn Fn(&str, Cancellation) + Sync),
+    ) -> Option<()> {
+        loop {
+            let found = self.ask_shard(shard, Question::Command(query.clone())).await;
+            let page = found?.command?;
+            for queues in page.queues.chunks(QUEUES_MAX) {
+                let results = self.cancel_copies(shard, queues.to_vec()).await?;
+                for (queue, result) in queues.iter().zip(results) {
+                    report(&queue.client, result);
+                }
+            }
+            match page.next {
+                Some(next) => query.after = next,
+                None => return Some(()),
+            }
+        }
+    }
+
+    async fn cancel_copies(&self, shard: ShardId, queues: Vec<QueuedCopies>) -> Option<Vec<Cancellation>> {
+        let command = crate::command(Command::CancelDeliveries(CancelDeliveries { queues }));
+        match self.shards.request(shard, command).await.ok()?.response? {
+            Response::Cancellations(answer) => Some(answer.results().collect()),
+            _ => None,
+        }
+    }
+
+    pub(super) async fn command_here(&self, slot: &Slot, query: CommandQuery) -> Option<Inspected> {
+        let index = self.shards.read_index(slot.id, READ_TIMEOUT).await.ok()?;
+        let replica = self.shards.replica_at(slot, index).await?;
+        let observer = self.local.observer.clone();
+        let page = simulation_env::blocking(move || replica.machine.command_page(&query, &*observer));
+        let page = page.await.ok()?.inspect_err(|error| {
+            tracing::error!(%error, shard = slot.id.0, "reading a queued message failed");
+        });
+        Some(Inspected {
+            command: Some(page.ok()?),
+            ..Inspected::default()
+        })
+    }
+}

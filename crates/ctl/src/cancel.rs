@@ -1,0 +1,44 @@
+//! `flotilla ctl cancel`: takes a queued command back.
+
+use std::process::ExitCode;
+
+use api::{CancelCommand, CancelledCommand};
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use serde_json::json;
+use terminal::{EXIT_NOT_FOUND, plain};
+
+use super::{Ctl, exit_code, parse};
+
+#[derive(Debug, Args)]
+pub(crate) struct CancelCommandFlags {
+    /// The command's id, as shown by `publish`, `clients show` and its receipts.
+    id: String,
+    /// Cancel it only for the device with this client id.
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    client: Option<String>,
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, flags: &CancelCommandFlags) -> anyhow::Result<ExitCode> {
+    let request = CancelCommand {
+        id: flags.id.clone(),
+        client_id: flags.client.clone(),
+    };
+    let answer: CancelledCommand = parse(&ctl.send("POST", "/api/v1/commands/cancel", &request)?)?;
+    let mut text = format!(
+        "{} cancelled, {} may have been sent\n",
+        answer.cancelled, answer.may_have_been_sent
+    );
+    for client in &answer.may_have_been_sent_to {
+        text += &format!("  {}: may have been sent, and stays queued\n", plain(client));
+    }
+    ctl.print(&json!(answer), &text)?;
+    if answer.cancelled + answer.may_have_been_sent == 0 {
+        eprintln!(
+            "flotilla: no queue has this command: it may have been delivered, dropped or cancelled, as its \
+             receipts say. For a delayed one, use `flotilla ctl timers cancel`"
+        );
+        return Ok(ExitCode::from(EXIT_NOT_FOUND));
+    }
+    Ok(exit_code(answer.may_have_been_sent == 0))
+}
