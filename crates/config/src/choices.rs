@@ -308,8 +308,10 @@ choice! {
         Http = "http",
         /// A table in PostgreSQL.
         Postgres = "postgres",
-        /// A topic in Kafka.
+        /// Topics in Kafka.
         Kafka = "kafka",
+        /// Other topics of this cluster.
+        Republish = "republish",
     }
 }
 

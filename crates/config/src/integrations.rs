@@ -16,11 +16,24 @@ const INTEGRATIONS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 64;
 const FROM_MAX: usize = 100;
 const SUBSCRIBE_MAX: usize = 100;
+/// The keys of `kind = "kafka"` that have an effect in only one direction.
+const FOR_CONSUMING: [&str; 5] = ["group", "each", "qos", "retain", "age_max"];
+const FOR_PRODUCING: [&str; 8] = [
+    "from",
+    "key",
+    "compression",
+    "partitions",
+    "order_by",
+    "batch_wait",
+    "keep_for",
+    "bytes_max",
+];
 
 section! {
-    /// Integrations: bridges to other brokers, HTTP endpoints, PostgreSQL tables and Kafka topics.
-    /// Each has a section `[integrations.NAME]`, at most 100. A key whose meaning starts with kinds
-    /// belongs to those. `docs/guides/integrations.md` describes delivery and placeholders.
+    /// Integrations: bridges to other brokers, HTTP endpoints, PostgreSQL tables, Kafka topics and
+    /// republishing. Each has a section `[integrations.NAME]`, at most 100. A key whose meaning
+    /// starts with kinds belongs to those. `docs/guides/integrations.md` describes delivery and
+    /// placeholders.
     #[marks(Reloadable)]
     pub struct Integration {
         /// The kind of the target.
@@ -32,8 +45,8 @@ section! {
         /// Comparisons such as `'${payload.kw} > 10'`. Only messages that meet all of them are sent.
         when: Vec<String> = Vec::new();
         /// A list in the payload, such as `"${payload.readings}"`. Each of its
-        /// elements becomes a line or a row, and is `${item}` there.
-        #[marks(For(&[Http, Postgres]))]
+        /// elements becomes a line, a row or a message, and is `${item}` there.
+        #[marks(For(&[Http, Postgres, Kafka, Republish]))]
         each: Option<String> = None;
         /// The target's address. That of `http` may have placeholders in its
         /// path and query.
@@ -43,20 +56,23 @@ section! {
         #[marks(For(&[Mqtt, Http, Postgres]))]
         url_file: Option<PathBuf> = None;
         /// User name at the target.
+        #[marks(For(&[Mqtt, Http, Postgres, Kafka]))]
         username: Option<String> = None;
         /// Password at the target.
+        #[marks(For(&[Mqtt, Http, Postgres, Kafka]))]
         password: Option<Token> = None;
         /// File with that password.
+        #[marks(For(&[Mqtt, Http, Postgres, Kafka]))]
         password_file: Option<PathBuf> = None;
         /// Certificate authorities for the target's certificate (PEM). Not set: those of the
         /// operating system.
-        #[marks(PublicFile)]
+        #[marks(For(&[Mqtt, Http, Postgres, Kafka]), PublicFile)]
         tls_ca: Option<PathBuf> = None;
         /// Client certificate (PEM).
-        #[marks(PerNode)]
+        #[marks(For(&[Mqtt, Http, Postgres, Kafka]), PerNode)]
         tls_cert: Option<PathBuf> = None;
         /// Private key of the client certificate (PEM).
-        #[marks(PerNode)]
+        #[marks(For(&[Mqtt, Http, Postgres, Kafka]), PerNode)]
         tls_key: Option<PathBuf> = None;
         /// Most messages in one request or statement. 0: 1,000, but 1 for `http` unless its
         /// `format` has lines.
@@ -77,15 +93,15 @@ section! {
         /// Partitions of the backlog, each with batches of its own. The
         /// number can be multiplied later, but not lowered. 0: four, or those of the existing
         /// backlog.
-        #[marks(For(&[Http, Postgres, Kafka]))]
+        #[marks(For(&[Http, Postgres, Kafka, Republish]))]
         partitions: u32 = 0, 0 => 16;
-        /// The topic at the target, with placeholders. Not set for `mqtt`: the
-        /// message's own topic, changed by `prefixes`.
-        #[marks(For(&[Mqtt, Kafka]))]
+        /// The topic at the target, with placeholders. With `consume`, it is the topic here. Not
+        /// set for `mqtt`: the message's own topic, changed by `prefixes`.
+        #[marks(For(&[Mqtt, Kafka, Republish]))]
         topic: Option<String> = None;
         /// The content at the target, with placeholders. It is JSON if it starts
         /// with `{` or `[`. Not set: the payload, or `format` for `http`.
-        #[marks(For(&[Mqtt, Http, Kafka]))]
+        #[marks(For(&[Mqtt, Http, Kafka, Republish]))]
         body: Option<String> = None;
         /// Most unacknowledged messages, or open requests. A remote broker's Receive
         /// Maximum lowers it. 0: 1,000 for `mqtt` 5.0, 20 for 3.1.1, and 32 for `http`.
@@ -101,9 +117,10 @@ section! {
         /// Whether Response Topics follow `prefixes` too, in both directions.
         #[marks(For(&[Mqtt]))]
         map_response_topics: bool = false;
-        /// Outgoing messages that have waited longer are dropped, except retained ones. With 0s,
-        /// only those are sent that were published during the present connection. Not set: no limit.
-        #[marks(For(&[Mqtt]))]
+        /// A bridge's outgoing messages and consumed records are dropped at this age, except
+        /// retained ones. With 0s, a bridge sends only what was published during the present
+        /// connection. Not set: no limit.
+        #[marks(For(&[Mqtt, Kafka]))]
         age_max: Option<TimeSpan> = None;
         /// Whether the bridge has no session at the remote broker, which then keeps no messages for
         /// `subscribe` while the bridge is away.
@@ -116,12 +133,15 @@ section! {
         /// The protocol version.
         #[marks(For(&[Mqtt]))]
         version: BridgeVersion = BridgeVersion::V5;
-        /// QoS in both directions. With 0, a broken connection loses messages.
-        #[marks(For(&[Mqtt]))]
-        qos: u8 = 1, 0 => 1;
-        /// Whether the remote broker gets RETAIN flags, and the existing retained messages.
-        #[marks(For(&[Mqtt]))]
-        retain: bool = true;
+        /// The QoS of the new messages. A bridge has 0 or 1, in both directions. With 0, a broken
+        /// connection loses messages.
+        #[marks(For(&[Mqtt, Kafka, Republish]))]
+        qos: u8 = 1, 0 => 2;
+        /// The RETAIN flag of the new messages. Not set: that of the original, and none for a
+        /// consumed record. A bridge passes flags and existing retained messages on unless this is
+        /// false.
+        #[marks(For(&[Mqtt, Kafka, Republish]))]
+        retain: Option<bool> = None;
         /// The largest packet that the remote broker takes. Its CONNACK may lower it.
         #[marks(For(&[Mqtt]))]
         packet_size_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_bytes(64) => ByteSize::from_mib(256);
@@ -161,13 +181,13 @@ section! {
         token_header: Option<String> = None;
         /// The token endpoint of OAuth 2. `username` and its password are then the client's id
         /// and secret.
-        #[marks(For(&[Http]))]
+        #[marks(For(&[Http, Kafka]))]
         oauth_url: Option<String> = None;
         /// A service account's key, as Google's JSON file or as PEM. It signs the token request.
-        #[marks(For(&[Http]))]
+        #[marks(For(&[Http, Kafka]))]
         oauth_key_file: Option<PathBuf> = None;
         /// Further fields of the token request, such as `{ scope = "write" }`.
-        #[marks(For(&[Http]))]
+        #[marks(For(&[Http, Kafka]))]
         oauth_parameters: BTreeMap<String, String> = BTreeMap::new();
         /// File with `whsec_` keys, one in each line. Requests are signed with all of them,
         /// as in Standard Webhooks.
@@ -190,6 +210,13 @@ section! {
         /// Bootstrap servers, each as `HOST:PORT`.
         #[marks(For(&[Kafka]))]
         servers: Vec<String> = Vec::new();
+        /// Topics in Kafka whose records are published here. It replaces `from`.
+        #[marks(For(&[Kafka]))]
+        consume: Vec<String> = Vec::new();
+        /// The consumer group for `consume`. Not set: `flotilla-`, a part of the cluster's id, and
+        /// the integration's name.
+        #[marks(For(&[Kafka]))]
+        group: Option<String> = None;
         /// The key of a record, with placeholders. Records with one key keep their order.
         #[marks(For(&[Kafka]))]
         key: String = "${client}".to_owned();
@@ -211,7 +238,7 @@ section! {
 impl Integration {
     /// Whether a bridge passes RETAIN flags and retained messages on.
     pub fn passes_retain(&self) -> bool {
-        self.retain
+        self.retain != Some(false)
     }
 
     /// The keys that name files, with their values.
@@ -238,7 +265,8 @@ impl Integration {
         let Some(kind) = self.kind else {
             return problem(
                 "kind",
-                "is missing: add `kind = \"mqtt\"`, `\"http\"`, `\"postgres\"` or `\"kafka\"`".into(),
+                r#"is missing: add `kind = "mqtt"`, `"http"`, `"postgres"`, `"kafka"` or `"republish"`"#
+                    .into(),
             );
         };
         for key in self.foreign_keys(kind) {
@@ -247,7 +275,13 @@ impl Integration {
                 format!("has no effect with `kind = \"{kind}\"`: remove this key"),
             );
         }
-        if self.from.is_empty() && self.subscribe.is_empty() {
+        if kind == IntegrationKind::Kafka {
+            self.check_direction(&mut problem);
+        }
+        if kind == IntegrationKind::Mqtt && self.qos == 2 {
+            problem("qos", "a bridge has QoS 0 or 1".into());
+        }
+        if self.from.is_empty() && self.subscribe.is_empty() && self.consume.is_empty() {
             problem(
                 "from",
                 "is missing: add topic filters, such as `from = [\"sensors/#\"]`".into(),
@@ -276,9 +310,34 @@ impl Integration {
         }
     }
 
+    /// An entry for Kafka either produces or consumes.
+    fn check_direction(&self, problem: &mut impl FnMut(&str, String)) {
+        let (unused, message) = if self.consume.is_empty() {
+            (
+                &FOR_CONSUMING[..],
+                "has no effect without `consume`: remove this key",
+            )
+        } else {
+            (
+                &FOR_PRODUCING[..],
+                "has no effect with `consume`: each direction needs an integration of its own",
+            )
+        };
+        for key in self.changed_keys().into_iter().filter(|key| unused.contains(key)) {
+            problem(key, message.to_owned());
+        }
+    }
+
+    fn changed_keys(&self) -> Vec<&'static str> {
+        let mut changed = self.keys_unlike(&Self::default());
+        // Every kind accepts `retain = true`, the default of a bridge.
+        changed.retain(|key| *key != "retain" || !self.passes_retain());
+        changed
+    }
+
     /// The changed keys that belong to other kinds.
     fn foreign_keys(&self, kind: IntegrationKind) -> Vec<&'static str> {
-        let changed = self.keys_unlike(&Self::default());
+        let changed = self.changed_keys();
         let keys = Self::reference("").keys.into_iter();
         keys.filter(|key| changed.contains(&key.name) && !key.is_for(kind))
             .map(|key| key.name)
@@ -336,16 +395,35 @@ mod tests {
         let mixed = Integration {
             url: "x".to_owned(),
             topic: Some("t".to_owned()),
-            retain: false,
+            retain: Some(false),
             table: "t".to_owned(),
             batch_max: 7,
             ..Integration::default()
         };
         assert_eq!(mixed.foreign_keys(IntegrationKind::Mqtt), ["table"]);
         assert_eq!(mixed.foreign_keys(IntegrationKind::Postgres), ["topic", "retain"]);
-        assert_eq!(
-            mixed.foreign_keys(IntegrationKind::Kafka),
-            ["url", "retain", "table"]
-        );
+        assert_eq!(mixed.foreign_keys(IntegrationKind::Republish), ["url", "table"]);
+    }
+
+    #[test]
+    fn keys_of_the_other_direction_and_qos_2_for_a_bridge_are_mistakes() {
+        let entry = |kind, from: &[&str], consume: &[&str]| Integration {
+            kind: Some(kind),
+            from: from.iter().map(|filter| (*filter).to_owned()).collect(),
+            consume: consume.iter().map(|topic| (*topic).to_owned()).collect(),
+            qos: 2,
+            ..Integration::default()
+        };
+        for (entry, expected) in [
+            (entry(IntegrationKind::Kafka, &["a"], &[]), &["i.qos"][..]),
+            (entry(IntegrationKind::Kafka, &["a"], &["t"]), &["i.from"]),
+            (entry(IntegrationKind::Kafka, &[], &["t"]), &[]),
+            (entry(IntegrationKind::Mqtt, &["a"], &[]), &["i.qos"]),
+        ] {
+            let mut problems = Vec::new();
+            entry.check("i", &mut problems);
+            let keys: Vec<_> = problems.into_iter().map(|problem| problem.path).collect();
+            assert_eq!(keys, expected);
+        }
     }
 }

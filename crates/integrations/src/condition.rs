@@ -2,8 +2,10 @@
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 
+use config::Integration;
 use serde_json::Value as Json;
 
+use crate::definition::Mistake;
 use crate::message::Message;
 use crate::template::{Field, Scope, number};
 
@@ -17,14 +19,36 @@ const OPERATORS: [(&str, &[Option<Ordering>]); 6] = [
     (">", &[Some(Greater)]),
 ];
 
-pub(crate) struct Condition {
+struct Condition {
     field: Field,
     results: &'static [Option<Ordering>],
     constant: Json,
 }
 
+/// The conditions of an entry.
+#[derive(Default)]
+pub(crate) struct When(Vec<Condition>);
+
+impl When {
+    pub(crate) fn of(entry: &Integration) -> Result<Self, Mistake> {
+        let parse = |text: &String| {
+            Condition::parse(text).map_err(|message| ("when", format!("{text:?}: {message}")))
+        };
+        entry.when.iter().map(parse).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Whether a message meets all conditions. A deletion that is passed on has no payload, so
+    /// it meets those on the payload.
+    pub(crate) fn holds(&self, message: &Message, passes_deletions: bool) -> bool {
+        let is_deletion = passes_deletions && message.is_deletion();
+        self.0
+            .iter()
+            .all(|condition| is_deletion && condition.reads_payload() || condition.holds(message))
+    }
+}
+
 impl Condition {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, String> {
         let parts = text
             .trim()
             .strip_prefix("${")
@@ -46,12 +70,12 @@ impl Condition {
         }
     }
 
-    pub(crate) fn reads_payload(&self) -> bool {
+    fn reads_payload(&self) -> bool {
         matches!(self.field, Field::Payload | Field::PayloadBase64 | Field::Json(_))
     }
 
     /// A payload that is not JSON has no fields.
-    pub(crate) fn holds(&self, message: &Message) -> bool {
+    fn holds(&self, message: &Message) -> bool {
         let value = self.field.of(&Scope::of(message)).ok();
         self.results
             .contains(&self.compare(value.as_ref().and_then(|value| value.bytes())))

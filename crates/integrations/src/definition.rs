@@ -7,12 +7,12 @@ use cluster::proto::{DeclareStream, Stream};
 use config::{Integration, IntegrationKind, OrderBy, Problem};
 use parking_lot::Mutex;
 
-use crate::condition::Condition;
+use crate::condition::When;
 use crate::hints::Hints;
 use crate::message::{Message, short_hash};
 use crate::target::Target;
-use crate::template::{Each, Template};
-use crate::{bridge, http, postgres, secrets};
+use crate::template::{Each, Field, Template};
+use crate::{bridge, http, postgres, republish, secrets};
 
 /// Makes a new target, which is not connected yet.
 pub(crate) type Open = Box<dyn Fn() -> Box<dyn Target> + Send + Sync>;
@@ -33,7 +33,9 @@ pub struct Definition {
     pub(crate) batch_wait: Duration,
     pub(crate) messages_per_second_max: u32,
     pub(crate) timeout: Duration,
-    conditions: Vec<Condition>,
+    when: When,
+    /// The target gets the deletions of retained messages.
+    passes_deletions: bool,
     pub(crate) each: Each,
     pub(crate) hints: Mutex<Hints>,
     /// A hash of the entry and its files. A change restarts the integration.
@@ -78,14 +80,10 @@ impl Definition {
             Some(file) if key == "url" => ("url_file", format!("{}: {message}", file.display())),
             _ => (key, message),
         })?;
-        let conditions = entry
-            .when
-            .iter()
-            .map(|text| Condition::parse(text).map_err(|message| ("when", format!("{text:?}: {message}"))));
         Ok(Self {
             each: Each::of(entry)?,
             hints: Mutex::new(Hints::new(name, &resolved)),
-            conditions: conditions.collect::<Result<_, _>>()?,
+            when: When::of(entry)?,
             ..Self::new(name, entry, address, short_hash(&contents), open)
         })
     }
@@ -109,7 +107,7 @@ impl Definition {
             address,
             declaration: DeclareStream {
                 filters: entry.from.clone(),
-                partitions: if has_one_order {
+                partitions: if has_one_order || !entry.consume.is_empty() {
                     Some(1)
                 } else {
                     Some(entry.partitions).filter(|count| *count > 0)
@@ -124,7 +122,9 @@ impl Definition {
             batch_wait: entry.batch_wait.get(),
             messages_per_second_max: entry.messages_per_second_max,
             timeout: entry.timeout.get(),
-            conditions: Vec::new(),
+            when: When::default(),
+            passes_deletions: kind == IntegrationKind::Mqtt
+                || kind == IntegrationKind::Republish && entry.passes_retain(),
             each: Each::default(),
             hints: Mutex::default(),
             fingerprint,
@@ -132,16 +132,10 @@ impl Definition {
         }
     }
 
-    /// Whether a message has rows and meets `when`. A bridge passes a deletion on, although that
-    /// has no payload.
+    /// Whether a message has rows and meets `when`, and would start no loop.
     pub(crate) fn selects(&self, message: &Message) -> bool {
-        let stored = &message.publication;
-        let is_deletion = self.kind == IntegrationKind::Mqtt && stored.retain && stored.payload.is_empty();
-        !self.each.is_empty_in(message)
-            && self
-                .conditions
-                .iter()
-                .all(|condition| is_deletion && condition.reads_payload() || condition.holds(message))
+        let may_loop = self.kind == IntegrationKind::Republish && republish::is_own(message);
+        !may_loop && !self.each.is_empty_in(message) && self.when.holds(message, self.passes_deletions)
     }
 
     pub(crate) fn stream_name(&self) -> String {
@@ -158,12 +152,13 @@ impl Definition {
 
 /// Checks the keys of an entry's kind. Returns the address for display, and the maker of targets.
 fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
-    refuse_stray_items(entry)?;
+    refuse_stray_fields(entry)?;
     match entry.kind.ok_or(("kind", "is missing".to_owned()))? {
         IntegrationKind::Mqtt => bridge::prepare(name, entry),
         IntegrationKind::Http => http::prepare(entry),
         IntegrationKind::Postgres => postgres::prepare(name, entry),
-        IntegrationKind::Kafka => prepare_kafka(entry),
+        IntegrationKind::Kafka => prepare_kafka(name, entry),
+        IntegrationKind::Republish => republish::prepare(name, entry),
     }
 }
 
@@ -178,16 +173,20 @@ pub(crate) fn templates(entry: &Integration) -> Vec<(&'static str, &String)> {
     texts
 }
 
-/// Refuses `${item}` and `${index}` where they would never have a value.
-fn refuse_stray_items(entry: &Integration) -> Result<(), Mistake> {
+/// Refuses `${item}`, `${index}` and `${key}` where they would never have a value.
+fn refuse_stray_fields(entry: &Integration) -> Result<(), Mistake> {
     for (key, text) in templates(entry) {
-        if entry.each.is_some() && matches!(key, "body" | "columns") {
-            continue;
+        // A template that does not parse is reported by its kind.
+        let template = Template::parse(text).unwrap_or_default();
+        let has_items = entry.each.is_some() && matches!(key, "topic" | "body" | "columns");
+        if !has_items && template.fields().any(Field::needs_item) {
+            let message = "${item} and ${index} need `each`, and exist only in `topic`, `body` and `columns`";
+            return Err((key, message.to_owned()));
         }
-        if Template::parse(text).is_ok_and(|template| template.fields().any(|field| field.needs_item())) {
+        if entry.consume.is_empty() && template.fields().any(|field| *field == Field::Key) {
             return Err((
                 key,
-                "${item} and ${index} need `each`, and exist only in `body` and `columns`".to_owned(),
+                "${key} is the key of a record, and needs `consume`".to_owned(),
             ));
         }
     }
@@ -198,7 +197,7 @@ fn refuse_stray_items(entry: &Integration) -> Result<(), Mistake> {
 use crate::kafka::prepare as prepare_kafka;
 
 #[cfg(not(feature = "kafka"))]
-fn prepare_kafka(_: &Integration) -> Result<(String, Open), Mistake> {
+fn prepare_kafka(_: &str, _: &Integration) -> Result<(String, Open), Mistake> {
     let advice = "this build has no Kafka: use a published build, or install g++, make and libssl-dev and run \
                   `cargo build --release -p flotilla --features kafka`";
     Err(("kind", advice.to_owned()))

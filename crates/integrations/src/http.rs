@@ -1,9 +1,9 @@
 //! The target `http`: requests to an endpoint, with one message or a batch each.
 
-mod client;
+pub(crate) mod client;
 mod content;
 mod endpoint;
-mod oauth;
+pub(crate) mod oauth;
 mod partial_write;
 mod signature;
 mod status;

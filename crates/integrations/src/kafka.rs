@@ -1,7 +1,11 @@
-//! The target `kafka`: an idempotent producer of librdkafka.
+//! The target `kafka`: an idempotent producer of librdkafka. With `consume`, it is a `source`.
 
+mod consumer;
+mod observer;
 mod producer;
+mod record;
 mod settings;
+mod source;
 
 use std::sync::Arc;
 
@@ -9,7 +13,6 @@ use config::Integration;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{DeliveryFuture, FutureRecord};
 use tokio::sync::RwLock;
 
@@ -19,12 +22,13 @@ use crate::message::Message;
 use crate::target::Target;
 use crate::template::{Scope, payload_of, unescaped};
 use producer::Producer;
+use record::headers_of;
 use settings::{Settings, check_topic};
 
-/// Headers with this prefix are Flotilla's. A device's property of such a name gets it once more.
-const OWN_PREFIX: &str = "mqtt-";
-
-pub(crate) fn prepare(entry: &Integration) -> Result<(String, Open), Mistake> {
+pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
+    if !entry.consume.is_empty() {
+        return Ok((entry.servers.join(","), source::prepare(name, entry)?));
+    }
     let settings = Arc::new(Settings::of(entry)?);
     let open = move || {
         let kafka = Kafka {
@@ -97,8 +101,8 @@ impl Kafka {
         if let Some(producer) = slot.as_ref().filter(|producer| !producer.is_spent()) {
             return Ok(Arc::clone(producer));
         }
-        let producer =
-            Producer::new(&self.settings.client).map_err(|error| Failure::new(Kind::Blocked, error))?;
+        let producer = Producer::new(&self.settings.client, self.settings.oauth.clone())
+            .map_err(|error| Failure::new(Kind::Blocked, error))?;
         Ok(Arc::clone(slot.insert(Arc::new(producer))))
     }
 
@@ -131,7 +135,7 @@ impl Kafka {
             };
         }
         if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done)) {
-            producer.forget_error();
+            producer.observer().forget_error();
         }
         outcomes
     }
@@ -192,48 +196,10 @@ impl Kafka {
         }
         // A message only times out. The cause is the last error of a connection.
         if kind == Kind::Unavailable
-            && let Some(cause) = producer.last_error()
+            && let Some(cause) = producer.observer().last_error()
         {
             return Failure::new(cause.kind, format!("{code}: {}", cause.text));
         }
         Failure::new(kind, code)
     }
-}
-
-fn headers_of(message: &Message) -> OwnedHeaders {
-    let id = message.id();
-    let properties = message.properties();
-    let stored = &message.publication;
-    let own = [
-        ("mqtt-id", Some(id.as_bytes())),
-        ("mqtt-topic", Some(stored.topic.as_bytes())),
-        ("mqtt-client", Some(stored.publisher.as_bytes())),
-        ("mqtt-user", message.user().map(str::as_bytes)),
-        (
-            "mqtt-content-type",
-            properties.content_type.as_deref().map(str::as_bytes),
-        ),
-        (
-            "mqtt-response-topic",
-            properties.response_topic.as_deref().map(str::as_bytes),
-        ),
-        ("mqtt-correlation-data", properties.correlation_data.as_deref()),
-    ];
-    let mut headers = OwnedHeaders::new_with_capacity(own.len() + properties.user_properties.len());
-    for (key, value) in own.into_iter().filter(|(_, value)| value.is_some()) {
-        headers = headers.insert(Header { key, value });
-    }
-    for (name, value) in &properties.user_properties {
-        let prefix = if name.starts_with(OWN_PREFIX) {
-            OWN_PREFIX
-        } else {
-            ""
-        };
-        let key = &format!("{prefix}{name}");
-        headers = headers.insert(Header {
-            key,
-            value: Some(&**value),
-        });
-    }
-    headers
 }

@@ -1,4 +1,5 @@
-//! Integrations: bridges to other brokers, HTTP endpoints, PostgreSQL tables and Kafka topics.
+//! Integrations: bridges to other brokers, HTTP endpoints, PostgreSQL tables, Kafka topics and
+//! republishing.
 //!
 //! An integration is a declared group on the stream `$integration/NAME`. Every node that has it in
 //! its configuration is a candidate (`election`), and one of them runs it (`run`). That node has a
@@ -22,9 +23,11 @@ mod message;
 mod metrics;
 mod pace;
 mod postgres;
+mod republish;
 mod run;
 mod scheduler;
 mod secrets;
+mod shape;
 mod target;
 mod template;
 

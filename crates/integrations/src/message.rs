@@ -19,6 +19,8 @@ pub struct Message {
     pub publication: Publication,
     pub(crate) record: StreamRecord,
     pub(crate) offset: u64,
+    /// The key of a record from Kafka.
+    pub(crate) key: Option<Bytes>,
     origin: Origin,
 }
 
@@ -51,6 +53,7 @@ impl Message {
                 publication,
                 record,
                 offset,
+                key: None,
                 origin,
             }),
             Err(_) => Err(record),
@@ -63,7 +66,19 @@ impl Message {
             record: cluster::record_of(&publication, now_ms),
             publication,
             offset,
+            key: None,
             origin: Origin::default(),
+        }
+    }
+
+    /// A record from a partition in Kafka, with its key.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn consumed_from(self, partition: i32, key: Option<Bytes>) -> Self {
+        let name = format!("{}/{partition}", self.publication.topic);
+        Self {
+            origin: Origin::new(&name, 0, 0),
+            key,
+            ..self
         }
     }
 
@@ -129,6 +144,17 @@ impl Message {
 
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         (1..=now_ms).contains(&self.record.expires_at_ms)
+    }
+
+    /// The seconds until it expires, at least one.
+    pub(crate) fn expiry_s(&self, now_ms: u64) -> Option<u32> {
+        let expires_at_ms = self.publication.expires_at_ms;
+        (expires_at_ms != 0).then(|| expires_at_ms.saturating_sub(now_ms).div_ceil(1000).max(1) as u32)
+    }
+
+    /// Whether it deletes a retained message.
+    pub(crate) fn is_deletion(&self) -> bool {
+        self.publication.retain && self.publication.payload.is_empty()
     }
 
     pub(crate) fn user(&self) -> Option<&str> {

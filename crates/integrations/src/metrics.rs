@@ -14,7 +14,7 @@ pub(crate) struct Counters {
     /// Messages that do not meet `when`, or whose list is empty.
     pub(crate) filtered: Counter,
     pub(crate) rows_skipped: Counter,
-    /// Messages from a bridge's remote broker that were published here.
+    /// Messages from a remote broker, and records from Kafka, that were published here.
     pub(crate) received: Counter,
     /// Messages from there that this broker has refused.
     pub(crate) refused: Counter,

@@ -164,10 +164,10 @@
 {{- define "flotilla.checkIntegrations" -}}
 {{- range $name, $entry := .Values.config.integrations -}}
 {{- $path := printf "config.integrations.%s" $name -}}
-{{- if not (or $entry.from $entry.subscribe) -}}
+{{- if not (or $entry.from $entry.subscribe $entry.consume) -}}
 {{- fail (printf "%s.from: is missing: add topic filters, such as [\"sensors/#\"]" $path) -}}
 {{- end -}}
-{{- $address := ternary "servers" "url" (eq $entry.kind "kafka") -}}
+{{- $address := default "url" (get (dict "kafka" "servers" "republish" "topic") $entry.kind) -}}
 {{- if not (or (get $entry $address) (and (eq $address "url") $entry.url_file)) -}}
 {{- fail (printf "%s.%s: is missing: the kind `%s` needs the address of its target" $path $address $entry.kind) -}}
 {{- end -}}

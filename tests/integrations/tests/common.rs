@@ -173,3 +173,17 @@ pub(crate) async fn next_message(client: &mut Client) -> Result<(String, String,
 pub(crate) async fn wait_listening(address: SocketAddr) -> Result<()> {
     wait_for(async || std::net::TcpStream::connect(address).is_ok(), LIMIT).await
 }
+
+/// Receives the payloads of `numbered`. Each may be repeated, but none overtakes an earlier one.
+pub(crate) async fn expect_numbers(client: &mut Client, count: usize) -> Result<()> {
+    let mut next = 0;
+    while next < count {
+        let (_, payload, _) = next_message(client)
+            .await
+            .with_context(|| format!("waiting for {next}"))?;
+        let number: usize = payload.parse()?;
+        ensure!(number <= next, "{number} has come before {next}");
+        next += usize::from(number == next);
+    }
+    Ok(())
+}

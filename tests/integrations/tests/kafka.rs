@@ -1,6 +1,7 @@
 //! The target `kafka`, against Apache Kafka. `kcat` reads the records back.
 
 mod apache;
+mod consume;
 
 use std::collections::BTreeSet;
 use std::process::Command;

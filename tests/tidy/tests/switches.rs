@@ -28,7 +28,11 @@ fn every_fault_switch_is_one_marked_line_that_a_simulation_uses() {
     let flags = table.lines().filter(|line| !line.contains("//"));
     let flags: Vec<&str> = flags.filter_map(|line| line.trim().strip_suffix(',')).collect();
     assert!(!flags.is_empty());
-    let product = lines(&["crates/cluster/src", "crates/broker/src"]);
+    let product = lines(&[
+        "crates/cluster/src",
+        "crates/broker/src",
+        "crates/integrations/src",
+    ]);
     let marked: Vec<&String> = product
         .iter()
         .filter(|line| line.contains("fault!(") && !line.starts_with("//"))

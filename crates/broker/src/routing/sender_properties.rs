@@ -19,7 +19,7 @@ pub(crate) const ADDED_MAX: u16 = 4;
 #[derive(Clone, Copy)]
 pub(crate) enum Sender<'a> {
     Client(&'a Principal),
-    /// The HTTP API or a bridge, such as `api/billing` or `bridge/cloud`.
+    /// The HTTP API or an integration, such as `api/billing` or `bridge/cloud`.
     Via(&'a str),
 }
 

@@ -127,6 +127,10 @@ flags! {
     deletes_denied,
     /// A resumed session forgets which retained messages it still has to get.
     forgets_retained,
+    /// A client's own messages do not wait for its retained ones.
+    overtakes_retained,
+    /// Republished messages are republished again.
+    republishes_again,
     /// Deliveries fill a client's output, however slow its line is.
     ignores_lines,
     /// A partition's leader takes the messages that a member has returned for finished.

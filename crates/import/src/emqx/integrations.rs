@@ -1,6 +1,7 @@
 //! Converts each action of a rule that only forwards topics into an integration.
 
 mod insert;
+mod republish;
 mod select;
 mod target;
 
@@ -44,9 +45,6 @@ fn convert_action(
     findings: &mut Findings,
 ) -> Result<()> {
     let select = Select::parse(rule.required("sql")?)?;
-    let target = action.text().and_then(|id| Target::find(rule.node, id));
-    let target = target.context("it names no target for HTTP, PostgreSQL or Kafka in these files")?;
-    ensure!(target.is_enabled(findings), "its target is disabled");
     ensure!(
         output.integrations.len() < INTEGRATIONS_MAX,
         "there are {INTEGRATIONS_MAX} integrations already"
@@ -55,7 +53,7 @@ fn convert_action(
         mut lines,
         headers,
         password,
-    } = target.convert(&select, findings)?;
+    } = draft_of(action, &select, findings)?;
     let name = unused_name(rule.name(), output);
 
     // The files for the secrets do not exist yet.
@@ -86,6 +84,16 @@ fn convert_action(
         findings,
     );
     Ok(())
+}
+
+fn draft_of(action: &Object<'_>, select: &Select, findings: &mut Findings) -> Result<Draft> {
+    if action.value("function") == Some("republish") {
+        return republish::convert(action, select, findings);
+    }
+    let target = action.text().and_then(|id| Target::find(action.node, id));
+    let target = target.context("it names no target for HTTP, PostgreSQL or Kafka in these files")?;
+    ensure!(target.is_enabled(findings), "its target is disabled");
+    target.convert(select, findings)
 }
 
 fn unused_name(rule: &str, output: &Output) -> String {

@@ -116,8 +116,7 @@ impl<'a> Outbound<'a> {
             Some(body) if !(retain && stored.payload.is_empty()) => body.render(message)?.into(),
             _ => stored.payload.clone(),
         };
-        let rest_ms = || stored.expires_at_ms.saturating_sub(self.operator.now_ms());
-        let expiry_s = (stored.expires_at_ms != 0).then(|| rest_ms().div_ceil(1000).max(1) as u32);
+        let expiry_s = message.expiry_s(self.operator.now_ms());
         let topic = self.settings.topics.outgoing(message)?;
         if retain {
             let mut mirror = self.mirror.lock();

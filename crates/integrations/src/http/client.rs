@@ -44,13 +44,13 @@ impl Service<Uri> for Dialer {
 }
 
 /// A pool of connections. It follows no redirects, which could turn a POST into a GET.
-pub(super) struct HttpClient {
+pub(crate) struct HttpClient {
     pool: Client<HttpsConnector<Dialer>, Full<Bytes>>,
     limit: Duration,
 }
 
 impl HttpClient {
-    pub(super) fn new(tls: &Arc<ClientConfig>, limit: Duration) -> Self {
+    pub(crate) fn new(tls: &Arc<ClientConfig>, limit: Duration) -> Self {
         let pool = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)

@@ -24,6 +24,7 @@ use crate::pace::Backoff;
 use crate::secrets;
 use account::Account;
 
+const BEARER: &str = "Bearer ";
 const JWT_GRANT: &str = "urn%3Aietf%3Aparams%3Aoauth%3Agrant-type%3Ajwt-bearer";
 /// The lifetime of a token that states none, and the longest one that counts.
 const LIFETIME: Duration = Duration::from_secs(3600);
@@ -35,8 +36,8 @@ const REFUSAL_INTERVAL_MAX: Duration = Duration::from_secs(300);
 const EARLY_RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The token endpoint and the client's login.
-pub(super) struct Provider {
-    pub(super) url: String,
+pub(crate) struct Provider {
+    pub(crate) url: String,
     form: String,
     login: Login,
 }
@@ -118,7 +119,7 @@ fn encoded(text: &str) -> String {
 }
 
 impl Provider {
-    pub(super) fn of(entry: &Integration) -> Result<Option<Self>, Mistake> {
+    pub(crate) fn of(entry: &Integration) -> Result<Option<Self>, Mistake> {
         let mistake = |key, text: &str| Err((key, text.to_owned()));
         let (url, grant, login) = if let Some(file) = &entry.oauth_key_file {
             let has_bearer = entry.token_file.is_some() && entry.token_header.is_none();
@@ -161,6 +162,14 @@ impl Provider {
             }
         }
         Ok(Some(Self { url, form, login }))
+    }
+
+    /// Requests a token, and returns it with its lifetime.
+    #[cfg(feature = "kafka")]
+    pub(crate) async fn bare_token(&self, client: &HttpClient) -> Result<(String, Duration), Failure> {
+        let token = self.issue(client, &mut false).await?;
+        let text = String::from_utf8_lossy(&token.header.as_bytes()[BEARER.len()..]);
+        Ok((text.into_owned(), token.ends_at - Instant::now()))
     }
 
     /// Providers take a secret either in the header or in the body, so both are tried.
@@ -225,7 +234,7 @@ fn token_of(response: &Response<Vec<u8>>, asked_at: Instant, login: &Login) -> R
     }
     let header = answer["access_token"]
         .as_str()
-        .and_then(|token| format!("Bearer {token}").try_into().ok());
+        .and_then(|token| format!("{BEARER}{token}").try_into().ok());
     // Some providers write the number as a string.
     let seconds = answer["expires_in"]
         .as_f64()

@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::client::Client;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _};
 use rdkafka::{ClientConfig, ClientContext};
-use tracing::debug;
 
-use crate::failure::{Failure, Kind};
+use super::observer::{OAuth, Observer};
 
 /// Time after which a look-up reports a failed connection.
 const FIRST_LOOK_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,40 +18,19 @@ const LOOK_UP_PAUSE: Duration = Duration::from_secs(1);
 /// devices may choose the names.
 const UNKNOWN_TOPICS_MAX: usize = 10_000;
 
-type LastError = Arc<Mutex<Option<Arc<Failure>>>>;
-
 pub(super) struct Producer {
     /// `None` only while it is dropped.
     inner: Option<FutureProducer<Observer>>,
-    last_error: LastError,
+    observer: Observer,
     unknown_topics: AtomicUsize,
 }
 
-/// Gets the errors of connections, which the reports of messages lack.
-struct Observer(LastError);
-
-impl ClientContext for Observer {
-    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
-        debug!(facility, ?message, "librdkafka");
-    }
-
-    fn error(&self, error: KafkaError, reason: &str) {
-        let kind = match error.rdkafka_error_code() {
-            // It follows the error that has the cause.
-            Some(Code::AllBrokersDown) => return,
-            Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL) => Kind::Blocked,
-            _ => Kind::Unavailable,
-        };
-        *self.0.lock() = Some(Arc::new(Failure::new(kind, reason)));
-    }
-}
-
 impl Producer {
-    pub(super) fn new(config: &ClientConfig) -> KafkaResult<Self> {
-        let last_error = LastError::default();
+    pub(super) fn new(config: &ClientConfig, oauth: Option<Arc<OAuth>>) -> KafkaResult<Self> {
+        let observer = Observer::new(oauth);
         Ok(Self {
-            inner: Some(config.create_with_context(Observer(Arc::clone(&last_error)))?),
-            last_error,
+            inner: Some(config.create_with_context(observer.clone())?),
+            observer,
             unknown_topics: AtomicUsize::new(0),
         })
     }
@@ -69,7 +46,9 @@ impl Producer {
 
     /// Whether it has to be replaced.
     pub(super) fn is_spent(&self) -> bool {
-        self.fatal_error().is_some() || self.unknown_topics.load(Relaxed) >= UNKNOWN_TOPICS_MAX
+        self.fatal_error().is_some()
+            || self.observer.is_token_refused()
+            || self.unknown_topics.load(Relaxed) >= UNKNOWN_TOPICS_MAX
     }
 
     pub(super) fn queue(&self, record: FutureRecord<'_, [u8], [u8]>) -> KafkaResult<DeliveryFuture> {
@@ -77,39 +56,44 @@ impl Producer {
     }
 
     /// Asks a server about a topic, or about all. Blocks.
-    ///
-    /// Unless a connection has failed, a second attempt gets the whole `timeout`. The server may be
-    /// slow, and it calls a topic unknown while it creates it.
     pub(super) fn look_up(&self, topic: Option<&str>, timeout: Duration) -> KafkaResult<()> {
-        let first = self.ask(topic, timeout.min(FIRST_LOOK_UP_TIMEOUT));
-        let code = first.as_ref().err().and_then(KafkaError::rdkafka_error_code);
-        let is_unreachable = code == Some(Code::BrokerTransportFailure) && self.last_error().is_some();
-        if first.is_ok() || is_unreachable {
-            return first;
-        }
-        std::thread::sleep(LOOK_UP_PAUSE);
-        self.ask(topic, timeout)
-    }
-
-    fn ask(&self, topic: Option<&str>, timeout: Duration) -> KafkaResult<()> {
-        let metadata = self.inner().client().fetch_metadata(topic, timeout)?;
-        let error = topic
-            .and(metadata.topics().first())
-            .and_then(|topic| topic.error());
-        error.map_or(Ok(()), |error| Err(KafkaError::MetadataFetch(error.into())))
+        look_up(self.inner().client(), &self.observer, topic, timeout)
     }
 
     pub(super) fn note_unknown_topic(&self) {
         self.unknown_topics.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn last_error(&self) -> Option<Arc<Failure>> {
-        self.last_error.lock().clone()
+    pub(super) fn observer(&self) -> &Observer {
+        &self.observer
     }
+}
 
-    pub(super) fn forget_error(&self) {
-        *self.last_error.lock() = None;
+/// Asks a server about a topic, or about all. Blocks.
+///
+/// Unless a connection has failed, a second attempt gets the whole `timeout`. The server may be
+/// slow, and it calls a topic unknown while it creates it.
+pub(super) fn look_up(
+    client: &Client<impl ClientContext>,
+    observer: &Observer,
+    topic: Option<&str>,
+    timeout: Duration,
+) -> KafkaResult<()> {
+    let ask = |timeout: Duration| {
+        let metadata = client.fetch_metadata(topic, timeout)?;
+        let error = topic
+            .and(metadata.topics().first())
+            .and_then(|topic| topic.error());
+        error.map_or(Ok(()), |error| Err(KafkaError::MetadataFetch(error.into())))
+    };
+    let first = ask(timeout.min(FIRST_LOOK_UP_TIMEOUT));
+    let code = first.as_ref().err().and_then(KafkaError::rdkafka_error_code);
+    let is_unreachable = code == Some(Code::BrokerTransportFailure) && observer.last_error().is_some();
+    if first.is_ok() || is_unreachable {
+        return first;
     }
+    std::thread::sleep(LOOK_UP_PAUSE);
+    ask(timeout)
 }
 
 impl Drop for Producer {
@@ -135,22 +119,7 @@ mod tests {
         cluster.broker_round_trip_time(1, FIRST_LOOK_UP_TIMEOUT).unwrap();
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", cluster.bootstrap_servers());
-        let producer = Producer::new(&config).unwrap();
+        let producer = Producer::new(&config, None).unwrap();
         producer.look_up(Some("t"), Duration::from_secs(60)).unwrap();
-    }
-
-    #[test]
-    fn a_failed_login_or_handshake_blocks_and_stays_the_cause() {
-        for (code, kind) in [
-            (Code::Authentication, Kind::Blocked),
-            (Code::SSL, Kind::Blocked),
-            (Code::BrokerTransportFailure, Kind::Unavailable),
-        ] {
-            let observer = Observer(LastError::default());
-            observer.error(KafkaError::Global(code), "cause");
-            observer.error(KafkaError::Global(Code::AllBrokersDown), "effect");
-            let failure = observer.0.lock().clone().unwrap();
-            assert_eq!((failure.kind, &*failure.text), (kind, "cause"));
-        }
     }
 }

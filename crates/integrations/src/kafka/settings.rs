@@ -1,11 +1,13 @@
-//! The settings of a Kafka target.
+//! The settings of librdkafka for both directions, and those of a producer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::Integration;
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 
+use super::observer::OAuth;
 use super::producer::Producer;
 use crate::definition::{Mistake, or_default};
 use crate::secrets;
@@ -26,6 +28,17 @@ const FIXED: [&str; 8] = [
     "message.timeout.ms",
     "delivery.timeout.ms",
     "plugin.library.paths",
+];
+const FIXED_FOR_CONSUMER: [&str; 9] = [
+    "plugin.library.paths",
+    "group.id",
+    "group.protocol",
+    "partition.assignment.strategy",
+    "enable.auto.commit",
+    "auto.commit.enable",
+    "enable.auto.offset.store",
+    "offset.store.method",
+    "enable.partition.eof",
 ];
 
 /// Pairs of names for one setting. rdkafka applies settings in a random order, so only the first
@@ -49,6 +62,7 @@ const ALIASES: [[&str; 2]; 8] = [
 
 pub(super) struct Settings {
     pub(super) client: ClientConfig,
+    pub(super) oauth: Option<Arc<OAuth>>,
     pub(super) topic: Template,
     pub(super) key: Template,
     pub(super) body: Option<Body>,
@@ -58,44 +72,18 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
-        if entry.servers.is_empty() {
-            return Err((
-                "servers",
-                "is missing: add `servers = [\"HOST:9092\"]`".to_owned(),
-            ));
-        }
         let topic = parse_topic(entry.topic.as_deref()).map_err(|message| ("topic", message))?;
-        let mut client = client_config(entry, !topic.has_placeholders());
-        add_security(entry, &mut client)?;
-        let mut given = Vec::new();
-        for (name, value) in &entry.options {
-            // librdkafka also takes the settings of topics with this prefix.
-            let name = match name.strip_prefix("topic.") {
-                Some(rest) if !rest.starts_with("metadata.") && rest != "blacklist" => rest,
-                _ => name,
-            };
-            if FIXED.contains(&name) || name == CREATES_TOPICS && topic.has_placeholders() {
-                return Err(("options", format!("{name:?} cannot be changed")));
-            }
-            let name = ALIASES
-                .iter()
-                .find(|pair| pair.contains(&name))
-                .map_or(name, |pair| pair[0]);
-            if given.contains(&name) {
-                return Err((
-                    "options",
-                    format!("{name:?} is also set under another name: remove one of them"),
-                ));
-            }
-            given.push(name);
-            client.set(name, value);
+        if topic.has_placeholders() && entry.options.contains_key(CREATES_TOPICS) {
+            return Err(("options", format!("{CREATES_TOPICS:?} cannot be changed")));
         }
-        client.create_native_config().map_err(mistake_of)?;
+        let mut client = producer_config(entry, !topic.has_placeholders());
+        let oauth = complete(entry, &mut client)?;
         if !entry.options.is_empty() {
             check_options(client.clone())?;
         }
         Ok(Self {
             client,
+            oauth,
             topic,
             key: Template::parse(&entry.key).map_err(|message| ("key", message))?,
             body: body_of(entry)?,
@@ -105,18 +93,74 @@ impl Settings {
     }
 }
 
+/// Adds the servers, the login and `options` to the settings of one direction.
+pub(super) fn complete(
+    entry: &Integration,
+    client: &mut ClientConfig,
+) -> Result<Option<Arc<OAuth>>, Mistake> {
+    if entry.servers.is_empty() {
+        return Err((
+            "servers",
+            "is missing: add `servers = [\"HOST:9092\"]`".to_owned(),
+        ));
+    }
+    client
+        .set("bootstrap.servers", entry.servers.join(","))
+        .set("client.id", "flotilla")
+        // Azure drops a connection that is idle for four minutes.
+        .set("connections.max.idle.ms", "180000")
+        .set("socket.keepalive.enable", "true")
+        .set("socket.nagle.disable", "true")
+        .set("enable.metrics.push", "false");
+    let oauth = OAuth::of(entry)?;
+    add_security(entry, oauth.is_some(), client)?;
+    add_options(entry, client)?;
+    client.create_native_config().map_err(mistake_of)?;
+    Ok(oauth)
+}
+
+fn add_options(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mistake> {
+    let mut given = Vec::new();
+    for (name, value) in &entry.options {
+        // librdkafka also takes the settings of topics with this prefix.
+        let name = match name.strip_prefix("topic.") {
+            Some(rest) if !rest.starts_with("metadata.") && rest != "blacklist" => rest,
+            _ => name,
+        };
+        let fixed = if entry.consume.is_empty() {
+            &FIXED[..]
+        } else {
+            &FIXED_FOR_CONSUMER[..]
+        };
+        if fixed.contains(&name) {
+            return Err(("options", format!("{name:?} cannot be changed")));
+        }
+        let name = ALIASES
+            .iter()
+            .find(|pair| pair.contains(&name))
+            .map_or(name, |pair| pair[0]);
+        if given.contains(&name) {
+            return Err((
+                "options",
+                format!("{name:?} is also set under another name: remove one of them"),
+            ));
+        }
+        given.push(name);
+        client.set(name, value);
+    }
+    Ok(())
+}
+
 fn parse_topic(text: Option<&str>) -> Result<Template, String> {
     let topic = Template::parse(text.ok_or("is missing: add the topic in Kafka")?)?;
     check_topic(&topic.with_sample("x"))?;
     Ok(topic)
 }
 
-fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
+fn producer_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
     let timeout_ms = entry.timeout.get().as_millis();
     let mut client = ClientConfig::new();
     client
-        .set("bootstrap.servers", entry.servers.join(","))
-        .set("client.id", "flotilla")
         .set("enable.idempotence", "true")
         .set("acks", "all")
         // The partitioner of the Java client.
@@ -130,22 +174,17 @@ fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
             (timeout_ms / 3).min(PROPAGATION_MS_MAX).to_string(),
         )
         .set("linger.ms", "2")
-        .set("queue.buffering.max.kbytes", "65536")
-        // Azure drops a connection that is idle for four minutes.
-        .set("connections.max.idle.ms", "180000")
-        .set("socket.keepalive.enable", "true")
-        .set("socket.nagle.disable", "true")
-        .set("enable.metrics.push", "false");
+        .set("queue.buffering.max.kbytes", "65536");
     client
 }
 
 /// Makes a producer without servers. Only that finds settings that contradict each other.
 fn check_options(mut client: ClientConfig) -> Result<(), Mistake> {
     client.remove("bootstrap.servers");
-    Producer::new(&client).map(drop).map_err(mistake_of)
+    Producer::new(&client, None).map(drop).map_err(mistake_of)
 }
 
-fn mistake_of(error: KafkaError) -> Mistake {
+pub(super) fn mistake_of(error: KafkaError) -> Mistake {
     match error {
         // The text of this error would repeat the value, which may be a secret.
         KafkaError::ClientConfig(_, reason, name, _) => ("options", format!("{name:?}: {reason}")),
@@ -153,7 +192,7 @@ fn mistake_of(error: KafkaError) -> Mistake {
     }
 }
 
-fn add_security(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mistake> {
+fn add_security(entry: &Integration, has_oauth: bool, client: &mut ClientConfig) -> Result<(), Mistake> {
     let has_tls = entry.tls || entry.tls_ca.is_some() || entry.tls_cert.is_some();
     if has_tls {
         // librdkafka reads the files itself, but explains less.
@@ -170,11 +209,16 @@ fn add_security(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mi
             client.set(name, file.to_string_lossy());
         }
     }
+    let with_sasl = if has_tls { "sasl_ssl" } else { "sasl_plaintext" };
     let protocol = match (&entry.username, secrets::password(entry)?) {
+        _ if has_oauth => {
+            client.set("sasl.mechanism", "OAUTHBEARER");
+            with_sasl
+        }
         (Some(user), Some(password)) => {
             client.set("sasl.mechanism", entry.sasl.as_str().to_ascii_uppercase());
             client.set("sasl.username", user).set("sasl.password", password);
-            if has_tls { "sasl_ssl" } else { "sasl_plaintext" }
+            with_sasl
         }
         (Some(_), None) => {
             return Err((

@@ -36,9 +36,11 @@ pub(crate) enum Field {
     /// The first user property with this name.
     Property(String),
     Properties,
+    /// The key of a record from Kafka.
+    Key,
 }
 
-const NAMED: [(&str, Field); 19] = [
+const NAMED: [(&str, Field); 20] = [
     ("topic", Field::Topic),
     ("client", Field::Client),
     ("clientid", Field::Client),
@@ -58,6 +60,7 @@ const NAMED: [(&str, Field); 19] = [
     ("response_topic", Field::ResponseTopic),
     ("correlation_data", Field::CorrelationData),
     ("properties", Field::Properties),
+    ("key", Field::Key),
 ];
 
 impl Placeholder for Field {
@@ -155,6 +158,10 @@ impl Field {
                         .map(|(_, value)| value.into_bytes()),
                 )
             }
+            Self::Key => message
+                .key
+                .as_deref()
+                .map_or(Value::Missing, |key| Value::Bytes(key.into())),
             Self::Properties if stored.properties.is_empty() => Value::Missing,
             Self::Properties => Value::Json(properties_json(&message.properties()).into()),
         })

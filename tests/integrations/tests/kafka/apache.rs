@@ -9,6 +9,7 @@ use harness::{Daemon, Message, free_address, wait_for};
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::client::DefaultClientContext;
+use rdkafka::producer::FutureProducer;
 use tempfile::TempDir;
 use test_tools::tool;
 
@@ -52,6 +53,25 @@ impl ApacheKafka {
         format!("kind = 'kafka'\nfrom = ['data/#']\nservers = ['{address}']\n{more}\n")
     }
 
+    /// The keys for the listener without a login.
+    pub(super) fn plain_keys(&self) -> String {
+        format!("kind = 'kafka'\nservers = ['{}']\n", self.servers[0].plain)
+    }
+
+    /// The keys for the listener with SASL and TLS, without a login.
+    pub(super) fn secure_keys(&self) -> String {
+        let authority = self.files.path().join("cert.pem");
+        format!(
+            "kind = 'kafka'\nservers = ['{}']\ntls_ca = {authority:?}\n",
+            self.servers[0].secure
+        )
+    }
+
+    pub(super) fn producer(&self) -> Result<FutureProducer> {
+        let address = self.servers[0].plain.to_string();
+        Ok(ClientConfig::new().set("bootstrap.servers", address).create()?)
+    }
+
     pub(super) fn kill(&mut self, id: usize) {
         self.servers[id].daemon = None;
     }
@@ -91,12 +111,10 @@ impl ApacheKafka {
 impl Target for ApacheKafka {
     /// The producer refuses the poison itself. A refusal by the server may change the order.
     fn keys(&self, password_file: &Path) -> String {
-        let address = self.servers[0].secure;
-        let authority = self.files.path().join("cert.pem");
         format!(
-            "kind = 'kafka'\nservers = ['{address}']\ntopic = 't'\nkey = '${{topic}}'\ntimeout = '6s'\n\
-             tls_ca = {authority:?}\nsasl = 'scram-sha-512'\nusername = 'flotilla'\n\
-             password_file = {password_file:?}\noptions = {{ 'message.max.bytes' = '15000' }}"
+            "{}topic = 't'\nkey = '${{topic}}'\ntimeout = '6s'\nsasl = 'scram-sha-512'\nusername = 'flotilla'\n\
+             password_file = {password_file:?}\noptions = {{ 'message.max.bytes' = '15000' }}",
+            self.secure_keys()
         )
     }
 

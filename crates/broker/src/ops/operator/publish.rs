@@ -75,10 +75,21 @@ impl NewMessage {
 #[derive(Clone, Copy, PartialEq)]
 enum Source<'a> {
     Api,
-    /// A bridge, with the name of its stream.
-    Bridge(&'a str),
+    /// An integration, with its name as a publisher. It can wait for room on the disk.
+    Integration(&'a str),
+    /// An integration that reads another system's log. It can wait for any room.
+    Consumer(&'a str),
     /// Retained messages that are set without a delivery, mostly from a backup.
     Restore,
+}
+
+impl<'a> Source<'a> {
+    fn publisher(self) -> &'a str {
+        match self {
+            Self::Integration(name) | Self::Consumer(name) => name,
+            Self::Api | Self::Restore => PUBLISHER,
+        }
+    }
 }
 
 /// Result of publishing a message.
@@ -150,7 +161,7 @@ impl Operator {
             }
         }
         join_all(lookups).await;
-        let outcomes = self.send_all(PUBLISHER, live, outcomes).await;
+        let outcomes = self.send_all(Source::Api, live, outcomes).await;
         let results = outcomes
             .into_iter()
             .zip(pending)
@@ -171,17 +182,26 @@ impl Operator {
         join_all(results).await
     }
 
-    /// Publishes for the bridge with this stream. That stream does not get the messages. A full
-    /// disk is a failure instead of a refusal, since the bridge can wait.
+    /// Publishes for an integration. A stream with the publisher's name does not get the messages.
+    /// A full disk is a failure instead of a refusal, since the integration can wait.
     pub async fn publish_as(&self, publisher: &str, messages: Vec<NewMessage>) -> Vec<Outcome> {
-        let (live, outcomes) = self.validate(Source::Bridge(publisher), messages).await;
-        self.send_all(publisher, live, outcomes).await
+        let source = Source::Integration(publisher);
+        let (live, outcomes) = self.validate(source, messages).await;
+        self.send_all(source, live, outcomes).await
+    }
+
+    /// Like [`Self::publish_as`], but only an invalid message is refused. A full queue and an
+    /// exhausted quota are failures.
+    pub async fn publish_consumed(&self, publisher: &str, messages: Vec<NewMessage>) -> Vec<Outcome> {
+        let source = Source::Consumer(publisher);
+        let (live, outcomes) = self.validate(source, messages).await;
+        self.send_all(source, live, outcomes).await
     }
 
     /// Publishes the messages that `validate` has admitted, and replaces their outcomes.
     fn send_all<'a>(
         &'a self,
-        publisher: &'a str,
+        source: Source<'a>,
         live: Vec<Option<LiveMessage>>,
         mut outcomes: Vec<Outcome>,
     ) -> BoxFuture<'a, Vec<Outcome>> {
@@ -197,14 +217,16 @@ impl Operator {
                         batch.push(message);
                     }
                 }
-                let results =
-                    cluster::timeout_despite_stall(RESULTS_TIMEOUT, self.send(publisher, batch, retain))
-                        .await;
+                let results = cluster::timeout_despite_stall(
+                    RESULTS_TIMEOUT,
+                    self.send(source.publisher(), batch, retain),
+                )
+                .await;
                 for (position, index) in indexes.into_iter().enumerate() {
                     outcomes[index] = match &results {
                         Ok(results) => results
                             .get(position)
-                            .map_or_else(unanswered, |result| outcome_of(result, publisher)),
+                            .map_or_else(unanswered, |result| outcome_of(result, source)),
                         Err(_) => unanswered(),
                     };
                 }
@@ -434,7 +456,10 @@ impl Operator {
         let checked = live.session.check_message((publication, qos, retain), limits);
         let mut publication = checked.map_err(|error| explain(&error))?;
         let via = match (source, message.token_name) {
-            (Source::Bridge(stream), _) => stream.replacen(proto::Stream::INTEGRATION_PREFIX, "bridge/", 1),
+            (Source::Integration(name), _) => name
+                .replacen(proto::Stream::INTEGRATION_PREFIX, "bridge/", 1)
+                .replacen('$', "", 1),
+            (Source::Consumer(name), _) => name.replacen('$', "", 1),
             (_, Some(name)) => format!("api/{name}"),
             (_, None) => "api".to_owned(),
         };
@@ -539,21 +564,22 @@ fn is_retained(message: &Option<LiveMessage>) -> bool {
     message.as_ref().is_some_and(|message| message.retain)
 }
 
-/// A bridge can wait for room, so for it that is a failure, which it repeats.
+/// An integration can wait for room, so for it that is a failure, which it repeats.
 fn outcome_of_limit(limited: Limited, source: Source<'_>) -> Outcome {
     let cause = Cause::limited(limited).to_string();
     match (limited, source) {
-        (Limited::Receipts, _) | (Limited::Disk, Source::Bridge(_)) => Outcome::Failed(cause),
+        (Limited::Receipts, _) | (Limited::Disk, Source::Integration(_)) | (_, Source::Consumer(_)) => {
+            Outcome::Failed(cause)
+        }
         _ => Outcome::Refused(cause),
     }
 }
 
-fn outcome_of(result: &RoutingResult, publisher: &str) -> Outcome {
-    // A bridge repeats a failed message, so one absent device would hold up all others.
-    let lasting = if publisher == PUBLISHER {
-        Outcome::Failed
-    } else {
-        Outcome::Refused
+fn outcome_of(result: &RoutingResult, source: Source<'_>) -> Outcome {
+    // An integration repeats a failed message, so one absent device would hold up all others.
+    let lasting = match source {
+        Source::Integration(_) => Outcome::Refused,
+        _ => Outcome::Failed,
     };
     let failure = match result.reason_code {
         _ if result.is_full() => return lasting(Cause::queues_full().to_string()),

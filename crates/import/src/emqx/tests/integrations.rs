@@ -90,3 +90,32 @@ fn kafka_leaves_a_valid_configuration_in_every_build() {
             .contains("servers = [\"localhost:9092\"]")
     );
 }
+
+#[test]
+fn a_plain_republish_is_converted() {
+    let with_arguments = |arguments: &str| {
+        let action = format!("{{function = republish, args {{topic = \"b/${{clientid}}\", {arguments}}}}}");
+        imported(
+            &format!("rule_engine.rules.r {{actions = [{action}], sql = {ALL:?}}}"),
+            &[USERS],
+        )
+    };
+    let rule = &with_arguments("qos = 2, retain = true, payload = \"${payload.kw}\"")
+        .config()
+        .integrations["r"];
+    assert_eq!(rule.kind, Some(config::IntegrationKind::Republish));
+    assert_eq!(
+        (rule.topic.as_deref(), rule.body.as_deref()),
+        (Some("b/${client}"), Some("${payload.kw}"))
+    );
+    assert_eq!((rule.qos, rule.retain), (2, Some(true)));
+
+    let mut result = with_arguments("retain = \"${flags.retain}\"");
+    let rule = &result.config().integrations["r"];
+    assert_eq!((rule.qos, rule.retain, &rule.body), (1, None, &None));
+    result.reports("warning", "QoS 1");
+
+    let mut result = with_arguments("mqtt_properties.Content-Type = a");
+    result.reports("warning", "mqtt_properties");
+    assert!(result.config().integrations.is_empty());
+}

@@ -60,7 +60,7 @@ fn typical_bridge_is_converted_completely() {
         tls_cert: file("cert.pem"),
         tls_key: file("key.pem"),
         alpn: Some("mqtt".to_owned()),
-        retain: false,
+        retain: Some(false),
         packet_size_max: "128KiB".parse().unwrap(),
         keep_alive: "30s".parse().unwrap(),
         state_topic: Some("$SYS/broker/connection/site-7/state".to_owned()),

@@ -1,0 +1,194 @@
+//! The callbacks of a producer or consumer: its errors, its tokens and its rebalances.
+
+use std::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use cluster::{Clock, SystemClock};
+use config::Integration;
+use flotilla_client::net::TlsOptions;
+use parking_lot::Mutex;
+use rdkafka::ClientContext;
+use rdkafka::client::OAuthToken;
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, ConsumerContext, Rebalance};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tracing::debug;
+
+use crate::definition::Mistake;
+use crate::failure::{Failure, Kind};
+use crate::http::client::HttpClient;
+use crate::http::oauth::Provider;
+use crate::secrets;
+
+/// The source of tokens for SASL/OAUTHBEARER.
+pub(super) struct OAuth {
+    provider: Provider,
+    tls: Arc<rustls::ClientConfig>,
+    timeout: Duration,
+}
+
+impl OAuth {
+    pub(super) fn of(entry: &Integration) -> Result<Option<Arc<Self>>, Mistake> {
+        let Some(provider) = Provider::of(entry)? else {
+            return Ok(None);
+        };
+        let has_tls = provider.url.starts_with("https://");
+        // The provider is often a public one, while Kafka has a private authority.
+        let tls = TlsOptions {
+            tls_use_os_certs: has_tls,
+            insecure: !has_tls,
+            ..secrets::tls_options(entry)
+        };
+        Ok(Some(Arc::new(Self {
+            provider,
+            tls: Arc::new(secrets::tls_config(&tls)?),
+            timeout: entry.timeout.get(),
+        })))
+    }
+
+    /// Requests a token on the runtime. Blocks.
+    fn request(self: Arc<Self>, runtime: &Handle) -> Result<(String, Duration), Failure> {
+        let (sender, answer) = mpsc::sync_channel(1);
+        // Two requests, each with a limit for the head and for the body of its answer.
+        let limit = self.timeout * 4;
+        runtime.spawn(async move {
+            let client = HttpClient::new(&self.tls, self.timeout);
+            // An error means that the caller has given up.
+            let _ = sender.send(self.provider.bare_token(&client).await);
+        });
+        let answer = answer.recv_timeout(limit);
+        answer.map_err(|_| Failure::new(Kind::Unavailable, "no response"))?
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Observer(Arc<Observed>);
+
+#[derive(Default)]
+struct Observed {
+    oauth: Option<(Arc<OAuth>, Handle)>,
+    /// The last error of a connection, which the reports of messages lack.
+    last_error: Mutex<Option<Arc<Failure>>>,
+    new_error: Notify,
+    /// The last request for a token has failed.
+    lacks_token: AtomicBool,
+    is_token_refused: AtomicBool,
+    has_rebalanced: AtomicBool,
+}
+
+impl Observer {
+    pub(super) fn new(oauth: Option<Arc<OAuth>>) -> Self {
+        Self(Arc::new(Observed {
+            oauth: oauth.zip(Handle::try_current().ok()),
+            ..Observed::default()
+        }))
+    }
+
+    pub(super) fn last_error(&self) -> Option<Arc<Failure>> {
+        self.0.last_error.lock().clone()
+    }
+
+    pub(super) fn forget_error(&self) {
+        *self.0.last_error.lock() = None;
+    }
+
+    pub(super) async fn next_error(&self) {
+        self.0.new_error.notified().await;
+    }
+
+    /// Whether a server has refused the token. librdkafka would keep it until it is nearly over.
+    pub(super) fn is_token_refused(&self) -> bool {
+        self.0.is_token_refused.load(Relaxed)
+    }
+
+    /// Whether the consumer's partitions have changed since the last call.
+    pub(super) fn take_rebalance(&self) -> bool {
+        self.0.has_rebalanced.swap(false, Relaxed)
+    }
+
+    fn note(&self, failure: Failure) {
+        *self.0.last_error.lock() = Some(Arc::new(failure));
+        self.0.new_error.notify_one();
+    }
+}
+
+impl ClientContext for Observer {
+    const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
+
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
+        debug!(facility, ?message, "librdkafka");
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        let kind = match error.rdkafka_error_code() {
+            // Both follow the error that has the cause.
+            Some(Code::AllBrokersDown) => return,
+            Some(Code::Authentication) if self.0.lacks_token.load(Relaxed) => return,
+            Some(Code::Authentication | Code::SaslAuthenticationFailed) => {
+                self.0.is_token_refused.store(self.0.oauth.is_some(), Relaxed);
+                Kind::Blocked
+            }
+            Some(Code::SSL) => Kind::Blocked,
+            _ => Kind::Unavailable,
+        };
+        self.note(Failure::new(kind, reason));
+    }
+
+    /// librdkafka calls it before a token ends, and ten seconds after a failure.
+    fn generate_oauth_token(&self, _: Option<&str>) -> Result<OAuthToken, Box<dyn Error>> {
+        let (oauth, runtime) = self.0.oauth.as_ref().ok_or("`oauth_url` is not set")?;
+        let answer = Arc::clone(oauth).request(runtime);
+        self.0.lacks_token.store(answer.is_err(), Relaxed);
+        match answer {
+            Ok((token, lifetime)) => Ok(OAuthToken {
+                token,
+                // Only librdkafka's log uses it.
+                principal_name: "flotilla".to_owned(),
+                lifetime_ms: (SystemClock::default().wall_ms() + lifetime.as_millis() as u64) as i64,
+            }),
+            Err(failure) => {
+                let text = format!("no token from `oauth_url`: {}", failure.text);
+                let is_lasting = failure.kind == Kind::Blocked;
+                self.note(Failure::new(
+                    if is_lasting {
+                        Kind::Blocked
+                    } else {
+                        Kind::Unavailable
+                    },
+                    &text,
+                ));
+                Err(text.into())
+            }
+        }
+    }
+}
+
+impl ConsumerContext for Observer {
+    fn pre_rebalance(&self, _: &BaseConsumer<Self>, _: &Rebalance<'_>) {
+        self.0.has_rebalanced.store(true, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_login_or_handshake_blocks_and_stays_the_cause() {
+        for (code, kind) in [
+            (Code::Authentication, Kind::Blocked),
+            (Code::SSL, Kind::Blocked),
+            (Code::BrokerTransportFailure, Kind::Unavailable),
+        ] {
+            let observer = Observer::default();
+            observer.error(KafkaError::Global(code), "cause");
+            observer.error(KafkaError::Global(Code::AllBrokersDown), "effect");
+            let failure = observer.last_error().unwrap();
+            assert_eq!((failure.kind, &*failure.text), (kind, "cause"));
+        }
+    }
+}

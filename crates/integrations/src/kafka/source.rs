@@ -1,0 +1,324 @@
+//! Publishes the records of topics in Kafka here. An offset is committed once all destinations have
+//! the record's messages. A partition whose first record fails is paused, and the others go on.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::operator::{NewMessage, Outcome as Published};
+use config::Integration;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use rdkafka::Message as _;
+use rdkafka::message::OwnedMessage;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::consumer::{Consumer, Partition, Polled, Subscription};
+use super::record::message_of;
+use crate::condition::When;
+use crate::definition::{Mistake, Open, or_default};
+use crate::failure::{Failure, Kind, Outcome};
+use crate::health::{Health, Source};
+use crate::message::{Message, short_hash};
+use crate::pace::{Backoff, Pace};
+use crate::shape::Shape;
+use crate::target::{BATCH_MESSAGES, Context, Target};
+use crate::template::ROWS_BYTES_MAX;
+
+/// Time that a stopping run gives its open messages, and then its commit.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A round ends with the record that brings its messages to this number.
+const MESSAGES_MAX: usize = 2000;
+/// Shortest time between two checks of the servers.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) fn prepare(name: &str, entry: &Integration) -> Result<Open, Mistake> {
+    let age_max = entry.age_max.map(|age| age.get());
+    if age_max == Some(Duration::ZERO) {
+        return Err((
+            "age_max",
+            "would skip every record: set a time such as \"1m\"".to_owned(),
+        ));
+    }
+    if entry.group.as_deref() == Some("") {
+        return Err(("group", "is empty: name a group, or remove this key".to_owned()));
+    }
+    let source = KafkaSource(Arc::new(Settings {
+        name: name.to_owned(),
+        publisher: format!("$kafka/{name}"),
+        group: entry.group.clone(),
+        subscription: Arc::new(Subscription::of(entry)?),
+        shape: Shape::of(entry)?,
+        when: When::of(entry)?,
+        retain: entry.retain == Some(true),
+        age_max,
+        batch_max: or_default(entry.batch_max, BATCH_MESSAGES),
+        pace: Pace::new(entry.messages_per_second_max, Instant::now()),
+    }));
+    Ok(Box::new(move || Box::new(source.clone())))
+}
+
+#[derive(Clone)]
+struct KafkaSource(Arc<Settings>);
+
+struct Settings {
+    name: String,
+    publisher: String,
+    group: Option<String>,
+    subscription: Arc<Subscription>,
+    shape: Shape,
+    when: When,
+    retain: bool,
+    age_max: Option<Duration>,
+    batch_max: usize,
+    pace: Pace,
+}
+
+/// The fetched records of a partition that are not published yet.
+#[derive(Default)]
+struct Waiting {
+    records: VecDeque<OwnedMessage>,
+    /// The time of the next attempt, if the first record has failed.
+    retry_at: Option<Instant>,
+    backoff: Backoff,
+}
+
+/// For a record, the number of its messages, or the reason why it can never be published.
+type Converted = Result<usize, String>;
+
+impl Target for KafkaSource {
+    fn batch_max(&self) -> usize {
+        self.0.batch_max
+    }
+
+    fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>> {
+        let failure = Failure::new(
+            Kind::Blocked,
+            "this integration consumes from Kafka, and sends nothing there",
+        );
+        std::future::ready(vec![failure.into(); batch.len()]).boxed()
+    }
+
+    fn preview(&self, message: &Message) -> Result<String, String> {
+        self.0.shape.preview(message)
+    }
+
+    fn serve<'a>(&'a self, context: &'a Context) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut backoff = Backoff::default();
+            while context.stream.is_some() && !context.closing.is_cancelled() {
+                if let Err(failure) = self.0.consume(context).await {
+                    context.health.fail(Source::Connection, &failure);
+                    context
+                        .closing
+                        .run_until_cancelled(sleep(backoff.next_delay()))
+                        .await;
+                }
+            }
+        })
+    }
+}
+
+impl Settings {
+    /// Runs one consumer until the run closes, or the consumer has to be replaced.
+    async fn consume(&self, context: &Context) -> Result<(), Arc<Failure>> {
+        let cluster = short_hash(context.operator.cluster().cluster_id().as_bytes()) as u32;
+        let own_group = format!("flotilla-{cluster:08x}-{}", self.name);
+        let (consumer, closed) =
+            Consumer::join(&self.subscription, self.group.as_ref().unwrap_or(&own_group))
+                .map_err(|error| Arc::new(Failure::new(Kind::Blocked, error)))?;
+        let consumer = Arc::new(consumer);
+        let overdue = context.closing.cancelled().then(|()| sleep(CLOSE_TIMEOUT));
+        let result = tokio::select! {
+            result = self.publish_all(context, &consumer) => result,
+            () = watch_servers(&context.health, &consumer) => Ok(()),
+            () = overdue => Ok(()),
+        };
+        drop(consumer);
+        // Without the last commit, the next consumer repeats some records.
+        let _ = timeout(CLOSE_TIMEOUT, closed).await;
+        result
+    }
+
+    async fn publish_all(&self, context: &Context, consumer: &Arc<Consumer>) -> Result<(), Arc<Failure>> {
+        let mut waiting: BTreeMap<Partition, Waiting> = BTreeMap::new();
+        while !context.closing.is_cancelled() {
+            let polled = self.poll(consumer, &waiting).await?;
+            if let Some(code) = polled.refusal {
+                let failure = Failure::new(Kind::Blocked, format!("cannot fetch records: {code}"));
+                context.health.fail(Source::Subscriptions, &Arc::new(failure));
+            } else if polled.has_rebalanced || !polled.records.is_empty() {
+                context.health.pass(Source::Subscriptions);
+            }
+            if polled.has_rebalanced {
+                waiting.clear();
+            }
+            let due = self.pace.reserve(polled.records.len(), Instant::now());
+            for record in polled.records {
+                let partition = (record.topic().to_owned(), record.partition());
+                waiting.entry(partition).or_default().records.push_back(record);
+            }
+            if due > Instant::now() {
+                sleep_until(due).await;
+            }
+            while self.publish_round(context, consumer, &mut waiting).await {}
+            if waiting.is_empty() {
+                context.health.pass(Source::Inbound);
+            }
+        }
+        Ok(())
+    }
+
+    async fn poll(
+        &self,
+        consumer: &Arc<Consumer>,
+        waiting: &BTreeMap<Partition, Waiting>,
+    ) -> Result<Polled, Arc<Failure>> {
+        if let Some(failure) = consumer.end() {
+            return Err(failure);
+        }
+        let consumer = Arc::clone(consumer);
+        let paused = waiting.keys().cloned().collect();
+        let count_max = self.batch_max.min(self.pace.batch_max());
+        let unavailable = |reason: String| Arc::new(Failure::new(Kind::Unavailable, reason));
+        let polled = spawn_blocking(move || consumer.poll(paused, count_max)).await;
+        polled
+            .map_err(|error| unavailable(error.to_string()))?
+            .map_err(|error| unavailable(error.to_string()))
+    }
+
+    /// Publishes the records that are due. A failed one is repeated alone. True: some are done.
+    async fn publish_round(
+        &self,
+        context: &Context,
+        consumer: &Consumer,
+        waiting: &mut BTreeMap<Partition, Waiting>,
+    ) -> bool {
+        let now_ms = context.operator.date().unix_ms();
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        let mut tried = Vec::new();
+        for (partition, own) in waiting.iter_mut() {
+            let count = match own.retry_at {
+                Some(at) => usize::from(at <= Instant::now()),
+                None => own.records.len(),
+            };
+            let mut converted = Vec::new();
+            for record in own.records.iter().take(count) {
+                if messages.len() >= MESSAGES_MAX || bytes >= ROWS_BYTES_MAX {
+                    break;
+                }
+                converted.push(self.messages_of(record, now_ms).map(|new| {
+                    let count = new.len();
+                    bytes += new.iter().map(|new| new.payload.len()).sum::<usize>();
+                    messages.extend(new);
+                    count
+                }));
+            }
+            tried.push((partition, own, converted));
+        }
+        let results = context.operator.publish_consumed(&self.publisher, messages).await;
+        let mut results = &results[..];
+        let mut has_finished = false;
+        for (partition, own, converted) in tried {
+            let (own_results, rest) = results.split_at(converted.iter().flatten().sum());
+            results = rest;
+            if let Some(offset) = own.settle(&context.health, converted, own_results) {
+                consumer.finish(partition, offset);
+                context.health.progress();
+                has_finished = true;
+            }
+        }
+        waiting.retain(|_, own| !own.records.is_empty());
+        has_finished
+    }
+
+    /// The messages for a record. The error says why it can never be published.
+    fn messages_of(&self, record: &OwnedMessage, now_ms: u64) -> Result<Vec<NewMessage>, String> {
+        let message = message_of(record, self.retain, now_ms)?;
+        // Another integration has written one of this one's messages back to Kafka.
+        let is_echo = message.publication.publisher == self.publisher;
+        if is_echo || !self.when.holds(&message, true) {
+            return Ok(Vec::new());
+        }
+        let age = Duration::from_millis(now_ms.saturating_sub(message.time_ms()));
+        if !self.retain && self.age_max.is_some_and(|age_max| age > age_max) {
+            return Err("it is older than `age_max`".to_owned());
+        }
+        self.shape.messages(&message, false, now_ms)
+    }
+}
+
+impl Waiting {
+    /// Removes the records before the first failed one, and returns the offset of the last of them.
+    fn settle(
+        &mut self,
+        health: &Health,
+        converted: Vec<Converted>,
+        mut results: &[Published],
+    ) -> Option<i64> {
+        let mut finished = None;
+        for converted in converted {
+            let record = self.records.front()?;
+            let place = || {
+                format!(
+                    "{}, partition {}, offset {}",
+                    record.topic(),
+                    record.partition(),
+                    record.offset()
+                )
+            };
+            let (own, rest) = results.split_at(*converted.as_ref().unwrap_or(&0));
+            results = rest;
+            let mut refusal = converted.err();
+            for result in own {
+                match result {
+                    Published::Done(_) => {}
+                    Published::Refused(reason) => refusal = Some(reason.clone()),
+                    Published::Failed(reason) => {
+                        let text = format!("cannot publish a record yet: {reason} ({})", place());
+                        health.fail(Source::Inbound, &Arc::new(Failure::new(Kind::Unavailable, text)));
+                        self.retry_at = Some(Instant::now() + self.backoff.next_delay());
+                        return finished;
+                    }
+                }
+            }
+            match refusal {
+                Some(reason) => {
+                    health.counters.refused.increment(1);
+                    let details = Failure::new(Kind::Permanent, format!("{}: {reason}", place()));
+                    health.note("skipped a record", &details.text);
+                }
+                None if own.is_empty() => health.counters.filtered.increment(1),
+                None => health.counters.received.increment(1),
+            }
+            finished = self.records.pop_front().map(|record| record.offset());
+            self.retry_at = None;
+        }
+        finished
+    }
+}
+
+/// Keeps the state of the connection true: asks the servers at the start, and after each error.
+/// Never returns.
+async fn watch_servers(health: &Health, consumer: &Arc<Consumer>) {
+    let mut backoff = Backoff::default();
+    loop {
+        let asking = Arc::clone(consumer);
+        let answer = spawn_blocking(move || asking.check()).await;
+        match answer.unwrap_or_else(|error| Err(Failure::new(Kind::Unavailable, error))) {
+            Ok(()) => {
+                health.pass(Source::Connection);
+                consumer.observer.forget_error();
+                backoff = Backoff::default();
+                sleep(CHECK_PAUSE).await;
+                consumer.observer.next_error().await;
+            }
+            Err(failure) => {
+                health.fail(Source::Connection, &Arc::new(failure));
+                sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Integrations that publish messages again in their cluster.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use harness::{Client, ConnectOptions, Message};
+use tokio::task::block_in_place;
+
+use crate::common::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn elements_become_messages_with_their_own_topics_qos_and_flag() -> Result<()> {
+    let node = node_with(
+        "kind = 'republish'\nfrom = ['gateways/+']\nwhen = ['${payload.test} != true']\n\
+         each = '${payload.meters}'\ntopic = 'meters/${item.id}'\nbody = '${item.kw}'\nqos = 2\nretain = true",
+    )?;
+    let mut reader = connect(node.mqtt_addr(), "reader").await?;
+    reader.subscribe("meters/#", 2).await?;
+    let messages = [
+        r#"{"test": true, "meters": [{"id": "x", "kw": 0}]}"#,
+        "not JSON",
+        r#"{"meters": [{"id": "a", "kw": 1}, {"id": "b/#", "kw": 2}]}"#,
+    ];
+    let messages = messages.map(|text| {
+        Message::new("gateways/7", text)
+            .user_property("unit", "kW")
+            .expiry(600)
+    });
+    publish(node.mqtt_addr(), "gateway", messages).await?;
+    let first = reader.expect_publish().await?;
+    let properties = first.publication.properties();
+    assert_eq!(
+        (first.publication.topic().as_str(), first.qos as u8),
+        ("meters/a", 2)
+    );
+    assert_eq!(properties.user_properties, [("unit".into(), "kW".into())]);
+    ensure!(
+        first
+            .publication
+            .message_expiry_interval()
+            .is_some_and(|left| left <= 600)
+    );
+    let answers = wait_drained(node.admin_addr()).await?;
+    ensure!(
+        answers.len() == 1 && answers[0].contains("not JSON"),
+        "{answers:?}"
+    );
+    let mut late = connect(node.mqtt_addr(), "late").await?;
+    late.subscribe("meters/b%2F%23", 1).await?;
+    assert_eq!(
+        next_message(&mut late).await?,
+        ("meters/b%2F%23".into(), "2".into(), true)
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_that_feed_each_other_or_read_receipts_make_no_loop() -> Result<()> {
+    let node = node(
+        "[mqtt]\nreceipts = ['t/#']\n\
+         [integrations.out]\nkind = 'republish'\nfrom = ['t/#']\ntopic = '${topic}/a'\n\
+         [integrations.second]\nkind = 'republish'\nfrom = ['t/#']\ntopic = '${topic}/b'\n\
+         [integrations.third]\nkind = 'republish'\nfrom = ['$SYS/receipts/delivered/#']\ntopic = '${payload.topic}'\n\
+         body = 'receipt'",
+    )?;
+    let mut reader = resume(&node, "reader").await?;
+    reader.subscribe("t/#", 1).await?;
+    // A loop of the first message would show up among the copies of the second.
+    for topic in ["t/1", "t/2"] {
+        publish(node.mqtt_addr(), "device", [Message::new(topic, "x")]).await?;
+        let mut got = BTreeSet::new();
+        for _ in 0..4 {
+            let (topic, payload, _) = next_message(&mut reader).await?;
+            got.insert(format!("{topic} {payload}"));
+        }
+        let expected = [" x", "/a x", "/b x", " receipt"].map(|rest| format!("{topic}{rest}"));
+        assert_eq!(got, BTreeSet::from(expected));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_payload_cannot_leave_its_tenant() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    let entry = "[integrations.out]\nkind = 'republish'\nfrom = ['+/in']\ntopic = '${payload}'";
+    let node = node_with_tenants(files.path(), "allow all # tenant=*\n", entry)?;
+    let mut acme = log_in(&node, "acme.app", "app").await?;
+    acme.subscribe("out", 1).await?;
+    for topic in [
+        "beta/out",
+        "$SYS/broker/connection/x/state",
+        "$tenant/beta/$x",
+        "acme/out",
+    ] {
+        acme.publish(Message::new("in", topic).qos(1)).await?;
+    }
+    assert_eq!(next_message(&mut acme).await?.1, "acme/out");
+    assert_eq!(wait_drained(node.admin_addr()).await?.len(), 3);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_message_arrives_in_order_although_the_running_node_dies() -> Result<()> {
+    const COUNT: usize = 300;
+    let entry =
+        "[integrations.out]\nkind = 'republish'\nfrom = ['in']\ntopic = 'out'\nmessages_per_second_max = 100";
+    let mut cluster = cluster(3, entry)?;
+    let runner = runner_of(&cluster).await?;
+    let other = cluster.mqtt_addr((runner + 1) % 3);
+    let mut reader = Client::connect(other, ConnectOptions::v5("reader").persistent()).await?;
+    reader.subscribe("out", 1).await?;
+    reader.disconnect().await?;
+    let mut device = connect(other, "device").await?;
+    device
+        .publish_pipelined(numbered("in", COUNT).map(|message| message.qos(1)))
+        .await?;
+    block_in_place(|| cluster.kill9(runner));
+    ensure!(
+        wait_drained(cluster.admin_addr((runner + 1) % 3))
+            .await?
+            .is_empty()
+    );
+    let mut reader = Client::connect(other, ConnectOptions::v5("reader").persistent()).await?;
+    expect_numbers(&mut reader, COUNT).await
+}
