@@ -357,6 +357,19 @@ fn timers() -> impl Strategy<Value = Command> {
     prop_oneof![4 => set, 1 => cancel]
 }
 
+/// Cancels the messages of a range of log entries, whichever of them a client's queue has.
+fn cancel_deliveries() -> impl Strategy<Value = Command> {
+    (client(), 0..60u64, 1..30u64).prop_map(|(client, first, count)| {
+        let messages =
+            (first..first + count).map(|index| cluster_proto::MessageReference { index, command: 0 });
+        let queue = cluster_proto::QueuedCopies {
+            client,
+            messages: messages.collect(),
+        };
+        Command::CancelDeliveries(cluster_proto::CancelDeliveries { queues: vec![queue] })
+    })
+}
+
 fn numbers() -> impl Strategy<Value = u64> {
     prop_oneof![9 => 0..12u64, 1 => any::<u64>()]
 }
@@ -429,6 +442,7 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(filters, version)| Command::Announce(Announce { filters, version })),
         5 => restore(),
         4 => timers(),
+        2 => cancel_deliveries(),
         8 => retained_copies(),
         1 => prop::collection::vec(filter(), 0..3)
             .prop_map(|filters| Command::Unannounce(Unannounce { filters })),

@@ -84,7 +84,8 @@ pub struct Features {
     pub streams: bool,
     /// Groups without workers exceed their own limit and the disk budget.
     pub limits: bool,
-    /// An integration exports messages to a target with outages. Presence events are on.
+    /// Integrations republish messages, and export them to a target with outages. Presence events
+    /// are on.
     pub export: bool,
     /// A device mixes QoS 0 with QoS 1 and wills, for a slow subscriber.
     pub order: bool,
@@ -92,7 +93,7 @@ pub struct Features {
     pub mistake: bool,
     /// Route patterns are found, so that the routes of the other features become keyed.
     pub patterns: bool,
-    /// Commands have receipts, and timers are set, replaced and cancelled.
+    /// Commands have receipts and are cancelled, and timers are set, replaced and cancelled.
     pub commands: bool,
     /// Long queues wait for a device on a slow line, and for one with little memory.
     pub slow_devices: bool,

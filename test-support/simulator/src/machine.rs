@@ -271,9 +271,9 @@ impl Machine {
         let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), MQTT_PORT)).await?;
         let slow_listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), slow_line::PORT)).await?;
         let integrations = Integrations::new(broker.operator());
-        integrations.configure(Vec::from_iter(
-            self.options.features.export.then(|| self.warehouse.definition()),
-        ));
+        if self.options.features.export {
+            integrations.configure(self.warehouse.definitions());
+        }
         let mut restart = pin!(broker.cluster().restart_requested());
         loop {
             self.ready.store(broker.is_ready(), Ordering::Relaxed);

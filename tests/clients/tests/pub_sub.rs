@@ -143,11 +143,31 @@ fn time_limit_and_takeover_end_a_subscriber() -> Result<()> {
 }
 
 #[test]
+fn a_snapshot_prints_the_retained_and_queued_messages_and_ends() -> Result<()> {
+    let (_broker, host) = started("")?;
+    assert_eq!(Client::run(&format!("sub {host} -t # --snapshot"))?, "");
+    Client::run(&format!("pub {host} -t state -m on -r -q 1"))?;
+    assert_eq!(
+        Client::run(&format!("sub {host} -t # -v --snapshot"))?,
+        "state on\n"
+    );
+    let session = format!("sub {host} -c -i reader -x 600 -q 1 -t jobs --snapshot");
+    assert_eq!(Client::run(&session)?, "");
+    Client::run(&format!("pub {host} -t jobs -m x -q 1 --repeat 500"))?;
+    assert_eq!(Client::run(&session)?, "x\n".repeat(500));
+    assert_eq!(Client::run(&session)?, "");
+    Ok(())
+}
+
+#[test]
 fn refusals_fail_with_their_cause() -> Result<()> {
     let files = TempDir::new()?;
     let folder = files.path().display();
     passwd(&files.path().join("users"), "anna", "correct-horse", &[])?;
-    fs::write(files.path().join("rules"), "allow all a\n")?;
+    fs::write(
+        files.path().join("rules"),
+        "allow all a\nallow subscribe readable\n",
+    )?;
     fs::write(files.path().join("password"), "\u{feff}correct-horse\r\n")?;
     fs::write(files.path().join("large"), vec![0; 17 << 20])?;
     let (_broker, host) = started(&format!(
@@ -167,6 +187,12 @@ fn refusals_fail_with_their_cause() -> Result<()> {
         ),
         (format!("pub {login} -t b -n -q 2 --repeat 3"), 5, "0 of 3"),
         (format!("sub {login} -t a -t b"), 5, "subscription to \"b\""),
+        (format!("sub {login} -t a --snapshot"), 5, "--marker"),
+        (
+            format!("sub {login} -t a --snapshot --marker readable"),
+            5,
+            "the marker of --snapshot",
+        ),
         (format!("pub {login} -t a -f {folder}/large"), 1, "the limit is"),
         (
             format!("pub {login} -t a -f {folder}/large -V 311"),

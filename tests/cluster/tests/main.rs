@@ -11,6 +11,7 @@ mod killed;
 mod leave;
 mod leaving;
 mod many_users;
+mod markers;
 mod metrics;
 mod moved;
 mod order;

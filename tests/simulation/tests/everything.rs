@@ -284,6 +284,21 @@ fn a_second_outcome_is_caught() {
 }
 
 #[test]
+fn cancelling_a_command_that_was_sent_is_caught() {
+    catches("has got the cancelled command", commands, &[], |options| {
+        options.faults.forgets_sent = true
+    });
+}
+
+#[test]
+fn a_loop_of_republished_messages_is_caught() {
+    catches("republished in a loop", plain, &[], |options| {
+        options.features.export = true;
+        options.faults.republishes_again = true;
+    });
+}
+
+#[test]
 fn a_timer_that_fires_twice_is_caught() {
     catches("has fired twice", commands, &[], |options| {
         options.faults.repeats_timers = true
@@ -395,6 +410,14 @@ fn skipping_a_missing_body_is_caught() {
 fn forgetting_the_rest_of_the_retained_messages_is_caught() {
     catches("the rollout lacks", plain, &[], |options| {
         (options.features.rollout, options.faults.forgets_retained) = (true, true)
+    });
+}
+
+#[test]
+fn a_marker_that_overtakes_retained_messages_is_caught() {
+    catches("at its marker", plain, &[], |options| {
+        options.features.rollout = true;
+        options.faults.overtakes_retained = true;
     });
 }
 

@@ -1,5 +1,6 @@
 //! An application sends commands with receipts to a device that comes and goes, and sets timers.
-//! The broker subscribes for the device, and names the sender of each message.
+//! The broker subscribes for the device, and names the sender of each message. An operator cancels
+//! some of the commands.
 
 mod ledger;
 
@@ -8,6 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use broker::config::Mqtt;
+use cluster::Cluster;
+use cluster::proto::{Cancellation, CommandQuery};
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::{Acknowledgement, Packet, QoS, ReasonCode};
 use parking_lot::Mutex;
@@ -22,6 +25,11 @@ const DEVICE_PACKET_BYTES_MAX: u32 = 500;
 /// The times for which the device is connected, and away. Some commands expire meanwhile.
 const STAY: Duration = Duration::from_secs(2);
 const ABSENCE: Duration = Duration::from_millis(1500);
+/// The device leaves the commands of this last part of its stay unacknowledged.
+const FAREWELL: Duration = Duration::from_millis(300);
+const CANCEL_INTERVAL: Duration = Duration::from_millis(800);
+/// The part of the queue from which the operator picks a command.
+const QUEUE_VIEW_MAX: usize = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const SETTLED_TIMEOUT: Duration = Duration::from_secs(60);
 /// These many rounds have every kind of command and timer.
@@ -75,6 +83,7 @@ impl Commands {
         receivers.spawn(clients.clone().come_and_go());
         let mut sender = JoinSet::new();
         sender.spawn(clients.clone().keep_sending());
+        sender.spawn(clients.clone().keep_cancelling());
         Ok(Self {
             ledger: clients.ledger,
             sender,
@@ -87,6 +96,10 @@ impl Commands {
         ledger.lock().check_safety()?;
         wait_until("commands and timers are accepted", SETTLED_TIMEOUT, || {
             ledger.lock().rounds >= ROUNDS_MIN
+        })
+        .await?;
+        wait_until("a command is cancelled", SETTLED_TIMEOUT, || {
+            ledger.lock().has_cancelled()
         })
         .await?;
         self.sender.shutdown().await;
@@ -169,6 +182,21 @@ impl CommandClients {
         Ok(())
     }
 
+    /// Cancels the oldest queued command, which the device may have got, and the newest.
+    async fn keep_cancelling(self) {
+        for is_oldest in [true, false].into_iter().cycle() {
+            if is_oldest {
+                sleep(CANCEL_INTERVAL).await;
+            }
+            let topic = self.topic();
+            let cancelling = move |cluster| cancel(cluster, topic, is_oldest);
+            // Without an answer, nothing is promised.
+            if let Ok(Some(id)) = self.world.command(self.world.any_node(), cancelling).await {
+                self.ledger.lock().promise_cancellation(id);
+            }
+        }
+    }
+
     async fn come_and_go(self) {
         loop {
             // The device returns, however its connection has ended.
@@ -198,6 +226,9 @@ impl CommandClients {
             if is_current && self.ledger.lock().device_got(&command) == Some(CommandKind::Refused) {
                 reason = ReasonCode::PayloadFormatInvalid;
             }
+            if Instant::now() + FAREWELL > end {
+                continue;
+            }
             let answer = Acknowledgement::new(command.packet_id.context("a command has QoS 0")?, reason);
             if command.qos == QoS::ExactlyOnce {
                 client.send(&Packet::PubRec(answer)).await?;
@@ -222,6 +253,28 @@ impl CommandClients {
             client.acknowledge(&message).await?;
         }
     }
+}
+
+/// Cancels the oldest or newest command of a topic. Returns its id if that succeeds.
+async fn cancel(cluster: Cluster, topic: String, is_oldest: bool) -> Option<String> {
+    let queue = cluster.ops().session(DEVICE, QUEUE_VIEW_MAX).await.ok()??.queue;
+    let mut commands = queue
+        .into_iter()
+        .filter(|queued| queued.topic.as_ref() == Some(&topic));
+    let command = if is_oldest {
+        commands.next()
+    } else {
+        commands.next_back()
+    };
+    let query = CommandQuery {
+        id: command?.receipt_id?,
+        ..CommandQuery::default()
+    };
+    let result = Mutex::new(Cancellation::NotQueued);
+    let report = |_: &str, cancellation| *result.lock() = cancellation;
+    // A shard that does not answer reports nothing.
+    let _ = cluster.ops().cancel_command(&query, &report).await;
+    (result.into_inner() == Cancellation::Cancelled).then_some(query.id)
 }
 
 /// Publishes a message with its number, and with a wrong sender that the broker has to replace.

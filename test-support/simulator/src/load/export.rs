@@ -1,12 +1,13 @@
 //! An integration that every node has. Its target is away now and then, rejects some messages, and
 //! fails others for ever. It gets every other acknowledged message, in each publisher's order.
+//! Some messages reach it through a second integration, which republishes them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use broker::config::Integration;
+use anyhow::{Context, Result, bail, ensure};
+use broker::config::{Integration, IntegrationKind};
 use cluster::proto::DeclareStream;
 use futures_util::future::BoxFuture;
 use integrations::{Definition, Failure, Kind, Message, Outcome, Target};
@@ -22,6 +23,8 @@ use super::{balanced_run, streams};
 use crate::World;
 
 const NAME: &str = "warehouse";
+/// The integration that republishes, and the first level of the topics that devices send to it.
+const RELAY: &str = "relay";
 const SETTLED_TIMEOUT: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(200);
 const LATENCY: Duration = Duration::from_millis(20);
@@ -48,7 +51,21 @@ pub(crate) struct Warehouse {
 struct Connection(Arc<Warehouse>);
 
 impl Warehouse {
-    pub(crate) fn definition(self: &Arc<Self>) -> Definition {
+    pub(crate) fn definitions(self: &Arc<Self>) -> Vec<Definition> {
+        // Its own messages match its second filter.
+        let relay = Integration {
+            kind: Some(IntegrationKind::Republish),
+            from: vec![format!("{RELAY}/#"), format!("{NAME}/+/from-{RELAY}")],
+            topic: Some(format!("{NAME}/${{topic[1]}}/from-${{topic[0]}}")),
+            partitions: 1,
+            ..Integration::default()
+        };
+        let mut definitions = Definition::read_all(&[(RELAY.to_owned(), relay)].into()).expect("it is valid");
+        definitions.push(self.definition());
+        definitions
+    }
+
+    fn definition(self: &Arc<Self>) -> Definition {
         let entry = Integration {
             from: vec![format!("{NAME}/#")],
             partitions: 1,
@@ -131,6 +148,8 @@ pub(super) struct Export {
     run: Run,
     /// The start of this load's topics.
     prefix: String,
+    /// The topic of the messages that are republished.
+    relayed: String,
     stop: watch::Sender<bool>,
     publishers: JoinSet<()>,
     _growing: JoinSet<()>,
@@ -139,9 +158,10 @@ pub(super) struct Export {
 impl Export {
     pub(super) async fn start(world: &Arc<World>, name: u64) -> Result<Self> {
         let has_stream = |node| {
-            world
-                .cluster(node)
-                .is_some_and(|cluster| cluster.streams().has_integrations())
+            world.cluster(node).is_some_and(|cluster| {
+                let is_declared = |name| cluster.streams().find(&format!("$integration/{name}")).is_some();
+                is_declared(NAME) && is_declared(RELAY)
+            })
         };
         let declared = async {
             while !world.installed().into_iter().all(has_stream) {
@@ -158,6 +178,13 @@ impl Export {
             run.history().subscribed(NAME, &topic, Promise::AtLeastOnce);
             publishers.spawn(Publisher::new(run.clone(), V5, &topic, qos).run());
         }
+        let relayed = format!("{RELAY}/{name}");
+        let slower = Run {
+            pause: run.pause * 3,
+            ..run.clone()
+        };
+        run.history().subscribed(NAME, &relayed, Promise::AtLeastOnce);
+        publishers.spawn(Publisher::new(slower, V5, &relayed, 1).run());
         let seldom = Run {
             pause: run.pause * 10,
             ..run.clone()
@@ -174,6 +201,7 @@ impl Export {
             world: world.clone(),
             run,
             prefix,
+            relayed,
             stop,
             publishers,
         })
@@ -188,7 +216,7 @@ impl Export {
             .await
             .context("some messages for the integration were never acknowledged")?;
         let deadline = Instant::now() + SETTLED_TIMEOUT;
-        while self.take_rows() > 0 && Instant::now() < deadline {
+        while self.take_rows()? > 0 && Instant::now() < deadline {
             sleep(LOOK).await;
         }
         let mut broken = self.run.history().judge();
@@ -203,7 +231,7 @@ impl Export {
     }
 
     /// Moves the target's rows into the history. Returns the number of missing messages.
-    fn take_rows(&self) -> usize {
+    fn take_rows(&self) -> Result<usize> {
         let (rows, mut history) = (
             std::mem::take(&mut *self.world.warehouse.rows.lock()),
             self.run.history(),
@@ -212,8 +240,13 @@ impl Export {
             .into_iter()
             .filter(|(topic, _)| topic.starts_with(&self.prefix))
         {
-            history.received(NAME, &topic, number, true);
+            let original = match topic[self.prefix.len()..].strip_prefix("from-") {
+                None => &topic,
+                Some(RELAY) => &self.relayed,
+                Some(_) => bail!("message {number} was republished in a loop"),
+            };
+            history.received(NAME, original, number, true);
         }
-        history.missing()
+        Ok(history.missing())
     }
 }

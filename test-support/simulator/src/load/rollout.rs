@@ -1,11 +1,13 @@
 //! Retained configuration of more than one page. A persistent device subscribes at the start of a
-//! load and leaves at once. At the end it gets all of it, and so does a new device.
+//! load and leaves at once. At the end it gets all of it before its own marker, and so does a new
+//! device.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, Message};
+use mqtt_codec::Packet;
 
 use crate::dial::at_last;
 use crate::{World, connect, connect_at_last};
@@ -48,14 +50,18 @@ impl Rollout {
     pub(super) async fn judge(self) -> Result<()> {
         let options = ConnectOptions::v5(&self.root);
         let mut resumed = connect_at_last(self.world.any_node(), options.clone().persistent()).await?;
-        expect_all(&mut resumed).await.context("the resumed device")?;
+        expect_all(&mut resumed, &self.root, 1)
+            .await
+            .context("the resumed device")?;
         let node = self.world.any_node();
         let mut new = at_last(async || {
             let (mut new, _) = connect(node, options.clone()).await?;
             subscribe(&mut new, &self.root).await.map(|()| new)
         })
         .await?;
-        expect_all(&mut new).await.context("the new device")
+        expect_all(&mut new, &self.root, 0)
+            .await
+            .context("the new device")
     }
 }
 
@@ -65,11 +71,22 @@ async fn subscribe(device: &mut Client, root: &str) -> Result<()> {
     Ok(())
 }
 
-async fn expect_all(device: &mut Client) -> Result<()> {
+async fn expect_all(device: &mut Client, root: &str, marker_qos: u8) -> Result<()> {
+    let marker = format!("{root}/marker");
+    device
+        .send_publish(Message::new(&marker, "").qos(marker_qos))
+        .await?;
     let mut missing: BTreeSet<usize> = (0..TOPICS).collect();
-    while !missing.is_empty() {
+    loop {
         let lacks = || format!("the rollout lacks {} retained messages", missing.len());
-        let publish = device.receive().await.with_context(lacks)?;
+        let Packet::Publish(publish) = device.receive_packet().await.with_context(lacks)? else {
+            continue;
+        };
+        device.acknowledge(&publish).await?;
+        if publish.publication.topic().as_str() == marker {
+            ensure!(missing.is_empty(), "{} at its marker", lacks());
+            return Ok(());
+        }
         let topic = publish.publication.topic().as_str();
         let number = topic.rsplit('/').next().unwrap_or_default().parse()?;
         ensure!(missing.remove(&number), "{topic} came twice");
@@ -78,5 +95,4 @@ async fn expect_all(device: &mut Client) -> Result<()> {
             "{topic} is wrong"
         );
     }
-    Ok(())
 }

@@ -65,6 +65,32 @@ async fn queued_messages_have_topic_and_size_and_default_settings_are_hidden() -
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_queued_command_is_cancelled_with_its_button() -> Result<()> {
+    let browser = browser().await?;
+    let broker = Broker::with_config("[mqtt]\nreceipts = ['commands/#']\n")?;
+    let options = ConnectOptions::v5("door").persistent();
+    let mut door = Client::connect(broker.mqtt_addr(), options.clone()).await?;
+    door.subscribe("commands/#", 1).await?;
+    door.disconnect().await?;
+    let mut page = open(&browser, broker.admin_addr(), "clients/door").await?;
+    page.expect("offline").await?;
+    for topic in ["commands/open", "commands/close"] {
+        harness::ctl(broker.admin_addr(), &format!("publish {topic} now --qos 1"), "")?;
+    }
+    page.expect("commands/close").await?;
+    page.click("Cancel the command to commands/open").await?;
+    page.submit("Discard the command").await?;
+    page.expect("Cancelled").await?;
+    let mut door = Client::connect(broker.mqtt_addr(), options).await?;
+    assert_eq!(
+        door.receive().await?.publication.topic().as_str(),
+        "commands/close"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
 async fn a_drain_can_be_undone_and_stays_in_the_history_after_a_crash() -> Result<()> {
     let (browser, mut broker) = (browser().await?, Broker::start(BrokerOptions::alone())?);
     let mut page = open(&browser, broker.admin_addr(), "node").await?;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cluster::{Queued, name_hash};
+use cluster::{Queued, fault, name_hash};
 use foldhash::HashSet;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -206,7 +206,9 @@ impl Delivering {
             && !self
                 .memory
                 .has_room(own.live_bytes, QoS::AtMostOnce, caused_shortage);
-        if lacks_memory || own.is_full(client) {
+        let mut gives_up = lacks_memory || own.is_full(client);
+        fault!(client.node.cluster.faults(), overtakes_retained => gives_up = true);
+        if gives_up {
             // Out of order is better than lost.
             client.node.metrics.overtaking(Overtaking::TooManyOwn);
             self.release_own(client, OwnTurn::AtOnce);

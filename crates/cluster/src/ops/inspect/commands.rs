@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use super::super::Ops;
 use super::ShardUnavailable;
 use crate::base::simulation_env;
-use crate::shard::{READ_TIMEOUT, Slot};
+use crate::shard::{READ_TIMEOUT, Slot, command};
 
 /// Most queues in one log entry.
 const QUEUES_MAX: usize = 1000;
@@ -60,7 +60,7 @@ impl Ops {
     }
 
     async fn cancel_copies(&self, shard: ShardId, queues: Vec<QueuedCopies>) -> Option<Vec<Cancellation>> {
-        let command = crate::command(Command::CancelDeliveries(CancelDeliveries { queues }));
+        let command = command(Command::CancelDeliveries(CancelDeliveries { queues }));
         match self.shards.request(shard, command).await.ok()?.response? {
             Response::Cancellations(answer) => Some(answer.results().collect()),
             _ => None,

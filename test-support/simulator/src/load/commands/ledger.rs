@@ -1,4 +1,5 @@
 //! The promises about commands and timers. Each command has exactly one outcome, which is true.
+//! The device never gets a cancelled one.
 //! Each timer fires once and never early, unless it was cancelled or replaced in time.
 
 use std::collections::BTreeSet;
@@ -50,6 +51,10 @@ pub(super) struct Ledger {
     /// The rounds in which all messages were acknowledged.
     pub(super) rounds: u64,
     commands: Vec<SentCommand>,
+    /// The ids for which the operator has got the answer "cancelled".
+    cancelled: BTreeSet<String>,
+    /// The ids with the outcome `cancelled`.
+    reported_cancelled: BTreeSet<String>,
     timers: Vec<SentTimer>,
     /// The watcher's packet ids. A redelivery keeps its id, and a second message has a new one:
     /// no run is long enough to use all ids.
@@ -65,6 +70,14 @@ impl Ledger {
 
     pub(super) fn promise_command(&mut self, number: usize) {
         self.commands[number].is_promised = true;
+    }
+
+    pub(super) fn promise_cancellation(&mut self, id: String) {
+        self.cancelled.insert(id);
+    }
+
+    pub(super) fn has_cancelled(&self) -> bool {
+        !self.cancelled.is_empty()
     }
 
     pub(super) fn new_timer(&mut self) -> usize {
@@ -110,6 +123,10 @@ impl Ledger {
 
     /// Fails with the first thing that must not have happened.
     pub(super) fn check_safety(&mut self) -> Result<()> {
+        for id in self.commands.iter().filter_map(|sent| sent.received_id.as_ref()) {
+            let is_cancelled = self.cancelled.contains(id) || self.reported_cancelled.contains(id);
+            ensure!(!is_cancelled, "the device has got the cancelled command {id}");
+        }
         self.broken.take().map_or(Ok(()), Err)
     }
 
@@ -119,6 +136,9 @@ impl Ledger {
             |sent: &SentCommand| (sent.is_promised || sent.received_id.is_some()) && !sent.has_outcome;
         if let Some(number) = self.commands.iter().position(is_open) {
             return Some(format!("command {number} has no outcome"));
+        }
+        if let Some(id) = self.cancelled.difference(&self.reported_cancelled).next() {
+            return Some(format!("the cancelled command {id} lacks its receipt"));
         }
         let number = self
             .timers
@@ -173,6 +193,10 @@ impl Ledger {
             (Some("dropped"), Some("refused")) => is_received && kind == CommandKind::Refused,
             (Some("dropped"), Some("too_large")) => kind == CommandKind::TooLarge,
             (Some("dropped"), Some("expired")) => kind == CommandKind::Expiring,
+            (Some("dropped"), Some("cancelled")) => {
+                let id = receipt["id"].as_str().context("a receipt has no id")?;
+                self.reported_cancelled.insert(id.to_owned())
+            }
             _ => false,
         };
         command.has_outcome = true;
