@@ -25,6 +25,7 @@ fn main() {
         "postgresql",
         "ruff",
         "strace",
+        "stunnel",
         "tsc",
     ]);
 }

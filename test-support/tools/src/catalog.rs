@@ -73,6 +73,7 @@ pub const TOOLS: &[Tool] = &[
     debian("qemu-aarch64", "qemu-user"),
     debian("qemu-system-x86_64", "qemu-system-x86"),
     debian("strace", "strace"),
+    debian("stunnel", "stunnel4"),
     debian("systemd-analyze", "systemd"),
     debian("victoria-metrics", "victoria-metrics"),
     tool("aarch64-libc", "/usr/aarch64-linux-gnu/lib/libc.so.6", Source::Debian("libc6-arm64-cross")),

@@ -140,9 +140,19 @@ fn integrations_bridges_and_webhooks_run() -> Result<()> {
         "docs/guides/integrations.md",
         "docs/guides/bridges.md",
         "docs/guides/webhooks.md",
+        "docs/guides/republish.md",
     ]
     .into_iter()
     .try_for_each(run)
+}
+
+#[test]
+#[cfg_attr(
+    any(missing = "namespaces", missing = "stunnel", missing = "mosquitto_pub"),
+    ignore = "needs namespaces, stunnel and mosquitto_pub"
+)]
+fn pre_shared_keys_run() -> Result<()> {
+    run("docs/guides/pre-shared-keys.md")
 }
 
 /// The page assumes a server. This one has the script's network, and ends with it.
