@@ -284,7 +284,8 @@ pub struct QueuedView {
     pub received: bool,
     /// Whether the message may have been sent already.
     pub sent_before: bool,
-    /// The id in its receipts, by which it can be cancelled. `None` if it has none, or was not read.
+    /// The id in its receipts, by which it can be cancelled. `None` if it has none, or was not
+    /// read.
     #[schema(required)]
     pub receipt_id: Option<String>,
     /// Seconds until the message expires. `None` if never.

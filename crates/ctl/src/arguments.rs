@@ -192,8 +192,8 @@ pub(crate) enum CtlAbout {
     /// Publish a message, and wait until every destination has confirmed it. Exit code 3: not all
     /// of them did.
     Publish(PublishFlags),
-    /// Take a queued command back. Needs `mqtt.receipts`. Exit code 3: it may have been sent to some
-    /// device. Exit code 4: no queue has it.
+    /// Take a queued command back. Needs `mqtt.receipts`. Exit code 3: it may have been sent to
+    /// some device. Exit code 4: no queue has it.
     Cancel(super::cancel::CancelCommandFlags),
     /// Show messages with their time (UTC) and sender as they are published, until interrupted.
     Watch {

@@ -460,7 +460,8 @@ impl Session {
         self.outbound.next_sequence()
     }
 
-    /// Whether the next delivery of a persistent session may have been sent by an earlier connection.
+    /// Whether the next delivery of a persistent session may have been sent by an earlier
+    /// connection.
     pub fn has_redeliveries(&self) -> bool {
         self.next_sequence() < self.sent_before
     }

@@ -350,8 +350,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     }
 
     /// Takes a connection slot of the node, and one each of the client's address, user and tenant,
-    /// where those may be limited. A client that takes over its own connection may go one beyond the
-    /// limit.
+    /// where those may be limited. A client that takes over its own connection may go one beyond
+    /// the limit.
     fn take_slots(
         &self,
         access: &ClientAccess,

@@ -1,8 +1,8 @@
 //! Takes a command out of the queues that have it, on an operator's request.
 //!
-//! The state has no bodies, and so no ids of commands. A replica lists the tracked deliveries, reads
-//! their ids, and then names the messages in `CancelDeliveries`. That decides, in the order of the
-//! log, whether a connection may have sent them.
+//! The state has no bodies, and so no ids of commands. A replica lists the tracked deliveries,
+//! reads their ids, and then names the messages in `CancelDeliveries`. That decides, in the order
+//! of the log, whether a connection may have sent them.
 
 use std::collections::BTreeSet;
 

@@ -227,8 +227,8 @@ impl Page {
         self.wait("document.querySelector('dialog') === null").await
     }
 
-    /// Saves a picture of the whole page in the folder `screenshots` of Cargo's temporary directory, for people to look
-    /// at.
+    /// Saves a picture of the whole page in the folder `screenshots` of Cargo's temporary
+    /// directory, for people to look at.
     pub(crate) async fn screenshot(&mut self, name: &str) -> Result<()> {
         let whole = json!({"captureBeyondViewport": true});
         let picture = self.call("Page.captureScreenshot", whole).await?;

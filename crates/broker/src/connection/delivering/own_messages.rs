@@ -3,10 +3,10 @@
 //! MQTT does not say when those have all arrived. So a program publishes a marker to itself, and
 //! takes its state as complete when that returns. Any own message may be such a marker.
 //!
-//! An own message from the mailbox waits in memory. One in the replicated queue is *parked*: further
-//! pages of retained copies are stored behind it, so the connection passes it by, and reads the queue
-//! again from there when they are sent. Other publishers' messages wait only if they have the topic of
-//! a waiting one, which keeps the order within each topic.
+//! An own message from the mailbox waits in memory. One in the replicated queue is *parked*:
+//! further pages of retained copies are stored behind it, so the connection passes it by, and reads
+//! the queue again from there when they are sent. Other publishers' messages wait only if they have
+//! the topic of a waiting one, which keeps the order within each topic.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};

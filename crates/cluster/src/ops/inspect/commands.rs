@@ -1,5 +1,5 @@
-//! Finds a command (a message that has receipts) in the queues, and cancels it. The search sees every
-//! delivery that was acknowledged before the request.
+//! Finds a command (a message that has receipts) in the queues, and cancels it. The search sees
+//! every delivery that was acknowledged before the request.
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{
