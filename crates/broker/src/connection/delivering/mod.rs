@@ -20,6 +20,7 @@ mod tests;
 mod undelivered;
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Context;
 
@@ -85,7 +86,7 @@ struct Work {
     /// Deliveries whose PUBREC is not proposed yet.
     received: Vec<u64>,
     /// The time at which finished deliveries are replicated.
-    acknowledge_at: Option<u64>,
+    acknowledge_at: Option<NonZeroU64>,
     /// Finished deliveries are collected until this time, since they come often.
     collects_until: u64,
 }
@@ -192,7 +193,7 @@ impl Delivering {
         let deadlines = [
             paced,
             client.session.window_deadline(),
-            work.acknowledge_at,
+            work.acknowledge_at.map(NonZeroU64::get),
             work.behind.as_ref().map(|period| period.ends_at),
             work.farewell.as_ref().map(|farewell| farewell.ends_at),
         ];

@@ -9,6 +9,8 @@
 //! client already has a newer value. A *round* is a periodic batch of proposals: one that `Joins`
 //! waits for it, and one that `Skips` is sent at once.
 
+use std::num::NonZeroU64;
+
 use cluster::proto::{self, ReceiptKind, SequenceRange, shard_command::Command};
 use cluster::{Fetch, LONG_ROUND, RoundRole};
 use mqtt_session::{Delivery, DeliveryEnd, DeliveryOutcome};
@@ -204,10 +206,8 @@ impl Delivering {
                 .shards()
                 .propose_soon(client.handle.shard, command, LONG_ROUND);
         }
-        let at = *self
-            .work
-            .acknowledge_at
-            .get_or_insert(next_commit_ms(client.steady));
+        let next_commit = NonZeroU64::new(next_commit_ms(client.steady)).unwrap_or(NonZeroU64::MIN);
+        let at = self.work.acknowledge_at.get_or_insert(next_commit).get();
         if client.steady >= at || has_many_finished(client) {
             self.acknowledge_finished(client);
         }

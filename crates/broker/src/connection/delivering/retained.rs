@@ -37,7 +37,9 @@ const PAGE_MESSAGES_MIN: usize = 4;
 /// Pages after the first that go before live messages, and so are read without waiting for the
 /// client.
 const LEADING_PAGES: usize = 15;
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The pauses before a page is tried again. The first is short, since a small queue usually lacks
+/// room only until the acknowledgements of the previous page are committed.
+const RETRY_PAUSES_MS: [u64; 3] = [5, 25, 100];
 
 /// The subscriptions whose further pages follow.
 #[derive(Default)]
@@ -46,8 +48,8 @@ pub(super) struct Cursors {
     step: Option<BoxFuture<'static, Step>>,
     /// Copies in the replicated queue that the connection has not fetched.
     unfetched: usize,
-    /// Whether the last page failed, or the queue had no room for it.
-    is_retry: bool,
+    /// The pages in a row that have failed, or for which the queue had no room.
+    failed_pages: usize,
     pages_begun: usize,
 }
 
@@ -238,6 +240,7 @@ impl Delivering {
 
     /// Takes the messages of a page that is read and stored, and the cursors behind it.
     fn take_page(&mut self, client: &Client, parts: Vec<Part>) {
+        let is_refused = parts.iter().any(|part| part.is_refused);
         for part in parts {
             let name = part.cursor.subscription.name.clone();
             self.work.retained.extend(part.deliveries);
@@ -247,8 +250,10 @@ impl Delivering {
                 continue;
             }
             let cursors = self.work.cursors.get_or_insert_default();
-            cursors.is_retry |= part.is_refused;
             cursors.by_name.insert(name, part.cursor);
+        }
+        if let Some(cursors) = &mut self.work.cursors {
+            cursors.failed_pages = if is_refused { cursors.failed_pages + 1 } else { 0 };
         }
         self.let_retained_lead(client);
     }
@@ -293,7 +298,7 @@ impl Delivering {
                 self.work.pull = client.session.is_durable();
             }
             Step::Failed => {
-                cursors.is_retry = true;
+                cursors.failed_pages += 1;
                 cursors.unfetched = 0;
             }
             Step::Unknown => return Err(End::Unavailable),
@@ -325,15 +330,15 @@ impl Delivering {
         let next = cursors.by_name.values().take(FILTERS_PER_BATCH);
         let next = next.take_while(|cursor| cursor.subscribe_number == number);
         let parts = next.cloned().map(Part::empty).collect();
-        let is_retry = std::mem::take(&mut cursors.is_retry);
-        if is_retry {
+        let failed = cursors.failed_pages.min(RETRY_PAUSES_MS.len());
+        if failed == RETRY_PAUSES_MS.len() {
             // An empty queue takes one message of any size.
             room.messages = 1;
         }
         let handle = client.handle.clone();
         let step = async move {
-            if is_retry {
-                tokio::time::sleep(RETRY_PAUSE).await;
+            if failed > 0 {
+                tokio::time::sleep(Duration::from_millis(RETRY_PAUSES_MS[failed - 1])).await;
             }
             read(&handle, parts, room).await.map_or(Step::Failed, Step::Read)
         };
