@@ -2726,6 +2726,9 @@ pub struct TenantQuery {
     /// A shard answers only once all that is in its outbox now has been published.
     #[prost(bool, tag = "3")]
     pub awaits_outbox: bool,
+    /// A node first forgets the stories and refusals of the tenant `first`, which is deleted.
+    #[prost(bool, tag = "4")]
+    pub forgets_clients: bool,
 }
 /// A shard's or a node's part of what a tenant uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3600,6 +3603,12 @@ pub struct Candidate {
     /// Advice on the entry, for operators. Since protocol 6.
     #[prost(string, repeated, tag = "12")]
     pub hints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The messages from a remote broker or Kafka that this run has published, and that it has
+    /// skipped. Since protocol 8.
+    #[prost(uint64, tag = "13")]
+    pub received: u64,
+    #[prost(uint64, tag = "14")]
+    pub refused: u64,
 }
 /// A message that an integration repeats while the later ones of its publisher wait.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

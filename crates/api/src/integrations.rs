@@ -66,6 +66,13 @@ pub struct IntegrationView {
     /// Advice on its section, such as a field that no message has had.
     #[serde(default)]
     pub hints: Vec<String>,
+    /// Messages from a remote broker, or records from Kafka, that were published here since the
+    /// integration last started on `node`.
+    #[serde(default)]
+    pub received: u64,
+    /// Those that were skipped in this time, because they can never be published.
+    #[serde(default)]
+    pub refused: u64,
     /// The group `$integration/NAME`, which has its backlog. The routes of streams rewind and
     /// delete it, and have its dead letters.
     pub stream: StreamView,

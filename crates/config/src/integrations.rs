@@ -93,7 +93,7 @@ section! {
         /// Partitions of the backlog, each with batches of its own. The
         /// number can be multiplied later, but not lowered. 0: four, or those of the existing
         /// backlog.
-        #[marks(For(&[Http, Postgres, Kafka, Republish]))]
+        #[marks(For(&[Http, Postgres, Kafka]))]
         partitions: u32 = 0, 0 => 16;
         /// The topic at the target, with placeholders. With `consume`, it is the topic here. Not
         /// set for `mqtt`: the message's own topic, changed by `prefixes`.

@@ -197,6 +197,13 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
             .iter()
             .map(|node| ("other entry on", cell(node))),
     );
+    if one.received + one.refused > 0 {
+        let counts = format!(
+            "{} published, {} skipped, since its last start",
+            one.received, one.refused
+        );
+        known.push(("incoming", counts));
+    }
     known.extend(stream.filters.iter().map(|filter| ("from", cell(filter))));
     known.extend([
         ("backlog", cell(&stream.backlog)),

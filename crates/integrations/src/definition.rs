@@ -27,7 +27,7 @@ pub struct Definition {
     /// The target's address, without secrets.
     pub(crate) address: String,
     pub(crate) declaration: DeclareStream,
-    /// All publishers share one order, so that both brokers end with equal retained messages.
+    /// All publishers share one order, so that the copy of a retained message ends with its value.
     pub(crate) has_one_order: bool,
     pub(crate) order_by: OrderBy,
     pub(crate) batch_wait: Duration,
@@ -100,7 +100,7 @@ impl Definition {
 
     fn new(name: &str, entry: &Integration, address: String, fingerprint: u64, open: Open) -> Self {
         let kind = entry.kind.unwrap_or(IntegrationKind::Http);
-        let has_one_order = kind == IntegrationKind::Mqtt;
+        let has_one_order = matches!(kind, IntegrationKind::Mqtt | IntegrationKind::Republish);
         Self {
             name: name.to_owned(),
             kind,
@@ -123,8 +123,7 @@ impl Definition {
             messages_per_second_max: entry.messages_per_second_max,
             timeout: entry.timeout.get(),
             when: When::default(),
-            passes_deletions: kind == IntegrationKind::Mqtt
-                || kind == IntegrationKind::Republish && entry.passes_retain(),
+            passes_deletions: kind == IntegrationKind::Mqtt || has_one_order && entry.passes_retain(),
             each: Each::default(),
             hints: Mutex::default(),
             fingerprint,

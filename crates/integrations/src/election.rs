@@ -227,6 +227,8 @@ impl LocalCandidate {
         };
         if let Some((run, _)) = &self.running {
             candidate.set_state(run.context.health.state());
+            candidate.received = run.context.health.counters.received.of_run();
+            candidate.refused = run.context.health.counters.refused.of_run();
             candidate.retried = run.context.health.longest_retried();
             candidate.hints = definition.hints.lock().current(candidate.retried.as_ref());
             if let Some((error, at)) = run.context.health.last_error() {

@@ -6,6 +6,7 @@ mod producer;
 mod record;
 mod settings;
 mod source;
+mod waiting;
 
 use std::sync::Arc;
 

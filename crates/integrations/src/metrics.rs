@@ -1,5 +1,7 @@
 //! The counters of an integration on this node.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use metrics::{Counter, counter, describe_counter};
 
 const MESSAGES: &str = "flotilla_integration_messages_total";
@@ -7,7 +9,30 @@ const FAILURES: &str = "flotilla_integration_failures_total";
 const ROWS_SKIPPED: &str = "flotilla_integration_rows_skipped_total";
 const SESSIONS_LOST: &str = "flotilla_integration_sessions_lost_total";
 
-#[derive(Clone)]
+/// A counter that also knows its part of the present run, for `flotilla ctl integrations show`.
+pub(crate) struct RunCounter {
+    metric: Counter,
+    of_run: AtomicU64,
+}
+
+impl RunCounter {
+    fn new(metric: Counter) -> Self {
+        Self {
+            metric,
+            of_run: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn increment(&self, count: u64) {
+        self.metric.increment(count);
+        self.of_run.fetch_add(count, Relaxed);
+    }
+
+    pub(crate) fn of_run(&self) -> u64 {
+        self.of_run.load(Relaxed)
+    }
+}
+
 pub(crate) struct Counters {
     pub(crate) delivered: Counter,
     pub(crate) rejected: Counter,
@@ -15,9 +40,9 @@ pub(crate) struct Counters {
     pub(crate) filtered: Counter,
     pub(crate) rows_skipped: Counter,
     /// Messages from a remote broker, and records from Kafka, that were published here.
-    pub(crate) received: Counter,
+    pub(crate) received: RunCounter,
     /// Messages from there that this broker has refused.
-    pub(crate) refused: Counter,
+    pub(crate) refused: RunCounter,
     pub(crate) failures: Counter,
     pub(crate) sessions_lost: Counter,
 }
@@ -41,8 +66,8 @@ impl Counters {
             rejected: messages("rejected"),
             filtered: messages("filtered"),
             rows_skipped: counter!(ROWS_SKIPPED, "integration" => name.to_owned()),
-            received: messages("received"),
-            refused: messages("refused"),
+            received: RunCounter::new(messages("received")),
+            refused: RunCounter::new(messages("refused")),
             failures: counter!(FAILURES, "integration" => name.to_owned()),
             sessions_lost: counter!(SESSIONS_LOST, "integration" => name.to_owned()),
         }

@@ -86,16 +86,17 @@ impl Target for Republish {
             };
             outcomes.resize(batch.len(), Outcome::Untried);
             // The messages behind a failed one are repeated too, so that the newest comes last.
-            let mut failed_keys = BTreeSet::new();
+            let mut held_keys = BTreeSet::new();
             for (message, outcome) in batch.iter().zip(&mut outcomes) {
-                let key = order_key(message, self.order_by);
-                if failed_keys.contains(&key) {
+                let keys = [order_key(message, self.order_by), message.record.topic_key];
+                if keys.iter().any(|key| held_keys.contains(key)) {
                     *outcome = Outcome::Untried;
+                    held_keys.extend(keys);
                 } else if outcome
                     .failure()
                     .is_some_and(|failure| failure.kind == Kind::Busy)
                 {
-                    failed_keys.insert(key);
+                    held_keys.extend(keys);
                 }
             }
             outcomes

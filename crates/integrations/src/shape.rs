@@ -7,7 +7,7 @@ use mqtt_topic::{TopicName, TopicSpace};
 
 use crate::definition::Mistake;
 use crate::message::Message;
-use crate::template::{Body, Each, Field, Scope, Template, body_of, unescaped};
+use crate::template::{Body, Each, Field, Scope, Template, body_of, percent_encoded, unescaped};
 
 /// Stands for a placeholder in [`Shape::levels`]. No topic has it.
 const PLACEHOLDER: &str = "\0";
@@ -78,6 +78,9 @@ impl Shape {
                 Some(body) => Bytes::from(body.render(scope)?),
                 None => message.publication.payload.clone(),
             };
+            if payload.is_empty() && common.retain && self.body.is_some() {
+                return Err("`body` has no value, so it would delete the retained message".to_owned());
+            }
             let size = topic.len() + message.publication.properties.len() + payload.len();
             messages.push(NewMessage {
                 topic,
@@ -107,6 +110,9 @@ impl Shape {
         let topic = self
             .topic
             .address(scope, if is_whole { unescaped } else { escape })?;
+        if is_whole && topic.contains(is_unprintable) {
+            return Err(format!("the new topic has a control character: {topic:?}"));
+        }
         let original = &message.publication.topic;
         self.check_dollars(&topic, original)?;
         let tenant_level = usize::from(level(&topic, 0) == TENANT_BRANCH);
@@ -162,16 +168,27 @@ fn parse_topic(text: Option<&str>) -> Result<Template, String> {
 
 /// Keeps a value in its level of the topic. Parts of the original topic stay as they are.
 fn escape(field: &Field, value: &[u8], out: &mut Vec<u8>) {
-    if matches!(field, Field::Topic | Field::Level(_)) {
-        return unescaped(field, value, out);
-    }
-    for &byte in value {
-        if byte.is_ascii_control() || b"/+#%".contains(&byte) {
-            out.extend_from_slice(percent_encoding::percent_encode_byte(byte).as_bytes());
+    let text = match std::str::from_utf8(value) {
+        Ok(text) if !matches!(field, Field::Topic | Field::Level(_)) => text,
+        // The caller refuses a topic that is not UTF-8.
+        _ => return unescaped(field, value, out),
+    };
+    for letter in text.chars() {
+        let mut buffer = [0; 4];
+        let bytes = letter.encode_utf8(&mut buffer).as_bytes();
+        if is_unprintable(letter) || "/+#%".contains(letter) {
+            percent_encoded(field, bytes, out);
         } else {
-            out.push(byte);
+            out.extend_from_slice(bytes);
         }
     }
+}
+
+/// Whether a receiver may close its connection at this character, as libmosquitto does: controls
+/// and Unicode's non-characters. (MQTT 5.0, section 1.5.4)
+pub(crate) fn is_unprintable(letter: char) -> bool {
+    let code = u32::from(letter);
+    letter.is_control() || (0xFDD0..=0xFDEF).contains(&code) || code & 0xFFFE == 0xFFFE
 }
 
 #[cfg(test)]
@@ -194,8 +211,8 @@ mod tests {
     #[test]
     fn a_value_stays_in_its_level_unless_it_is_the_whole_topic() {
         assert_eq!(
-            topic("a/${payload}/z", "a/b", "ä/+#%\n").unwrap(),
-            "a/ä%2F%2B%23%25%0A/z"
+            topic("a/${payload}/z", "a/b", "ä/+#%\n\u{85}").unwrap(),
+            "a/ä%2F%2B%23%25%0A%C2%85/z"
         );
         assert_eq!(topic("${topic}/${topic[1]}", "a/5%/c", "").unwrap(), "a/5%/c/5%");
         assert_eq!(topic("${payload}", "a/b", "a/x/y").unwrap(), "a/x/y");
@@ -207,6 +224,7 @@ mod tests {
             ("${payload}/x", "rival"),
             ("${payload}", "rival/x"),
             ("${payload}", "single"),
+            ("${payload}", "acme/a\nb"),
             ("${payload}", "$tenant/rival/$x"),
             ("${payload}", "$tenant/acme/$x"),
             ("${payload}", "$delayed/5/acme/x"),
@@ -252,6 +270,13 @@ mod tests {
         let expected = [("a/1", r#"{"n":1}"#), ("a/2", r#"{"n":2}"#)];
         let expected = expected.map(|(topic, payload)| (topic.to_owned(), payload.to_owned()));
         assert_eq!(new_messages(keys, &message).unwrap(), expected);
+
+        let lacking = "topic = 'a/out'\nbody = '${payload.kw}'\nretain = true";
+        assert!(
+            new_messages(lacking, &message)
+                .unwrap_err()
+                .contains("would delete")
+        );
 
         let mut deletion = Message::example(0, "c", "a/in", b"");
         deletion.publication.retain = true;

@@ -55,6 +55,26 @@ async fn elements_become_messages_with_their_own_topics_qos_and_flag() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_retained_copy_ends_with_the_value_of_the_last_publisher() -> Result<()> {
+    let node = node_with("kind = 'republish'\nfrom = ['in/+']\ntopic = 'out/${topic[1]}'")?;
+    ctl(node.admin_addr(), "integrations pause out")?;
+    for writer in numbers(8) {
+        let deleted = if writer == "7" { "" } else { &writer };
+        let messages = [("in/kept", &*writer), ("in/deleted", deleted)];
+        let messages = messages.map(|(topic, value)| Message::new(topic, value).retain());
+        publish(node.mqtt_addr(), &writer, messages).await?;
+    }
+    let mut reader = connect(node.mqtt_addr(), "reader").await?;
+    reader.subscribe("out/kept", 1).await?;
+    ctl(node.admin_addr(), "integrations resume out")?;
+    expect_numbers(&mut reader, 8).await?;
+    wait_drained(node.admin_addr()).await?;
+    assert_eq!(ctl(node.admin_addr(), "retained show out/kept")?.trim(), "7");
+    ensure!(ctl(node.admin_addr(), "retained show out/deleted").is_err());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn entries_that_feed_each_other_or_read_receipts_make_no_loop() -> Result<()> {
     let node = node(
         "[mqtt]\nreceipts = ['t/#']\n\

@@ -177,6 +177,9 @@ function detailCard(one) {
     Node: one.node,
     'Last error': lastError(one),
     'Retried message': one.retried && retriedMessage(one.retried),
+    Incoming:
+      one.received + one.refused > 0 &&
+      `${whole(one.received)} published, ${whole(one.refused)} skipped, since its last start`,
     ...storageFacts(one.stream),
     'Dead letters': whole(one.stream.dead_letters),
   };

@@ -8,6 +8,7 @@ use rdkafka::Message as _;
 use rdkafka::message::{Header, Headers, OwnedHeaders, OwnedMessage};
 
 use crate::message::Message;
+use crate::shape::is_unprintable;
 
 /// Headers with this prefix are Flotilla's. A device's property of such a name gets it once more.
 const OWN_PREFIX: &str = "mqtt-";
@@ -104,8 +105,8 @@ fn properties_of(headers: &[Header<'_, &[u8]>]) -> Result<MessageProperties, Str
     Ok(properties)
 }
 
-/// The bytes as a string of MQTT, if they are one.
+/// The bytes as a string of MQTT, if they are one that every client takes.
 fn text_of(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
-    (text.len() <= u16::MAX.into() && !text.contains('\0')).then_some(text)
+    (text.len() <= u16::MAX.into() && !text.contains(is_unprintable)).then_some(text)
 }

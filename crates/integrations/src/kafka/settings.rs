@@ -29,7 +29,10 @@ const FIXED: [&str; 8] = [
     "delivery.timeout.ms",
     "plugin.library.paths",
 ];
-const FIXED_FOR_CONSUMER: [&str; 9] = [
+/// With another `auto.offset.reset`, a partition without a commit would lose the records that come
+/// while no node consumes.
+const FIXED_FOR_CONSUMER: [&str; 10] = [
+    "auto.offset.reset",
     "plugin.library.paths",
     "group.id",
     "group.protocol",

@@ -1,11 +1,11 @@
 //! Publishes the records of topics in Kafka here. An offset is committed once all destinations have
 //! the record's messages. A partition whose first record fails is paused, and the others go on.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::operator::{NewMessage, Outcome as Published};
+use broker::operator::NewMessage;
 use config::Integration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::consumer::{Consumer, Partition, Polled, Subscription};
 use super::record::message_of;
+use super::waiting::Waiting;
 use crate::condition::When;
 use crate::definition::{Mistake, Open, or_default};
 use crate::failure::{Failure, Kind, Outcome};
@@ -74,18 +75,6 @@ struct Settings {
     batch_max: usize,
     pace: Pace,
 }
-
-/// The fetched records of a partition that are not published yet.
-#[derive(Default)]
-struct Waiting {
-    records: VecDeque<OwnedMessage>,
-    /// The time of the next attempt, if the first record has failed.
-    retry_at: Option<Instant>,
-    backoff: Backoff,
-}
-
-/// For a record, the number of its messages, or the reason why it can never be published.
-type Converted = Result<usize, String>;
 
 impl Target for KafkaSource {
     fn batch_max(&self) -> usize {
@@ -157,7 +146,7 @@ impl Settings {
             let due = self.pace.reserve(polled.records.len(), Instant::now());
             for record in polled.records {
                 let partition = (record.topic().to_owned(), record.partition());
-                waiting.entry(partition).or_default().records.push_back(record);
+                waiting.entry(partition).or_default().push(record);
             }
             if due > Instant::now() {
                 sleep_until(due).await;
@@ -188,7 +177,7 @@ impl Settings {
             .map_err(|error| unavailable(error.to_string()))
     }
 
-    /// Publishes the records that are due. A failed one is repeated alone. True: some are done.
+    /// Publishes the records that are due. True: some are done.
     async fn publish_round(
         &self,
         context: &Context,
@@ -200,20 +189,16 @@ impl Settings {
         let mut bytes = 0;
         let mut tried = Vec::new();
         for (partition, own) in waiting.iter_mut() {
-            let count = match own.retry_at {
-                Some(at) => usize::from(at <= Instant::now()),
-                None => own.records.len(),
-            };
             let mut converted = Vec::new();
-            for record in own.records.iter().take(count) {
+            for record in own.due(Instant::now()) {
                 if messages.len() >= MESSAGES_MAX || bytes >= ROWS_BYTES_MAX {
                     break;
                 }
                 converted.push(self.messages_of(record, now_ms).map(|new| {
-                    let count = new.len();
+                    let topics: Vec<_> = new.iter().map(|new| new.topic.clone()).collect();
                     bytes += new.iter().map(|new| new.payload.len()).sum::<usize>();
                     messages.extend(new);
-                    count
+                    topics
                 }));
             }
             tried.push((partition, own, converted));
@@ -222,7 +207,7 @@ impl Settings {
         let mut results = &results[..];
         let mut has_finished = false;
         for (partition, own, converted) in tried {
-            let (own_results, rest) = results.split_at(converted.iter().flatten().sum());
+            let (own_results, rest) = results.split_at(converted.iter().flatten().map(Vec::len).sum());
             results = rest;
             if let Some(offset) = own.settle(&context.health, converted, own_results) {
                 consumer.finish(partition, offset);
@@ -230,7 +215,7 @@ impl Settings {
                 has_finished = true;
             }
         }
-        waiting.retain(|_, own| !own.records.is_empty());
+        waiting.retain(|_, own| !own.is_empty());
         has_finished
     }
 
@@ -247,56 +232,6 @@ impl Settings {
             return Err("it is older than `age_max`".to_owned());
         }
         self.shape.messages(&message, false, now_ms)
-    }
-}
-
-impl Waiting {
-    /// Removes the records before the first failed one, and returns the offset of the last of them.
-    fn settle(
-        &mut self,
-        health: &Health,
-        converted: Vec<Converted>,
-        mut results: &[Published],
-    ) -> Option<i64> {
-        let mut finished = None;
-        for converted in converted {
-            let record = self.records.front()?;
-            let place = || {
-                format!(
-                    "{}, partition {}, offset {}",
-                    record.topic(),
-                    record.partition(),
-                    record.offset()
-                )
-            };
-            let (own, rest) = results.split_at(*converted.as_ref().unwrap_or(&0));
-            results = rest;
-            let mut refusal = converted.err();
-            for result in own {
-                match result {
-                    Published::Done(_) => {}
-                    Published::Refused(reason) => refusal = Some(reason.clone()),
-                    Published::Failed(reason) => {
-                        let text = format!("cannot publish a record yet: {reason} ({})", place());
-                        health.fail(Source::Inbound, &Arc::new(Failure::new(Kind::Unavailable, text)));
-                        self.retry_at = Some(Instant::now() + self.backoff.next_delay());
-                        return finished;
-                    }
-                }
-            }
-            match refusal {
-                Some(reason) => {
-                    health.counters.refused.increment(1);
-                    let details = Failure::new(Kind::Permanent, format!("{}: {reason}", place()));
-                    health.note("skipped a record", &details.text);
-                }
-                None if own.is_empty() => health.counters.filtered.increment(1),
-                None => health.counters.received.increment(1),
-            }
-            finished = self.records.pop_front().map(|record| record.offset());
-            self.retry_at = None;
-        }
-        finished
     }
 }
 

@@ -57,7 +57,6 @@ impl Warehouse {
             kind: Some(IntegrationKind::Republish),
             from: vec![format!("{RELAY}/#"), format!("{NAME}/+/from-{RELAY}")],
             topic: Some(format!("{NAME}/${{topic[1]}}/from-${{topic[0]}}")),
-            partitions: 1,
             ..Integration::default()
         };
         let mut definitions = Definition::read_all(&[(RELAY.to_owned(), relay)].into()).expect("it is valid");

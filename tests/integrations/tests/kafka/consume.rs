@@ -102,6 +102,7 @@ async fn unfit_records_are_skipped_and_a_restart_repeats_nothing() -> Result<()>
     for (key, value) in [
         ("by", &b"anna"[..]),
         ("trace", b"\xff"),
+        ("stack", b"a\nb"),
         ("mqtt-correlation-data", b"\0"),
     ] {
         headers = headers.insert(Header {
@@ -124,6 +125,10 @@ async fn unfit_records_are_skipped_and_a_restart_repeats_nothing() -> Result<()>
     assert_eq!(command.properties().correlation_data.as_deref(), Some(&b"\0"[..]));
     let series = r#"flotilla_integration_messages_total{integration="out",result="refused"}"#;
     ensure!(node.metric(series)? == 2.0);
+    wait_view(node.admin_addr(), |view| {
+        view["received"] == 1 && view["refused"] == 2
+    })
+    .await?;
 
     door.disconnect().await?;
     block_in_place(|| node.stop())?;

@@ -218,6 +218,8 @@ fn view(operator: &Operator, names: &MemberNames, status: &StreamStatus) -> Opti
         last_error_at_ms: has_error.then_some(report.error_at_ms),
         retried: retried(status).map(retried_view),
         hints: report.hints,
+        received: report.received,
+        refused: report.refused,
         stream: stream_view(status, Vec::new(), operator.now_ms()),
     })
 }

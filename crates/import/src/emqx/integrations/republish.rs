@@ -13,7 +13,14 @@ pub(super) fn convert(action: &Object<'_>, select: &Select, findings: &mut Findi
     let lines = &mut draft.lines;
     lines.set("kind", "republish");
     lines.set("from", select.filters.clone());
-    lines.set("topic", select.template(arguments.required("topic")?)?);
+    let topic = select.template(arguments.required("topic")?)?;
+    let is_one_placeholder = topic.starts_with("${") && topic.find('}') == Some(topic.len() - 1);
+    if topic.contains("${payload") && !is_one_placeholder {
+        let text =
+            "a `/` in a value of the payload becomes `%2F` in the topic, unless the value is the whole topic";
+        action.warn(text, findings);
+    }
+    lines.set("topic", topic);
     // In EMQX, an empty payload stands for all selected fields.
     let payload = arguments.child("payload").text().unwrap_or("${payload}");
     let body = select.template(if payload.is_empty() { "${.}" } else { payload })?;
