@@ -205,6 +205,27 @@ impl Scope {
         )
     }
 
+    /// A user's groups apply to every client with its name. That may be another tenant's, if a
+    /// token or certificate can give it both the name and the tenant.
+    pub(crate) fn check_groups(&self, operator: &Operator, are_changed: bool) -> Result<(), AdminError> {
+        self.forbid(
+            are_changed && !operator.tenant_settings().user_name_decides(),
+            "change a user's groups, since `tenants.from` does not begin with `user`",
+        )
+    }
+
+    /// Checks a user that is to be removed, with its groups.
+    pub(crate) fn check_removal(&self, operator: &Operator, user: &str) -> Result<(), AdminError> {
+        self.check_user(operator, user)?;
+        let has_groups = operator.cluster().read_access(|state| {
+            state
+                .users()
+                .get(user)
+                .is_some_and(|user| user.groups().next().is_some())
+        });
+        self.check_groups(operator, has_groups)
+    }
+
     /// Refuses what only an operator of the cluster may do.
     pub(crate) fn forbid(&self, is_wanted: bool, what: &str) -> Result<(), AdminError> {
         if is_wanted && self.tenant().is_some() {

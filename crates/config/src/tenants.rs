@@ -122,6 +122,11 @@ impl Tenants {
         (selects_it && self.from.contains(&TenantSource::User)).then_some(prefix)
     }
 
+    /// Whether a client's user name decides its tenant before any other source can.
+    pub fn user_name_decides(&self) -> bool {
+        self.from.first() == Some(&TenantSource::User)
+    }
+
     /// The quotas of one tenant: its own where it has any, and the common ones otherwise. The other
     /// keys have their defaults.
     pub fn of(&self, name: &str) -> Self {

@@ -117,6 +117,14 @@ async fn connect(broker: &Broker, tenant: &str, options: ConnectOptions) -> Resu
     Client::connect(broker.mqtt_addr(), options).await
 }
 
+fn suspend(operator: &Api, reason: &str) -> Result<()> {
+    let request = json!({"reason": reason});
+    operator
+        .ask("PUT", "/api/v1/tenants/acme/suspension", Some(&request))?
+        .good()
+        .map(drop)
+}
+
 fn add_user(operator: &Api, tenant: &str) -> Result<Value> {
     operator.post(
         "/api/v1/users",
@@ -300,8 +308,9 @@ async fn every_route_is_closed_to_a_tenant_or_confined_to_it() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenants_token_counts_against_its_quotas_and_stops_with_a_suspension() -> Result<()> {
-    let (_broker, operator, customer) =
-        start("stored_bytes_max = '8KiB'\npublish_messages_per_second_max = 20")?;
+    let (_broker, operator, customer) = start(
+        "stored_bytes_max = '8KiB'\npublish_messages_per_second_max = 20\npublish_bytes_per_second_max = '20KiB'",
+    )?;
     let publish = |api: &Api, body: Value| api.ask("POST", "/api/v1/publish", Some(&body));
     let large = |topic: &str| json!({"topic": topic, "payload": "x".repeat(5000), "qos": 1, "retain": true});
     let refused = publish(&customer, json!({"messages": [large("acme/1"), large("acme/2")]}))?;
@@ -317,17 +326,94 @@ async fn a_tenants_token_counts_against_its_quotas_and_stops_with_a_suspension()
     )?;
     ensure!(misdirected.status == 422, "{misdirected:?}");
 
-    let burst = json!({"messages": vec![json!({"topic": "acme/a"}); 1000]});
-    ensure!(publish(&customer, burst.clone())?.status == 200);
-    ensure!(publish(&customer, burst.clone())?.status == 429);
-    ensure!(publish(&operator, burst)?.status == 200);
-    ensure!(customer.get("/api/v1/tenants/acme")?["published"]["messages"] == 1003);
+    let burst = |count| json!({"messages": vec![json!({"topic": "acme/a"}); count]});
+    ensure!(publish(&customer, burst(21))?.status == 413);
+    ensure!(publish(&customer, burst(20))?.status == 200);
+    let file = json!({"topic": "acme/a", "payload": "x".repeat(900_000)});
+    ensure!(publish(&customer, file)?.status == 200);
+    ensure!(publish(&customer, burst(1))?.status == 429);
+    ensure!(publish(&operator, burst(1000))?.status == 200);
+    let usage = customer.get("/api/v1/tenants/acme")?;
+    ensure!(
+        usage["published"]["messages"] == 24 && usage["refusals"] == 2,
+        "{usage}"
+    );
 
-    operator
-        .ask("PUT", "/api/v1/tenants/acme/suspension", Some(&json!({})))?
-        .good()?;
+    suspend(&operator, "")?;
     ensure!(publish(&customer, large("acme/1"))?.status == 403);
     customer.get("/api/v1/retained").map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_sees_neither_the_reason_of_its_suspension_nor_the_clients_before_a_deletion() -> Result<()>
+{
+    let (broker, operator, customer) = start("")?;
+    add_user(&operator, OWN)?;
+    let mut meter = connect(&broker, OWN, ConnectOptions::v5("meter")).await?;
+    suspend(&operator, "deadbeat")?;
+    meter.drain_until_closed().await?;
+    ensure!(connect(&broker, OWN, ConnectOptions::v5("meter")).await.is_err());
+    for path in ["/api/v1/tenants/acme", "/api/v1/refusals"] {
+        ensure!(operator.get(path)?.to_string().contains("deadbeat"), "{path}");
+        ensure!(!customer.get(path)?.to_string().contains("deadbeat"), "{path}");
+    }
+    let paths = ["/api/v1/clients/acme%2Fmeter/story", "/api/v1/refusals"];
+    let names_the_user = |path| {
+        customer
+            .get(path)
+            .is_ok_and(|answer| answer.to_string().contains("acme.ida"))
+    };
+    wait_for(async || paths.into_iter().all(names_the_user), LIMIT).await?;
+    let delete = || operator.post("/api/v1/tenants/acme/deletion", &json!({}));
+    wait_for(async || delete().is_ok_and(|step| step["is_done"] == true), LIMIT).await?;
+    ensure!(!paths.into_iter().any(names_the_user));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_will_that_becomes_due_during_a_suspension_is_dropped() -> Result<()> {
+    let (broker, operator, _) = start("")?;
+    add_user(&operator, OWN)?;
+    let will = Message::new("gone", "x").qos(1).retain();
+    let options = ConnectOptions::v5("meter").persistent().delayed_will(will, 3600);
+    let meter = connect(&broker, OWN, options).await?;
+    meter
+        .disconnect_with(ReasonCode::DisconnectWithWillMessage)
+        .await?;
+    let is_away = |answer: Value| answer["session"]["connected"] == false;
+    wait_for(
+        async || operator.get("/api/v1/clients/acme%2Fmeter").is_ok_and(is_away),
+        LIMIT,
+    )
+    .await?;
+    suspend(&operator, "")?;
+    operator.post("/api/v1/sessions/delete", &json!({"client_ids": ["acme/meter"]}))?;
+    let series = r#"flotilla_messages_dropped_total{reason="banned"}"#;
+    wait_for(
+        async || broker.metric(series).is_ok_and(|count| count == 1.0),
+        LIMIT,
+    )
+    .await?;
+    ensure!(operator.get("/api/v1/tenants/acme")?["retained"]["messages"] == 0);
+    Ok(())
+}
+
+#[test]
+fn a_tenant_changes_no_groups_if_another_tenants_client_can_have_the_user_name() -> Result<()> {
+    let broker = Broker::with_config(format!(
+        "[tenants]\nfrom = ['claim', 'user']\n\
+         [admin]\nwrite_tokens = ['{OPERATOR}', 'tenant={OWN} {CUSTOMER}']\n"
+    ))?;
+    let [operator, customer] = [OPERATOR, CUSTOMER].map(|token| Api::at(broker.admin_addr()).token(token));
+    add_user(&operator, OWN)?;
+    let change = |api: &Api, body: Value| api.ask("PUT", "/api/v1/users/acme.ida", Some(&body));
+    for body in [json!({"groups": ["admins"]}), json!({"add_groups": ["admins"]})] {
+        ensure!(change(&customer, body)?.status == 403);
+    }
+    change(&customer, json!({"password": "another horse", "groups": []}))?.good()?;
+    change(&operator, json!({"groups": ["admins"]}))?.good()?;
+    ensure!(customer.ask("DELETE", "/api/v1/users/acme.ida", None)?.status == 403);
+    Ok(())
 }
 
 /// Publishes until the quota refuses a message, and returns the number of the accepted ones.
@@ -372,6 +458,14 @@ async fn a_tenant_at_its_stored_quota_adds_nothing_and_goes_on_with_the_rest() -
     }
     for message in [file("state").retain(), watchdog, file("readings"), file("nobody")] {
         ensure!(!client.publish(message).await?.is_error());
+    }
+    for (bytes, is_admitted) in [(5000, false), (10, true)] {
+        let will = Message::new("last-words", vec![7; bytes]).retain();
+        match connect(&broker, OWN, ConnectOptions::v5("mortal").will(will)).await {
+            Ok(client) if is_admitted => client.disconnect().await?,
+            Err(error) if !is_admitted => ensure!(error.to_string().contains("QuotaExceeded"), "{error}"),
+            other => bail!("a will of {bytes} bytes: {:?}", other.err()),
+        }
     }
     let mut neighbour = connect(&broker, OTHERS[0], ConnectOptions::v5("sender")).await?;
     ensure!(!neighbour.publish(file("state").retain()).await?.is_error());

@@ -197,6 +197,10 @@ async fn publish(
         message.tenant.clone_from(&granted.tenant);
     }
     if let Some(tenant) = scope.tenant() {
+        if operator.exceed_tenant_rate(tenant, &messages) {
+            let reason = "these messages exceed what the tenant may publish in a second: split the request";
+            return Err(AdminError::TooLarge(reason.to_owned()));
+        }
         operator
             .pace_tenant(tenant, &messages)
             .await

@@ -41,7 +41,13 @@ async fn refusals(scope: Scope, this: ThisNode, Query(query): Query<RefusalQuery
         // One more than requested shows whether there are more.
         limit: limit as u64 + 1,
     };
-    let found = operator.cluster().ops().refusals(&asked).await;
+    let mut found = operator.cluster().ops().refusals(&asked).await;
+    if scope.tenant().is_some() {
+        found
+            .items
+            .iter_mut()
+            .for_each(|(_, refused)| hide_reason_of_ban(refused));
+    }
     let kinds = RefusalKind::ALL.map(|kind| RefusalKindView {
         kind: kind.as_str().to_owned(),
         description: kind.description().to_owned(),
@@ -59,6 +65,16 @@ async fn refusals(scope: Scope, this: ThisNode, Query(query): Query<RefusalQuery
         kinds: kinds.into(),
         notes: names.silence_notes(found.silent, "its refusals"),
     }))
+}
+
+/// The reason of a ban or suspension is an operator's own note. It follows the first colon.
+fn hide_reason_of_ban(refused: &mut Refusal) {
+    if refused.kind == RefusalKind::Ban.as_str() {
+        refused
+            .reason
+            .truncate(refused.reason.find(": ").unwrap_or(usize::MAX));
+        refused.advice = "ask the operator of the cluster".to_owned();
+    }
 }
 
 fn checked_kind(kind: String) -> Result<String, AdminError> {

@@ -97,7 +97,7 @@ async fn all_stored(operator: &Operator) -> Option<(Vec<TenantUsage>, BTreeMap<S
                 .map(|last| format!("{}\0", last.name))
                 .unwrap_or_default(),
             limit: PAGE as u64,
-            awaits_outbox: false,
+            ..TenantQuery::default()
         };
         let page = cluster.ops().tenants_stored(&query).await;
         if page.shards < usize::from(cluster.shards().count()) {

@@ -37,7 +37,7 @@ async fn tenants(scope: Scope, this: ThisNode, Query(query): Query<TenantsQuery>
         return Ok(Json(page));
     }
     if let Some(own) = scope.tenant() {
-        let mut page = only(&this, &operator, own.name()).await;
+        let mut page = only(&this, &scope, &operator, own.name()).await;
         page.items
             .retain(|tenant| tenant.name.starts_with(&query.filter) && tenant.name > query.after);
         return Ok(Json(page));
@@ -66,12 +66,12 @@ async fn tenant(
     let operator = this.operator()?;
     let space = space_of(&operator, &name)?;
     scope.forbid(scope.tenant() != Some(&space), "look at other tenants")?;
-    let mut page = only(&this, &operator, &name).await;
+    let mut page = only(&this, &scope, &operator, &name).await;
     Ok(Warned(page.notes, Json(page.items.remove(0))))
 }
 
 /// A page with exactly this tenant.
-async fn only(this: &ThisNode, operator: &Operator, name: &str) -> Page<TenantView> {
+async fn only(this: &ThisNode, scope: &Scope, operator: &Operator, name: &str) -> Page<TenantView> {
     let mut page = listed(this, operator, name.to_owned(), 1).await;
     if page.covers.shards < page.covers.of {
         page.notes
@@ -87,6 +87,9 @@ async fn only(this: &ThisNode, operator: &Operator, name: &str) -> Page<TenantVi
             ..TenantUsage::default()
         };
         page.items.push(view(operator, usage, Amount::default()));
+    }
+    if let (Some(_), Some(suspension)) = (scope.tenant(), &mut page.items[0].suspension) {
+        suspension.reason.clear();
     }
     page
 }
@@ -126,7 +129,7 @@ async fn listed(this: &ThisNode, operator: &Operator, first: String, limit: usiz
     let query = TenantQuery {
         first,
         limit: limit as u64,
-        awaits_outbox: false,
+        ..TenantQuery::default()
     };
     let ops = operator.cluster().ops();
     let ((found, silent), streams) = tokio::join!(ops.tenants(&query), stream_amounts(operator));

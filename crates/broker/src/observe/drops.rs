@@ -33,7 +33,8 @@ pub(crate) enum Loss {
     TooLarge,
     RateLimited,
     Congested,
-    /// The publisher of a delayed message was banned. This loss is recorded for the publisher.
+    /// The publisher of a delayed message was banned, or the tenant of a will suspended. This loss
+    /// is recorded for the publisher.
     Banned,
     /// Room was tight, and the absent receiver held more than its fair share.
     NoRoom,
@@ -118,7 +119,7 @@ impl Loss {
                 "speed up the receiver, use QoS 1, or raise queues.live_bytes_max",
             ),
             Self::Banned => (
-                "their publisher was banned when the timers fell due",
+                "their publisher was banned or suspended when they fell due",
                 "set the timers again after the ban if they are still needed",
             ),
             Self::NoRoom => (

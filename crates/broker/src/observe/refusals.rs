@@ -129,6 +129,12 @@ impl Refusals {
         recent.push_front(new);
     }
 
+    pub(crate) fn forget_tenant(&self, tenant: &str) {
+        for list in &self.by_kind {
+            list.lock().retain(|refusal| refusal.tenant != tenant);
+        }
+    }
+
     /// The most recent refusals that match the query.
     pub(crate) fn newest(&self, query: &RefusalQuery) -> RefusalPage {
         let mut page = RefusalPage::default();

@@ -118,6 +118,17 @@ impl Stories {
         story
     }
 
+    /// Forgets the clients whose ids begin with a prefix. Their bytes count until their generation
+    /// ends.
+    pub(crate) fn forget_prefix(&self, prefix: &str) {
+        for generations in self.parts.iter().flatten() {
+            let Generations { young, old } = &mut *generations.lock();
+            for generation in [young, old] {
+                generation.clients.retain(|client, _| !client.starts_with(prefix));
+            }
+        }
+    }
+
     fn part_of(&self, client: &str) -> &[Mutex<Generations>; 2] {
         &self.parts[cluster::key_of(client) as usize % PARTS]
     }

@@ -264,6 +264,10 @@ impl Observer for NodeObserver {
     fn tenants(&self, query: &proto::TenantQuery) -> Vec<proto::TenantUsage> {
         let node = self.node.get().and_then(Weak::upgrade);
         node.map_or_else(Vec::new, |node| {
+            if query.forgets_clients {
+                node.audit.stories.forget_prefix(&format!("{}/", query.first));
+                node.audit.refusals.forget_tenant(&query.first);
+            }
             operator::tenant_traffic(&node, &query.first, query.limit as usize)
         })
     }

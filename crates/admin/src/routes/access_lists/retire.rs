@@ -43,7 +43,7 @@ async fn retire(
     request
         .user
         .iter()
-        .try_for_each(|user| scope.check_user(&operator, user))?;
+        .try_for_each(|user| scope.check_removal(&operator, user))?;
     for filter in &mut request.retained {
         *filter = scope.narrow(filter)?;
     }
@@ -121,7 +121,7 @@ async fn user_to_remove(
                 "the cluster stores no user `{named}`"
             )));
         }
-        (_, keeps) if keeps || !is_stored(user) || scope.check_user(operator, user).is_err() => {
+        (_, keeps) if keeps || !is_stored(user) || scope.check_removal(operator, user).is_err() => {
             return Ok(None);
         }
         _ => {}

@@ -109,7 +109,10 @@ fn other_holders(operator: &Operator, config: &Config, space: &TopicSpace) -> Ve
             settings.quotas.contains_key(space.name()),
             "its entry in `tenants.quotas`",
         ),
-        (true, "rules and bans that name it, the audit log, and backups"),
+        (
+            true,
+            "rules and bans that name it, its traffic counters, the audit log, and backups",
+        ),
     ];
     holders.extend(
         others

@@ -149,6 +149,13 @@ async fn change_user(
 fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest) -> Result<(), AdminError> {
     let operator = this.operator()?;
     scope.check_user(&operator, name)?;
+    let present = operator.cluster().read_access(|state| {
+        let groups = state.users().get(name).into_iter().flat_map(|user| user.groups());
+        groups.map(str::to_owned).collect::<Vec<_>>()
+    });
+    let replaces_groups = user.groups.as_ref().is_some_and(|groups| *groups != present);
+    let adds_or_removes = !user.add_groups.is_empty() || !user.remove_groups.is_empty();
+    scope.check_groups(&operator, replaces_groups || adds_or_removes)?;
     // A costly hash would occupy the threads that all logins share.
     scope.forbid(user.password_hash.is_some(), "set a hash: send the password")?;
     let needs_login =
@@ -201,7 +208,7 @@ async fn remove_user(
     Query(query): Query<RemovalQuery>,
 ) -> Changed {
     let operator = this.operator()?;
-    scope.check_user(&operator, &name)?;
+    scope.check_removal(&operator, &name)?;
     // Clients of other tenants can have the same user name from a token or certificate.
     scope.forbid(
         query.cancel_timers,

@@ -84,10 +84,10 @@ async fn check(
     // The expiry starts when the will is published.
     message.expires_at = None;
     node.count(node.uncounted(&[&message], &owner)).await;
-    if let Err(limited) = node.may_keep(&message, &owner, None) {
-        node.metrics.limited(limited);
-        return Err(refuse(ReasonCode::QuotaExceeded, limited.lack_of_room()));
-    }
+    let kept = node.may_keep(&message, &owner, None);
+    kept.inspect_err(|limited| node.metrics.limited(*limited))
+        .and(admit_stored(node, access, &message).await)
+        .map_err(|limited| refuse(ReasonCode::QuotaExceeded, limited.lack_of_room()))?;
     let is_persistent = handshake.session_expiry_interval > 0;
     if let Err(limited) = admit_size(node, &message, is_persistent).await {
         return Err(match limited {
@@ -112,6 +112,19 @@ async fn check(
         topic: will.publication.topic().clone(),
         stored,
     })))
+}
+
+/// Applies the tenant's quota for stored bytes to a will that stays as a retained message or a
+/// timer. A small one passes, so that devices can still connect and empty their queues.
+async fn admit_stored(node: &Node, access: &ClientAccess, will: &LiveMessage) -> Result<(), Limited> {
+    match &access.tenant {
+        Some(tenant) if will.has_owner() && will.publication.size() > SMALL_WILL_BYTES => {
+            // Boxed, because few connections get here.
+            let results = Box::pin(node.check_stored_quota(tenant, &[will])).await;
+            results.into_iter().collect()
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks that there is room for a will that is not small. One that ends with its connection, and

@@ -396,7 +396,10 @@ impl Operator {
         let valid: Vec<_> = checked.iter().flatten().collect();
         let mut rooms = self.node.check_stored_quota(&tenant, &valid).await.into_iter();
         let mut admit = |message| match rooms.next() {
-            Some(Err(limited)) => Err(Cause::limited(limited).to_string()),
+            Some(Err(limited)) => {
+                tenant.count(&self.node.audit.tenants).refused();
+                Err(Cause::limited(limited).to_string())
+            }
             _ => Ok(message),
         };
         checked

@@ -82,6 +82,14 @@ async fn remove_some(
             Err(error) => return Err(error.to_string()),
         }
     }
+    let forgetting = TenantQuery {
+        first: space.name().to_owned(),
+        limit: 1,
+        forgets_clients: true,
+        ..TenantQuery::default()
+    };
+    // A node that does not answer has most likely lost its memory.
+    operator.cluster().ops().tenants(&forgetting).await;
     Ok(true)
 }
 
@@ -100,6 +108,7 @@ async fn usage(operator: &Operator, space: &TopicSpace, awaits_outbox: bool) -> 
         first: space.name().to_owned(),
         limit: 1,
         awaits_outbox,
+        ..TenantQuery::default()
     };
     let mut found = operator.cluster().ops().tenants_stored(&query).await;
     check_all_shards(operator, found.shards)?;

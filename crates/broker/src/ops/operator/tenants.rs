@@ -20,6 +20,17 @@ impl Operator {
         self.node.tenants().config()
     }
 
+    /// Whether several messages together exceed a second of the tenant's publish rate. Its devices
+    /// would have to wait until all of them are paid off.
+    pub fn exceed_tenant_rate(&self, space: &TopicSpace, messages: &[NewMessage]) -> bool {
+        let quotas = self.tenant_settings().of(space.name());
+        let bytes = messages.iter().map(NewMessage::size).sum::<usize>();
+        let exceeds = |amount: usize, max: u64| max > 0 && amount as u64 > max;
+        messages.len() > 1
+            && (exceeds(messages.len(), quotas.publish_messages_per_second_max.into())
+                || exceeds(bytes, quotas.publish_bytes_per_second_max.get()))
+    }
+
     /// Counts the messages of a tenant's own token like those of its clients, and waits until its
     /// rate limits let them go on.
     ///

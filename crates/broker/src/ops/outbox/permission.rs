@@ -24,6 +24,11 @@ use crate::observe::refusals::Refused;
 pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     let author = match &message.kind {
         OutboxKind::Plain => None,
+        // Its node has failed before it could discard the will.
+        OutboxKind::Will(_) if bans::suspension(&node.cluster, &message.publication.publisher).is_some() => {
+            node.metrics.lost(Loss::Banned, &message.publication.publisher, 1);
+            return false;
+        }
         OutboxKind::Will(author) => Some(&**author),
         OutboxKind::Presence(_) | OutboxKind::Receipt(_) => return true,
         // The rules were checked when these were published.
