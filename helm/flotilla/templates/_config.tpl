@@ -225,6 +225,7 @@ tenants:
   - retained_bytes_max
   - timers_max
   - timer_bytes_max
+  - stored_bytes_max
   - quotas
 queues:
   - messages_max
@@ -251,6 +252,19 @@ admin:
   - write_token_file
   - publish_tokens
   - publish_token_file
+  - jwt_keys
+  - jwt_keys_url
+  - jwt_keys_ca
+  - jwt_algorithms
+  - jwt_issuer
+  - jwt_audience
+  - jwt_user_claim
+  - jwt_groups_claim
+  - jwt_tenant_claim
+  - jwt_read_groups
+  - jwt_write_groups
+  - jwt_tenant_read_groups
+  - jwt_tenant_write_groups
 log:
   - level
 cluster:

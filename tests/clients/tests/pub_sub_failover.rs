@@ -70,7 +70,7 @@ const SUBSCRIBE: u8 = 0x82;
 const PINGREQ: u8 = 0xC0;
 
 /// The packet id of a client's first message.
-const FIRST_MESSAGE_ID: u16 = 3;
+const FIRST_MESSAGE_ID: u16 = 4;
 
 /// The first byte of an expected packet, and the packets that answer it in one write.
 type Step = (u8, Vec<Packet>);

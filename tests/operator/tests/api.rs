@@ -316,7 +316,7 @@ fn tokens_grant_access_and_are_never_shown() {
     assert_eq!(status(&writer, "POST", "/api/v1/publish", Some(&message)), 200);
     assert_eq!(
         reader.get("/api/v1/access").unwrap(),
-        json!({"role": "read", "by": "token"})
+        json!({"role": "read", "by": "token", "name": null, "tenant": null})
     );
     let config = reader.ask("GET", "/api/v1/config", None).unwrap().body;
     assert!(config.contains("write_tokens"), "{config}");
