@@ -173,6 +173,9 @@ impl Delivering {
         if let Some(borrowing) = subscriptions.borrowing_mut() {
             progress |= borrowing.poll(client, self, operation, cx)?;
         }
+        if self.waits_for_queue_room() {
+            self.acknowledge_finished(client);
+        }
         progress |= self.poll_retained(client, cx)?;
         Ok(progress | self.poll_own(client, cx))
     }
@@ -261,6 +264,7 @@ impl Delivering {
             client.node.metrics.lost(Loss::QueueFull, client.id(), 1);
             return false;
         }
+        let topic = delivery.publication.topic().clone();
         let outcome = if waits {
             let outcome = client.session.deliver_later(delivery);
             self.note_queued(client, outcome);
@@ -269,7 +273,7 @@ impl Delivering {
             let now = client.now_for(delivery.expires_at);
             client.session.deliver(delivery, now, &mut client.out)
         };
-        self.note(client, outcome, "", qos, payload, size);
+        self.note(client, outcome, topic.as_str(), qos, payload, size);
         matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued)
     }
 

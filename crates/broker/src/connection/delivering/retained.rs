@@ -276,6 +276,12 @@ impl Delivering {
         }
     }
 
+    /// Whether the last page was not stored. Finished deliveries then should not wait for a commit.
+    pub(super) fn waits_for_queue_room(&self) -> bool {
+        let cursors = self.work.cursors.as_ref();
+        cursors.is_some_and(|cursors| cursors.failed_pages > 0)
+    }
+
     /// Reads and stores the next page. Returns true on progress.
     pub(super) fn poll_retained(&mut self, client: &Client, cx: &mut Context<'_>) -> Result<bool, End> {
         let Some(cursors) = &mut self.work.cursors else {
