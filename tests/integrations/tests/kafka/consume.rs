@@ -166,6 +166,27 @@ async fn a_full_queue_pauses_only_its_partition() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
+async fn a_tenant_at_its_retained_quota_stops_no_other_tenant() -> Result<()> {
+    let kafka = ApacheKafka::new(1).await?;
+    let files = tempfile::tempdir()?;
+    let config = format!(
+        "retained_messages_max = 1\n[integrations.out]\n{}consume = ['t']\ntopic = '${{key}}'\nretain = true",
+        kafka.plain_keys()
+    );
+    let node = node_with_tenants(files.path(), "allow all # tenant=*\n", &config)?;
+    let producer = kafka.producer()?;
+    for topic in ["acme/1", "acme/2", "acme/3"] {
+        produce(&producer, record(0, topic, "on")).await?;
+    }
+    wait_view(node.admin_addr(), |view| view["refused"] == 2).await?;
+    produce(&producer, record(0, "beta/1", "on")).await?;
+    wait_view(node.admin_addr(), |view| view["received"] == 2)
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
 async fn a_missing_topic_blocks_while_the_others_flow() -> Result<()> {
     let kafka = ApacheKafka::new(1).await?;
     let keys = format!(

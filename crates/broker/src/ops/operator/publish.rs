@@ -190,8 +190,7 @@ impl Operator {
         self.send_all(source, live, outcomes).await
     }
 
-    /// Like [`Self::publish_as`], but only an invalid message is refused. A full queue and an
-    /// exhausted quota are failures.
+    /// Like [`Self::publish_as`], but a full queue and a limit of the cluster are failures too.
     pub async fn publish_consumed(&self, publisher: &str, messages: Vec<NewMessage>) -> Vec<Outcome> {
         let source = Source::Consumer(publisher);
         let (live, outcomes) = self.validate(source, messages).await;
@@ -571,6 +570,8 @@ fn is_retained(message: &Option<LiveMessage>) -> bool {
 fn outcome_of_limit(limited: Limited, source: Source<'_>) -> Outcome {
     let cause = Cause::limited(limited).to_string();
     match (limited, source) {
+        // Waiting would let one tenant stop the records of all others.
+        (Limited::RetainedPerTenant, _) => Outcome::Refused(cause),
         (Limited::Receipts, _) | (Limited::Disk, Source::Integration(_)) | (_, Source::Consumer(_)) => {
             Outcome::Failed(cause)
         }
