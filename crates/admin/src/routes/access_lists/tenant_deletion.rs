@@ -102,6 +102,10 @@ fn other_holders(operator: &Operator, config: &Config, space: &TopicSpace) -> Ve
             "the queues of clients without a tenant, and what those publish to its topics later",
         ),
         (
+            operator.cluster().streams().has_integrations(),
+            "what bridges and consumers of Kafka publish to its topics later",
+        ),
+        (
             config.auth.password_file.is_some(),
             "its users in `auth.password_file`",
         ),
