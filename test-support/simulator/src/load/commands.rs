@@ -98,10 +98,10 @@ impl Commands {
             ledger.lock().rounds >= ROUNDS_MIN
         })
         .await?;
-        wait_until("a command is cancelled", SETTLED_TIMEOUT, || {
+        let cancelled = wait_until("a command is cancelled", SETTLED_TIMEOUT, || {
             ledger.lock().has_cancelled()
         })
-        .await?;
+        .await;
         self.sender.shutdown().await;
         // The last cancelled timer would fire in this time.
         sleep(DELAY).await;
@@ -110,7 +110,8 @@ impl Commands {
         })
         .await;
         ledger.lock().check_safety()?;
-        settled.with_context(|| ledger.lock().missing().unwrap_or_default())
+        settled.with_context(|| ledger.lock().missing().unwrap_or_default())?;
+        cancelled
     }
 }
 
