@@ -29,8 +29,8 @@ const FIXED: [&str; 8] = [
     "delivery.timeout.ms",
     "plugin.library.paths",
 ];
-/// With another `auto.offset.reset`, a partition without a commit would lose the records that come
-/// while no node consumes.
+/// The same for a consumer. `auto.offset.reset` has to stay `earliest`, or a partition that has no
+/// commit yet would lose the records that arrive while no node consumes.
 const FIXED_FOR_CONSUMER: [&str; 10] = [
     "auto.offset.reset",
     "plugin.library.paths",
@@ -76,7 +76,11 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
         let topic = parse_topic(entry.topic.as_deref()).map_err(|message| ("topic", message))?;
-        if topic.has_placeholders() && entry.options.contains_key(CREATES_TOPICS) {
+        let sets_creation = entry
+            .options
+            .keys()
+            .any(|name| without_prefix(name) == CREATES_TOPICS);
+        if sets_creation && topic.has_placeholders() {
             return Err(("options", format!("{CREATES_TOPICS:?} cannot be changed")));
         }
         let mut client = producer_config(entry, !topic.has_placeholders());
@@ -125,11 +129,7 @@ pub(super) fn complete(
 fn add_options(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mistake> {
     let mut given = Vec::new();
     for (name, value) in &entry.options {
-        // librdkafka also takes the settings of topics with this prefix.
-        let name = match name.strip_prefix("topic.") {
-            Some(rest) if !rest.starts_with("metadata.") && rest != "blacklist" => rest,
-            _ => name,
-        };
+        let name = without_prefix(name);
         let fixed = if entry.consume.is_empty() {
             &FIXED[..]
         } else {
@@ -152,6 +152,14 @@ fn add_options(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mis
         client.set(name, value);
     }
     Ok(())
+}
+
+/// librdkafka also takes the settings of topics with the prefix `topic.`.
+fn without_prefix(name: &str) -> &str {
+    match name.strip_prefix("topic.") {
+        Some(rest) if !rest.starts_with("metadata.") && rest != "blacklist" => rest,
+        _ => name,
+    }
 }
 
 fn parse_topic(text: Option<&str>) -> Result<Template, String> {
@@ -319,6 +327,10 @@ mod tests {
             ("topic = 't'\noptions = { 'no.such' = '1' }", "options"),
             (
                 "topic = '${client}'\noptions = { 'allow.auto.create.topics' = 'true' }",
+                "options",
+            ),
+            (
+                "topic = '${client}'\noptions = { 'topic.allow.auto.create.topics' = 'true' }",
                 "options",
             ),
             ("topic = 't'\noptions = { 'max.in.flight' = '6' }", "options"),
