@@ -84,10 +84,12 @@ async fn check(
     // The expiry starts when the will is published.
     message.expires_at = None;
     node.count(node.uncounted(&[&message], &owner)).await;
-    let kept = node.may_keep(&message, &owner, None);
-    kept.inspect_err(|limited| node.metrics.limited(*limited))
-        .and(admit_stored(node, access, &message).await)
-        .map_err(|limited| refuse(ReasonCode::QuotaExceeded, limited.lack_of_room()))?;
+    let over_quota = |limited: Limited| refuse(ReasonCode::QuotaExceeded, limited.lack_of_room());
+    if let Err(limited) = node.may_keep(&message, &owner, None) {
+        node.metrics.limited(limited);
+        return Err(over_quota(limited));
+    }
+    admit_stored(node, access, &message).await.map_err(over_quota)?;
     let is_persistent = handshake.session_expiry_interval > 0;
     if let Err(limited) = admit_size(node, &message, is_persistent).await {
         return Err(match limited {
