@@ -18,14 +18,11 @@ use crate::definition::{Mistake, Open, or_default};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::health::Source;
 use crate::message::Message;
-use crate::shape::Shape;
+use crate::shape::{Shape, is_batch_full};
 use crate::target::{BATCH_MESSAGES, Context, Target};
-use crate::template::ROWS_BYTES_MAX;
 
-/// With the entry's name, the publisher of the new messages.
+/// The publisher of the new messages is this prefix and the entry's name.
 const PUBLISHER_PREFIX: &str = "$republish/";
-/// A batch ends with the message that brings its new messages to this number.
-const NEW_MESSAGES_MAX: usize = 2000;
 
 pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
     let shape = Arc::new(Shape::of(entry)?);
@@ -121,7 +118,7 @@ impl Republish {
         let now_ms = operator.now_ms();
         let mut new_messages = Vec::new();
         let mut bytes = 0;
-        // For each message, the number of its new messages, or the reason why it has none.
+        // Each entry is the number of new messages for one original, or the reason for having none.
         let mut counts = Vec::new();
         for message in batch {
             counts.push(self.shape.messages(message, has_tenants, now_ms).map(|new| {
@@ -130,7 +127,7 @@ impl Republish {
                 new_messages.extend(new);
                 count
             }));
-            if new_messages.len() >= NEW_MESSAGES_MAX || bytes >= ROWS_BYTES_MAX {
+            if is_batch_full(new_messages.len(), bytes) {
                 break;
             }
         }

@@ -7,7 +7,9 @@ use mqtt_topic::{TopicName, TopicSpace};
 
 use crate::definition::Mistake;
 use crate::message::Message;
-use crate::template::{Body, Each, Field, Scope, Template, body_of, percent_encoded, unescaped};
+use crate::template::{
+    Body, Each, Field, ROWS_BYTES_MAX, Scope, Template, body_of, percent_encoded, unescaped,
+};
 
 /// Stands for a placeholder in [`Shape::levels`]. No topic has it.
 const PLACEHOLDER: &str = "\0";
@@ -15,6 +17,14 @@ const PLACEHOLDER: &str = "\0";
 const RESERVED: [&str; 4] = ["$SYS", "$share", "$queue", "$delayed"];
 /// The first level of a tenant's `$` topics. The tenant's name and such a topic follow.
 const TENANT_BRANCH: &str = "$tenant";
+
+/// The number of new messages after which a batch takes no further original.
+const BATCH_MESSAGES: usize = 2000;
+
+/// Whether new messages with these payload bytes are enough to be published together.
+pub(crate) fn is_batch_full(count: usize, bytes: usize) -> bool {
+    count >= BATCH_MESSAGES || bytes >= ROWS_BYTES_MAX
+}
 
 pub(crate) struct Shape {
     topic: Template,

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::failure::{Failure, Outcome};
 use crate::health::{Health, Source};
-use crate::message::Message;
+use crate::message::{Message, short_hash};
 use crate::pace::Backoff;
 
 /// Most messages in a batch, unless the configuration says otherwise.
@@ -78,4 +78,12 @@ pub struct Context {
     pub(crate) health: Arc<Health>,
     /// Cancelled when the lanes have ended.
     pub(crate) closing: CancellationToken,
+}
+
+impl Context {
+    /// An integration's default name at its target. It differs between clusters.
+    pub(crate) fn default_name(&self, integration: &str) -> String {
+        let cluster = short_hash(self.operator.cluster().cluster_id().as_bytes()) as u32;
+        format!("flotilla-{cluster:08x}-{integration}")
+    }
 }

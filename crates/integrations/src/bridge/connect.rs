@@ -9,7 +9,6 @@ use mqtt_codec::{ConnAck, Connect, ProtocolVersion, Publication, ReasonCode, Wil
 use super::inbound;
 use super::settings::Settings;
 use crate::failure::{Failure, Kind, kind_of_connect, with_causes};
-use crate::message::short_hash;
 use crate::target::Context;
 
 const READ_BYTES: usize = 32 << 10;
@@ -75,11 +74,10 @@ impl ConnectError {
 
 fn packet(settings: &Settings, context: &Context) -> Connect {
     let entry = &settings.entry;
-    let cluster = short_hash(context.operator.cluster().cluster_id().as_bytes()) as u32;
     let id = entry
         .client_id
         .clone()
-        .unwrap_or_else(|| format!("flotilla-{cluster:08x}-{}", settings.name));
+        .unwrap_or_else(|| context.default_name(&settings.name));
     let is_try = context.stream.is_none();
     let receives = !is_try && !entry.subscribe.is_empty();
     // A lost session shows that the retained messages may be lost too.

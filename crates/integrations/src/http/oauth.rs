@@ -215,6 +215,16 @@ impl Provider {
     }
 }
 
+/// The failure of a target whose token request has failed. No message is at fault.
+pub(crate) fn lack_of_token(cause: &Failure) -> Failure {
+    let kind = if cause.kind == Kind::Blocked {
+        Kind::Blocked
+    } else {
+        Kind::Unavailable
+    };
+    Failure::new(kind, format!("no token from `oauth_url`: {}", cause.text))
+}
+
 fn token_of(response: &Response<Vec<u8>>, asked_at: Instant, login: &Login) -> Result<Token, Failure> {
     let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let status = response.status();
@@ -285,13 +295,7 @@ impl TokenCache {
                 Err(failure) => (failure, Instant::now() + renewal.backoff.next_delay()),
             },
         };
-        // No message is at fault.
-        let kind = if failure.kind == Kind::Blocked {
-            Kind::Blocked
-        } else {
-            Kind::Unavailable
-        };
-        let reported = Failure::new(kind, format!("no token from `oauth_url`: {}", failure.text));
+        let reported = lack_of_token(&failure);
         renewal.failure = Some((failure, next_at));
         self.valid_until(|token| token.ends_at).ok_or(reported)
     }

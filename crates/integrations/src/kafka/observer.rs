@@ -21,7 +21,7 @@ use tracing::debug;
 use crate::definition::Mistake;
 use crate::failure::{Failure, Kind};
 use crate::http::client::HttpClient;
-use crate::http::oauth::Provider;
+use crate::http::oauth::{Provider, lack_of_token};
 use crate::secrets;
 
 /// The source of tokens for SASL/OAUTHBEARER.
@@ -150,17 +150,10 @@ impl ClientContext for Observer {
                 principal_name: "flotilla".to_owned(),
                 lifetime_ms: (SystemClock::default().wall_ms() + lifetime.as_millis() as u64) as i64,
             }),
-            Err(failure) => {
-                let text = format!("no token from `oauth_url`: {}", failure.text);
-                let is_lasting = failure.kind == Kind::Blocked;
-                self.note(Failure::new(
-                    if is_lasting {
-                        Kind::Blocked
-                    } else {
-                        Kind::Unavailable
-                    },
-                    &text,
-                ));
+            Err(cause) => {
+                let failure = lack_of_token(&cause);
+                let text = failure.text.clone();
+                self.note(failure);
                 Err(text.into())
             }
         }

@@ -21,16 +21,13 @@ use crate::condition::When;
 use crate::definition::{Mistake, Open, or_default};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::health::{Health, Source};
-use crate::message::{Message, short_hash};
+use crate::message::Message;
 use crate::pace::{Backoff, Pace};
-use crate::shape::Shape;
+use crate::shape::{Shape, is_batch_full};
 use crate::target::{BATCH_MESSAGES, Context, Target};
-use crate::template::ROWS_BYTES_MAX;
 
 /// Time that a stopping run gives its open messages, and then its commit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A round ends with the record that brings its messages to this number.
-const MESSAGES_MAX: usize = 2000;
 /// Shortest time between two checks of the servers.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -112,8 +109,7 @@ impl Target for KafkaSource {
 impl Settings {
     /// Runs one consumer until the run closes, or the consumer has to be replaced.
     async fn consume(&self, context: &Context) -> Result<(), Arc<Failure>> {
-        let cluster = short_hash(context.operator.cluster().cluster_id().as_bytes()) as u32;
-        let own_group = format!("flotilla-{cluster:08x}-{}", self.name);
+        let own_group = context.default_name(&self.name);
         let (consumer, closed) =
             Consumer::join(&self.subscription, self.group.as_ref().unwrap_or(&own_group))
                 .map_err(|error| Arc::new(Failure::new(Kind::Blocked, error)))?;
@@ -125,7 +121,7 @@ impl Settings {
             () = overdue => Ok(()),
         };
         drop(consumer);
-        // Without the last commit, the next consumer repeats some records.
+        // The next consumer repeats some records if the last commit takes longer.
         let _ = timeout(CLOSE_TIMEOUT, closed).await;
         result
     }
@@ -191,7 +187,7 @@ impl Settings {
         for (partition, own) in waiting.iter_mut() {
             let mut converted = Vec::new();
             for record in own.due(Instant::now()) {
-                if messages.len() >= MESSAGES_MAX || bytes >= ROWS_BYTES_MAX {
+                if is_batch_full(messages.len(), bytes) {
                     break;
                 }
                 converted.push(self.messages_of(record, now_ms).map(|new| {

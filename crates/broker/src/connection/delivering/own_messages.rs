@@ -122,10 +122,6 @@ impl Delivering {
         self.work.own.as_ref().map_or(0, |own| own.live.len())
     }
 
-    fn has_unsent_retained(&self) -> bool {
-        self.work.cursors.is_some() || !self.work.retained.is_empty()
-    }
-
     /// Whether a new message has to wait.
     #[inline]
     pub(super) fn follows_retained(&self, is_own: bool, topic: &str) -> bool {

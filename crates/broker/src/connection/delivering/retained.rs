@@ -71,9 +71,12 @@ impl Delivering {
 
     /// Whether copies of retained messages are on their way to the client.
     pub(super) fn awaits_copies(&self) -> bool {
-        self.work.superseded.may_have_copies()
-            || self.work.cursors.is_some()
-            || !self.work.retained.is_empty()
+        self.work.superseded.may_have_copies() || self.has_unsent_retained()
+    }
+
+    /// Whether a page of retained messages waits here, or further pages follow.
+    pub(super) fn has_unsent_retained(&self) -> bool {
+        self.work.cursors.is_some() || !self.work.retained.is_empty()
     }
 
     /// Whether the mailbox has to wait for retained messages. It does not wait for those that a
