@@ -116,7 +116,7 @@ async function open() {
   try {
     live.access = await ask('access');
   } catch (error) {
-    // Without a token of its own, the page may have got a proxy's JWT refused.
+    // The refusal may concern a JWT that a proxy has added, so its reason is shown.
     const reason = error.message.startsWith('a token is required') ? null : error.message;
     return login(error.status === 401 && token() && reason?.includes('not know') ? 'Unknown token.' : reason);
   }

@@ -217,8 +217,8 @@ impl Usage {
         }
     }
 
-    /// Counts, unless the last count is fresh and nothing was admitted since. What was admitted may
-    /// have been delivered already.
+    /// Counts a measure again, unless its last count is fresh and exact. Messages admitted since
+    /// then make it inexact, because they may have been delivered already.
     pub(super) async fn recount(&self, cluster: &Cluster, measure: &Measure) {
         let is_exact = |count: &Count| count.at.elapsed() < FRESH && count.added == Amount::default();
         if !self.state.lock().counts.get(measure).is_some_and(is_exact) {

@@ -205,7 +205,7 @@ impl Drop for Consumer {
     /// Leaving the group waits for its coordinator, which must not hold up the runtime's shutdown.
     fn drop(&mut self) {
         let inner = self.inner.take();
-        // Without a thread, it is dropped here.
+        // The consumer is dropped on this thread if no other can be started.
         let _ = std::thread::Builder::new().spawn(move || drop(inner));
     }
 }

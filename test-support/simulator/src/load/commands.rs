@@ -191,7 +191,7 @@ impl CommandClients {
             }
             let topic = self.topic();
             let cancelling = move |cluster| cancel(cluster, topic, is_oldest);
-            // Without an answer, nothing is promised.
+            // A request that gets no answer promises nothing.
             if let Ok(Some(id)) = self.world.command(self.world.any_node(), cancelling).await {
                 self.ledger.lock().promise_cancellation(id);
             }

@@ -52,7 +52,7 @@ struct Connection(Arc<Warehouse>);
 
 impl Warehouse {
     pub(crate) fn definitions(self: &Arc<Self>) -> Vec<Definition> {
-        // Its own messages match its second filter.
+        // The second filter matches the republished messages, which invites a loop.
         let relay = Integration {
             kind: Some(IntegrationKind::Republish),
             from: vec![format!("{RELAY}/#"), format!("{NAME}/+/from-{RELAY}")],

@@ -14,7 +14,7 @@ use super::Operator;
 /// The most items of a kind that one step removes.
 const PAGE_MAX: usize = 1000;
 
-/// What a tenant owns.
+/// The data that a tenant owns.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Belongings {
     /// Stored users whose names put them into the tenant.
@@ -102,7 +102,7 @@ fn check_all_shards(operator: &Operator, answered: usize) -> Result<(), String> 
     Ok(())
 }
 
-/// With `awaits_outbox`, it first waits until the wills that were due have been published.
+/// Counts what a tenant stores. `awaits_outbox` first waits until all due wills are published.
 async fn usage(operator: &Operator, space: &TopicSpace, awaits_outbox: bool) -> Result<TenantUsage, String> {
     let query = TenantQuery {
         first: space.name().to_owned(),

@@ -24,7 +24,7 @@ use crate::observe::refusals::Refused;
 pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     let author = match &message.kind {
         OutboxKind::Plain => None,
-        // Its node has failed before it could discard the will.
+        // A suspension discards wills, but misses delayed ones and those of a failed node.
         OutboxKind::Will(_) if bans::suspension(&node.cluster, &message.publication.publisher).is_some() => {
             node.metrics.lost(Loss::Banned, &message.publication.publisher, 1);
             return false;

@@ -21,7 +21,7 @@ pub(super) fn convert(action: &Object<'_>, select: &Select, findings: &mut Findi
         action.warn(text, findings);
     }
     lines.set("topic", topic);
-    // In EMQX, an empty payload stands for all selected fields.
+    // EMQX sends all selected fields if the payload is empty.
     let payload = arguments.child("payload").text().unwrap_or("${payload}");
     let body = select.template(if payload.is_empty() { "${.}" } else { payload })?;
     if body != "${payload}" {
