@@ -25,6 +25,15 @@ use crate::routing::sender_properties::{Sender, replace};
 use crate::routing::timer;
 
 impl LiveMessage {
+    /// The bytes that each stored copy adds to the pace.
+    pub(crate) fn uncharged_bytes(&self) -> usize {
+        if self.is_charged {
+            0
+        } else {
+            self.publication.size()
+        }
+    }
+
     /// Returns true if the message counts against the quotas of an owner.
     pub(crate) fn has_owner(&self) -> bool {
         self.retain || self.timer.is_some()
@@ -224,6 +233,9 @@ impl Node {
             // A replacement adds no memory, and neither does a timer's content.
             if lacking.is_some() || message.timer.is_some() {
                 size.memory_bytes = size_of_state(0).memory_bytes;
+            }
+            if message.is_charged {
+                size.disk_bytes = size_of_state(0).disk_bytes;
             }
             self.cluster.room().charge(size);
         }

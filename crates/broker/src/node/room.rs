@@ -86,7 +86,11 @@ impl Node {
     ///
     /// # Errors
     /// The resource that is lacking.
-    pub(crate) async fn wait_for_room(&self, message: &LiveMessage, is_kept: bool) -> Result<(), Limited> {
+    pub(crate) async fn wait_for_room(
+        &self,
+        message: &mut LiveMessage,
+        is_kept: bool,
+    ) -> Result<(), Limited> {
         let waited = self.wait_to_store(message, is_kept).await;
         match waited {
             // Streams drop such a message if they have to, and its other receivers still get it.
@@ -95,7 +99,7 @@ impl Node {
         }
     }
 
-    async fn wait_to_store(&self, message: &LiveMessage, is_kept: bool) -> Result<(), Limited> {
+    async fn wait_to_store(&self, message: &mut LiveMessage, is_kept: bool) -> Result<(), Limited> {
         let room = self.cluster.room();
         let topic = message.publication.topic();
         let route = match message.timer {
@@ -128,6 +132,7 @@ impl Node {
         check()?;
         let bytes = message.publication.size() as u64;
         room.wait_for_turn(Size::new(bytes * copies as u64, 0)).await?;
+        message.is_charged = true;
         check()?;
         if self.asks_shards_first(message, &route, is_kept)
             && self.is_only_above_shares(message, &route).await

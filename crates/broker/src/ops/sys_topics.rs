@@ -53,6 +53,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 retain: true,
                 expires_at: None,
                 timer: None,
+                is_charged: false,
             };
             node.sys.replace(&message);
             let route = publisher.route(&node.dispatcher, message.publication.topic());

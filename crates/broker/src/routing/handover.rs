@@ -61,6 +61,7 @@ impl Handover {
                 retain: delivery.retain,
                 expires_at: delivery.expires_at.and_then(NonZeroU64::new),
                 timer: None,
+                is_charged: false,
             },
             publisher: "".into(),
             source: None,

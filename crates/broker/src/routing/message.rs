@@ -57,6 +57,7 @@ pub(crate) fn from_stored(stored: &proto::Publication) -> Option<LiveMessage> {
         retain: stored.retain,
         expires_at,
         timer: stored.timer.clone(),
+        is_charged: false,
     })
 }
 

@@ -116,7 +116,7 @@ pub(crate) struct Publisher<T> {
     routes: RouteCache<2>,
     local: LocalBatch,
     outgoing: Outgoing<T>,
-    /// The size of the messages in the proposals of `outgoing`.
+    /// The bytes in the proposals of `outgoing` that the pace has yet to be charged for.
     stored_bytes: usize,
     /// Other nodes have to confirm QoS 0 messages, too, because the next message may take another
     /// lane.
@@ -367,7 +367,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 proposals.push(Proposal::new(shard));
                 proposals.len() - 1
             });
-        self.stored_bytes += pending.message.publication.size();
+        self.stored_bytes += pending.message.uncharged_bytes();
         let proposal = &mut proposals[place];
         let command = command(proposal.commands.last_mut());
         proposal.commands.extend(command);
@@ -703,6 +703,24 @@ mod tests {
         }
     }
 
+    /// Otherwise publishers would get half of their pace, just when room is short.
+    #[tokio::test]
+    async fn a_message_that_has_waited_for_room_is_not_charged_again() {
+        let (_files, node) = node().await;
+        let mut route = node.dispatcher.router.route_here("door");
+        route.shards = vec![ShardId(0)];
+        let route = Arc::new(route);
+        let charged_bytes = |message| {
+            let mut publisher = Publisher::<()>::new("app".into());
+            publisher.publish(&node.dispatcher, (message, route.clone()), (), None);
+            publisher.stored_bytes
+        };
+        let mut command = from_stored(&message("app", "door", "open", 1).publication.unwrap()).unwrap();
+        assert_eq!(charged_bytes(command.clone()), command.publication.size());
+        node.wait_for_room(&mut command, true).await.unwrap();
+        assert_eq!(charged_bytes(command), 0);
+    }
+
     /// Read buffers are shared by many connections. A cached topic would pin a whole one.
     #[tokio::test]
     async fn a_topic_that_is_remembered_does_not_keep_the_buffer_it_was_read_into() {
@@ -722,6 +740,7 @@ mod tests {
             retain: false,
             expires_at: None,
             timer: None,
+            is_charged: false,
         };
         let mut publisher = Publisher::<()>::new("p".into());
         for _ in 0..2 {

@@ -74,6 +74,7 @@ async fn check(
         retain: will.retain,
         expires_at: None,
         timer,
+        is_charged: false,
     };
     let owner = access.owner(&node.live().limits);
     node.complete(

@@ -173,7 +173,7 @@ impl Publishing {
         self.order.note_kept(packet_id, topic, self.has_released());
         self.follows_backlog(&handle.node, &publish.message);
         let publication = publish.position.stamp(publish.stored(handle.client()));
-        let size = Size::new(publish.message.publication.size() as u64, 0);
+        let size = Size::new(publish.message.uncharged_bytes() as u64, 0);
         handle.node.cluster.room().charge(size);
         let command = inbound_command(handle, publication, packet_id);
         self.work.batches_under_way += 1;

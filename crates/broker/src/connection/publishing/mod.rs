@@ -461,7 +461,7 @@ impl Publishing {
 /// Waits for room, and lets other nodes count what the quotas of a message depend on.
 async fn prepare(
     node: Arc<Node>,
-    publish: Box<HeldPublish>,
+    mut publish: Box<HeldPublish>,
     waits_for_room: bool,
     unchecked_tenant: Option<Arc<Tenant>>,
 ) -> Answer {
@@ -472,7 +472,7 @@ async fn prepare(
             .remove(0);
     }
     if room.is_ok() && waits_for_room {
-        room = node.wait_for_room(&publish.message, publish.is_kept).await;
+        room = node.wait_for_room(&mut publish.message, publish.is_kept).await;
     }
     if let (Ok(()), Some(owner)) = (room, &publish.owner) {
         node.count(node.uncounted(&[&publish.message], owner)).await;
@@ -490,6 +490,7 @@ impl HeldPublish {
                 retain,
                 expires_at: None,
                 timer: None,
+                is_charged: false,
             },
             packet_id,
             owner: None,

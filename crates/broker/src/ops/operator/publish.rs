@@ -329,7 +329,7 @@ impl Operator {
     ) -> BoxFuture<'a, (Vec<Option<LiveMessage>>, Vec<Outcome>)> {
         Box::pin(async move {
             let node = &self.node;
-            let messages = self.checked(source, messages).await;
+            let mut messages = self.checked(source, messages).await;
             // A backup comes back whole, also if a quota is lower by now.
             let owner_of = |message: &LiveMessage| {
                 if source == Source::Restore {
@@ -344,7 +344,7 @@ impl Operator {
                 .map(|message| message.publication.size() as u64);
             let are_ample = node.cluster.room().is_ample(all_bytes.sum());
             let rooms = messages
-                .iter()
+                .iter_mut()
                 .flatten()
                 .map(|message| self.wait_for_room(source, message, are_ample));
             let mut rooms = join_all(rooms).await.into_iter();
@@ -411,7 +411,7 @@ impl Operator {
     async fn wait_for_room(
         &self,
         source: Source<'_>,
-        message: &LiveMessage,
+        message: &mut LiveMessage,
         are_ample: bool,
     ) -> Result<(), Limited> {
         if are_ample && self.node.has_ample_room(message) || message.frees_room() {
@@ -419,7 +419,9 @@ impl Operator {
         } else if source == Source::Restore {
             // It is not delivered, so only its retained copy counts.
             let size = proto::Size::new(message.publication.size() as u64, 0);
-            Ok(self.node.cluster.room().wait_for_turn(size).await?)
+            self.node.cluster.room().wait_for_turn(size).await?;
+            message.is_charged = true;
+            Ok(())
         } else {
             Box::pin(self.node.wait_for_room(message, false)).await
         }
@@ -476,6 +478,7 @@ impl Operator {
             retain,
             expires_at: None,
             timer,
+            is_charged: false,
         };
         if is_saved {
             new.expires_at = expires_at(&new.publication, self.now_ms());

@@ -24,6 +24,8 @@ pub(crate) struct LiveMessage {
     pub(crate) expires_at: Option<NonZeroU64>,
     /// The timer of a delayed message. Such a message goes only to the shard that keeps it.
     pub(crate) timer: Option<Box<cluster::proto::Timer>>,
+    /// Whether its wait for room has already charged the pace for all its copies.
+    pub(crate) is_charged: bool,
 }
 
 // A message is moved several times. Above this size, each move becomes a call of `memcpy`.

@@ -15,6 +15,7 @@ fn batch(qos: QoS, payload: usize) -> Arc<Batch> {
         retain: false,
         expires_at: None,
         timer: None,
+        is_charged: false,
     };
     Arc::new(Batch::new(SmallVec::from_iter([message]), None))
 }
