@@ -456,6 +456,12 @@ fn describe(world: &World) -> String {
             status.meta_leader.as_ref().map(number),
             numbers(&status.meta_voters),
         );
+        let room = cluster.room();
+        text += &format!(
+            "\n  copies lack {}; {:?}",
+            room.missing_for_copies(),
+            room.outlooks().0
+        );
         for member in status
             .members
             .iter()

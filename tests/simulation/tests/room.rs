@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use cluster::{LeaveTerms, MemberRefusal, Resource};
 use harness::{ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
@@ -75,6 +75,46 @@ fn absent_devices_fill_no_disk_and_get_all_that_was_acknowledged() {
         1,
         "absent_devices_fill_no_disk_and_get_all_that_was_acknowledged",
         |seed| run(&options(seed, 3, &[LARGE, LARGE, SMALL]), flood_the_smallest_disk),
+    );
+}
+
+/// Replaces node 1, while more files for absent devices arrive.
+async fn replace_the_full_machine(world: Arc<World>) -> Result<()> {
+    world.settled(START).await?;
+    let mut first = Flood::start(&world, 0).await?;
+    first.until_refused().await?;
+    let former = world.id(1).context("node 1 has not run")?;
+    let second = Flood::start(&world, 1).await?;
+    world.fault(Fault::Wipe(1));
+    wait_until("the machine is off", START, || !world.is_ready(1)).await?;
+    world.configure(1, |setup| {
+        setup.name.insert_str(0, "new-");
+        setup.peer_port += 1;
+        setup.seeds = vec![world.peer_address(2), world.peer_address(3)];
+    });
+    world.fault(Fault::Restart(1));
+    let is_replaced = |cluster: cluster::Cluster| {
+        let shards = cluster.ops().status().shards;
+        shards.iter().all(|shard| !shard.voters.contains(&former))
+    };
+    let has_all_copies = || world.is_ready(1) && world.cluster(2).is_some_and(is_replaced);
+    wait_until("the new machine has all copies", 2 * START, has_all_copies).await?;
+    accepted_everywhere(2, "connected").await?;
+    first.judge().await?;
+    second.judge().await
+}
+
+#[test]
+fn a_machine_of_the_same_size_replaces_one_that_absent_devices_have_filled() {
+    for_seeds_up_to(
+        1,
+        "a_machine_of_the_same_size_replaces_one_that_absent_devices_have_filled",
+        |seed| {
+            run(
+                &options(seed, 3, &[SMALL, LARGE, LARGE]),
+                replace_the_full_machine,
+            )
+        },
     );
 }
 

@@ -40,6 +40,8 @@ struct PlacementInput {
 struct Plan {
     input: PlacementInput,
     wanted: Vec<Vec<u64>>,
+    /// The time since which the usable members have been the same.
+    members_since: Instant,
     is_lack_logged: bool,
 }
 
@@ -271,10 +273,12 @@ impl MetaDuties<'_> {
             absent: absent.iter().map(|member| member.node).collect(),
             factor: agreed.replication_factor,
         };
-        last_plan.take_if(|plan| plan.input != input);
+        let outdated = last_plan.take_if(|plan| plan.input != input);
+        let with_same_members = outdated.filter(|plan| plan.input.usable == input.usable);
         let plan = last_plan.get_or_insert_with(|| Plan {
             wanted: spread_around(&input.placed, &input.usable, &input.absent, input.factor),
             input,
+            members_since: with_same_members.map_or_else(Instant::now, |plan| plan.members_since),
             is_lack_logged: false,
         });
         if is_first_placement {
@@ -305,7 +309,7 @@ impl MetaDuties<'_> {
         if self.meta.uses_protocol(protocol::ROOM) && usable.iter().any(is_unknown) {
             return;
         }
-        match ledger.next_step(&plan.wanted, usable, absent, *factor) {
+        match ledger.next_step(&plan.wanted, &self.silent_members(plan), usable, absent, *factor) {
             Step::Place(shard, nodes) => self.place(shard, nodes).await,
             Step::Wait { missing, planned } => {
                 self.room.set_missing(missing);
@@ -318,6 +322,17 @@ impl MetaDuties<'_> {
                 }
             }
         }
+    }
+
+    /// The members that are down, or were not heard since the members changed. A new machine can
+    /// join before the one that it replaces is declared down.
+    fn silent_members(&self, plan: &Plan) -> Vec<u64> {
+        let is_silent = |member: &&Member| {
+            let silent_for = self.membership.heartbeats.silent_for(member.node_id());
+            member.node_id() != self.local.id && (member.down || silent_for >= plan.members_since.elapsed())
+        };
+        let silent = plan.input.usable.iter().filter(is_silent);
+        silent.map(|member| member.node).collect()
     }
 
     /// If the proposal fails, the next pass repeats it.

@@ -1,15 +1,17 @@
 //! Adds up the sizes of shards before they are copied, so that no copy fills its node.
 //!
 //! A copy that a shard is *missing* may take the room of absent sessions, but leaves what connected
-//! clients need. A copy that only evens out the load must not make its node tight. If no node has
-//! room, the shard keeps the copies that it has.
+//! clients need. If a node that is down was fuller than that, others may become as full as it was:
+//! otherwise a machine of the same size could not replace it. A copy that only evens out the load
+//! must not make its node tight. If no node has room, the shard keeps the copies that it has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_proto::{Member, Size, Space};
+use cluster_proto::{Member, RoomReport, Size, Space};
 use cluster_state::spread_around;
 
 use super::Reports;
+use super::verdict::overfill_of_down_nodes;
 
 /// The size of each shard: that of its largest copy on a node that is up.
 pub(super) fn shard_sizes(reports: &Reports, down: &[u64]) -> BTreeMap<u32, Size> {
@@ -20,6 +22,24 @@ pub(super) fn shard_sizes(reports: &Reports, down: &[u64]) -> BTreeMap<u32, Size
         *size = size.larger(replica.size.unwrap_or_default());
     }
     sizes
+}
+
+/// The size that a node's replicas gain until it has all the copies that are placed on it.
+pub(super) fn awaited_size(report: &RoomReport, placed: &[Vec<u64>], sizes: &BTreeMap<u32, Size>) -> Size {
+    let awaited = |(shard, size): (&u32, &Size)| {
+        let held = report.replicas.iter().find(|replica| replica.shard == *shard);
+        excess(*size, held.and_then(|replica| replica.size).unwrap_or_default())
+    };
+    let is_placed = |shard: u32| {
+        placed
+            .get(shard as usize)
+            .is_some_and(|nodes| nodes.contains(&report.node))
+    };
+    sizes
+        .iter()
+        .filter(|(shard, _)| is_placed(**shard))
+        .map(awaited)
+        .sum()
 }
 
 /// The room of the nodes once all planned copies have arrived.
@@ -55,27 +75,19 @@ impl Ledger {
         let sizes: Vec<Size> = (0..placed.len() as u32)
             .map(|shard| known.get(&shard).copied().unwrap_or_default())
             .collect();
+        let overfill = overfill_of_down_nodes(reports, &placed, down);
         let mut nodes = BTreeMap::new();
         for report in reports.values() {
-            let both = |bytes: fn(Space) -> u64, unknown| {
+            let both = |bytes: &dyn Fn(Space) -> u64, unknown| {
                 Size::new(
                     report.disk.map_or(unknown, bytes),
                     report.memory.map_or(unknown, bytes),
                 )
             };
-            let mut used = both(|space| space.used, 0);
-            for (shard, _) in (0..)
-                .zip(&placed)
-                .filter(|(_, nodes)| nodes.contains(&report.node))
-            {
-                let held = report.replicas.iter().find(|replica| replica.shard == shard);
-                let held = held.and_then(|replica| replica.size).unwrap_or_default();
-                used = used + excess(sizes[shard as usize], held);
-            }
             let account = Account {
-                used,
-                optional_max: both(|space| space.tight, u64::MAX),
-                missing_max: both(|space| space.closed.min(space.full), u64::MAX),
+                used: both(&|space| space.used, 0) + awaited_size(report, &placed, &known),
+                optional_max: both(&|space| space.tight, u64::MAX),
+                missing_max: both(&|space| space.full.min(space.closed + overfill), u64::MAX),
             };
             nodes.insert(report.node, account);
         }
@@ -148,11 +160,12 @@ impl Ledger {
     }
 
     /// The first move towards the `wanted` placement that the nodes have room for. A missing copy
-    /// goes to another node if the wanted one has none. The other arguments are those of `wanted`'s
-    /// `spread_around`.
+    /// goes to another node if the wanted one has none. Other moves wait while their shard needs a
+    /// `silent` node. The other arguments are those of `wanted`'s `spread_around`.
     pub(crate) fn next_step(
         &self,
         wanted: &[Vec<u64>],
+        silent: &[u64],
         usable: &[Member],
         absent: &[u64],
         factor: usize,
@@ -164,6 +177,11 @@ impl Ledger {
                 continue;
             }
             let is_missing = known.iter().filter(is_usable).count() < factor.min(usable.len());
+            // If a silent node never returns, a healthy one would have to take its copy back,
+            // and new data may have its room by then.
+            if !is_missing && nodes.iter().any(|node| silent.contains(node)) {
+                continue;
+            }
             let has_room = |node: &u64| known.contains(node) || self.lack(*node, shard, is_missing).is_zero();
             if nodes.iter().filter(is_usable).all(has_room) {
                 return Step::Place(shard, nodes.clone());
@@ -205,7 +223,7 @@ fn excess(size: Size, over: Size) -> Size {
 
 #[cfg(test)]
 mod tests {
-    use cluster_proto::{ReplicaSize, RoomReport};
+    use cluster_proto::ReplicaSize;
     use cluster_state::spread;
 
     use super::*;
@@ -250,7 +268,7 @@ mod tests {
         let usable = members(usable.iter().copied());
         for _ in 0..200 {
             let wanted = spread_around(&placed, &usable, absent, 3);
-            match ledger(&placed, closed).next_step(&wanted, &usable, absent, 3) {
+            match ledger(&placed, closed).next_step(&wanted, &[], &usable, absent, 3) {
                 Step::Place(shard, nodes) => placed[shard] = nodes,
                 Step::Wait { missing, .. } => {
                     let copies = |node| placed.iter().filter(|nodes| nodes.contains(&node)).count();
@@ -294,12 +312,54 @@ mod tests {
     }
 
     #[test]
+    fn a_shard_with_a_silent_node_keeps_its_healthy_copies() {
+        let ledger = ledger(&[vec![1, 2, 3], vec![1, 2, 3]], &[999; 4]);
+        let wanted = [vec![1, 2, 4], vec![4, 2, 3]];
+        assert_eq!(
+            ledger.next_step(&wanted, &[1], &members(1..=4), &[], 3),
+            Step::Place(1, vec![4, 2, 3])
+        );
+    }
+
+    #[test]
     fn a_scale_in_adds_up_all_copies_first() {
         let placed = spread(&vec![Vec::new(); 20], &members(1..=5), 3);
         let missing = |closed, up: &[u64]| ledger(&placed, &[closed; 5]).missing_among(up, &[], 3).disk_bytes;
         assert_eq!(missing(200, &[1, 2, 3]), 0);
         assert_eq!(missing(160, &[1, 2, 3]), 120);
         assert_eq!(missing(160, &[1, 2, 3, 4]), 0);
+    }
+
+    #[test]
+    fn a_replacement_may_become_as_full_as_the_node_that_is_down() {
+        let lack = |used, foreign| {
+            let report = |node, used, foreign, replica_bytes: Option<u64>| RoomReport {
+                node,
+                disk: Some(Space {
+                    capacity: 120,
+                    used,
+                    foreign,
+                    closed: 90,
+                    full: 110,
+                    ..Space::default()
+                }),
+                memory: None,
+                replicas: Vec::from_iter(replica_bytes.map(|bytes| ReplicaSize {
+                    shard: 0,
+                    size: Some(Size::new(bytes, 0)),
+                })),
+            };
+            let reports = Reports::from([
+                (1, report(1, used, foreign, Some(95))),
+                (2, report(2, 100, 0, Some(100))),
+                (3, report(3, 12, 0, None)),
+            ]);
+            let ledger = Ledger::new(&reports, vec![vec![1, 2]], &[1]);
+            ledger.lack(3, 0, true).disk_bytes
+        };
+        assert_eq!(lack(100, 0), 7, "its shard has grown by 5 since");
+        assert_eq!(lack(119, 0), 2, "but never beyond full");
+        assert_eq!(lack(119, 100), 22, "nor for the files of other programs");
     }
 
     #[test]

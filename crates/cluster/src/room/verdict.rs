@@ -8,7 +8,7 @@ use cluster_proto::{FairShare, RoomReport, Size, Space};
 use cluster_state::REFERENCE_BYTES;
 
 use super::Reports;
-use super::placement::shard_sizes;
+use super::placement::{awaited_size, shard_sizes};
 
 /// Foreign use up to this part of the capacity is normal: a file system's own blocks, or some
 /// connections. It does not excuse a node.
@@ -110,6 +110,8 @@ struct Gauge {
     node: u64,
     capacity: i64,
     used: i64,
+    /// The copies that the node has yet to receive. Absent sessions must not take their room.
+    awaited: i64,
     foreign: i64,
     tight: i64,
     closed: i64,
@@ -126,6 +128,7 @@ impl Gauge {
             node: report.node,
             capacity: signed(space.capacity),
             used: signed(space.used),
+            awaited: 0,
             foreign: signed(space.foreign),
             tight: signed(space.tight),
             closed: signed(space.closed),
@@ -159,41 +162,68 @@ impl Gauge {
     /// One shard's part of `whole`. It shrinks to nothing between the marks `tight` and `closed`.
     fn shrinking_part(self, whole: i64) -> i64 {
         let span = (self.closed - self.tight).max(1);
-        let thousandths = (self.closed - self.used).clamp(0, span).saturating_mul(1000) / span;
+        let thousandths = (self.closed - self.used - self.awaited)
+            .clamp(0, span)
+            .saturating_mul(1000)
+            / span;
         whole / self.replicas / 1000 * thousandths
     }
+}
+
+/// The gauges of the nodes that are down and have shards, as they would be after their return. They
+/// would have to store the data that their shards have gained.
+fn gauges_on_return(resource: Resource, reports: &Reports, placed: &[Vec<u64>], down: &[u64]) -> Vec<Gauge> {
+    let on_return = |node: &u64| {
+        let report = reports.get(node)?;
+        let mut gauge = Gauge::new(report, resource.space(report)?);
+        let sizes = shard_sizes(reports, down);
+        for replica in &report.replicas {
+            let then = replica.size.unwrap_or_default();
+            let now = sizes.get(&replica.shard).copied().unwrap_or(then);
+            gauge.used += resource.bytes(now) as i64 - resource.bytes(then) as i64;
+        }
+        Some(gauge)
+    };
+    let has_shards = |node: &&u64| placed.iter().any(|nodes| nodes.contains(node));
+    down.iter().filter(has_shards).filter_map(on_return).collect()
+}
+
+/// The most bytes by which the cluster's data fills the disk of a node that is down beyond `closed`.
+pub(super) fn overfill_of_down_nodes(reports: &Reports, placed: &[Vec<u64>], down: &[u64]) -> u64 {
+    let gauges = gauges_on_return(Resource::Disk, reports, placed, down);
+    let overfills = gauges.iter().map(|gauge| gauge.of_data().used - gauge.closed);
+    overfills.fold(0, i64::max) as u64
 }
 
 /// One resource of all nodes.
 struct Gauges<'a> {
     up: Vec<Gauge>,
-    /// Nodes that are down, and would be full before the others.
+    /// Nodes that are down, and would be full before the other nodes of one of their shards.
     down: Vec<Gauge>,
     layout: &'a Layout,
 }
 
 impl<'a> Gauges<'a> {
     fn new(resource: Resource, reports: &Reports, layout: &'a Layout) -> Self {
+        let sizes = shard_sizes(reports, &layout.down);
         let gauge = |node: &u64| {
             let report = reports.get(node)?;
-            Some(Gauge::new(report, resource.space(report)?))
+            Some(Gauge {
+                awaited: resource.bytes(awaited_size(report, &layout.placed, &sizes)) as i64,
+                ..Gauge::new(report, resource.space(report)?)
+            })
         };
         let up: Vec<Gauge> = layout.up.iter().filter_map(gauge).collect();
-        let smallest = up.iter().map(|gauge| gauge.capacity).min().unwrap_or(0);
-        let mut down: Vec<Gauge> = layout.down.iter().filter_map(gauge).collect();
+        let mut down = gauges_on_return(resource, reports, &layout.placed, &layout.down);
         down.retain(|gauge| {
-            gauge.capacity < smallest - smallest / 16
-                && layout.placed.iter().any(|nodes| nodes.contains(&gauge.node))
+            let stands_in = |other: &Gauge| other.capacity - other.capacity / 16 <= gauge.capacity;
+            let has_stand_in = |nodes: &Vec<u64>| {
+                up.iter()
+                    .any(|other| nodes.contains(&other.node) && stands_in(other))
+            };
+            let mut shards = layout.placed.iter().filter(|nodes| nodes.contains(&gauge.node));
+            !shards.all(has_stand_in)
         });
-        // When a smaller node returns, it has to store the data that its shards have gained.
-        for gauge in &mut down {
-            let sizes = shard_sizes(reports, &layout.down);
-            for replica in &reports[&gauge.node].replicas {
-                let then = replica.size.unwrap_or_default();
-                let now = sizes.get(&replica.shard).copied().unwrap_or(then);
-                gauge.used += resource.bytes(now) as i64 - resource.bytes(then) as i64;
-            }
-        }
         Self { up, down, layout }
     }
 
@@ -262,7 +292,7 @@ impl Verdict {
 /// make it shrink: the entries of queues take little memory.
 fn fair_share(disk: &Gauges<'_>, memory: &Gauges<'_>, layout: &Layout) -> Option<FairShare> {
     let if_tight = |gauge: Gauge, part: i64| {
-        if gauge.used < gauge.tight {
+        if gauge.used + gauge.awaited < gauge.tight {
             i64::MAX
         } else {
             part.max(0)
@@ -377,6 +407,29 @@ mod tests {
             !is_full(&[(100, 96, 0), (100, 90, 0), (100, 90, 0)], &[0]),
             "equal nodes stand in for it"
         );
+    }
+
+    #[test]
+    fn room_is_kept_for_the_copies_that_an_empty_small_node_will_get() {
+        let is_tight = |small_node, down: &[u64], placed: Vec<u64>| {
+            let nodes = [small_node, (1000, 90, 0), (1000, 90, 0), (100, 0, 0)];
+            let reports = (0..)
+                .zip(nodes)
+                .map(|(id, node)| (id, report(id, Resource::Disk, node)));
+            let layout = Layout {
+                up: (0..4).filter(|node| !down.contains(node)).collect(),
+                down: down.to_vec(),
+                placed: vec![placed],
+                has_fair_shares: true,
+                has_tenants: false,
+            };
+            Verdict::of(&reports.collect(), &layout).fair_share.is_some()
+        };
+        let (filled, empty) = ((100, 90, 0), (100, 0, 0));
+        assert!(is_tight(empty, &[], vec![0, 1, 2]), "a new disk");
+        assert!(is_tight(filled, &[0], vec![0, 1, 2]), "a new machine waits");
+        assert!(is_tight(filled, &[0], vec![3, 1, 2]), "a new machine copies");
+        assert!(!is_tight(filled, &[0], vec![1, 2]), "only large nodes");
     }
 
     #[test]
