@@ -1,12 +1,13 @@
 //! One consumer of librdkafka, from its start until it is replaced.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use config::Integration;
 use parking_lot::Mutex;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::message::OwnedMessage;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -59,6 +60,11 @@ impl Subscription {
             let created = offline.create_with_context::<_, BaseConsumer<_>>(Observer::default());
             created.map_err(mistake_of)?;
         }
+        // The observer learns from this log that a topic was created again.
+        let own_contexts = config.get("debug").into_iter();
+        let contexts: Vec<_> = own_contexts.chain(["metadata"]).collect();
+        config.set("debug", contexts.join(","));
+        config.set_log_level(RDKafkaLogLevel::Debug);
         Ok(Self {
             config,
             oauth,
@@ -73,7 +79,7 @@ impl Subscription {
 pub(super) struct Polled {
     pub(super) records: Vec<OwnedMessage>,
     /// All partitions start again at their committed offsets, so earlier records are void.
-    pub(super) has_rebalanced: bool,
+    pub(super) starts_again: bool,
     /// A reason why records cannot be fetched until somebody acts.
     pub(super) refusal: Option<Code>,
 }
@@ -84,6 +90,8 @@ pub(super) struct Consumer {
     pub(super) observer: Observer,
     subscription: Arc<Subscription>,
     paused: Mutex<BTreeSet<Partition>>,
+    /// A topic that was created again, once its beginning is committed.
+    rewound_topic: OnceLock<String>,
 }
 
 impl Consumer {
@@ -103,6 +111,7 @@ impl Consumer {
             observer,
             subscription: Arc::clone(subscription),
             paused: Mutex::default(),
+            rewound_topic: OnceLock::new(),
         };
         let topics: Vec<_> = subscription.topics.iter().map(String::as_str).collect();
         consumer.inner().subscribe(&topics)?;
@@ -120,6 +129,10 @@ impl Consumer {
                 Kind::Unavailable,
                 format!("{code}: {reason}"),
             )));
+        }
+        if let Some(topic) = self.rewound_topic.get() {
+            let text = format!("topic {topic} was created again: reading it from its beginning");
+            return Some(Arc::new(Failure::new(Kind::Unavailable, text)));
         }
         self.observer
             .last_error()
@@ -147,11 +160,42 @@ impl Consumer {
             }
             timeout = Duration::ZERO;
         }
-        if self.observer.take_rebalance() {
-            polled.has_rebalanced = true;
+        let is_rewinding = self.rewind_recreated_topics()?;
+        if self.observer.take_rebalance() || is_rewinding {
+            polled.starts_again = true;
             polled.records.clear();
         }
         Ok(polled)
+    }
+
+    /// Commits the beginning of the assigned partitions whose topic was created again. Kafka removes
+    /// the offsets of a deleted topic, but librdkafka commits them for the new one. True: there are
+    /// such partitions. Blocks.
+    fn rewind_recreated_topics(&self) -> KafkaResult<bool> {
+        let topics = self.observer.recreated_topics();
+        if topics.is_empty() {
+            return Ok(false);
+        }
+        let mut beginnings = TopicPartitionList::new();
+        for assigned in self.inner().assignment()?.elements() {
+            if topics.contains(assigned.topic()) {
+                beginnings.add_partition_offset(assigned.topic(), assigned.partition(), Offset::Offset(0))?;
+            }
+        }
+        let Some(topic) = beginnings
+            .elements()
+            .first()
+            .map(|first| first.topic().to_owned())
+        else {
+            return Ok(false);
+        };
+        // The stored offsets are committed once more when this consumer ends.
+        let stored = self.inner().store_offsets(&beginnings);
+        match stored.and_then(|()| self.inner().commit(&beginnings, CommitMode::Sync)) {
+            Ok(()) => drop(self.rewound_topic.set(topic)),
+            Err(error) => debug!(topic, %error, "offsets not reset: the next poll tries again"),
+        }
+        Ok(true)
     }
 
     fn set_paused(&self, wanted: BTreeSet<Partition>) -> KafkaResult<()> {

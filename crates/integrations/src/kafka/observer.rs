@@ -1,5 +1,7 @@
-//! The callbacks of a producer or consumer: its errors, its tokens and its rebalances.
+//! The callbacks of a producer or consumer: its errors, its tokens, its rebalances, and its topics
+//! that were created again.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
@@ -23,6 +25,9 @@ use crate::failure::{Failure, Kind};
 use crate::http::client::HttpClient;
 use crate::http::oauth::{Provider, lack_of_token};
 use crate::secrets;
+
+/// The id of a topic before librdkafka knows it, and at servers that have no ids.
+const NO_TOPIC_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 
 /// The source of tokens for SASL/OAUTHBEARER.
 pub(super) struct OAuth {
@@ -78,6 +83,7 @@ struct Observed {
     lacks_token: AtomicBool,
     is_token_refused: AtomicBool,
     has_rebalanced: AtomicBool,
+    recreated_topics: Mutex<BTreeSet<String>>,
 }
 
 impl Observer {
@@ -110,6 +116,11 @@ impl Observer {
         self.0.has_rebalanced.swap(false, Relaxed)
     }
 
+    /// The topics that were deleted and created again. librdkafka keeps their old offsets.
+    pub(super) fn recreated_topics(&self) -> BTreeSet<String> {
+        self.0.recreated_topics.lock().clone()
+    }
+
     fn note(&self, failure: Failure) {
         *self.0.last_error.lock() = Some(Arc::new(failure));
         self.0.new_error.notify_one();
@@ -121,6 +132,9 @@ impl ClientContext for Observer {
 
     fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
         debug!(facility, ?message, "librdkafka");
+        if let Some(topic) = topic_with_new_id(message) {
+            self.0.recreated_topics.lock().insert(topic.to_owned());
+        }
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
@@ -166,9 +180,26 @@ impl ConsumerContext for Observer {
     }
 }
 
+/// Reads the line of the debug context `metadata` that reports a new id. rdkafka offers no other way to
+/// a topic's id. The line precedes the first record of the new topic.
+fn topic_with_new_id(line: &str) -> Option<&str> {
+    let (_, change) = line.split_once("Topic ")?;
+    let (topic, ids) = change.split_once(" changed id from ")?;
+    (!ids.contains(NO_TOPIC_ID)).then_some(topic)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_change_between_two_ids_means_a_new_topic() {
+        let line = |from, to| format!("[thrd:main]: Topic a.b changed id from {from} to {to}");
+        let (old, new) = ("q8pPXkTmR2aW3v1c0xYz4g", "Zr7nB0cLQ5e+8sJd2kVh1w");
+        assert_eq!(topic_with_new_id(&line(old, new)), Some("a.b"));
+        assert_eq!(topic_with_new_id(&line(NO_TOPIC_ID, new)), None);
+        assert_eq!(topic_with_new_id(&line(old, NO_TOPIC_ID)), None);
+    }
 
     #[test]
     fn a_failed_login_or_handshake_blocks_and_stays_the_cause() {

@@ -133,10 +133,10 @@ impl Settings {
             if let Some(code) = polled.refusal {
                 let failure = Failure::new(Kind::Blocked, format!("cannot fetch records: {code}"));
                 context.health.fail(Source::Subscriptions, &Arc::new(failure));
-            } else if polled.has_rebalanced || !polled.records.is_empty() {
+            } else if polled.starts_again || !polled.records.is_empty() {
                 context.health.pass(Source::Subscriptions);
             }
-            if polled.has_rebalanced {
+            if polled.starts_again {
                 waiting.clear();
             }
             let due = self.pace.reserve(polled.records.len(), Instant::now());

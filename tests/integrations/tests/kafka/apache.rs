@@ -92,6 +92,14 @@ impl ApacheKafka {
         Ok(())
     }
 
+    /// Deletes a topic, and creates it again at once.
+    pub(super) async fn recreate_topic(&self, name: &str) -> Result<()> {
+        let admin = self.admin()?;
+        let results = admin.delete_topics(&[name], &AdminOptions::new()).await?;
+        ensure!(results.iter().all(Result::is_ok), "{results:?}");
+        self.create_topic(name).await
+    }
+
     /// Replaces the settings of the topic `t` with this one.
     pub(super) async fn configure(&self, key: &str, value: &str) -> Result<()> {
         let change = AlterConfig::new(ResourceSpecifier::Topic("t")).set(key, value);

@@ -139,6 +139,27 @@ async fn unfit_records_are_skipped_and_a_restart_repeats_nothing() -> Result<()>
     Ok(())
 }
 
+/// The first new topic has more records than the old one, and the second has fewer.
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
+async fn a_topic_that_is_created_again_is_read_from_its_beginning() -> Result<()> {
+    let kafka = ApacheKafka::new(1).await?;
+    let node = node_with(&format!("{}{CONSUME}", kafka.plain_keys()))?;
+    let mut door = commanded_device(&node, "door").await?;
+    for count in [20, 50, 10] {
+        let producer = kafka.producer()?;
+        let values: Vec<_> = (0..count).map(|number| format!("{number} of {count}")).collect();
+        for value in &values {
+            produce(&producer, record(0, "door", value)).await?;
+        }
+        for value in values {
+            assert_eq!(next_message(&mut door).await?.1, value);
+        }
+        kafka.recreate_topic("t").await?;
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
 async fn a_full_queue_pauses_only_its_partition() -> Result<()> {
