@@ -83,16 +83,10 @@ impl Target for Bridge {
         self.settings.batch_max
     }
 
-    /// A retained message is state, and its topic would keep an older value without it.
-    fn is_outdated(&self, message: &Message, now_ms: u64) -> bool {
-        let entry = &self.settings.entry;
-        let stored_at_ms = message.record.stored_at_ms;
-        match entry.age_max.map(|age| age.get().as_millis() as u64) {
-            Some(_) if message.publication.retain && entry.passes_retain() => false,
-            Some(0) => self.connected_at_ms.borrow().is_none_or(|at| stored_at_ms < at),
-            Some(age_ms) => now_ms.saturating_sub(stored_at_ms) > age_ms,
-            None => false,
-        }
+    fn is_outdated(&self, message: &Message, is_replaced: bool, now_ms: u64) -> bool {
+        let connected_at_ms = *self.connected_at_ms.borrow();
+        (is_replaced || !self.settings.is_state(message))
+            && self.settings.is_too_old(message, connected_at_ms, now_ms)
     }
 
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>> {

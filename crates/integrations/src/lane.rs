@@ -288,10 +288,12 @@ impl Lane<'_> {
 
     fn expire(&mut self) {
         let now_ms = self.run.context.operator.now_ms();
-        for offset in self
-            .scheduler
-            .remove(|message| self.run.has_expired(message, now_ms))
-        {
+        let replaced = self.scheduler.replaced_offsets();
+        let has_expired = |message: &Message| {
+            self.run
+                .has_expired(message, replaced.contains(&message.offset), now_ms)
+        };
+        for offset in self.scheduler.remove(has_expired) {
             self.partition.expire(offset);
         }
     }

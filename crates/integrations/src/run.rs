@@ -162,8 +162,8 @@ impl Run {
         }
     }
 
-    pub(crate) fn has_expired(&self, message: &Message, now_ms: u64) -> bool {
-        message.has_expired(now_ms) || self.target.is_outdated(message, now_ms)
+    pub(crate) fn has_expired(&self, message: &Message, is_replaced: bool, now_ms: u64) -> bool {
+        message.has_expired(now_ms) || self.target.is_outdated(message, is_replaced, now_ms)
     }
 
     pub(crate) fn batch_max(&self) -> usize {

@@ -109,6 +109,19 @@ impl BatchScheduler {
         self.entries.front().map(|entry| entry.ready_at)
     }
 
+    /// The offsets of a bridge's retained messages that a later one of their topic replaces.
+    pub(crate) fn replaced_offsets(&self) -> HashSet<u64> {
+        let mut later_topics = HashSet::<&str>::default();
+        let retained = self
+            .entries
+            .iter()
+            .filter(|entry| entry.retained_topic_key.is_some());
+        let replaced = retained
+            .rev()
+            .filter(|entry| !later_topics.insert(&entry.message.publication.topic));
+        replaced.map(|entry| entry.message.offset).collect()
+    }
+
     /// Adds a message, unless it is here already or has to wait outside memory (see `parking`).
     pub(crate) fn add(&mut self, message: Message, ready_at: Instant) {
         let offset = message.offset;

@@ -27,7 +27,8 @@ pub trait Target: Send + Sync {
     }
 
     /// Whether a message has waited too long for this target. It then counts as expired.
-    fn is_outdated(&self, _message: &Message, _now_ms: u64) -> bool {
+    /// `is_replaced`: it is retained, and a later retained message of its topic waits too.
+    fn is_outdated(&self, _message: &Message, _is_replaced: bool, _now_ms: u64) -> bool {
         false
     }
 

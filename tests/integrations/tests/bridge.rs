@@ -479,6 +479,63 @@ async fn a_live_bridge_forwards_no_command_of_an_outage_but_its_state() -> Resul
     Ok(())
 }
 
+/// The number of messages that arrive before the one with this payload.
+async fn count_until(client: &mut Client, last: &str) -> Result<usize> {
+    let mut count = 0;
+    while next_message(client).await?.1 != last {
+        count += 1;
+    }
+    Ok(count)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn a_live_bridge_drops_the_retained_values_that_an_outage_has_replaced() -> Result<()> {
+    let mosquitto = Mosquitto::new().await?;
+    let link = Link::to(mosquitto.address)?;
+    link.cut(Cut::Refuse);
+    let url = link.address();
+    let node = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{url}'\nfrom = ['out/#']\nage_max = '0s'"
+    ))?;
+    let mut there = watcher(mosquitto.address, "out/#").await?;
+    wait_state(node.admin_addr(), "retrying").await?;
+    publish(
+        node.mqtt_addr(),
+        "app",
+        numbered("out/mode", 300).map(Message::retain),
+    )
+    .await?;
+    link.heal();
+    let earlier = count_until(&mut there, "299").await?;
+    ensure!(earlier < 10, "{earlier} replaced values have arrived");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn a_message_that_gets_too_old_within_its_batch_is_not_sent() -> Result<()> {
+    let mosquitto = Mosquitto::new().await?;
+    let link = Link::to(mosquitto.address)?;
+    let node = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nfrom = ['out/#']\nage_max = '3s'\nin_flight_max = 1\nbatch_wait = '500ms'",
+        link.address()
+    ))?;
+    let mut there = watcher(mosquitto.address, "out/#").await?;
+    wait_state(node.admin_addr(), "running").await?;
+    link.cut(Cut::Silent);
+    publish(node.mqtt_addr(), "app", numbered("out/relay", 20)).await?;
+    wait_view(node.admin_addr(), |view| {
+        view["stream"]["oldest_age_seconds"].as_u64() > Some(3)
+    })
+    .await?;
+    link.heal();
+    publish(node.mqtt_addr(), "app", [Message::new("out/relay", "now")]).await?;
+    let late = count_until(&mut there, "now").await?;
+    ensure!(late <= 1, "{late} late commands, but only one was in flight");
+    Ok(())
+}
+
 fn no_door((topic, payload, _): (String, String, bool)) -> Result<String> {
     ensure!(topic != "in/door", "a command of the outage has arrived");
     Ok(payload)

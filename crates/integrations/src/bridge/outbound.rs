@@ -31,7 +31,7 @@ struct Batch {
     /// One for each message that was sent or rejected. `None`: it is in flight.
     outcomes: Vec<Option<Outcome>>,
     in_flight: usize,
-    /// The remote broker is busy, so the rest waits for the next attempt.
+    /// The rest waits for the next attempt: the remote broker is busy, or a message has expired.
     is_cut: bool,
 }
 
@@ -91,6 +91,10 @@ impl<'a> Outbound<'a> {
             && batch.in_flight < self.in_flight_max
             && !batch.is_cut
         {
+            if self.has_expired(message) {
+                batch.is_cut = true;
+                break;
+            }
             let packet = self.packet(message, batch.outcomes.len());
             let queued =
                 packet.and_then(|packet| connection.queue(&packet).map_err(|error| format!("{error:#}")));
@@ -106,6 +110,14 @@ impl<'a> Outbound<'a> {
             _ => self.batch = Some(batch),
         }
         is_written
+    }
+
+    /// Whether a message has become too old while its batch was sent. The lane then drops it.
+    fn has_expired(&self, message: &Message) -> bool {
+        let now_ms = self.operator.now_ms();
+        // The lane has already dropped the messages from before this connection.
+        let is_too_old = self.settings.is_too_old(message, Some(0), now_ms);
+        message.has_expired(now_ms) || is_too_old && !self.settings.is_state(message)
     }
 
     fn packet(&self, message: &Message, place: usize) -> Result<Packet, String> {

@@ -11,6 +11,7 @@ use mqtt_topic::TopicName;
 
 use super::topics::Topics;
 use crate::definition::{Mistake, or_default};
+use crate::message::Message;
 use crate::secrets;
 use crate::target::BATCH_MESSAGES;
 use crate::template::{Body, body_of};
@@ -36,6 +37,21 @@ pub(super) struct Settings {
 }
 
 impl Settings {
+    /// Whether a message is sent despite its age, since its topic would keep an older value without it.
+    pub(super) fn is_state(&self, message: &Message) -> bool {
+        message.publication.retain && self.entry.passes_retain()
+    }
+
+    /// Whether a message is beyond `age_max`. `connected_at_ms` is the start of the connection.
+    pub(super) fn is_too_old(&self, message: &Message, connected_at_ms: Option<u64>, now_ms: u64) -> bool {
+        let stored_at_ms = message.record.stored_at_ms;
+        match self.entry.age_max.map(|age| age.get().as_millis() as u64) {
+            Some(0) => connected_at_ms.is_none_or(|at| stored_at_ms < at),
+            Some(age_ms) => now_ms.saturating_sub(stored_at_ms) > age_ms,
+            None => false,
+        }
+    }
+
     pub(super) fn of(name: &str, entry: &Integration) -> Result<Self, Mistake> {
         if entry.url.is_empty() {
             return Err(("url", "is missing: add `url = \"mqtts://HOST\"`".to_owned()));
