@@ -1,6 +1,7 @@
 //! The marker of `sub --snapshot`: a message that the client publishes to itself. It returns after
 //! all retained and queued messages.
 
+use bytes::Bytes;
 use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, Publish, QoS, ReasonCode, SubscriptionIds};
 use mqtt_topic::TopicName;
 
@@ -55,6 +56,9 @@ impl Marker {
     pub(crate) fn send(&mut self, link: &mut Link) -> Result<(), Failure> {
         let qos = link.accepted.qos_max.min(QoS::AtLeastOnce);
         self.awaits_puback = qos != QoS::AtMostOnce;
+        // Otherwise the broker's default expiry could end it before a long download does.
+        let expiry_s = Some(u32::MAX);
+        let payload = self.payload.clone().into();
         link.send(&Packet::Publish(Publish {
             dup: false,
             qos,
@@ -62,7 +66,7 @@ impl Marker {
             packet_id: PacketId::new(PACKET_ID).filter(|_| self.awaits_puback),
             topic_alias: None,
             subscription_ids: SubscriptionIds::default(),
-            publication: Publication::new(self.topic.clone(), self.payload.clone().into()),
+            publication: Publication::with_properties(self.topic.clone(), Bytes::new(), expiry_s, payload),
         }))
     }
 

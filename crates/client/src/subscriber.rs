@@ -65,6 +65,7 @@ pub(crate) fn prepare(arguments: &SubArguments) -> anyhow::Result<(Settings, Sub
     if arguments.snapshot {
         // Earlier versions cannot report a denied marker, so the command would wait for ever.
         settings.require_v5("--snapshot")?;
+        subscriptions.refuse_shared()?;
         let client_id = arguments.common.session.id.as_deref();
         subscriptions.add(marker.insert(Marker::new(arguments.marker.as_ref(), client_id)));
     }
@@ -228,11 +229,14 @@ impl Job for Subscriber<'_> {
                 "the session is new, so messages in between were missed. Keep it with -q 1 and -x or -c",
             );
         }
-        // Subscribing again in the same session would repeat the retained messages.
-        if start == Start::First || !link.accepted.session_present || self.subscriptions.awaits_answer() {
-            return self.subscriptions.send(link);
+        // Subscribing again in the same session repeats the retained messages. A snapshot needs that,
+        // since a session does not keep those with QoS 0.
+        let is_subscribed =
+            start != Start::First && link.accepted.session_present && !self.subscriptions.awaits_answer();
+        if !is_subscribed || self.marker.is_some() && !self.is_ending {
+            self.subscriptions.send(link)?;
         }
-        self.send_marker(link)
+        Ok(())
     }
 
     fn can_receive(&self, link: &Link) -> bool {

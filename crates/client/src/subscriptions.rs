@@ -64,6 +64,17 @@ impl Subscriptions {
         })
     }
 
+    /// Refuses a shared subscription for a snapshot. A marker does not follow a group's backlog.
+    pub(crate) fn refuse_shared(&self) -> anyhow::Result<()> {
+        for SubscribeFilter { filter, .. } in &self.subscribe.filters {
+            ensure!(
+                !filter.starts_with("$share/") && !filter.starts_with("$queue/"),
+                "--snapshot cannot tell when the backlog of \"{filter}\" ends: use -C or -W instead"
+            );
+        }
+        Ok(())
+    }
+
     /// Adds the subscription of a marker.
     pub(crate) fn add(&mut self, marker: &Marker) {
         self.subscribe.filters.push(SubscribeFilter {

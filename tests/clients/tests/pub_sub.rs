@@ -1,9 +1,10 @@
 //! `flotilla pub` and `flotilla sub` with one node.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 
 use anyhow::Result;
-use harness::{Broker, BrokerOptions, passwd, write_client_certificate};
+use harness::{Broker, BrokerOptions, Cut, Link, passwd, write_client_certificate};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -156,6 +157,48 @@ fn a_snapshot_prints_the_retained_and_queued_messages_and_ends() -> Result<()> {
     Client::run(&format!("pub {host} -t jobs -m x -q 1 --repeat 500"))?;
     assert_eq!(Client::run(&session)?, "x\n".repeat(500));
     assert_eq!(Client::run(&session)?, "");
+    let worker = format!("sub {host} -t $share/workers/jobs --snapshot");
+    Client::start(&worker)?.exits(2, "backlog").map(drop)
+}
+
+#[test]
+fn a_snapshot_gives_its_marker_more_than_the_default_expiry() -> Result<()> {
+    let (_broker, host) = started("[mqtt]\nmessage_expiry_default = '60s'")?;
+    let mut watcher = Client::subscribed(&format!("{host} -t flotilla/markers/# -C 1 -F %E"))?;
+    Client::run(&format!("sub {host} -t state --snapshot"))?;
+    assert!(watcher.exits(0, "")?.trim().parse::<u32>()? > 86_400);
+    Ok(())
+}
+
+/// The state is larger than all buffers, and the output is read only after the line has broken.
+#[test]
+fn a_snapshot_is_complete_after_a_reconnect() -> Result<()> {
+    const TOPICS: usize = 30;
+    let (broker, host) = started("")?;
+    let files = TempDir::new()?;
+    let value = files.path().join("value");
+    fs::write(&value, "x".repeat(900_000))?;
+    for number in 0..TOPICS {
+        Client::run(&format!(
+            "pub {host} -t state/{number} -r -q 1 -f {}",
+            value.display()
+        ))?;
+    }
+    let link = Link::to(broker.mqtt_addr())?;
+    let (reader, writer) = std::io::pipe()?;
+    let line = format!(
+        "sub -h {} -c -i reader -x 600 -t state/# -v -d --snapshot",
+        link.address()
+    );
+    let mut snapshot = Client::start_with(&line, |command| command.stdout(writer))?;
+    snapshot.reports("topic=\"state/")?;
+    link.cut(Cut::Refuse);
+    link.heal();
+    let output = std::thread::spawn(move || std::io::read_to_string(reader));
+    snapshot.exits(0, "reconnected")?;
+    let output = output.join().unwrap()?;
+    let topics = BTreeSet::from_iter(output.lines().filter_map(|line| line.split(' ').next()));
+    assert_eq!(topics.len(), TOPICS);
     Ok(())
 }
 
