@@ -51,7 +51,9 @@ async fn has_room_again(world: &World) -> Result<()> {
         let verdict = world.cluster(node).map(|cluster| **cluster.room().verdict());
         verdict.is_some_and(|verdict| verdict.refuses_state.is_none() && verdict.fair_share.is_none())
     };
-    wait_until("there is room again", START, || world.nodes().all(is_open)).await?;
+    let outlook = |node| world.cluster(node).map(|cluster| cluster.room().outlooks());
+    let waited = wait_until("there is room again", START, || world.nodes().all(is_open)).await;
+    waited.with_context(|| format!("{:?}", Vec::from_iter(world.nodes().map(outlook))))?;
     accepted_everywhere(1, "afterwards").await
 }
 

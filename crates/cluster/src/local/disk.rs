@@ -20,9 +20,11 @@ pub(crate) fn checkpoint_margin(space: DiskSpace) -> u64 {
     (space.total_bytes / 64).clamp(2 << 20, 4 << 20)
 }
 
-/// The disk is nearly full if less than these bytes are free.
+/// The disk is nearly full if less than these bytes are free. Checkpoints must still be possible
+/// then, since nothing else frees the space of deleted data.
 pub(crate) fn kept_free(space: DiskSpace) -> u64 {
-    (space.total_bytes / 20).min(256 << 20)
+    let wanted = (space.total_bytes / 20).clamp(2 * checkpoint_margin(space), 256 << 20);
+    wanted.min(space.total_bytes)
 }
 
 pub(crate) struct Disk {

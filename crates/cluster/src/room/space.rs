@@ -108,6 +108,11 @@ mod tests {
     }
 
     #[test]
+    fn a_tiny_disk_is_full_while_checkpoints_still_have_room() {
+        assert_eq!(free_at_marks(40, 0, false), [8, 6, 4]);
+    }
+
+    #[test]
     fn a_disk_stays_full_until_there_is_some_margin() {
         assert_eq!(free_at_marks(200, 0, false), [33, 21, 10]);
         assert_eq!(free_at_marks(200, 0, true), [33, 21, 12]);
