@@ -114,6 +114,9 @@ impl Operator {
         self.pause(200..1000).await;
         self.inject(&nodes[..1], Fault::CopyDisk).await;
         self.world.fault(Fault::Heal);
+        // The lost calls time out later, and a node may then stop serving. The judges do not retry.
+        sleep(self.down_after()).await;
+        self.wait_healthy().await?;
         self.judge_load().await?;
         self.inject(&nodes[..1], Fault::RestoreDisk).await;
         self.recover_from(nodes[0]).await
