@@ -389,11 +389,9 @@ async fn a_will_that_becomes_due_during_a_suspension_is_dropped() -> Result<()> 
     suspend(&operator, "")?;
     operator.post("/api/v1/sessions/delete", &json!({"client_ids": ["acme/meter"]}))?;
     let series = r#"flotilla_messages_dropped_total{reason="banned"}"#;
-    wait_for(
-        async || broker.metric(series).is_ok_and(|count| count == 1.0),
-        LIMIT,
-    )
-    .await?;
+    // The leader of the session's shard counts it.
+    let dropped = || -> f64 { broker.nodes().flat_map(|node| node.metric(series)).sum() };
+    wait_for(async || dropped() == 1.0, LIMIT).await?;
     ensure!(operator.get("/api/v1/tenants/acme")?["retained"]["messages"] == 0);
     Ok(())
 }
