@@ -229,8 +229,8 @@ impl Job for Subscriber<'_> {
                 "the session is new, so messages in between were missed. Keep it with -q 1 and -x or -c",
             );
         }
-        // Subscribing again in the same session repeats the retained messages. A snapshot needs that,
-        // since a session does not keep those with QoS 0.
+        // Subscribing again in the same session repeats the retained messages. A snapshot needs
+        // that, since a session does not keep those with QoS 0.
         let is_subscribed =
             start != Start::First && link.accepted.session_present && !self.subscriptions.awaits_answer();
         if !is_subscribed || self.marker.is_some() && !self.is_ending {

@@ -188,7 +188,7 @@ fn gauges_on_return(resource: Resource, reports: &Reports, placed: &[Vec<u64>], 
     down.iter().filter(has_shards).filter_map(on_return).collect()
 }
 
-/// The most bytes by which the cluster's data fills the disk of a node that is down beyond `closed`.
+/// The bytes of data beyond the mark `closed`, on the fullest disk of the nodes that are down.
 pub(super) fn overfill_of_down_nodes(reports: &Reports, placed: &[Vec<u64>], down: &[u64]) -> u64 {
     let gauges = gauges_on_return(Resource::Disk, reports, placed, down);
     let overfills = gauges.iter().map(|gauge| gauge.of_data().used - gauge.closed);

@@ -37,7 +37,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Whether a message is sent despite its age, since its topic would keep an older value without it.
+    /// Whether a message is sent despite its age. Its topic would keep an older value otherwise.
     pub(super) fn is_state(&self, message: &Message) -> bool {
         message.publication.retain && self.entry.passes_retain()
     }

@@ -168,9 +168,9 @@ impl Consumer {
         Ok(polled)
     }
 
-    /// Commits the beginning of the assigned partitions whose topic was created again. Kafka removes
-    /// the offsets of a deleted topic, but librdkafka commits them for the new one. True: there are
-    /// such partitions. Blocks.
+    /// Commits the beginning of the assigned partitions whose topic was created again. Kafka
+    /// removes the offsets of a deleted topic, but librdkafka commits them for the new one. Returns
+    /// true if there are such partitions. Blocks.
     fn rewind_recreated_topics(&self) -> KafkaResult<bool> {
         let topics = self.observer.recreated_topics();
         if topics.is_empty() {

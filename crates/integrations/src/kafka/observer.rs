@@ -180,8 +180,8 @@ impl ConsumerContext for Observer {
     }
 }
 
-/// Reads the line of the debug context `metadata` that reports a new id. rdkafka offers no other way to
-/// a topic's id. The line precedes the first record of the new topic.
+/// Reads the line of the debug context `metadata` that reports a new id. rdkafka offers no other
+/// way to a topic's id. The line precedes the first record of the new topic.
 fn topic_with_new_id(line: &str) -> Option<&str> {
     let (_, change) = line.split_once("Topic ")?;
     let (topic, ids) = change.split_once(" changed id from ")?;
