@@ -95,6 +95,7 @@ listeners:
 ## @extra listeners.NAME.tls.clientCa.key Key in that secret. Default: `ca.crt`
 ## @extra listeners.NAME.tls.clientCa.crlKey Key in that secret with revocation lists. Default: none
 ## @extra listeners.NAME.tls.clientCa.optional Whether clients without a certificate can authenticate in another way, such as a password. Default: false
+## @extra listeners.NAME.tls.clientCa.strict Whether a client's chain has to end at a valid root CA in that secret, as in Mosquitto. Default: false
 ## @extra listeners.NAME.allowFrom Peers (as in a NetworkPolicy) that may connect. Default: pods of the namespace; everybody for `LoadBalancer`, `NodePort` and an Ingress
 ## @extra listeners.NAME.service.enabled Whether the listener has a service. Default: true
 ## @extra listeners.NAME.service.type `ClusterIP`, `LoadBalancer` or `NodePort`
