@@ -41,6 +41,8 @@ pub const TENANT_QUERIES: u32 = 8;
 pub const MORE_FILTERS: u32 = 8;
 /// A queued message that has receipts can be cancelled.
 pub const CANCELLING: u32 = 8;
+/// A will can wait for its client to return, also with a clean session.
+pub const WILL_GRACE: u32 = 9;
 
 /// The earliest version with which this program serves clients and talks to peers.
 ///
@@ -53,4 +55,4 @@ pub const OLDEST: u32 = 6;
 ///
 /// Add a version for each command or field that older nodes would ignore, and name it above.
 /// Propose the command only if `MetaGroup::uses_protocol` is true for that name.
-pub const LATEST: u32 = 8;
+pub const LATEST: u32 = 9;

@@ -109,6 +109,16 @@ choice! {
 }
 
 choice! {
+    /// Treatment of messages with text that MQTT allows a receiver to close its connection for.
+    pub enum ControlCharacters {
+        /// They are delivered, and raise an alarm.
+        Allow = "allow",
+        /// They are refused.
+        Refuse = "refuse",
+    }
+}
+
+choice! {
     /// Selection of the shared subscription member that gets the next message.
     pub enum SharedStrategy {
         /// Each member in turn.

@@ -33,9 +33,9 @@ pub use auth::{Access, Auth};
 pub use auth_http::AuthHttp;
 pub use choices::{
     AckLevel, AuthMethod, BodyFormat, BridgeVersion, CertificateName, ClientCertificate, ClientIds,
-    Compression, DeniedWill, DenyAction, IntegrationKind, JwtAlgorithm, LogFormat, OnConflict, OrderBy,
-    Protocol, ProxyProtocol, SaslMechanism, ServiceMethod, ServicePreset, SharedStrategy, StreamKey,
-    TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
+    Compression, ControlCharacters, DeniedWill, DenyAction, IntegrationKind, JwtAlgorithm, LogFormat,
+    OnConflict, OrderBy, Protocol, ProxyProtocol, SaslMechanism, ServiceMethod, ServicePreset,
+    SharedStrategy, StreamKey, TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
 };
 pub use cluster::{Cluster, ClusterTls, DOWN_MARGIN, PEER_PORT};
 pub use integrations::Integration;
@@ -363,6 +363,23 @@ section! {
         /// passing reason, such as a start, a drain or overload. Otherwise its connection is only
         /// closed, because some libraries never reconnect after a refusing CONNACK.
         refuse_with_connack: bool = false;
+        /// Client ids that get an error code if a passing fault, such as an election or a stalled
+        /// disk, keeps a request from completing. A `*` at the end matches any rest. Other clients
+        /// are disconnected instead, because most libraries never repeat a refused request.
+        #[marks(Reloadable)]
+        fault_codes_for: Vec<String> = Vec::new();
+        /// Treatment of control characters and Unicode non-characters in the topics and properties
+        /// of messages. Some libraries close their connection at such a message, and get it again
+        /// for ever. `allow` raises an alarm. `refuse` refuses new messages, and drops stored ones
+        /// instead of sending them.
+        #[marks(Reloadable)]
+        control_characters: ControlCharacters = ControlCharacters::Allow;
+        /// Time for which a will on `will_grace_topics` waits. It is dropped if the same user
+        /// connects with the same client id meanwhile, even with a clean session. This departs from
+        /// the standard. 0s: no grace.
+        will_grace: TimeSpan = TimeSpan::ZERO, TimeSpan::ZERO => TimeSpan::from_days(1);
+        /// Topic filters whose wills get `will_grace`.
+        will_grace_topics: Vec<String> = Vec::new();
     }
 }
 
@@ -589,6 +606,7 @@ impl Config {
         self.limits.adopt(&new.limits);
         self.tenants.adopt(&new.tenants);
         self.queues.adopt(&new.queues);
+        self.mqtt.adopt(&new.mqtt);
         self.streams.clone_from(&new.streams);
         self.integrations.clone_from(&new.integrations);
         self.overload.adopt(&new.overload);
