@@ -74,10 +74,17 @@ impl Room {
     /// The resource that is lacking for new sessions, subscriptions, retained messages, timers and
     /// users. Not all of them can wait for their turn, so a burst far above the pace is refused, too.
     pub fn refuses_state(&self) -> Option<Resource> {
-        let verdict = self.verdict();
-        verdict
-            .refuses_state
-            .or_else(|| self.pace.overdrawn(verdict.allowance))
+        self.verdict().refuses_state.or_else(|| self.overdrawn())
+    }
+
+    /// The resource of which this node has just accepted far more than its pace allows.
+    pub fn overdrawn(&self) -> Option<Resource> {
+        self.pace.overdrawn(self.verdict().allowance)
+    }
+
+    /// Whether data of this size fits on the disks at once.
+    pub fn fits(&self, size: Size) -> bool {
+        size.disk_bytes <= self.verdict().disk_bytes_max
     }
 
     /// The limit on the queues of absent sessions, while room is tight.
@@ -103,7 +110,7 @@ impl Room {
     /// # Errors
     /// The resource that it does not fit into, or that it has waited for in vain.
     pub async fn wait_for_turn(&self, size: Size) -> Result<(), Resource> {
-        if size.disk_bytes > self.verdict().disk_bytes_max {
+        if !self.fits(size) {
             return Err(Resource::Disk);
         }
         self.pace.wait_for_turn(size).await

@@ -44,6 +44,8 @@ pub(crate) enum PublishStatus {
     InUse,
     /// Too many bytes of QoS 2 messages wait for their PUBREL.
     Full,
+    /// Like `Full`, but some of these messages still wait for their PUBREC. Call `complete`.
+    Overrun,
 }
 
 #[derive(Debug)]
@@ -101,7 +103,11 @@ impl Inbound {
                 return Ok(PublishStatus::Duplicate);
             }
             if !self.keep(packet_id, bytes)? {
-                return Ok(PublishStatus::Full);
+                if self.pending.len() == self.pending_qos_1 {
+                    return Ok(PublishStatus::Full);
+                }
+                self.push(packet_id, qos, None);
+                return Ok(PublishStatus::Overrun);
             }
         } else if self.unreleased.contains_key(&packet_id) {
             // A client that has lost its state reuses packet ids of earlier connections. With QoS 1

@@ -38,6 +38,9 @@ pub enum Action {
         /// Present with QoS 1 and 2.
         packet_id: Option<PacketId>,
     },
+    /// A QoS 2 message has no room, because earlier ones are still being stored. Close the
+    /// connection, or call `publish_done` with an error.
+    Overrun(PacketId),
     /// PUBREL was received: forget the packet id, then call `released`.
     Release(PacketId),
     /// PUBREC was received for this delivery: store that, then call `pubrec_stored`.
@@ -265,6 +268,7 @@ impl Session {
                         "too many bytes of QoS 2 messages without PUBREL",
                     ));
                 }
+                PublishStatus::Overrun => return Ok(Some(Action::Overrun(packet_id))),
                 PublishStatus::Duplicate => {
                     self.send(
                         &Packet::PubRec(Acknowledgement::new(packet_id, ReasonCode::Success)),

@@ -215,6 +215,9 @@ limits:
   - will_delay_max
   - keep_alive_max
   - connects_per_second_max
+mqtt:
+  - fault_codes_for
+  - control_characters
 tenants:
   - connections_max
   - sessions_max

@@ -7,6 +7,7 @@
 //!
 //! A message is *held* while it waits in this connection for earlier messages or for its route.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::limits::decision::Fault;
 use crate::limits::rate_limit_carryover::Carryover;
 use crate::observe::drops::Loss;
 use crate::routing::mailbox::{Close, Event};
@@ -36,6 +38,9 @@ const TAKEOVER_DRAIN_TIMEOUT: Duration = Duration::from_millis(700);
 const TAKEOVER_DRAIN_MAX: Duration = TAKEOVER_WAIT.saturating_sub(Duration::from_millis(300));
 /// After the last packet, reading ends when the client has been silent for this long.
 const SILENCE: Duration = Duration::from_millis(300);
+/// A fault closes no connection sooner than this after its CONNECT. That spaces the retries of a
+/// client that meets the same fault again at once.
+const FAULT_RETRY_MS: u64 = 5_000;
 const DISCARD_BYTES: usize = 4096;
 /// A shorter connection never counts as lost: many devices wake, publish and power off.
 const ESTABLISHED_MS: u64 = 60_000;
@@ -50,10 +55,8 @@ pub(super) enum End {
     Lost,
     Protocol(ProtocolError),
     Closed(Close),
-    /// The replicated state did not take a command: this node may be cut off or stopping.
-    Unavailable,
-    /// The login service has not decided on a topic.
-    Undecided,
+    /// A request of the client has no answer. The client repeats it on its next connection.
+    Fault(Fault),
     /// The current users or rules no longer admit the client, or one of its subscriptions.
     Revoked,
     /// A PUBLISH or SUBSCRIBE was denied, and `auth.deny_action` is `disconnect`.
@@ -66,6 +69,9 @@ pub(super) enum End {
 }
 
 impl End {
+    /// A shard or another node did not take a command.
+    pub(super) const UNCONFIRMED: Self = Self::Fault(Fault::Unconfirmed);
+
     fn reason(&self) -> Reason {
         match self {
             End::Left(_) => Reason::ClientDisconnect,
@@ -83,7 +89,7 @@ impl End {
             End::Closed(Close::ShuttingDown) => Reason::ServerShutdown,
             End::Closed(Close::Moving) => Reason::Moved,
             End::Closed(Close::Fenced) => Reason::Fenced,
-            End::Unavailable | End::Undecided => Reason::Unavailable,
+            End::Fault(_) => Reason::Unavailable,
             End::Revoked | End::Denied | End::LoginRequired => Reason::AccessRevoked,
             End::Banned(_) => Reason::Banned,
             End::Expired => Reason::CredentialsExpired,
@@ -148,7 +154,7 @@ impl End {
     fn drains_before_close(&self) -> bool {
         !matches!(
             self,
-            End::Unavailable | End::Undecided | End::Closed(Close::Fenced | Close::Administrative)
+            End::Fault(_) | End::Closed(Close::Fenced | Close::Administrative)
         )
     }
 
@@ -177,7 +183,23 @@ impl<S: Stream> Connection<S> {
             left_over = self.client.handle.mailbox.close_and_take_messages();
             end = self.drain(end).await;
         }
+        if matches!(end, End::Fault(_)) {
+            self.delay_retry().await;
+        }
         self.finish(end, left_over).await;
+    }
+
+    /// Keeps a new connection open for the rest of `FAULT_RETRY_MS`, unless it is asked to close.
+    async fn delay_retry(&mut self) {
+        let client = &self.client;
+        let lived_ms = client.node.clock.now_ms().saturating_sub(client.facts.since_ms);
+        let rest = Duration::from_millis(FAULT_RETRY_MS.saturating_sub(lived_ms));
+        let mailbox = Arc::clone(&client.handle.mailbox);
+        let closed = std::future::poll_fn(|cx| match mailbox.peek(cx.waker()).close {
+            Some(_) => Poll::Ready(()),
+            None => Poll::Pending,
+        });
+        let _ = tokio::time::timeout(rest, closed).await;
     }
 
     /// Delivers the client's last messages. Returns the reason for the end, which changes if a
@@ -275,7 +297,7 @@ impl<S: Stream> Connection<S> {
             }
             let progress = match turn {
                 Ok(progress) => progress,
-                Err(End::Unavailable | End::Undecided | End::Closed(_)) => return Poll::Ready(()),
+                Err(End::Fault(_) | End::Closed(_)) => return Poll::Ready(()),
                 Err(later) => {
                     state.reads = false;
                     if !matches!(later, End::Lost) {

@@ -41,7 +41,7 @@ impl<S: Stream> Connection<S> {
             .mailbox
             .take_first(count_max, &mut events, cx.waker());
         let count = events.len();
-        let mut failed = false;
+        let mut failure = None;
         let mut begun = None;
         let mut waiting = events.drain(..);
         while self.client.out.len() < out_max
@@ -50,7 +50,7 @@ impl<S: Stream> Connection<S> {
             if event.is_message() {
                 begun = self.delivering.deliver_event(&mut self.client, event, out_max);
             } else {
-                failed |= self.event(event).is_err();
+                failure = failure.or(self.event(event).err());
             }
         }
         if begun.is_some() || waiting.len() > 0 {
@@ -62,8 +62,10 @@ impl<S: Stream> Connection<S> {
             drop(waiting);
         }
         self.events = events;
-        if failed && flags.close.is_none() {
-            return Err(End::Unavailable);
+        if let Some(end) = failure
+            && flags.close.is_none()
+        {
+            return Err(end);
         }
         self.apply_flags_after_burst(flags)?;
         if flags.queue_grew {
@@ -137,12 +139,12 @@ impl<S: Stream> Connection<S> {
             Event::Deliver { .. } | Event::DeliverOne(_) => self.delivering.deliver_whole(client, event),
             Event::Committed {
                 packet_ids,
-                reason_code,
+                reply,
                 untaken,
                 began,
             } => self
                 .publishing
-                .batch_answered(client, &packet_ids, reason_code, &untaken, began)?,
+                .batch_answered(client, &packet_ids, reply, &untaken, began)?,
             Event::ReceivedStored(sequences) => {
                 for sequence in sequences {
                     client.session.pubrec_stored(sequence, &mut client.out);
@@ -151,7 +153,7 @@ impl<S: Stream> Connection<S> {
             Event::Released(packet_id) => self.publishing.released(client, packet_id),
             Event::ReleasedEarly => self.publishing.released_early(),
             Event::Change(change) => self.operation.queue_change(*change),
-            Event::Failed => return Err(End::Unavailable),
+            Event::Failed => return Err(End::UNCONFIRMED),
         }
         Ok(())
     }

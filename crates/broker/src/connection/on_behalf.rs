@@ -13,7 +13,7 @@ use mqtt_topic::SubscriptionFilter;
 use tokio::sync::oneshot;
 
 use super::{Client, Connection, End, Operation, Stream};
-use crate::routing::mailbox::{Event, OperatorChange};
+use crate::routing::mailbox::OperatorChange;
 use crate::routing::message::qos_of;
 
 /// Changes by operators that wait for one connection. Further ones fail.
@@ -55,26 +55,27 @@ impl Operation {
 
     /// Reports the result of a SUBSCRIBE or UNSUBSCRIBE to its requester. Returns false if the
     /// request is the client's own, which the caller has to answer.
-    pub(super) fn report_on_behalf(&mut self, client: &Client, codes: &[ReasonCode]) -> bool {
-        match self.on_behalf.as_mut().and_then(|own| own.running.take()) {
-            None => return false,
-            Some(Requester::Operator(done)) => {
-                // The operator may have given up.
-                let _ = done.send(codes[0] as u32);
-            }
-            // The client cannot repeat a subscription that it does not know of, except by a
-            // reconnect.
-            Some(Requester::Configuration) => {
-                let failures = [
-                    ReasonCode::UnspecifiedError,
-                    ReasonCode::ImplementationSpecificError,
-                ];
-                if codes.iter().any(|code| failures.contains(code)) {
-                    client.handle.mailbox.answer(Event::Failed);
-                }
-            }
+    pub(super) fn report_on_behalf(&mut self, codes: &[ReasonCode]) -> bool {
+        let Some(requester) = self.on_behalf.as_mut().and_then(|own| own.running.take()) else {
+            return false;
+        };
+        if let Requester::Operator(done) = requester {
+            // The operator may have given up.
+            let _ = done.send(codes[0] as u32);
         }
         true
+    }
+
+    /// Whether a fault of the running SUBSCRIBE or UNSUBSCRIBE is answered with an error code.
+    /// `has_code` is false if the client's own answer could not carry one.
+    pub(super) fn reports_faults(&self, client: &Client, has_code: bool) -> bool {
+        match self.on_behalf.as_ref().and_then(|own| own.running.as_ref()) {
+            Some(Requester::Operator(_)) => true,
+            // The client cannot repeat a subscription that it does not know of, except by a
+            // reconnect.
+            Some(Requester::Configuration) => false,
+            None => has_code && client.wants_fault_codes(),
+        }
     }
 }
 
@@ -138,8 +139,7 @@ impl<S: Stream> Connection<S> {
         match action_for(&self.client, &change) {
             Some(action) => self.act(action)?,
             None => {
-                self.operation
-                    .report_on_behalf(&self.client, &[ReasonCode::TopicFilterInvalid]);
+                self.operation.report_on_behalf(&[ReasonCode::TopicFilterInvalid]);
             }
         }
         Ok(true)

@@ -14,7 +14,7 @@ use super::Client;
 use super::on_behalf::OnBehalf;
 use super::publishing::{AskedPublish, HeldPublish};
 use super::subscribing::Step;
-use crate::limits::refusal::Limited;
+use crate::limits::decision::NotStored;
 
 /// Time after the CONNACK in which requests count as a part of the CONNECT.
 const CONNECT_PHASE_MS: u64 = 10_000;
@@ -28,7 +28,7 @@ pub(super) enum Answer {
     /// Earlier publishes are complete: handle the action that waited for them.
     CaughtUp(Box<Action>),
     /// A message has waited for room, or for other nodes to count what its quotas depend on.
-    Prepared(Box<HeldPublish>, Result<(), Limited>),
+    Prepared(Box<HeldPublish>, Result<(), NotStored>),
     /// The login service has answered about a PUBLISH.
     Decided(Box<AskedPublish>),
 }

@@ -10,8 +10,9 @@ use mqtt_codec::Packet;
 use mqtt_session::Action;
 use tokio::time::Instant;
 
-use super::publishing::HeldPublish;
+use super::publishing::{HeldPublish, fail};
 use super::{Answer, Connection, End, Stream};
+use crate::limits::decision::Fault;
 use crate::net::arrivals;
 use crate::routing::mailbox::Close;
 
@@ -234,6 +235,7 @@ impl<S: Stream> Connection<S> {
                 &mut self.operation,
                 HeldPublish::new(publication, qos, retain, packet_id),
             )?,
+            Action::Overrun(packet_id) => fail(client, Some(packet_id), "", Fault::Congested)?,
             Action::Release(packet_id) => self.publishing.release(client, packet_id),
             Action::StorePubRec(sequence) => self.delivering.store_pubrec(client, sequence),
             Action::Refused(reason_code) => client.node.audit.declined(client.id(), reason_code),

@@ -57,6 +57,13 @@ pub(super) async fn connect_over<S: Stream>(
     accepted.expect("the client is let in")
 }
 
+/// Reloads the node with this entry in `mqtt.fault_codes_for`.
+pub(super) fn ask_for_fault_codes(node: &Node, entry: &str) {
+    let mut config = node.config.clone();
+    config.mqtt.fault_codes_for = vec![entry.to_owned()];
+    node.set_limits(&config);
+}
+
 /// Enters a subscription into the router, without a SUBSCRIBE.
 pub(super) fn enter(connection: &mut Connection<DuplexStream>, name: &str, qos: QoS) {
     let subscription = Subscription {

@@ -6,6 +6,7 @@
 pub(crate) mod capacity;
 pub(crate) mod connection_slots;
 pub(crate) mod crowd;
+pub(crate) mod decision;
 pub(crate) mod descriptors;
 pub(crate) mod log_limit;
 pub(crate) mod overload;

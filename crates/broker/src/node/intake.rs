@@ -14,6 +14,7 @@ use config::Limits;
 use mqtt_codec::{Publication, QoS};
 
 use super::{Node, size_of_state};
+use crate::limits::decision::NotStored;
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::limits::timer_quota::NewTimer;
@@ -172,20 +173,30 @@ impl Node {
 
     /// Checks whether there is room for a published message, and counts a refusal.
     #[inline]
-    pub(crate) fn may_store(&self, message: &LiveMessage, owner: Option<&Owner>) -> Result<(), Limited> {
+    pub(crate) fn may_store(&self, message: &LiveMessage, owner: Option<&Owner>) -> Result<(), NotStored> {
         if message.qos == QoS::AtMostOnce && owner.is_none() || message.frees_room() {
             return Ok(());
         }
         let has_receipts = message.timer.is_none() && self.dispatcher.tracked.covers(message);
         let topic = message.publication.topic().as_str();
         let room = if has_receipts && !self.quotas.receipts.has_room(&self.cluster, topic) {
-            Err(Limited::Receipts)
+            Err(NotStored::Behind(Limited::Receipts))
         } else {
-            owner.map_or(Ok(()), |owner| {
-                self.may_keep(message, owner, self.refuses_state())
-            })
+            owner.map_or(Ok(()), |owner| self.may_keep_now(message, owner))
         };
-        room.inspect_err(|limited| self.metrics.limited(*limited))
+        room.inspect_err(|cause| self.metrics.limited(cause.limit()))
+    }
+
+    /// Applies `may_keep` with the present room. A burst above the pace only delays the message.
+    fn may_keep_now(&self, message: &LiveMessage, owner: &Owner) -> Result<(), NotStored> {
+        let lacking = self.refuses_state();
+        self.may_keep(message, owner, lacking).map_err(|limited| {
+            if lacking == Some(limited) && self.lacks_for_state().is_none() {
+                NotStored::Behind(limited)
+            } else {
+                NotStored::Refused(limited)
+            }
+        })
     }
 
     fn replaces_timer(&self, message: &LiveMessage) -> bool {

@@ -15,7 +15,7 @@ use access::rules::AutoSubscription;
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
 use cluster::{Clock, Cluster, REFERENCE_BYTES};
-use config::{ByteSize, Config, Limits, Queues, WhenFull};
+use config::{ByteSize, Config, Limits, Mqtt, Queues, WhenFull};
 use mqtt_codec::QoS;
 use mqtt_session::ServerLimits;
 use mqtt_topic::TopicFilter;
@@ -51,6 +51,8 @@ pub(crate) struct ReloadableSettings {
     pub(crate) limits: Limits,
     /// All limits of queues but `node_bytes_max`.
     pub(crate) queues: Queues,
+    /// `[mqtt]`, of which only some keys change.
+    pub(crate) mqtt: Mqtt,
     /// `overload.memory_max`
     pub(crate) memory_max: ByteSize,
     /// `drain.connections_per_second`
@@ -240,6 +242,7 @@ impl ReloadableSettings {
         Self {
             limits: config.limits.clone(),
             queues: config.queues.clone(),
+            mqtt: config.mqtt.clone(),
             memory_max: config.overload.memory_max,
             connections_per_second: config.drain.connections_per_second,
             session: Arc::new(server_limits(config)),

@@ -5,11 +5,14 @@
 //! Most of the time room is ample, and a message passes with one look at the pace. Otherwise
 //! `wait_for_room` finds out whether anybody would store it.
 
+use std::time::Duration;
+
 use cluster::proto::{Measure, Size};
-use cluster::{FILTER_LEVEL, Resource};
+use cluster::{FILTER_LEVEL, Resource, timeout_despite_stall};
 use mqtt_codec::QoS;
 
 use super::Node;
+use crate::limits::decision::{Fault, NotStored};
 use crate::limits::refusal::Limited;
 use crate::routing::lookup::look_up;
 use crate::routing::mailbox::LiveMessage;
@@ -23,6 +26,9 @@ const STATE_ITEM: Size = Size::new(200, 500);
 const STATE_BYTE: Size = Size::new(1, 3);
 /// A filter is stored in its session, in the announcements of its shard, and in the routes.
 const FILTER_COPIES: usize = 3;
+/// Time limit for `await_pace`, and the pause between its checks.
+const PACE_TIMEOUT: Duration = Duration::from_secs(10);
+const PACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The room that an item of state with this content takes.
 pub(crate) fn size_of_state(bytes: usize) -> Size {
@@ -46,10 +52,32 @@ impl From<Resource> for Limited {
 impl Node {
     /// The resource that is short, so that new state is refused. This node's own overload counts,
     /// too: its clients can try another node.
-    pub(crate) fn refuses_state(&self) -> Option<Limited> {
-        let lacking = self.cluster.room().refuses_state();
+    pub(crate) fn lacks_for_state(&self) -> Option<Limited> {
+        let lacking = self.cluster.room().verdict().refuses_state;
         let own = self.overload.refuses_persistence().then_some(Limited::Overload);
         lacking.map(Limited::from).or(own)
+    }
+
+    /// Like `lacks_for_state`, but also while a burst is far above the pace.
+    pub(crate) fn refuses_state(&self) -> Option<Limited> {
+        let overdrawn = || self.cluster.room().overdrawn().map(Limited::from);
+        self.lacks_for_state().or_else(overdrawn)
+    }
+
+    /// Waits for the end of a burst that is far above the pace.
+    pub(crate) async fn await_pace(&self) -> Result<(), Fault> {
+        let room = self.cluster.room();
+        let Some(overdrawn) = room.overdrawn() else {
+            return Ok(());
+        };
+        let passed = async {
+            while room.overdrawn().is_some() {
+                tokio::time::sleep(PACE_CHECK_INTERVAL).await;
+            }
+        };
+        timeout_despite_stall(PACE_TIMEOUT, passed)
+            .await
+            .map_err(|_| Fault::Behind(overdrawn.into()))
     }
 
     /// Whether a message may go on without `wait_for_room`, whatever its route.
@@ -90,16 +118,16 @@ impl Node {
         &self,
         message: &mut LiveMessage,
         is_kept: bool,
-    ) -> Result<(), Limited> {
+    ) -> Result<(), NotStored> {
         let waited = self.wait_to_store(message, is_kept).await;
         match waited {
             // Streams drop such a message if they have to, and its other receivers still get it.
             Err(_) if message.qos == QoS::AtMostOnce && !message.has_owner() => Ok(()),
-            _ => waited.inspect_err(|limited| self.metrics.limited(*limited)),
+            _ => waited.inspect_err(|cause| self.metrics.limited(cause.limit())),
         }
     }
 
-    async fn wait_to_store(&self, message: &mut LiveMessage, is_kept: bool) -> Result<(), Limited> {
+    async fn wait_to_store(&self, message: &mut LiveMessage, is_kept: bool) -> Result<(), NotStored> {
         let room = self.cluster.room();
         let topic = message.publication.topic();
         let route = match message.timer {
@@ -121,23 +149,28 @@ impl Node {
         let fills_stream =
             message.qos > QoS::AtMostOnce && streams.any(|stream| !room.is_rotating(stream.id));
         let grows = is_kept || queues > 0 || fills_stream;
-        let check = || match **room.verdict() {
-            verdict if verdict.is_exhausted => Err(Resource::Disk),
-            verdict => verdict.refuses_messages.filter(|_| grows).map_or(Ok(()), Err),
+        let lacking = || match **room.verdict() {
+            verdict if verdict.is_exhausted => Some(Resource::Disk),
+            verdict => verdict.refuses_messages.filter(|_| grows),
         };
+        let check = || lacking().map_or(Ok(()), |lacking| Err(NotStored::Refused(lacking.into())));
         if message.timer.is_some() && check().is_err() {
             // `may_store` lets it replace another timer, which would fire otherwise.
             return Ok(());
         }
         check()?;
-        let bytes = message.publication.size() as u64;
-        room.wait_for_turn(Size::new(bytes * copies as u64, 0)).await?;
-        message.is_charged = true;
+        let size = Size::new((message.publication.size() * copies) as u64, 0);
+        let turn = room.wait_for_turn(size).await;
         check()?;
+        match turn {
+            Ok(()) => message.is_charged = true,
+            Err(lacking) if room.fits(size) => return Err(NotStored::Behind(lacking.into())),
+            Err(lacking) => return Err(NotStored::Refused(lacking.into())),
+        }
         if self.asks_shards_first(message, &route, is_kept)
             && self.is_only_above_shares(message, &route).await
         {
-            return Err(Limited::FairShare);
+            return Err(NotStored::Refused(Limited::FairShare));
         }
         Ok(())
     }

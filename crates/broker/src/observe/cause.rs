@@ -8,6 +8,7 @@ use cluster::RefusalKind as Kind;
 use mqtt_codec::{Limit, ReasonCode};
 use mqtt_session::ProtocolError;
 
+use crate::limits::decision::Fault;
 use crate::limits::refusal::{ABOVE_FAIR_SHARE, Limited, Rejected, SHORT_OF_DISK};
 use crate::net::websocket::Failed;
 use crate::net::{handshakes, tls};
@@ -126,6 +127,24 @@ impl Cause {
             UNDECIDED,
             "check the service of [auth.http]: the log has the error",
         )
+    }
+
+    /// A request that a passing fault has kept from completing.
+    pub(crate) fn fault(fault: Fault) -> Self {
+        match fault {
+            Fault::Unconfirmed | Fault::ShardLost => Self::new(
+                Kind::Unavailable,
+                "the cluster did not confirm the request",
+                CHECK_CLUSTER,
+            ),
+            Fault::Congested => Self::new(
+                Kind::Unavailable,
+                "too many requests wait for a shard or another node",
+                "check `flotilla ctl cluster status`, the disks, and the links between the nodes",
+            ),
+            Fault::Undecided => Self::undecided(),
+            Fault::Behind(limited) => Self::limited(limited),
+        }
     }
 
     /// A message that no subscriber had room for.

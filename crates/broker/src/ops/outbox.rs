@@ -26,11 +26,12 @@ use tokio::sync::Mutex;
 use tokio::time::MissedTickBehavior;
 use tracing::warn;
 
+use crate::limits::decision::{Decision, Fault};
 use crate::node::Node;
 use crate::ops::observer::OutboxSignal;
 use crate::ops::{presence, receipt};
 use crate::routing::assignment::assign;
-use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult, SHARD_LOST};
+use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::message::{from_stored, login_of};
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
@@ -261,10 +262,10 @@ impl OutboxSender<'_> {
             parts.push(send(self.node, &self.lane, path, terms.role, messages));
         }
         for (keys, result) in sent.into_iter().zip(join_all(parts).await.concat()) {
-            match result.reason_code {
-                SHARD_LOST if self.overtaking.has_lost_shards() => self.overtaking.hold(keys),
+            match result.reply {
+                Err(Fault::ShardLost) if self.overtaking.has_lost_shards() => self.overtaking.hold(keys),
                 // The shard would refuse the message again.
-                REFUSED => {}
+                Ok(Decision::Refused) => {}
                 _ if result.is_failed() => return Err(ProposeError::Busy),
                 _ => {}
             }

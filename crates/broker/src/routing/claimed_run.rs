@@ -15,9 +15,10 @@ use std::sync::Arc;
 use cluster::proto::{Publication, ShardCommand};
 use cluster::{RoundRole, ShardId, TopicClaim, fault};
 use futures_util::future::OptionFuture;
-use mqtt_codec::{QoS, ReasonCode};
+use mqtt_codec::QoS;
 use tokio::sync::oneshot;
 
+use crate::limits::decision::{Fault, Reply, is_failure};
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute::{Distribution, PublishedMessage, RoutingResult, distribute};
 use crate::routing::lookup::look_up;
@@ -79,7 +80,7 @@ pub(crate) fn publish(
             RoundRole::Follows
         },
         earlier: std::mem::replace(earlier, with_this),
-        results: vec![RoutingResult::failed(ReasonCode::UnspecifiedError); messages.len()],
+        results: vec![RoutingResult::UNCONFIRMED; messages.len()],
         under_way: Vec::new(),
     };
     fault!(dispatcher.cluster.faults(), overtakes_runs => run.earlier = EarlierRuns::default());
@@ -103,7 +104,7 @@ fn store(
     dispatcher: &Dispatcher,
     messages: &mut [RunMessage],
     role: RoundRole,
-) -> impl Future<Output = BTreeMap<ShardId, ReasonCode>> + use<> {
+) -> impl Future<Output = BTreeMap<ShardId, Reply>> + use<> {
     let shards = dispatcher.cluster.shards();
     let mut commands: BTreeMap<ShardId, Vec<ShardCommand>> = BTreeMap::new();
     for message in messages {
@@ -126,9 +127,9 @@ fn store(
     async move {
         let mut failed = BTreeMap::new();
         for (shard, answer) in answers {
-            let reason_code = answer.await.unwrap_or(ReasonCode::UnspecifiedError);
-            if reason_code.is_error() {
-                failed.insert(shard, reason_code);
+            let reply = answer.await.unwrap_or(Err(Fault::Unconfirmed));
+            if is_failure(reply) {
+                failed.insert(shard, reply);
             }
         }
         failed
@@ -137,19 +138,15 @@ fn store(
 
 impl ClaimedRun {
     /// Records the failures of retained messages that are not stored, and returns the others.
-    fn without_failed(
-        &mut self,
-        messages: Vec<RunMessage>,
-        failed: &BTreeMap<ShardId, ReasonCode>,
-    ) -> Placed {
+    fn without_failed(&mut self, messages: Vec<RunMessage>, failed: &BTreeMap<ShardId, Reply>) -> Placed {
         let shards = self.dispatcher.cluster.shards();
         let mut placed = Vec::with_capacity(messages.len());
         for (place, RunMessage { published, .. }) in messages.into_iter().enumerate() {
             let topic = published.message.publication.topic().as_str();
             if published.message.retain
-                && let Some(reason_code) = failed.get(&shards.shard_of_topic(topic))
+                && let Some(reply) = failed.get(&shards.shard_of_topic(topic))
             {
-                self.results[place] = RoutingResult::failed(*reason_code);
+                self.results[place] = RoutingResult::failed(*reply);
             } else {
                 placed.push((place, published));
             }

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use cluster::proto::{Login, ShardResponse, shard_command::Command};
 use cluster::{ProposeError, RoundRole};
 use foldhash::{HashMap, HashMapExt};
-use mqtt_codec::{QoS, ReasonCode};
+use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::limits::decision::{Decision, Fault, Reply, is_failure, worse};
 use crate::routing::dispatcher::Dispatcher;
-use crate::routing::forward;
 use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
-use crate::routing::proposal::{ProposalResult, Untaken, Uptake};
+use crate::routing::proposal::{Untaken, Uptake};
 use crate::routing::publisher::{Outgoing, Publisher};
 use crate::routing::router::Route;
 
@@ -49,24 +49,19 @@ pub(crate) struct PublishedMessage {
 /// The combined answer of a message's destinations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RoutingResult {
-    /// Reason code for PUBACK or PUBREC.
-    pub(crate) reason_code: ReasonCode,
+    pub(crate) reply: Reply,
     /// Number of shards and other nodes that store or receive it above QoS 0.
     pub(crate) destinations: usize,
     /// The best result among the destinations.
     pub(crate) uptake: Uptake,
 }
 
-/// Reason code of a permanent refusal: sending the message again would not help.
-pub(crate) const REFUSED: ReasonCode = ReasonCode::ImplementationSpecificError;
-/// The internal reason code for an outbox's message that needs a lost shard (one without a
-/// majority). It is never sent to a client.
-pub(crate) const SHARD_LOST: ReasonCode = ReasonCode::ServerUnavailable;
-
 impl RoutingResult {
-    pub(crate) fn failed(reason_code: ReasonCode) -> Self {
+    pub(crate) const UNCONFIRMED: Self = Self::failed(Err(Fault::Unconfirmed));
+
+    pub(crate) const fn failed(reply: Reply) -> Self {
         Self {
-            reason_code,
+            reply,
             destinations: 0,
             uptake: Uptake::Taken,
         }
@@ -87,13 +82,13 @@ impl RoutingResult {
     }
 
     pub(crate) fn is_failed(&self) -> bool {
-        self.reason_code as u8 >= 0x80
+        is_failure(self.reply)
     }
 }
 
 /// The answer of one destination for a batch.
 struct DestinationAnswer {
-    reason_code: ReasonCode,
+    reply: Reply,
     messages: SmallVec<[usize; 4]>,
     untaken: Untaken<usize>,
 }
@@ -149,7 +144,7 @@ pub(crate) fn distribute(
         // Destinations that got a later message of an outbox would ignore this one's repetition.
         is_held_back |= is_unroutable && published.source.is_some();
         if is_unroutable || is_held_back {
-            results.push(RoutingResult::failed(ReasonCode::UnspecifiedError));
+            results.push(RoutingResult::UNCONFIRMED);
             continue;
         }
         let name = Arc::clone(&published.publisher);
@@ -193,7 +188,7 @@ fn leave_out_lost(
         .extract_if(.., |proposal| shards.is_lost(proposal.shard))
     {
         for index in &proposal.acks.tickets {
-            results[*index].reason_code = SHARD_LOST;
+            results[*index].reply = Err(Fault::ShardLost);
         }
         // This counts the QoS 0 messages among them as dropped.
         proposal
@@ -255,11 +250,11 @@ fn route(
         dispatcher.metrics.no_subscribers.increment(1);
     }
     RoutingResult {
-        reason_code: if matched {
-            ReasonCode::Success
+        reply: Ok(if matched {
+            Decision::Taken
         } else {
-            ReasonCode::NoMatchingSubscribers
-        },
+            Decision::NoSubscribers
+        }),
         destinations: if qos == QoS::AtMostOnce { 0 } else { destinations },
         // `Distribution::record` raises this with each answer.
         uptake: Uptake::QueuesFull,
@@ -282,18 +277,14 @@ impl Distribution {
     fn record(&mut self, answer: &DestinationAnswer) {
         for index in &answer.messages {
             let result = &mut self.results[*index];
-            // One destination's refusal must not hide that another one needs a repetition.
-            let hides_failure = answer.reason_code == REFUSED && result.is_failed();
-            if answer.reason_code.is_error() && !hides_failure {
-                result.reason_code = answer.reason_code;
-            }
+            result.reply = worse(result.reply, answer.reply);
             result.uptake = result.uptake.max(Uptake::of(index, &answer.untaken));
         }
     }
 
     fn fail_all(&mut self) {
         for result in &mut self.results {
-            result.reason_code = ReasonCode::UnspecifiedError;
+            result.reply = Err(Fault::Unconfirmed);
         }
     }
 }
@@ -318,10 +309,10 @@ fn send(
                 Err(_) => SmallVec::new(),
             };
             let messages = acks.tickets.clone();
-            acks.settle(&shared_later, result, move |settled| {
+            acks.settle(&shared_later, result, move |reply| {
                 // The receiver may be gone.
                 drop(done.send(DestinationAnswer {
-                    reason_code: reason_code(settled),
+                    reply,
                     messages,
                     untaken,
                 }));
@@ -338,21 +329,13 @@ fn send(
         if !batch.tickets.is_empty() {
             answers.push(answer);
         }
-        batch.send(dispatcher, lane, move |messages, reason_code| {
+        batch.send(dispatcher, lane, move |messages, reply| {
             drop(done.send(DestinationAnswer {
-                reason_code,
+                reply,
                 messages,
                 untaken: SmallVec::new(),
             }));
         });
     }
     answers
-}
-
-pub(crate) fn reason_code(settled: Result<ProposalResult, ProposeError>) -> ReasonCode {
-    match settled {
-        Err(error) => forward::reason_code(&error),
-        Ok(ProposalResult { failed: true, .. }) => REFUSED,
-        Ok(ProposalResult { handed_over, .. }) => handed_over,
-    }
 }

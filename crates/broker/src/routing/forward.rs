@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use cluster::proto::ForwardMessage;
 use cluster::{NodeId, ProposeError};
-use mqtt_codec::ReasonCode;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
+use crate::limits::decision::{Decision, Fault, Reply};
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::handover::{self, Handover};
 use crate::routing::incoming::outgoing;
@@ -115,7 +115,7 @@ impl<T: Send + 'static> NodeBatch<T> {
     /// Sends the batch. `answer` is called once, unless no publish waits for it.
     pub(crate) fn send<A>(self, dispatcher: &Arc<Dispatcher>, lane: &str, answer: A)
     where
-        A: FnOnce(SmallVec<[T; 4]>, ReasonCode) + Send + 'static,
+        A: FnOnce(SmallVec<[T; 4]>, Reply) + Send + 'static,
     {
         let Self {
             node,
@@ -167,7 +167,7 @@ impl<T: Send + 'static> NodeBatch<T> {
             None
         };
         if let Some(PendingAnswer { tickets, answer, .. }) = refused {
-            answer(tickets, ReasonCode::QuotaExceeded);
+            answer(tickets, Err(Fault::Congested));
         }
     }
 }
@@ -175,7 +175,7 @@ impl<T: Send + 'static> NodeBatch<T> {
 impl<T, A> PendingAnswer<T, A>
 where
     T: Send + 'static,
-    A: FnOnce(SmallVec<[T; 4]>, ReasonCode) + Send + 'static,
+    A: FnOnce(SmallVec<[T; 4]>, Reply) + Send + 'static,
 {
     fn settle(self, dispatcher: Arc<Dispatcher>, result: Result<(), ProposeError>) {
         let Self {
@@ -190,8 +190,8 @@ where
             Err(ProposeError::Gone) if !handovers.is_empty() => {
                 // Bounded by the number of messages that a lane holds.
                 tokio::spawn(async move {
-                    let reason_code = handover::all(&dispatcher, handovers).await;
-                    answer(tickets, reason_code);
+                    let reply = handover::all(&dispatcher, handovers).await;
+                    answer(tickets, reply);
                 });
             }
             // Clients of a dead node are disconnected, so nobody is left to receive it.
@@ -201,18 +201,21 @@ where
                         dispatcher.outbox_dedup.share_taken(*source, group);
                     }
                 }
-                answer(tickets, ReasonCode::Success);
+                answer(tickets, Ok(Decision::Taken));
             }
-            Err(error) => answer(tickets, reason_code(&error)),
+            Err(error) => answer(tickets, reply_to(&error)),
         }
     }
 }
 
-/// Reason code for a message that a destination did not take.
-pub(crate) fn reason_code(error: &ProposeError) -> ReasonCode {
+/// The reply for a message that a destination did not take.
+pub(crate) fn reply_to(error: &ProposeError) -> Reply {
     match error {
-        ProposeError::Busy => ReasonCode::QuotaExceeded,
-        _ => ReasonCode::UnspecifiedError,
+        ProposeError::TooLarge => Ok(Decision::TooManyCopies),
+        ProposeError::Busy => Err(Fault::Congested),
+        ProposeError::NoQuorum | ProposeError::Gone | ProposeError::Stopping | ProposeError::Storage(_) => {
+            Err(Fault::Unconfirmed)
+        }
     }
 }
 
@@ -285,12 +288,12 @@ mod tests {
         let waiting = PendingAnswer {
             handovers: vec![kept("a", "1"), kept("a", "2")],
             tickets: SmallVec::from_iter([7]),
-            answer: move |tickets: SmallVec<[i32; 4]>, reason_code| {
-                sender.send((tickets.to_vec(), reason_code)).unwrap();
+            answer: move |tickets: SmallVec<[i32; 4]>, reply| {
+                sender.send((tickets.to_vec(), reply)).unwrap();
             },
         };
         waiting.settle(Arc::clone(&node.dispatcher), Err(ProposeError::Gone));
-        assert_eq!(answer.await.unwrap(), (vec![7], ReasonCode::Success));
+        assert_eq!(answer.await.unwrap(), (vec![7], Ok(Decision::Taken)));
         let payloads: Vec<_> = received(&stays).into_iter().map(|(payload, _)| payload).collect();
         assert_eq!(payloads, ["1", "2"]);
     }
@@ -302,9 +305,9 @@ mod tests {
         let waiting = PendingAnswer {
             handovers: Vec::new(),
             tickets: SmallVec::from_iter([7]),
-            answer: move |_: SmallVec<[i32; 4]>, reason_code| sender.send(reason_code).unwrap(),
+            answer: move |_: SmallVec<[i32; 4]>, reply| sender.send(reply).unwrap(),
         };
         waiting.settle(Arc::clone(&node.dispatcher), Err(ProposeError::Gone));
-        assert_eq!(answer.await.unwrap(), ReasonCode::Success);
+        assert_eq!(answer.await.unwrap(), Ok(Decision::Taken));
     }
 }

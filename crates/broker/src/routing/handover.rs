@@ -12,15 +12,16 @@ use bytestring::ByteString;
 use cluster::proto::{self, shard_command::Command};
 use cluster::{Clock, NodeId, ProposeError, ShardId};
 use futures_util::future::join_all;
-use mqtt_codec::{QoS, ReasonCode};
+use mqtt_codec::QoS;
 use mqtt_session::Delivery;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::limits::decision::{Decision, Reply, worse};
 use crate::observe::drops::Loss;
 use crate::routing::backlog::Appending;
 use crate::routing::dispatcher::Dispatcher;
-use crate::routing::forward::reason_code;
+use crate::routing::forward::reply_to;
 use crate::routing::mailbox::{DeliveryOptions, LiveMessage};
 use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
@@ -106,9 +107,9 @@ pub(crate) fn gone(dispatcher: &Dispatcher, group: &ShareGroup, shard: ShardId) 
     }
 }
 
-/// Hands over messages in order. Returns the highest error, or success.
-pub(crate) async fn all(dispatcher: &Arc<Dispatcher>, messages: Vec<Handover>) -> ReasonCode {
-    let mut worst = ReasonCode::Success;
+/// Hands over messages in order. Returns the worst reply.
+pub(crate) async fn all(dispatcher: &Arc<Dispatcher>, messages: Vec<Handover>) -> Reply {
+    let mut worst = Ok(Decision::Taken);
     let mut messages = messages.into_iter().peekable();
     while messages.peek().is_some() {
         let mut batch = Vec::new();
@@ -118,22 +119,21 @@ pub(crate) async fn all(dispatcher: &Arc<Dispatcher>, messages: Vec<Handover>) -
             batch.push(hand_over(dispatcher, next));
         }
         // The futures start in their order.
-        let codes = join_all(batch).await.into_iter().chain([worst]);
-        worst = codes.max_by_key(|code| *code as u8).unwrap_or(worst);
+        worst = join_all(batch).await.into_iter().fold(worst, worse);
     }
     worst
 }
 
 /// Gives a message to the group's backlog, or to a member that can take it. Otherwise it is counted
 /// as dropped, which is no error for its publisher.
-pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handover) -> ReasonCode {
+pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handover) -> Reply {
     if handover
         .message
         .expires_at
         .is_some_and(|at| at.get() <= dispatcher.clock.now_ms())
     {
         dispatcher.metrics.lost(Loss::Expired, &handover.group, 1);
-        return ReasonCode::Success;
+        return Ok(Decision::Taken);
     }
     if let Some(group) = dispatcher
         .router
@@ -145,8 +145,8 @@ pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handov
         let command = appending.command(dispatcher);
         match dispatcher.cluster.shards().request(shard, command).await {
             Ok(response) if is_rejected(&response) => {}
-            Ok(_) => return ReasonCode::Success,
-            Err(error) => return reason_code(&error),
+            Ok(_) => return Ok(Decision::Taken),
+            Err(error) => return reply_to(&error),
         }
     }
     for _ in 0..TRIES {
@@ -163,13 +163,13 @@ pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handov
             break;
         };
         match hand_to_member(dispatcher, &handover, &chosen).await {
-            HandoverResult::Taken => return ReasonCode::Success,
-            HandoverResult::Failed(reason_code) => return reason_code,
+            HandoverResult::Taken => return Ok(Decision::Taken),
+            HandoverResult::Failed(reply) => return reply,
             HandoverResult::Refused => handover.except.push(chosen.client),
         }
     }
     dispatcher.metrics.no_subscribers.increment(1);
-    ReasonCode::Success
+    Ok(Decision::Taken)
 }
 
 enum HandoverResult {
@@ -177,7 +177,7 @@ enum HandoverResult {
     /// This member cannot take it; another one may.
     Refused,
     /// The member may or may not have the message, so no other one is tried.
-    Failed(ReasonCode),
+    Failed(Reply),
 }
 
 async fn hand_to_member(
@@ -209,7 +209,7 @@ async fn hand_to_member(
                 // The member has left meanwhile.
                 Ok(response) if is_rejected(&response) => HandoverResult::Refused,
                 Ok(_) => HandoverResult::Taken,
-                Err(error) => HandoverResult::Failed(reason_code(&error)),
+                Err(error) => HandoverResult::Failed(reply_to(&error)),
             }
         }
         MemberRoute::Node(_) if handover.hops >= HOPS_MAX => HandoverResult::Refused,
@@ -253,7 +253,7 @@ async fn forward(
     match answer.await.unwrap_or(Err(ProposeError::Stopping)) {
         Ok(()) => HandoverResult::Taken,
         Err(ProposeError::Gone) => HandoverResult::Refused,
-        Err(error) => HandoverResult::Failed(reason_code(&error)),
+        Err(error) => HandoverResult::Failed(reply_to(&error)),
     }
 }
 

@@ -184,7 +184,8 @@ impl LaneRouter {
         };
         let dispatcher = Arc::clone(dispatcher);
         tokio::spawn(async move {
-            handover::hand_over(&dispatcher, handover).await;
+            // No publisher waits for the reply.
+            let _ = handover::hand_over(&dispatcher, handover).await;
             drop(permit);
         });
     }

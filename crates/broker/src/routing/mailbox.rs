@@ -15,7 +15,7 @@ use std::task::Waker;
 
 use bytestring::ByteString;
 use memory::Pool;
-use mqtt_codec::{PacketId, Publication, QoS, ReasonCode};
+use mqtt_codec::{PacketId, Publication, QoS};
 use mqtt_session::Delivery;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use crate::auth::receive_filter::ReceiveFilter;
 use crate::limits::crowd::Urgency;
+use crate::limits::decision::Reply;
 use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
 use crate::routing::proposal::Untaken;
 
@@ -75,7 +76,7 @@ pub(crate) enum Event {
     /// A shard or node has answered publishes of this client: it has accepted them, or failed.
     Committed {
         packet_ids: SmallVec<[PacketId; 4]>,
-        reason_code: ReasonCode,
+        reply: Reply,
         /// Publishes that no queue there has taken.
         untaken: Untaken<PacketId>,
         /// Time at which the publishes were read.

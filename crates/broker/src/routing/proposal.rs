@@ -10,10 +10,12 @@ use std::sync::Arc;
 use cluster::proto::rejected::Reason;
 use cluster::proto::{ShardCommand, ShardResponse, Size, shard_response::Response};
 use cluster::{ProposeError, REFERENCE_BYTES, ShardId};
-use mqtt_codec::{QoS, ReasonCode};
+use mqtt_codec::QoS;
 use smallvec::SmallVec;
 
+use crate::limits::decision::{Decision, Reply, worse};
 use crate::routing::dispatcher::Dispatcher;
+use crate::routing::forward::reply_to;
 use crate::routing::handover::{self, Handover};
 
 /// Commands for one shard, in order. `T` is the type of the tickets.
@@ -81,15 +83,6 @@ struct Verdict {
     failed: bool,
     /// Messages that need another member, because theirs has left.
     to_hand_over: Vec<Handover>,
-}
-
-/// Result of a proposal, after messages were handed over to other members.
-#[derive(Debug)]
-pub(crate) struct ProposalResult {
-    /// A command was rejected for another reason than that the member has left.
-    pub(crate) failed: bool,
-    /// Reason code for the messages that were handed over.
-    pub(crate) handed_over: ReasonCode,
 }
 
 impl<T> Proposal<T> {
@@ -164,12 +157,12 @@ impl<T> Proposal<T> {
 
 impl<T: Copy> AckTracker<T> {
     /// Handles the shard's answers. Messages whose member has left go to other members first; then
-    /// the result is passed to `then`.
+    /// the reply is passed to `then`.
     pub(crate) fn settle(
         &mut self,
         dispatcher: &Arc<Dispatcher>,
         result: Result<Vec<ShardResponse>, ProposeError>,
-        then: impl FnOnce(Result<ProposalResult, ProposeError>) + Send + 'static,
+        then: impl FnOnce(Reply) + Send + 'static,
     ) {
         let Verdict { failed, to_hand_over } = match result {
             Ok(responses) => {
@@ -181,15 +174,19 @@ impl<T: Copy> AckTracker<T> {
             }
             Err(error) => {
                 dispatcher.metrics.dropped(QoS::AtMostOnce, self.unawaited);
-                return then(Err(error));
+                return then(reply_to(&error));
             }
         };
-        let settled = move |handed_over| Ok(ProposalResult { failed, handed_over });
+        let reply = Ok(if failed {
+            Decision::Refused
+        } else {
+            Decision::Taken
+        });
         if to_hand_over.is_empty() {
-            return then(settled(ReasonCode::Success));
+            return then(reply);
         }
         let dispatcher = Arc::clone(dispatcher);
-        tokio::spawn(async move { then(settled(handover::all(&dispatcher, to_hand_over).await)) });
+        tokio::spawn(async move { then(worse(reply, handover::all(&dispatcher, to_hand_over).await)) });
     }
 
     /// Evaluates the answers, one for each command.

@@ -16,18 +16,17 @@ use cluster::proto::{self, RetainedMessage, ShardCommand, ShardResponse, shard_c
 use cluster::{ForwardedRetained, NodeId, ProposeError, RetainedDone, RoundRole, ShardId, TopicTurn};
 use foldhash::HashMap;
 use futures_util::future::{Either, join_all};
-use mqtt_codec::{QoS, ReasonCode};
+use mqtt_codec::QoS;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::limits::decision::{Decision, Fault, Reply, is_failure};
 use crate::observe::metrics::Overtaking;
 use crate::routing::dispatcher::Dispatcher;
-use crate::routing::distribute::{
-    Distribution, PublishedMessage, REFUSED, RoutingResult, SHARD_LOST, distribute, topics_of,
-};
+use crate::routing::distribute::{Distribution, PublishedMessage, RoutingResult, distribute, topics_of};
 use crate::routing::forward;
 use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::message::from_stored;
@@ -83,7 +82,7 @@ struct Batch {
     /// Number of shards that have not answered.
     unstored: usize,
     /// Shards that failed to store their part, and why.
-    failed: SmallVec<[(ShardId, ReasonCode); 1]>,
+    failed: SmallVec<[(ShardId, Reply); 1]>,
     routed: oneshot::Sender<Routed>,
     /// Keeps other publishers from claiming the topics until the destinations have answered.
     turn: Option<TopicTurn>,
@@ -102,7 +101,7 @@ pub(crate) async fn publish(
     dispatcher: &Arc<Dispatcher>,
     messages: Vec<RetainedPublish>,
 ) -> Vec<RoutingResult> {
-    let mut results = vec![RoutingResult::failed(ReasonCode::UnspecifiedError); messages.len()];
+    let mut results = vec![RoutingResult::UNCONFIRMED; messages.len()];
     let mut by_node: Vec<(Option<NodeId>, Vec<usize>, Vec<RetainedPublish>)> = Vec::new();
     // Each shard's leader is read once, so that a change of leader cannot split its messages.
     let shards = dispatcher.cluster.shards();
@@ -283,7 +282,7 @@ fn publish_in_turn(
         match is_routed.await {
             Ok(routed) => routed.results().await,
             // The node is stopping.
-            Err(_) => vec![RoutingResult::failed(ReasonCode::UnspecifiedError); count],
+            Err(_) => vec![RoutingResult::UNCONFIRMED; count],
         }
     }
 }
@@ -304,12 +303,12 @@ pub(super) fn retain(
     cluster::command(Command::Retain(retain))
 }
 
-/// The reason code for a batch, which is committed whole or not at all.
-pub(super) fn outcome(result: &Result<Vec<ShardResponse>, ProposeError>) -> ReasonCode {
+/// The reply to a batch, which is committed whole or not at all.
+pub(super) fn outcome(result: &Result<Vec<ShardResponse>, ProposeError>) -> Reply {
     match result {
-        Ok(responses) if responses.iter().any(is_rejected) => REFUSED,
-        Ok(_) => ReasonCode::Success,
-        Err(error) => forward::reason_code(error),
+        Ok(responses) if responses.iter().any(is_rejected) => Ok(Decision::Refused),
+        Ok(_) => Ok(Decision::Taken),
+        Err(error) => forward::reply_to(error),
     }
 }
 
@@ -325,14 +324,14 @@ impl RetainedOrder {
         id
     }
 
-    fn note_stored(&self, id: u64, shard: ShardId, reason_code: ReasonCode) {
+    fn note_stored(&self, id: u64, shard: ShardId, reply: Reply) {
         let mut waiting = self.waiting.lock();
         let Some(batch) = waiting.batches.get_mut(&id) else {
             return;
         };
         batch.unstored -= 1;
-        if reason_code.is_error() {
-            batch.failed.push((shard, reason_code));
+        if is_failure(reply) {
+            batch.failed.push((shard, reply));
         }
         if batch.unstored == 0 {
             waiting.stored.push(id);
@@ -418,10 +417,10 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, registry: Arc<Registry>, st
 
 impl Batch {
     /// The reason why a message is not routed.
-    fn failure(&self, dispatcher: &Dispatcher, published: &PublishedMessage) -> Option<ReasonCode> {
+    fn failure(&self, dispatcher: &Dispatcher, published: &PublishedMessage) -> Option<Reply> {
         // QoS 0 must not arrive twice, and receivers detect a repetition only by its `source`.
         if self.is_repeated && published.message.qos == QoS::AtMostOnce && published.source.is_none() {
-            return Some(ReasonCode::UnspecifiedError);
+            return Some(Err(Fault::Unconfirmed));
         }
         let topic = published.message.publication.topic().as_str();
         let shards = dispatcher.cluster.shards();
@@ -429,7 +428,7 @@ impl Batch {
             .failed
             .iter()
             .find(|(shard, _)| *shard == shards.shard_of_topic(topic));
-        failed.map(|(_, reason_code)| *reason_code)
+        failed.map(|(_, reply)| *reply)
     }
 
     fn route(self, dispatcher: &Arc<Dispatcher>, lane: &Arc<str>, routes: &LookedUp) {
@@ -456,18 +455,29 @@ impl Batch {
 impl Routed {
     async fn results(self) -> Vec<RoutingResult> {
         let mut stored = self.distribution.results().await.into_iter();
-        let unknown = RoutingResult::failed(ReasonCode::UnspecifiedError);
         let failed = self.failed.into_iter();
         failed
-            .map(|failed| failed.unwrap_or_else(|| stored.next().unwrap_or(unknown)))
+            .map(|failed| failed.unwrap_or_else(|| stored.next().unwrap_or(RoutingResult::UNCONFIRMED)))
             .collect()
     }
 }
 
+/// The numbers of replies between nodes. Any other reply travels as `UNCONFIRMED_NUMBER`.
+const REPLY_NUMBERS: [(Reply, u32); 6] = [
+    (Ok(Decision::Taken), 0x00),
+    (Ok(Decision::NoSubscribers), 0x10),
+    (Ok(Decision::Refused), 0x83),
+    (Ok(Decision::TooManyCopies), 0x95),
+    (Err(Fault::ShardLost), 0x88),
+    (Err(Fault::Congested), 0x97),
+];
+const UNCONFIRMED_NUMBER: u32 = 0x80;
+
 impl From<RoutingResult> for proto::RetainedAnswer {
     fn from(result: RoutingResult) -> Self {
+        let known = REPLY_NUMBERS.iter().find(|(reply, _)| *reply == result.reply);
         Self {
-            reason_code: u32::from(result.reason_code as u8),
+            reason_code: known.map_or(UNCONFIRMED_NUMBER, |(_, number)| *number),
             destinations: u32::try_from(result.destinations).unwrap_or(u32::MAX),
             without_room: result.uptake == Uptake::QueuesFull,
         }
@@ -476,16 +486,11 @@ impl From<RoutingResult> for proto::RetainedAnswer {
 
 impl From<proto::RetainedAnswer> for RoutingResult {
     fn from(answer: proto::RetainedAnswer) -> Self {
-        let reason_code = match answer.reason_code {
-            0x00 => ReasonCode::Success,
-            0x10 => ReasonCode::NoMatchingSubscribers,
-            0x97 => ReasonCode::QuotaExceeded,
-            0x83 => REFUSED,
-            0x88 => SHARD_LOST,
-            _ => ReasonCode::UnspecifiedError,
-        };
+        let known = REPLY_NUMBERS
+            .iter()
+            .find(|(_, number)| *number == answer.reason_code);
         Self {
-            reason_code,
+            reply: known.map_or(Err(Fault::Unconfirmed), |(reply, _)| *reply),
             destinations: answer.destinations as usize,
             uptake: if answer.without_room {
                 Uptake::QueuesFull
@@ -527,11 +532,11 @@ mod tests {
         let third = enter(&order, &[ShardId(3)]);
         let other = enter(&order, &[ShardId(4)]);
         for (batch, shard) in [(third, 3), (second, 2), (second, 3), (other, 4), (first, 2)] {
-            order.note_stored(batch, ShardId(shard), ReasonCode::Success);
+            order.note_stored(batch, ShardId(shard), Ok(Decision::Taken));
         }
         assert_eq!(ready(&order), [4], "all others are behind the first batch");
 
-        order.note_stored(first, ShardId(1), ReasonCode::UnspecifiedError);
+        order.note_stored(first, ShardId(1), Err(Fault::Unconfirmed));
 
         assert_eq!(ready(&order), [1, 2, 3]);
         assert!(order.is_empty());

@@ -8,6 +8,9 @@ pub enum ProposeError {
     /// The shard's queue of proposals is full. Nothing was proposed.
     #[error("too many requests are waiting for this shard: try again later")]
     Busy,
+    /// The commands do not fit into one log entry. Nothing was proposed.
+    #[error("the request is too large for this shard's log")]
+    TooLarge,
     /// The shard has no leader with a quorum. The command may still be applied later.
     #[error("the shard has no leader with a quorum")]
     NoQuorum,

@@ -271,12 +271,15 @@ impl Proposer {
             return done(Ok(Vec::new()));
         }
         let bytes = batch::size_of(&commands);
+        if bytes > ENTRY_BYTES_MAX {
+            return done(Err(ProposeError::TooLarge));
+        }
         let mut queue = self.queue.lock();
         if queue.stopping {
             drop(queue);
             return done(Err(ProposeError::Stopping));
         }
-        if queue.bytes > REFUSAL_FACTOR * self.bytes_max || bytes > ENTRY_BYTES_MAX {
+        if queue.bytes > REFUSAL_FACTOR * self.bytes_max {
             drop(queue);
             return done(Err(ProposeError::Busy));
         }

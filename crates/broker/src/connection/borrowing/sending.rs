@@ -194,6 +194,6 @@ pub(super) fn delivery_of(
 pub(super) fn decode(record: &StreamRecord) -> Result<Publication, End> {
     cluster::publication_of(record).map_err(|error| {
         error!(%error, "a message of a stream is damaged: closing the connection that was to get it");
-        End::Unavailable
+        End::UNCONFIRMED
     })
 }

@@ -165,7 +165,7 @@ impl Borrowing {
             && let Some(Poll::Ready(result)) = transfer.commit.as_mut().map(|commit| commit.poll_unpin(cx))
         {
             transfer.commit = None;
-            let Transferred { is_won, queue_end } = result.map_err(|_| End::Unavailable)?;
+            let Transferred { is_won, queue_end } = result.map_err(|_| End::UNCONFIRMED)?;
             let won = transfer.take_won(&is_won);
             for delivery in client.in_cluster_view(won) {
                 delivering.deliver(client, delivery);

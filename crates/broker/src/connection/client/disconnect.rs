@@ -34,7 +34,7 @@ impl Client {
             End::Lost | End::Left(_) => return,
             End::Protocol(error) => {
                 self.report_protocol_error(error);
-                self.record_end(end, error.reason_code);
+                self.record_end(end, Some(error.reason_code));
                 let detail = Some(error.detail);
                 return self.session.refuse(error.reason_code, detail, &mut self.out);
             }
@@ -60,7 +60,9 @@ impl Client {
                 None => ReasonCode::ServerBusy,
             },
             // DISCONNECT has no reason code for an unavailable server. [MQTT-3.14.2-1]
-            End::Unavailable | End::Undecided => ReasonCode::ServerBusy,
+            End::Fault(_) if self.wants_fault_codes() => ReasonCode::ServerBusy,
+            // Some libraries never reconnect after a DISCONNECT, but all do after a closed socket.
+            End::Fault(_) => return self.record_end(end, None),
             End::Revoked | End::LoginRequired => {
                 self.audit("access revoked");
                 ReasonCode::NotAuthorized
@@ -77,7 +79,7 @@ impl Client {
                 ReasonCode::MaximumConnectTime
             }
         };
-        self.record_end(end, reason_code);
+        self.record_end(end, Some(reason_code));
         let detail = matches!(end, End::LoginRequired).then_some(LOGIN_REQUIRED);
         match reason_code {
             ReasonCode::UseAnotherServer => {
@@ -124,15 +126,21 @@ mod tests {
     use mqtt_codec::ProtocolVersion;
 
     use super::*;
-    use crate::connection::testing::connect;
+    use crate::connection::testing::{ask_for_fault_codes, connect};
+    use crate::limits::decision::Fault;
 
     #[tokio::test]
-    async fn an_unavailable_shard_or_login_service_gives_a_code_that_disconnect_has() {
+    async fn only_clients_that_read_codes_get_a_disconnect_for_a_fault() {
         let (_files, node) = crate::testing::node().await;
         let (mut connection, _stream) = connect(&node, "c", ProtocolVersion::V5, true).await;
         let client = &mut connection.client;
-        for end in [End::Unavailable, End::Undecided] {
+        for fault in [Fault::Unconfirmed, Fault::Undecided] {
+            let end = End::Fault(fault);
             client.out.clear();
+            ask_for_fault_codes(&node, "other");
+            client.write_disconnect(&end);
+            assert!(client.out.is_empty());
+            ask_for_fault_codes(&node, "c");
             client.write_disconnect(&end);
             assert!(matches!(client.out.chunk(), [0xE0, _, 0x89, ..]));
         }

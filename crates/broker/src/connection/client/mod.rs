@@ -30,7 +30,6 @@ use super::OUT_MAX;
 use super::handle::SessionHandle;
 use super::socket::PORTION_MIN;
 use super::timer::LONGEST_SLEEP_MS;
-pub(super) use refused::unconfirmed;
 pub(super) use refused_messages::Failure;
 use refused_messages::Repeats;
 use traced::Traced;
@@ -106,6 +105,11 @@ impl Client {
 
     pub(super) fn is_v5(&self) -> bool {
         self.session.version() == ProtocolVersion::V5
+    }
+
+    /// Whether passing faults are answered with error codes, instead of ending the connection.
+    pub(super) fn wants_fault_codes(&self) -> bool {
+        self.node.live().mqtt.has_fault_codes_for(self.id())
     }
 
     /// Reads the steady clock for a new turn, and returns its time.

@@ -8,21 +8,12 @@ use mqtt_codec::{Limit, ReasonCode};
 use mqtt_session::{ProtocolError, SubscribeRequest};
 
 use crate::limits::refusal::Rejected;
-use crate::observe::cause::{CHECK_CLUSTER, CHECK_RULES, Cause, LOGIN_REQUIRED};
+use crate::observe::cause::{CHECK_RULES, Cause, LOGIN_REQUIRED};
 use crate::observe::refusals::Refused;
 use crate::routing::mailbox::Close;
 
 use super::Client;
 use crate::connection::End;
-
-/// The cause of a request that a shard or another node did not confirm.
-pub(crate) fn unconfirmed() -> Cause {
-    Cause::new(
-        Kind::Unavailable,
-        "the cluster did not confirm the request",
-        CHECK_CLUSTER,
-    )
-}
 
 impl Client {
     fn refusal(&self, action: &'static str, reason_code: Option<ReasonCode>, cause: Cause) -> Refused {
@@ -87,7 +78,7 @@ impl Client {
     }
 
     /// Records why the node closes the connection. Traces have their own event for that.
-    pub(crate) fn record_end(&self, end: &End, code: ReasonCode) {
+    pub(crate) fn record_end(&self, end: &End, code: Option<ReasonCode>) {
         let cause = match end {
             End::Left(_) | End::Lost | End::Closed(Close::ShuttingDown) => return,
             End::Protocol(error) => Cause::protocol(error),
@@ -117,7 +108,7 @@ impl Client {
                 "disconnected by a drain or a rebalance",
                 "let the client reconnect to another node",
             ),
-            End::Closed(Close::Fenced) | End::Unavailable
+            End::Closed(Close::Fenced) | End::Fault(_)
                 if self.node.cluster.ops().leaving() == LeaveState::Left =>
             {
                 Cause::node_left()
@@ -126,8 +117,7 @@ impl Client {
                 Rejected::Unavailable,
                 "this node lost contact with a majority of the cluster",
             ),
-            End::Unavailable => unconfirmed(),
-            End::Undecided => Cause::undecided(),
+            End::Fault(fault) => Cause::fault(*fault),
             End::Revoked if self.origin.is_revoked() => Cause::new(
                 Kind::Tls,
                 "the connection's certificate, or that of its CA, was revoked in client_crl",
@@ -162,6 +152,6 @@ impl Client {
         self.node
             .audit
             .refusals
-            .note(self.refusal("disconnect", Some(code), cause));
+            .note(self.refusal("disconnect", code, cause));
     }
 }

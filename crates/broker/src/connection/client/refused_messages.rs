@@ -4,12 +4,12 @@
 use cluster::RefusalKind as Kind;
 use mqtt_codec::ReasonCode;
 
+use crate::limits::decision::{Decision, Fault};
 use crate::limits::refusal::Limited;
 use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
 
 use super::Client;
-use super::refused::unconfirmed;
 
 /// How long repetitions are counted before they are reported.
 const INTERVAL_MS: u64 = 1000;
@@ -21,27 +21,18 @@ const TOPICS_MAX: usize = 8;
 pub(crate) enum Failure {
     ReservedTopic,
     QueuesFull,
-    /// The login service has not decided.
-    Undecided,
-    Unconfirmed(ReasonCode),
+    Fault(Fault),
+    /// A shard has refused the message.
+    Rejected(Decision),
     NotStored(Limited),
     InvalidTimer(&'static str),
     OversizedDelivery,
 }
 
 impl Failure {
-    /// The failure, if any, in the answer of a message's destinations.
-    pub(crate) fn of_answer(code: ReasonCode, has_room: bool) -> Option<Self> {
-        match code {
-            ReasonCode::QuotaExceeded => Some(Self::QueuesFull),
-            _ if code.is_error() => Some(Self::Unconfirmed(code)),
-            _ => (!has_room).then_some(Self::QueuesFull),
-        }
-    }
-
-    pub(crate) fn cause(self) -> Cause {
+    fn cause(self) -> Cause {
         match self {
-            Self::Undecided => Cause::undecided(),
+            Self::Fault(fault) => Cause::fault(fault),
             Self::ReservedTopic => Cause::new(
                 Kind::Rule,
                 "the topic is reserved",
@@ -49,7 +40,11 @@ impl Failure {
             ),
             Self::InvalidTimer(reason) => Cause::new(Kind::Protocol, reason, "see docs/guides/timers.md"),
             Self::QueuesFull => Cause::queues_full(),
-            Self::Unconfirmed(_) => unconfirmed(),
+            Self::Rejected(_) => Cause::new(
+                Kind::Limit,
+                "a shard has refused the message",
+                "publish smaller messages, or let fewer streams and groups store them",
+            ),
             Self::NotStored(limited) => Cause::limited(limited),
             Self::OversizedDelivery => Cause::new(
                 Kind::Oversized,
@@ -153,8 +148,9 @@ impl Client {
             Failure::QueuesFull if !self.is_v5() => ("publish", None),
             Failure::QueuesFull | Failure::NotStored(_) => ("publish", Some(ReasonCode::QuotaExceeded)),
             Failure::InvalidTimer(_) => ("publish", Some(ReasonCode::TopicNameInvalid)),
-            Failure::Undecided => ("publish", Some(ReasonCode::UnspecifiedError)),
-            Failure::Unconfirmed(code) => ("publish", Some(code)),
+            Failure::Fault(fault) if self.wants_fault_codes() => ("publish", Some(fault.code())),
+            Failure::Fault(_) => ("publish", None),
+            Failure::Rejected(decision) => ("publish", Some(decision.code())),
             Failure::OversizedDelivery => ("deliver", None),
         };
         Refused {

@@ -310,7 +310,7 @@ impl Delivering {
                 cursors.failed_pages += 1;
                 cursors.unfetched = 0;
             }
-            Step::Unknown => return Err(End::Unavailable),
+            Step::Unknown => return Err(End::UNCONFIRMED),
         }
         Ok(true)
     }

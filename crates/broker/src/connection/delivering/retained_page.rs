@@ -167,7 +167,10 @@ pub(crate) async fn store(
         .filter(|part| part.has_to_store(handle, is_first))
         .collect();
     let mut bodies = Vec::new();
-    let mut commands: Vec<_> = is_first.then(|| track(handle, &parts)).into_iter().collect();
+    let mut commands = Vec::new();
+    if is_first {
+        commands.push(command(track(handle, parts.iter().map(|part| &**part))));
+    }
     commands.extend(parts.iter().map(|part| queue(handle, part, &mut bodies)));
     let responses = handle
         .shards()
@@ -185,16 +188,21 @@ pub(crate) async fn store(
     Ok(())
 }
 
+/// Leaves the retained messages of these empty parts to the session's next connection.
+pub(crate) fn postpone(handle: &SessionHandle, parts: impl Iterator<Item = Part>) {
+    let parts: Vec<Part> = parts.filter(|part| part.has_to_store(handle, true)).collect();
+    if !parts.is_empty() {
+        handle.propose_soon(track(handle, parts.iter()));
+    }
+}
+
 /// The command that records where parts begin, in case that the queue has no room for them.
-fn track(handle: &SessionHandle, parts: &[&mut Part]) -> ShardCommand {
-    command(Command::TrackRetained(proto::TrackRetained {
+fn track<'a>(handle: &SessionHandle, parts: impl Iterator<Item = &'a Part>) -> Command {
+    Command::TrackRetained(proto::TrackRetained {
         client: handle.client().to_string(),
         epoch: handle.epoch.0,
-        cursors: parts
-            .iter()
-            .map(|part| part.cursor.stored(&part.read_before))
-            .collect(),
-    }))
+        cursors: parts.map(|part| part.cursor.stored(&part.read_before)).collect(),
+    })
 }
 
 /// The command that queues a part. Its messages are added to `bodies`.

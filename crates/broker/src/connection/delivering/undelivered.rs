@@ -99,7 +99,8 @@ pub(crate) fn hand_over(node: &Arc<Node>, messages: Vec<Delivery>) {
         let dispatcher = Arc::clone(&node.dispatcher);
         // The number of messages is bounded by the client's window and queue.
         node.finish_later(async move {
-            handover::all(&dispatcher, messages).await;
+            // No publisher waits for the reply.
+            let _ = handover::all(&dispatcher, messages).await;
         });
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use cluster::ProposeError;
 use cluster::proto::{ShardResponse, Size};
-use mqtt_codec::{PacketId, ReasonCode};
+use mqtt_codec::PacketId;
 use mqtt_session::ProtocolError;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -19,9 +19,9 @@ use super::{HeldPublish, Publishing};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
+use crate::limits::decision::{Decision, Fault, NotStored, Reply, worse};
 use crate::limits::refusal::Limited;
 use crate::routing::dispatcher::Dispatcher;
-use crate::routing::distribute;
 use crate::routing::mailbox::{Event, Mailbox};
 use crate::routing::proposal::{AckTracker, Uptake};
 use crate::routing::publisher::Outgoing;
@@ -30,18 +30,18 @@ use crate::routing::publisher::Outgoing;
 pub(super) struct PartialAck {
     packet_id: PacketId,
     missing: usize,
-    worst: ReasonCode,
+    worst: Reply,
     /// The best result of the destinations that have answered.
     uptake: Uptake,
 }
 
 impl PartialAck {
-    /// `code` is the answer unless a destination fails.
-    pub(super) fn new(packet_id: PacketId, missing: usize, code: ReasonCode) -> Self {
+    /// `decision` is the answer unless a destination fails.
+    pub(super) fn new(packet_id: PacketId, missing: usize, decision: Decision) -> Self {
         Self {
             packet_id,
             missing,
-            worst: code,
+            worst: Ok(decision),
             uptake: Uptake::QueuesFull,
         }
     }
@@ -87,10 +87,10 @@ impl Publishing {
             batch.send(
                 &handle.node.dispatcher,
                 publisher.lane(),
-                move |packet_ids, reason_code| {
+                move |packet_ids, reply| {
                     mailbox.answer(Event::Committed {
                         packet_ids,
-                        reason_code,
+                        reply,
                         untaken: SmallVec::new(),
                         began,
                     });
@@ -99,13 +99,12 @@ impl Publishing {
         }
     }
 
-    /// Takes one destination's answer to a batch. Ends the connection if the batch failed, and the
-    /// client's version has no reason code for that.
+    /// Takes one destination's answer to a batch. A fault may end the connection.
     pub(crate) fn batch_answered(
         &mut self,
         client: &mut Client,
         packet_ids: &[PacketId],
-        reason_code: ReasonCode,
+        reply: Reply,
         untaken: &[(PacketId, Uptake)],
         began: Instant,
     ) -> Result<(), End> {
@@ -121,11 +120,8 @@ impl Publishing {
         };
         let exactly_once = client.session.is_qos_2(*first);
         client.node.metrics.ack_duration[usize::from(exactly_once)].record(began.elapsed());
-        if reason_code.is_error() && !client.is_v5() {
-            return Err(End::Unavailable);
-        }
         for packet_id in packet_ids {
-            self.answered(client, *packet_id, reason_code, Uptake::of(packet_id, untaken))?;
+            self.answered(client, *packet_id, reply, Uptake::of(packet_id, untaken))?;
         }
         Ok(())
     }
@@ -136,7 +132,7 @@ impl Publishing {
         &mut self,
         client: &mut Client,
         packet_id: PacketId,
-        mut code: ReasonCode,
+        mut reply: Reply,
         mut uptake: Uptake,
     ) -> Result<(), End> {
         let parts = &mut self.work.parts;
@@ -144,23 +140,25 @@ impl Publishing {
             let part = &mut parts[place];
             part.missing -= 1;
             part.uptake = part.uptake.max(uptake);
-            if code.is_error() {
-                part.worst = code;
-            }
+            part.worst = worse(part.worst, reply);
             if part.missing > 0 {
                 return Ok(());
             }
-            code = part.worst;
+            reply = part.worst;
             uptake = part.uptake;
             parts.swap_remove(place);
         }
-        if uptake == Uptake::AboveShare && code == ReasonCode::Success {
+        if uptake == Uptake::AboveShare && reply == Ok(Decision::Taken) {
             client.node.metrics.limited(Limited::FairShare);
-            return refuse_to_store(client, Some(packet_id), "", Limited::FairShare);
+            return refuse_to_store(
+                client,
+                Some(packet_id),
+                "",
+                NotStored::Refused(Limited::FairShare),
+            );
         }
-        let is_full = uptake == Uptake::QueuesFull && code == ReasonCode::Success;
-        conclude(client, Some(packet_id), code, is_full, "");
-        Ok(())
+        let is_full = uptake == Uptake::QueuesFull && reply == Ok(Decision::Taken);
+        conclude(client, Some(packet_id), reply, is_full, "")
     }
 
     /// Keeps a QoS 2 message in the publisher's shard until its PUBREL: the same shard then sends
@@ -180,7 +178,7 @@ impl Publishing {
         let began = Instant::now();
         handle.propose(command, self.patience.role(), move |_| Event::Committed {
             packet_ids: SmallVec::from_iter([packet_id]),
-            reason_code: ReasonCode::Success,
+            reply: Ok(Decision::Taken),
             untaken: SmallVec::new(),
             began,
         });
@@ -219,19 +217,46 @@ impl Publishing {
 pub(super) fn conclude(
     client: &mut Client,
     packet_id: Option<PacketId>,
-    code: ReasonCode,
+    reply: Reply,
     is_full: bool,
     topic: &str,
-) {
-    let code = if is_full && client.is_v5() {
-        ReasonCode::QuotaExceeded
-    } else {
-        code
-    };
-    if let Some(failure) = Failure::of_answer(code, !is_full) {
-        client.record_message(failure, topic);
+) -> Result<(), End> {
+    match reply {
+        Err(fault) => return fail(client, packet_id, topic, fault),
+        Ok(_) if is_full => {
+            client.record_message(Failure::QueuesFull, topic);
+            acknowledge(client, packet_id, Decision::OverQuota);
+        }
+        Ok(decision @ (Decision::Taken | Decision::NoSubscribers)) => {
+            acknowledge(client, packet_id, decision)
+        }
+        Ok(decision) => {
+            client.record_message(Failure::Rejected(decision), topic);
+            return refuse(client, packet_id, decision, "a shard has refused the message");
+        }
     }
-    acknowledge(client, packet_id, code);
+    Ok(())
+}
+
+/// Handles a fault that has kept a message from its receivers. The connection ends, so that the
+/// client repeats the message, unless it has QoS 0 or the client reads error codes.
+#[cold]
+pub(in crate::connection) fn fail(
+    client: &mut Client,
+    packet_id: Option<PacketId>,
+    topic: &str,
+    fault: Fault,
+) -> Result<(), End> {
+    if packet_id.is_some() && !(client.is_v5() && client.wants_fault_codes()) {
+        return Err(End::Fault(fault));
+    }
+    client.record_message(Failure::Fault(fault), topic);
+    if let Some(packet_id) = packet_id {
+        client
+            .session
+            .publish_done(packet_id, fault.code(), &mut client.out);
+    }
+    Ok(())
 }
 
 /// Refuses a message. Before MQTT 5.0, any acknowledgement means success, so the connection ends
@@ -239,34 +264,37 @@ pub(super) fn conclude(
 pub(super) fn refuse(
     client: &mut Client,
     packet_id: Option<PacketId>,
-    code: ReasonCode,
-    end: End,
+    decision: Decision,
+    detail: &'static str,
 ) -> Result<(), End> {
     if packet_id.is_some() && !client.is_v5() {
-        return Err(end);
+        return Err(End::Protocol(ProtocolError::new(decision.code(), detail)));
     }
-    acknowledge(client, packet_id, code);
+    acknowledge(client, packet_id, decision);
     Ok(())
 }
 
-/// Refuses a message because of a limit, and records that.
+/// Answers a message that is not stored, and records that.
 pub(super) fn refuse_to_store(
     client: &mut Client,
     packet_id: Option<PacketId>,
     topic: &str,
-    limited: Limited,
+    cause: NotStored,
 ) -> Result<(), End> {
-    client.record_message(Failure::NotStored(limited), topic);
-    let code = ReasonCode::QuotaExceeded;
-    let end = End::Protocol(ProtocolError::new(code, limited.lack_of_room()));
-    refuse(client, packet_id, code, end)
+    match cause {
+        NotStored::Behind(limited) => fail(client, packet_id, topic, Fault::Behind(limited)),
+        NotStored::Refused(limited) => {
+            client.record_message(Failure::NotStored(limited), topic);
+            refuse(client, packet_id, Decision::OverQuota, limited.lack_of_room())
+        }
+    }
 }
 
-pub(super) fn acknowledge(client: &mut Client, packet_id: Option<PacketId>, reason_code: ReasonCode) {
+pub(super) fn acknowledge(client: &mut Client, packet_id: Option<PacketId>, decision: Decision) {
     if let Some(packet_id) = packet_id {
         client
             .session
-            .publish_done(packet_id, reason_code, &mut client.out);
+            .publish_done(packet_id, decision.code(), &mut client.out);
     }
 }
 
@@ -283,10 +311,10 @@ fn answer(
         Err(_) => SmallVec::new(),
     };
     let packet_ids = std::mem::take(&mut acks.tickets);
-    acks.settle(dispatcher, result, move |settled| {
+    acks.settle(dispatcher, result, move |reply| {
         mailbox.answer(Event::Committed {
             packet_ids,
-            reason_code: distribute::reason_code(settled),
+            reply,
             untaken,
             began,
         });

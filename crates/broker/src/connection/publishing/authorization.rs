@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use admission::Priority;
 use config::DenyAction;
-use mqtt_codec::{ProtocolVersion, ReasonCode};
-use mqtt_session::ProtocolError;
+use mqtt_codec::ProtocolVersion;
 
-use super::answers::{acknowledge, refuse};
+use super::answers::{acknowledge, fail, refuse};
 use super::{HeldPublish, Publishing};
 use crate::auth::client_access::Denied;
 use crate::auth::question::{Question, TopicAnswer};
 use crate::connection::client::Failure;
 use crate::connection::{Answer, Client, End, Operation, asking};
+use crate::limits::decision::{Decision, Fault};
 
 /// A PUBLISH with the answer of the login service.
 pub(crate) struct AskedPublish {
@@ -47,7 +47,7 @@ impl Publishing {
         let topic = publish.message.publication.topic();
         if topic.is_reserved() {
             client.record_message(Failure::ReservedTopic, topic.as_str());
-            acknowledge(client, publish.packet_id, ReasonCode::NotAuthorized);
+            acknowledge(client, publish.packet_id, Decision::NotAuthorized);
             return Ok(());
         }
         if client.access.grants.is_some() {
@@ -74,13 +74,8 @@ impl Publishing {
         let publish = asked.publish;
         let topic = publish.message.publication.topic();
         let Some(answer) = asked.answer else {
-            client.record_message(Failure::Undecided, &client.access.in_cluster_view(topic.as_str()));
-            return refuse(
-                client,
-                publish.packet_id,
-                ReasonCode::UnspecifiedError,
-                End::Undecided,
-            );
+            let topic = client.access.in_cluster_view(topic.as_str());
+            return fail(client, publish.packet_id, &topic, Fault::Undecided);
         };
         let is_silent = denies_silently(client, &publish);
         let grants = client.access.grants.get_or_insert_default();
@@ -176,9 +171,7 @@ fn refuse_timer(client: &mut Client, publish: &HeldPublish, reason: &'static str
         Failure::InvalidTimer(reason),
         publish.message.publication.topic().as_str(),
     );
-    let code = ReasonCode::TopicNameInvalid;
-    let end = End::Protocol(ProtocolError::new(code, reason));
-    refuse(client, publish.packet_id, code, end)
+    refuse(client, publish.packet_id, Decision::InvalidTopic, reason)
 }
 
 #[cold]
@@ -189,6 +182,6 @@ fn deny(client: &mut Client, publish: &HeldPublish) -> Result<(), End> {
         return Err(End::Denied);
     }
     // MQTT 3.1.1 has no reason code for this. [MQTT-3.3.5-2]
-    acknowledge(client, publish.packet_id, ReasonCode::NotAuthorized);
+    acknowledge(client, publish.packet_id, Decision::NotAuthorized);
     Ok(())
 }

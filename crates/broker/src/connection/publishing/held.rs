@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 use cluster::{DELIVERIES_MAX, Shards};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use mqtt_codec::{PacketId, QoS, ReasonCode};
+use mqtt_codec::{PacketId, QoS};
 use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
 
@@ -72,7 +72,7 @@ impl RetainedRun {
             if !ready!(outbox.poll_unpin(cx)) {
                 // A connection that is ending may poll again.
                 *outbox = std::future::ready(false).boxed();
-                return Poll::Ready(Err(End::Unavailable));
+                return Poll::Ready(Err(End::UNCONFIRMED));
             }
             self.outbox = None;
         }
@@ -335,7 +335,7 @@ impl Publishing {
         })));
     }
 
-    /// Routes the first held messages. One without a route is refused.
+    /// Routes the first held messages. One without a route fails.
     fn route_looked_up(
         &mut self,
         client: &mut Client,
@@ -348,11 +348,7 @@ impl Publishing {
             };
             match routes.get(held.message.publication.topic()) {
                 Some(route) => self.route(client, held.message, held.packet_id, held.position, route),
-                None => self.published(
-                    client,
-                    held.summary(),
-                    RoutingResult::failed(ReasonCode::UnspecifiedError),
-                )?,
+                None => self.published(client, held.summary(), RoutingResult::UNCONFIRMED)?,
             }
         }
         Ok(())
@@ -415,25 +411,14 @@ impl Publishing {
     ) -> Result<(), End> {
         self.patience
             .note_answer(client.steady, client.session.unacknowledged());
-        if result.is_failed() {
-            if message.packet_id.is_none() {
-                client.node.metrics.dropped(message.qos, 1);
-            } else if !client.is_v5() {
-                return Err(End::Unavailable);
-            }
+        if result.is_failed() && message.packet_id.is_none() {
+            client.node.metrics.dropped(message.qos, 1);
         }
         if result.destinations > 0 {
             self.charge_stored(client, message.size * result.destinations);
         }
         let topic = message.topic.as_str();
-        conclude(
-            client,
-            message.packet_id,
-            result.reason_code,
-            result.is_full(),
-            topic,
-        );
-        Ok(())
+        conclude(client, message.packet_id, result.reply, result.is_full(), topic)
     }
 }
 
@@ -449,7 +434,7 @@ mod tests {
         run.outbox = Some(async { false }.boxed());
         let cx = &mut Context::from_waker(Waker::noop());
         for _ in 0..3 {
-            assert!(matches!(run.poll(cx), Poll::Ready(Err(End::Unavailable))));
+            assert!(matches!(run.poll(cx), Poll::Ready(Err(End::Fault(_)))));
         }
     }
 }

@@ -20,12 +20,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use cluster::proto;
-use mqtt_codec::{PacketId, Publication, Publish, QoS, ReasonCode};
+use mqtt_codec::{PacketId, Publication, Publish, QoS};
 use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
 
+use crate::limits::decision::{Decision, NotStored};
 use crate::limits::overload::Level;
-use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::limits::tenants::Tenant;
 use crate::node::Node;
@@ -38,6 +38,7 @@ use crate::routing::sender_properties::Sender;
 
 use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
+pub(super) use answers::fail;
 use answers::{PartialAck, acknowledge, refuse_to_store};
 pub(super) use authorization::AskedPublish;
 use held::Wait;
@@ -343,13 +344,13 @@ impl Publishing {
         &mut self,
         client: &mut Client,
         mut publish: HeldPublish,
-        room: Result<(), Limited>,
+        room: Result<(), NotStored>,
     ) -> Result<(), End> {
-        if let Err(limited) =
+        if let Err(cause) =
             room.and_then(|()| client.node.may_store(&publish.message, publish.owner.as_ref()))
         {
             let topic = publish.message.publication.topic().as_str();
-            return refuse_to_store(client, publish.packet_id, topic, limited);
+            return refuse_to_store(client, publish.packet_id, topic, cause);
         }
         self.order.place(&client.handle, &mut publish);
         if publish.is_kept && !publish.follows_qos_0 && self.work.held.is_empty() {
@@ -430,11 +431,11 @@ impl Publishing {
                 .order
                 .note_for_group(message.publication.topic(), message.qos);
         let routed = publisher.publish(dispatcher, (message, route), ticket, None);
-        let code = if routed.matched {
-            ReasonCode::Success
+        let decision = if routed.matched {
+            Decision::Taken
         } else {
             client.node.metrics.no_subscribers.increment(1);
-            ReasonCode::NoMatchingSubscribers
+            Decision::NoSubscribers
         };
         if routed.destinations > 0 {
             self.charge_stored(client, size * routed.destinations);
@@ -442,8 +443,11 @@ impl Publishing {
         match (routed.destinations, packet_id) {
             (_, None) => {}
             (1, _) if routed.matched => {}
-            (0, _) => acknowledge(client, packet_id, code),
-            (missing, Some(packet_id)) => self.work.parts.push(PartialAck::new(packet_id, missing, code)),
+            (0, _) => acknowledge(client, packet_id, decision),
+            (missing, Some(packet_id)) => self
+                .work
+                .parts
+                .push(PartialAck::new(packet_id, missing, decision)),
         }
     }
 
@@ -469,7 +473,8 @@ async fn prepare(
     if let Some(tenant) = unchecked_tenant {
         room = Box::pin(node.check_stored_quota(&tenant, &[&publish.message]))
             .await
-            .remove(0);
+            .remove(0)
+            .map_err(NotStored::Refused);
     }
     if room.is_ok() && waits_for_room {
         room = node.wait_for_room(&mut publish.message, publish.is_kept).await;

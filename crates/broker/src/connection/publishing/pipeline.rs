@@ -80,7 +80,7 @@ impl Pipeline {
         };
         let messages = self.runs.pop_front().into_iter().flat_map(|run| run.messages);
         Ok(Some(
-            messages.zip(results.map_err(|_| End::Unavailable)?).collect(),
+            messages.zip(results.map_err(|_| End::UNCONFIRMED)?).collect(),
         ))
     }
 }

@@ -86,7 +86,7 @@ impl Subscriptions {
         let limited = if self.by_name.len() + new >= limits.subscriptions_per_client_max as usize {
             Limited::Subscriptions
         } else if client.session.is_durable()
-            && let Some(short) = client.node.refuses_state()
+            && let Some(short) = client.node.lacks_for_state()
         {
             short
         } else if tenant.is_some_and(|tenant| !tenant.admits_subscription(new)) {

@@ -7,6 +7,7 @@
 
 mod admission;
 mod batch;
+mod faults;
 mod first_page;
 mod resume;
 mod routing;
@@ -26,6 +27,7 @@ use mqtt_session::{SubscribeRequest, Subscription};
 use mqtt_topic::SubscriptionFilter;
 
 use crate::auth::client_access::ClientAccess;
+use crate::limits::decision::Fault;
 use crate::limits::tenants::CountedSubscription;
 
 use super::asking::Wanted;
@@ -181,6 +183,10 @@ pub(super) enum Step {
     Checking(SubscribeCheck),
     /// A denied filter of a SUBSCRIBE ends the connection. None of its filters is stored.
     Denied,
+    /// A fault has kept a SUBSCRIBE from completing, and ends the connection.
+    Failed(Fault),
+    /// A SUBSCRIBE has waited for a burst of new data to pass.
+    Paced(SubscribeCheck, Result<(), Fault>),
     /// The session's shard has stored a SUBSCRIBE, or has failed to (`None`).
     Subscribe(SubscribeRequest, Option<proto::Subscribed>),
     /// The first filters of a SUBSCRIBE are in the router.
@@ -208,9 +214,11 @@ pub(super) struct SubscribeHandler<'a> {
 impl SubscribeHandler<'_> {
     pub(super) fn continue_with(&mut self, step: Step) -> Result<(), End> {
         match step {
-            Step::Asked(request, decided) => self.subscribe_decided(request, decided)?,
+            Step::Asked(request, decided) => self.subscribe_decided(request, decided),
             Step::Checking(check) => self.check_filters(check),
             Step::Denied => return Err(End::Denied),
+            Step::Failed(fault) => return Err(End::Fault(fault)),
+            Step::Paced(check, paced) => self.subscribe_paced(check, paced),
             Step::Subscribe(request, result) => self.subscribe_stored(request, result),
             Step::Stored(stored) => self.enter_stored(*stored),
             Step::Announced(pending, announced) => self.subscribe_announced(pending, announced),
@@ -222,7 +230,7 @@ impl SubscribeHandler<'_> {
     }
 
     fn answer_subscribe(&mut self, packets: &[(PacketId, usize)], codes: Vec<ReasonCode>) {
-        if !self.operation.report_on_behalf(self.client, &codes) {
+        if !self.operation.report_on_behalf(&codes) {
             let mut codes = codes.into_iter();
             for &(packet_id, filters) in packets {
                 let codes = codes.by_ref().take(filters).collect();
@@ -234,7 +242,7 @@ impl SubscribeHandler<'_> {
     }
 
     fn answer_unsubscribe(&mut self, packet_id: PacketId, codes: Vec<ReasonCode>) {
-        if !self.operation.report_on_behalf(self.client, &codes) {
+        if !self.operation.report_on_behalf(&codes) {
             self.client
                 .session
                 .unsubscribed(packet_id, codes, &mut self.client.out);

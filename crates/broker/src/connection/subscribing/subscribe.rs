@@ -10,21 +10,22 @@
 //! a `Part` for each filter. From `begin_subscribe` to `take_first_page`, live values are tracked
 //! so that no older retained one follows them. A failed SUBSCRIBE must end that too.
 
+use std::sync::Arc;
+
 use admission::Priority;
 use cluster::{LogIndex, ProposeError, Unannounced, proto};
 use config::DenyAction;
 use futures_util::FutureExt;
-use mqtt_codec::{Limit, PacketId, ProtocolVersion, QoS, ReasonCode, RetainHandling};
+use mqtt_codec::{Limit, PacketId, QoS, ReasonCode, RetainHandling};
 use mqtt_session::{SubscribeRequest, Subscription};
-use tracing::debug;
 
 use super::admission::{authorize, is_judged_otherwise};
 use super::first_page::{AnnounceResult, announce, store_first};
 use super::{Part, Step, SubscribeHandler, stored_filters};
 use crate::connection::asking::{self, Wanted};
 use crate::connection::borrowing::{Joining, choose_stream, join};
-use crate::connection::client::{Failure, unconfirmed};
-use crate::connection::{Answer, End, FILTERS_PER_BATCH};
+use crate::connection::{Answer, FILTERS_PER_BATCH};
+use crate::limits::decision::Fault;
 
 /// A SUBSCRIBE whose filters are in the router, and which other nodes may not know yet.
 pub(crate) struct PendingSubscribe {
@@ -33,11 +34,11 @@ pub(crate) struct PendingSubscribe {
     entries: Vec<Entry>,
 }
 
-struct Entry {
-    code: ReasonCode,
+pub(super) struct Entry {
+    pub(super) code: ReasonCode,
     /// The subscription, unless it was refused.
-    subscription: Option<Subscription>,
-    new: bool,
+    pub(super) subscription: Option<Subscription>,
+    pub(super) new: bool,
     wants_retained: bool,
 }
 
@@ -76,8 +77,14 @@ impl PendingSubscribe {
             .filter_map(|entry| entry.subscription.as_ref())
     }
 
+    /// The subscriptions that the session did not have before.
+    pub(super) fn added(&self) -> impl Iterator<Item = &Subscription> {
+        let new = self.entries.iter().filter(|entry| entry.new);
+        new.filter_map(|entry| entry.subscription.as_ref())
+    }
+
     /// The subscriptions that want retained messages.
-    fn wanted(&self) -> impl Iterator<Item = (usize, &Subscription)> {
+    pub(super) fn wanted(&self) -> impl Iterator<Item = (usize, &Subscription)> {
         let wanting = self
             .entries
             .iter()
@@ -140,23 +147,14 @@ impl SubscribeHandler<'_> {
             .ask_service(asked.map(|decided| Answer::Subscribing(Step::Asked(request, decided))));
     }
 
-    /// Continues a SUBSCRIBE with the login service's answer. If there is none, the connection
-    /// ends: few clients repeat a failed SUBSCRIBE, but all reconnect.
+    /// Continues a SUBSCRIBE with the login service's answer, if it has given one.
     pub(super) fn subscribe_decided(
         &mut self,
         request: SubscribeRequest,
         decided: Option<Vec<(Wanted, bool)>>,
-    ) -> Result<(), End> {
+    ) {
         let Some(decided) = decided else {
-            let first = first_filter(&request);
-            let code = ReasonCode::UnspecifiedError;
-            self.client
-                .record_refused("subscribe", first, code, Failure::Undecided.cause());
-            if !self.operation.report_on_behalf(self.client, &[code]) {
-                return Err(End::Undecided);
-            }
-            self.delivering.take_first_page(self.client, Vec::new());
-            return Ok(());
+            return self.fail_request(&request, Fault::Undecided);
         };
         if decided
             .iter()
@@ -167,7 +165,6 @@ impl SubscribeHandler<'_> {
         }
         asking::note(&mut self.client.access, decided);
         self.begin_check(request);
-        Ok(())
     }
 
     fn begin_check(&mut self, request: SubscribeRequest) {
@@ -179,9 +176,21 @@ impl SubscribeHandler<'_> {
         self.check_filters(check);
     }
 
+    /// Continues a SUBSCRIBE that has waited for a burst of new data to pass.
+    pub(super) fn subscribe_paced(&mut self, check: SubscribeCheck, paced: Result<(), Fault>) {
+        match paced {
+            Ok(()) => self.check_filters(check),
+            Err(fault) => self.fail_request(&check.request, fault),
+        }
+    }
+
     /// Checks filters against rules and limits, yielding after each batch. Refused ones are
     /// replaced by their reason codes.
     pub(super) fn check_filters(&mut self, mut check: SubscribeCheck) {
+        if self.client.session.is_durable() && self.client.node.cluster.room().overdrawn().is_some() {
+            let node = Arc::clone(&self.client.node);
+            return self.wait_for(async move { Step::Paced(check, node.await_pace().await) });
+        }
         let live = self.client.node.live();
         let limits = &live.limits;
         let entries = check.request.entries.iter_mut().enumerate();
@@ -244,12 +253,7 @@ impl SubscribeHandler<'_> {
         // Messages that the client published before are not for the new subscriptions.
         self.publishing.flush(&self.client.handle);
         let Some(stored) = stored else {
-            let filter = first_filter(&request);
-            self.client
-                .record_refused("subscribe", filter, ReasonCode::UnspecifiedError, unconfirmed());
-            let codes = vec![ReasonCode::UnspecifiedError; request.entries.len()];
-            self.answer_subscribe(&request.packets, codes);
-            return self.delivering.take_first_page(self.client, Vec::new());
+            return self.fail_request(&request, Fault::Unconfirmed);
         };
         let unannounced = (!stored.unannounced.is_empty()).then_some(Unannounced {
             shard: self.client.handle.shard,
@@ -342,6 +346,10 @@ impl SubscribeHandler<'_> {
     /// retained messages before the SUBACK, with a cursor for the rest, so that they arrive even if
     /// the connection ends.
     pub(super) fn subscribe_announced(&mut self, mut pending: PendingSubscribe, announced: AnnounceResult) {
+        let is_complete = matches!(&announced, Ok((_, unreadable)) if unreadable.is_empty());
+        if !is_complete && !self.reports_faults() {
+            return self.postpone(&pending);
+        }
         let (mut parts, unreadable) = match announced {
             Ok(announced) => announced,
             Err(error) => {
@@ -374,6 +382,9 @@ impl SubscribeHandler<'_> {
     ) {
         self.delivering.resume_queue();
         if let Err(error) = &page {
+            if !self.reports_faults() {
+                return self.postpone(&pending);
+            }
             let wanting = pending.entries.iter_mut().filter(|entry| entry.wants_retained);
             wanting.for_each(|entry| self.take_back(entry, error));
         }
@@ -396,33 +407,6 @@ impl SubscribeHandler<'_> {
             .take_first_page(self.client, page.unwrap_or_default());
         self.delivering.send_waiting(self.client);
     }
-
-    /// Fails a filter that could not be announced, or whose retained messages could not be read or
-    /// stored. Its subscription is removed only if it is new.
-    fn take_back(&mut self, entry: &mut Entry, error: &ProposeError) {
-        let Some(subscription) = entry.subscription.take() else {
-            return;
-        };
-        debug!(client_id = ?&**self.client.id(), filter = ?&*subscription.name, %error, "subscription removed again: it could not be announced to all nodes");
-        entry.code = match self.client.session.version() {
-            ProtocolVersion::V5 => ReasonCode::ImplementationSpecificError,
-            _ => ReasonCode::UnspecifiedError,
-        };
-        self.client
-            .record_refused("subscribe", &subscription.name, entry.code, unconfirmed());
-        if !entry.new {
-            return;
-        }
-        self.forget(&subscription.name);
-        if self.client.session.is_durable() {
-            stored_filters::unsubscribe_soon(&self.client.handle, &[subscription.name.to_string()]);
-        }
-    }
-}
-
-fn first_filter(request: &SubscribeRequest) -> &str {
-    let first = request.entries.iter().flatten().next();
-    first.map_or("", |first| &first.name)
 }
 
 fn granted(qos: QoS) -> ReasonCode {

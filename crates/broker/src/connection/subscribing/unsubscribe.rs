@@ -7,6 +7,7 @@ use mqtt_topic::SubscriptionFilter;
 
 use super::{Step, SubscribeHandler, stored_filters};
 use crate::connection::{End, FILTERS_PER_BATCH};
+use crate::limits::decision::Fault;
 use crate::routing::share::Leaving;
 
 impl SubscribeHandler<'_> {
@@ -66,8 +67,7 @@ impl SubscribeHandler<'_> {
     }
 
     /// Answers an UNSUBSCRIBE. An error in `stored` is the number of filters that were removed
-    /// before the shard failed. Before MQTT 5.0, UNSUBACK cannot report that, so the connection
-    /// ends.
+    /// before the shard failed. That usually ends the connection.
     pub(super) fn finish_unsubscribe(
         &mut self,
         packet: Unsubscribe,
@@ -79,15 +79,15 @@ impl SubscribeHandler<'_> {
             self.forget_next(packet, Vec::new());
             return Ok(());
         };
-        if !self.client.is_v5() {
-            return Err(End::Unavailable);
+        if !self.operation.reports_faults(self.client, self.client.is_v5()) {
+            return Err(End::UNCONFIRMED);
         }
         let removed: HashSet<ByteString> = self.known_of(&packet).take(removed).cloned().collect();
         let judge = |name: &ByteString| {
             if removed.contains(name) {
                 self.forget(name)
             } else {
-                ReasonCode::UnspecifiedError
+                Fault::Unconfirmed.code()
             }
         };
         let codes = packet.filters.iter().map(judge).collect();
@@ -125,7 +125,7 @@ mod tests {
     use mqtt_codec::{PacketId, ProtocolVersion, QoS};
 
     use super::*;
-    use crate::connection::testing::{connect, enter};
+    use crate::connection::testing::{ask_for_fault_codes, connect, enter};
     use crate::testing::node;
 
     fn unsubscribe(filters: &[&'static str]) -> Unsubscribe {
@@ -139,14 +139,20 @@ mod tests {
     #[tokio::test]
     async fn an_unsubscribe_that_was_not_stored_is_not_said_to_be_done() {
         let (_files, node) = node().await;
-        for (version, is_ended) in [(ProtocolVersion::V3_1_1, true), (ProtocolVersion::V5, false)] {
-            let (mut connection, _client) = connect(&node, "c", version, false).await;
+        ask_for_fault_codes(&node, "back-*");
+        for (id, version, is_ended) in [
+            ("device", ProtocolVersion::V3_1_1, true),
+            ("device", ProtocolVersion::V5, true),
+            ("back-end", ProtocolVersion::V3_1_1, true),
+            ("back-end", ProtocolVersion::V5, false),
+        ] {
+            let (mut connection, _client) = connect(&node, id, version, false).await;
             assert!(connection.client.session.is_durable());
             let before = connection.client.out.len();
             let finished = connection
                 .subscribe_handler()
                 .finish_unsubscribe(unsubscribe(&["t"]), Err(0));
-            assert_eq!(matches!(finished, Err(End::Unavailable)), is_ended, "{version:?}");
+            assert_eq!(matches!(finished, Err(End::Fault(_))), is_ended, "{version:?}");
             assert_eq!(connection.client.out.len() > before, !is_ended, "{version:?}");
         }
     }
@@ -154,6 +160,7 @@ mod tests {
     #[tokio::test]
     async fn of_an_unsubscribe_that_was_stored_in_part_that_part_is_done() {
         let (_files, node) = node().await;
+        ask_for_fault_codes(&node, "c");
         let (mut connection, _client) = connect(&node, "c", ProtocolVersion::V5, false).await;
         for name in ["a", "b"] {
             enter(&mut connection, name, QoS::AtLeastOnce);

@@ -15,11 +15,12 @@ use mqtt_session::ProtocolError;
 use mqtt_topic::{TopicName, TopicSpace};
 
 use super::{Operator, ReceiptTally, WaitingPlace};
+use crate::limits::decision::{Decision, Fault, NotStored};
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::limits::tenants::Tenant;
 use crate::observe::cause::Cause;
-use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
+use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, qos_of, to_owned};
 use crate::routing::position::Position;
@@ -362,7 +363,8 @@ impl Operator {
             let mut admit = |message: LiveMessage| {
                 let owner = message.has_owner().then(|| owner_of(&message));
                 let room = rooms.next().unwrap_or(Ok(()));
-                let room = room.and_then(|()| node.may_store(&message, owner.as_ref()));
+                let room =
+                    room.and_then(|()| node.may_store(&message, owner.as_ref()).map_err(NotStored::limit));
                 room.map(|()| message)
                     .map_err(|limited| outcome_of_limit(limited, source))
             };
@@ -423,7 +425,8 @@ impl Operator {
             message.is_charged = true;
             Ok(())
         } else {
-            Box::pin(self.node.wait_for_room(message, false)).await
+            let waited = Box::pin(self.node.wait_for_room(message, false)).await;
+            waited.map_err(NotStored::limit)
         }
     }
 
@@ -588,15 +591,15 @@ fn outcome_of(result: &RoutingResult, source: Source<'_>) -> Outcome {
         Source::Integration(_) => Outcome::Refused,
         _ => Outcome::Failed,
     };
-    let failure = match result.reason_code {
+    let failure = match result.reply {
         _ if result.is_full() => return lasting(Cause::queues_full().to_string()),
         _ if result.uptake() == Uptake::AboveShare => {
             return Outcome::Failed(Cause::limited(Limited::FairShare).to_string());
         }
-        ReasonCode::Success => return Outcome::Done(true),
-        ReasonCode::NoMatchingSubscribers => return Outcome::Done(false),
-        REFUSED => return lasting("refused by the shard of its topic".to_owned()),
-        ReasonCode::QuotaExceeded => "a destination is congested: try again later",
+        Ok(Decision::Taken) => return Outcome::Done(true),
+        Ok(Decision::NoSubscribers) => return Outcome::Done(false),
+        Ok(Decision::Refused) => return lasting("refused by the shard of its topic".to_owned()),
+        Ok(Decision::TooManyCopies) | Err(Fault::Congested) => "a destination is congested: try again later",
         _ => return unanswered(),
     };
     Outcome::Failed(failure.to_owned())
