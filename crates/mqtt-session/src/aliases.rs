@@ -17,7 +17,15 @@ pub(crate) struct InboundAliases {
 
 impl InboundAliases {
     /// Replaces an alias by its topic, or stores a new alias. [MQTT-3.3.2-7..12]
-    pub(crate) fn resolve(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), ProtocolError> {
+    ///
+    /// Some libraries repeat a message of an earlier connection with that connection's alias. If
+    /// the message `may_be_repeat`, an invalid alias is no error, and its topic may stay empty.
+    pub(crate) fn resolve(
+        &mut self,
+        publish: &mut Publish,
+        maximum: u16,
+        may_be_repeat: bool,
+    ) -> Result<(), ProtocolError> {
         let unnamed = publish.publication.topic().as_str().is_empty();
         let Some(alias) = publish.topic_alias else {
             return if unnamed {
@@ -26,6 +34,9 @@ impl InboundAliases {
                 Ok(())
             };
         };
+        if may_be_repeat && (alias.get() > maximum || self.topic_of(publish).is_none()) {
+            return Ok(());
+        }
         if alias.get() > maximum {
             return Err(ProtocolError::beyond(
                 Limit::TopicAlias,

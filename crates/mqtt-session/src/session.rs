@@ -38,6 +38,8 @@ pub enum Action {
         /// Present with QoS 1 and 2.
         packet_id: Option<PacketId>,
     },
+    /// A message has only an alias of an earlier connection. Call `publish_done` with an error.
+    UnknownAlias(PacketId),
     /// A QoS 2 message has no room, because earlier ones are still being stored. Close the
     /// connection, or call `publish_done` with an error.
     Overrun(PacketId),
@@ -64,6 +66,8 @@ pub struct Session {
     is_bridge: bool,
     limits: std::sync::Arc<ServerLimits>,
     durable: bool,
+    /// Whether an earlier connection has left this session.
+    is_resumed: bool,
     inbound: Inbound,
     outbound: Outbound,
     inbound_aliases: InboundAliases,
@@ -80,6 +84,8 @@ pub struct Session {
 /// State of a persistent session from earlier connections.
 #[derive(Clone, Debug, Default)]
 pub struct ResumedSession {
+    /// Session Present: the session is older than this connection.
+    pub is_present: bool,
     /// The first delivery that is not acknowledged.
     pub first_sequence: u64,
     /// Deliveries below this number may have been sent before, and carry DUP.
@@ -113,6 +119,7 @@ impl Session {
             version: handshake.version,
             is_bridge: handshake.is_bridge,
             durable,
+            is_resumed: resumed.is_present,
             inbound: Inbound::new(limits.receive_maximum, unreleased_bytes_max, resumed.unreleased),
             outbound: Outbound::new(
                 SendWindow::new(handshake.window_min, handshake.window),
@@ -232,50 +239,19 @@ impl Session {
         out: &mut WriteQueue,
     ) -> Result<Option<Action>, ProtocolError> {
         if self.version == ProtocolVersion::V5 {
+            let may_be_repeat = self.is_resumed && publish.packet_id.is_some();
             self.inbound_aliases
-                .resolve(&mut publish, self.limits.topic_alias_maximum)?;
+                .resolve(&mut publish, self.limits.topic_alias_maximum, may_be_repeat)?;
         }
         self.limits.check_publish(&publish)?;
         let (qos, retain, packet_id) = (publish.qos, publish.retain, publish.packet_id);
         if let Some(packet_id) = packet_id {
-            match self.inbound.publish(packet_id, qos, publish.publication.size())? {
-                PublishStatus::Fresh => {}
-                PublishStatus::InProgress => return Ok(None),
-                // Before MQTT 5.0 there is no reason code for this. [MQTT-2.2.1-3]
-                PublishStatus::InUse if self.version == ProtocolVersion::V5 => {
-                    let words = self.reason_strings();
-                    let reason = ReasonCode::PacketIdentifierInUse;
-                    self.inbound
-                        .refuse(packet_id, qos, reason, acknowledgement_writer(words, out));
-                    return Ok(None);
-                }
-                PublishStatus::InUse => {
-                    return Err(ProtocolError::violation("packet identifier is in use"));
-                }
-                PublishStatus::Full if self.version == ProtocolVersion::V5 => {
-                    let words = self.reason_strings();
-                    self.inbound.refuse(
-                        packet_id,
-                        qos,
-                        ReasonCode::QuotaExceeded,
-                        acknowledgement_writer(words, out),
-                    );
-                    return Ok(None);
-                }
-                PublishStatus::Full => {
-                    return Err(ProtocolError::new(
-                        ReasonCode::QuotaExceeded,
-                        "too many bytes of QoS 2 messages without PUBREL",
-                    ));
-                }
-                PublishStatus::Overrun => return Ok(Some(Action::Overrun(packet_id))),
-                PublishStatus::Duplicate => {
-                    self.send(
-                        &Packet::PubRec(Acknowledgement::new(packet_id, ReasonCode::Success)),
-                        out,
-                    );
-                    return Ok(None);
-                }
+            let status = self.inbound.publish(packet_id, qos, publish.publication.size())?;
+            if status != PublishStatus::Fresh {
+                return self.answer_unrouted(status, packet_id, qos, out);
+            }
+            if publish.publication.topic().as_str().is_empty() {
+                return Ok(Some(Action::UnknownAlias(packet_id)));
             }
         }
         if self.limits.validate_payload_format && !has_valid_payload_format(&publish.publication) {
@@ -293,6 +269,39 @@ impl Session {
             retain,
             packet_id,
         }))
+    }
+
+    /// Handles a PUBLISH that is known already, or for which there is no room.
+    fn answer_unrouted(
+        &mut self,
+        status: PublishStatus,
+        packet_id: PacketId,
+        qos: QoS,
+        out: &mut WriteQueue,
+    ) -> Result<Option<Action>, ProtocolError> {
+        let is_v5 = self.version == ProtocolVersion::V5;
+        let reason_code = match status {
+            PublishStatus::Fresh | PublishStatus::InProgress => return Ok(None),
+            PublishStatus::Overrun => return Ok(Some(Action::Overrun(packet_id))),
+            PublishStatus::Duplicate => {
+                let pubrec = Acknowledgement::new(packet_id, ReasonCode::Success);
+                self.send(&Packet::PubRec(pubrec), out);
+                return Ok(None);
+            }
+            PublishStatus::InUse if is_v5 => ReasonCode::PacketIdentifierInUse,
+            PublishStatus::Full if is_v5 => ReasonCode::QuotaExceeded,
+            // Before MQTT 5.0 there is no reason code for these. [MQTT-2.2.1-3]
+            PublishStatus::InUse => return Err(ProtocolError::violation("packet identifier is in use")),
+            PublishStatus::Full => {
+                return Err(ProtocolError::new(
+                    ReasonCode::QuotaExceeded,
+                    "too many bytes of QoS 2 messages without PUBREL",
+                ));
+            }
+        };
+        let writer = acknowledgement_writer(self.reason_strings(), out);
+        self.inbound.refuse(packet_id, qos, reason_code, writer);
+        Ok(None)
     }
 
     /// Acknowledges a message that was routed or refused. PUBACK and PUBREC are sent in the order

@@ -10,7 +10,7 @@ use mqtt_codec::Packet;
 use mqtt_session::Action;
 use tokio::time::Instant;
 
-use super::publishing::{HeldPublish, fail};
+use super::publishing::{HeldPublish, fail, refuse_alias};
 use super::{Answer, Connection, End, Stream};
 use crate::limits::decision::Fault;
 use crate::net::arrivals;
@@ -235,6 +235,7 @@ impl<S: Stream> Connection<S> {
                 &mut self.operation,
                 HeldPublish::new(publication, qos, retain, packet_id),
             )?,
+            Action::UnknownAlias(packet_id) => refuse_alias(client, packet_id),
             Action::Overrun(packet_id) => fail(client, Some(packet_id), "", Fault::Congested)?,
             Action::Release(packet_id) => self.publishing.release(client, packet_id),
             Action::StorePubRec(sequence) => self.delivering.store_pubrec(client, sequence),

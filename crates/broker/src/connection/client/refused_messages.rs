@@ -26,6 +26,8 @@ pub(crate) enum Failure {
     Rejected(Decision),
     NotStored(Limited),
     InvalidTimer(&'static str),
+    /// A repeated message has only a topic alias of an earlier connection.
+    UnknownAlias,
     OversizedDelivery,
 }
 
@@ -39,6 +41,11 @@ impl Failure {
                 "publish outside of $SYS, $share and $queue; shared subscribers get the plain topic",
             ),
             Self::InvalidTimer(reason) => Cause::new(Kind::Protocol, reason, "see docs/guides/timers.md"),
+            Self::UnknownAlias => Cause::new(
+                Kind::Protocol,
+                "a repeated message has only a topic alias of an earlier connection",
+                "Paho for Java does this: set limits.topic_alias_maximum = 0, and it loses no message",
+            ),
             Self::QueuesFull => Cause::queues_full(),
             Self::Rejected(_) => Cause::new(
                 Kind::Limit,
@@ -147,7 +154,9 @@ impl Client {
             // Older clients get a normal acknowledgement.
             Failure::QueuesFull if !self.is_v5() => ("publish", None),
             Failure::QueuesFull | Failure::NotStored(_) => ("publish", Some(ReasonCode::QuotaExceeded)),
-            Failure::InvalidTimer(_) => ("publish", Some(ReasonCode::TopicNameInvalid)),
+            Failure::InvalidTimer(_) | Failure::UnknownAlias => {
+                ("publish", Some(ReasonCode::TopicNameInvalid))
+            }
             Failure::Fault(fault) if self.wants_fault_codes() => ("publish", Some(fault.code())),
             Failure::Fault(_) => ("publish", None),
             Failure::Rejected(decision) => ("publish", Some(decision.code())),

@@ -628,6 +628,7 @@ fn unopened(version: ProtocolVersion) -> Refusal {
 fn resumed(connected: &Connected) -> ResumedSession {
     let unreleased = connected.inbound_packet_ids.iter();
     ResumedSession {
+        is_present: connected.session_present,
         first_sequence: connected.first_sequence,
         sent_before: connected.sent_before,
         window_before: u16::try_from(connected.window_before)

@@ -274,6 +274,13 @@ pub(super) fn refuse(
     Ok(())
 }
 
+/// Refuses a repeated message whose topic is not known.
+#[cold]
+pub(in crate::connection) fn refuse_alias(client: &mut Client, packet_id: PacketId) {
+    client.record_message(Failure::UnknownAlias, "");
+    acknowledge(client, Some(packet_id), Decision::InvalidTopic);
+}
+
 /// Answers a message that is not stored, and records that.
 pub(super) fn refuse_to_store(
     client: &mut Client,

@@ -38,8 +38,8 @@ use crate::routing::sender_properties::Sender;
 
 use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
-pub(super) use answers::fail;
 use answers::{PartialAck, acknowledge, refuse_to_store};
+pub(super) use answers::{fail, refuse_alias};
 pub(super) use authorization::AskedPublish;
 use held::Wait;
 use order::Order;
