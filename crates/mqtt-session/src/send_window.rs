@@ -8,6 +8,10 @@
 //! 2. If the client takes all that it is sent, and acknowledges nothing for three seconds, it may
 //!    be waiting for a full batch. The window then doubles every 0.8 seconds.
 //!
+//! A resumed session first has a smaller *opening* window, until its first acknowledgement or for a
+//! second. A SUBSCRIBE begins that second anew. Paho for Java reads no SUBACK behind more than ten
+//! messages, and hands over no message while its `connectComplete` waits for a SUBACK.
+//!
 //! A client has caught up once it acknowledges the newest message. It may leave older ones open.
 //!
 //! A slow line brings acknowledgements in bursts, with seconds between them. A larger window would only
@@ -22,6 +26,8 @@ const SILENCE_MS: u64 = 3000;
 /// Twice the longest recent gap is added to that time, up to this gap.
 const GAP_MAX_MS: u32 = 3000;
 const DOUBLING_MS: u64 = 800;
+const OPENING_SIZE: u16 = 10;
+const OPENING_MS: u64 = 1000;
 
 #[derive(Debug)]
 pub(crate) struct SendWindow {
@@ -43,7 +49,7 @@ pub(crate) struct SendWindow {
     period_age_ms: u32,
     /// The longest wait for an acknowledgement of the current period.
     longest_gap_ms: u16,
-    /// The time at which the second rule applies next.
+    /// The time at which the second rule applies next, or at which the opening window ends.
     doubles_at_ms: u64,
     flight: Flight,
 }
@@ -75,6 +81,25 @@ impl SendWindow {
             doubles_at_ms: 0,
             flight: Flight::CaughtUp,
         }
+    }
+
+    /// Begins with the opening window, unless the size is fixed.
+    pub(crate) fn begin_opening(&mut self, now_ms: u64) {
+        if !self.is_fixed() {
+            self.size = self.min.min(OPENING_SIZE);
+            self.prolong_opening(now_ms);
+        }
+    }
+
+    /// Keeps the opening window, if it still applies, for another `OPENING_MS`.
+    pub(crate) fn prolong_opening(&mut self, now_ms: u64) {
+        if self.is_opening() {
+            self.doubles_at_ms = now_ms + OPENING_MS;
+        }
+    }
+
+    fn is_opening(&self) -> bool {
+        self.size < self.min
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -114,12 +139,19 @@ impl SendWindow {
         } else if self.flight == Flight::CaughtUp {
             self.flight = Flight::Unanswered;
             self.note_event(now_ms);
-            self.doubles_at_ms = now_ms + SILENCE_MS;
+            if !self.is_opening() {
+                self.doubles_at_ms = now_ms + SILENCE_MS;
+            }
         }
     }
 
     /// Applies the second rule, once the time of `doubles_at` has come.
     pub(crate) fn pass_deadline(&mut self, is_silent: bool, now_ms: u64) {
+        if is_silent && self.is_opening() {
+            self.size = self.min;
+            self.doubles_at_ms = (now_ms + DOUBLING_MS).max(self.last_event_ms + SILENCE_MS);
+            return;
+        }
         if is_silent {
             self.size = self.size.saturating_mul(2).min(self.max);
         }

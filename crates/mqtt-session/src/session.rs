@@ -115,17 +115,17 @@ impl Session {
         } else {
             usize::MAX
         };
+        let mut window = SendWindow::new(handshake.window_min, handshake.window);
+        if resumed.is_present {
+            window.begin_opening(now_ms);
+        }
         Self {
             version: handshake.version,
             is_bridge: handshake.is_bridge,
             durable,
             is_resumed: resumed.is_present,
             inbound: Inbound::new(limits.receive_maximum, unreleased_bytes_max, resumed.unreleased),
-            outbound: Outbound::new(
-                SendWindow::new(handshake.window_min, handshake.window),
-                resumed.first_sequence,
-                durable,
-            ),
+            outbound: Outbound::new(window, resumed.first_sequence, durable),
             inbound_aliases: InboundAliases::default(),
             outbound_aliases: OutboundAliases::new(handshake.client_topic_alias_maximum),
             client_packet_size_max: handshake.client_packet_size_max,
@@ -211,6 +211,7 @@ impl Session {
             Packet::Subscribe(packet) => {
                 self.check_answer(packet.packet_id, packet.filters.len())?;
                 let request = self.check_subscribe(packet)?;
+                self.outbound.window.prolong_opening(now_ms);
                 return Ok(Some(Action::Subscribe(request)));
             }
             Packet::Unsubscribe(packet) => {
