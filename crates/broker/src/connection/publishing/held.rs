@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
-use cluster::{DELIVERIES_MAX, Shards};
+use cluster::{DELIVERIES_MAX, NodeId, Shards};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mqtt_codec::{PacketId, QoS};
@@ -87,6 +87,11 @@ pub(super) struct RouteLookup {
 }
 
 impl HeldPublish {
+    /// The node that stores and routes this retained message without a claim, unless it is this one.
+    pub(super) fn leader(&self, shards: &Shards) -> Option<NodeId> {
+        shards.leader_elsewhere(self.message.publication.topic().as_str())
+    }
+
     pub(super) fn summary(&self) -> Summary {
         Summary {
             packet_id: self.packet_id,
@@ -287,17 +292,22 @@ impl Publishing {
         true
     }
 
-    /// Takes the leading retained messages. Either all or none of them have QoS 0, so they take the
-    /// same path to each subscriber. The run ends once it fills an entry.
+    /// Takes the leading retained messages that take the same path to each subscriber: they have
+    /// one leader, and either all or none of them have QoS 0. The run ends once it fills an entry.
     fn take_retained_run(&mut self, shards: &Shards) -> Vec<HeldPublish> {
-        let is_qos_0 = |held: &HeldPublish| held.message.qos == QoS::AtMostOnce;
-        let held = &self.work.held;
-        let has_qos_0 = held.front().is_some_and(is_qos_0);
-        let joins = |next: &&HeldPublish| next.message.retain && !next.is_kept && is_qos_0(next) == has_qos_0;
-        let mut length = held.iter().take_while(joins).count();
+        let path = |held: &HeldPublish| (held.leader(shards), held.message.qos == QoS::AtMostOnce);
+        let mut retained = self
+            .work
+            .held
+            .iter()
+            .take_while(|held| held.message.retain && !held.is_kept)
+            .map(path);
+        let first = retained.next();
+        let mut length = 1 + retained.take_while(|next| Some(*next) == first).count();
         if length > 1 {
             (length, _) = self.fill_entry(shards, length);
         }
+        self.work.is_contested = false;
         self.work.held.drain(..length).collect()
     }
 

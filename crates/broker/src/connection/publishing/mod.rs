@@ -81,6 +81,8 @@ struct Work {
     releases_under_way: u32,
     /// Whether a destination of the last batches is behind.
     congested: bool,
+    /// Whether the last claim was refused, so that the next retained messages go to their leader.
+    is_contested: bool,
     is_ending: bool,
 }
 
@@ -110,8 +112,6 @@ pub(super) struct HeldPublish {
     is_kept: bool,
     /// Whether this message arrived behind a run, or behind a held message that takes another path.
     has_queued: bool,
-    /// Whether a claim for this message's run was refused.
-    is_contested: bool,
 }
 
 /// Messages and bytes that a client may publish in a second; 0 means no limit.
@@ -161,6 +161,7 @@ impl Publishing {
                 deliveries: 0,
                 releases_under_way: 0,
                 congested: false,
+                is_contested: false,
                 is_ending: false,
             },
         }
@@ -503,7 +504,6 @@ impl HeldPublish {
             follows_qos_0: false,
             is_kept: false,
             has_queued: false,
-            is_contested: false,
         }
     }
 

@@ -1,8 +1,9 @@
 //! Keeps several runs of a client's retained and plain messages under way at once.
 //!
-//! A single retained message is fastest through the leader of its topic. If further ones have to
-//! queue behind it, the connection claims their topics instead, and publishes them as a
-//! `claimed_run`. After a refused claim, they go through their leaders after all.
+//! A single retained message is fastest through the leader of its topic. Further ones have to
+//! queue behind it, or could overtake it through another leader. So the connection claims their
+//! topics instead, and publishes them as a `claimed_run`. After a refused claim, the first ones go
+//! through their leader after all, and the rest is claimed again.
 //!
 //! A *run* is a sequence of waiting (*held*) messages that are published together. A *claim* is the
 //! leaders' permission to route retained topics from this node. Only one claim is requested at a
@@ -11,7 +12,7 @@
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 
-use cluster::{DELIVERIES_MAX, TopicClaim};
+use cluster::{DELIVERIES_MAX, Shards, TopicClaim};
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
@@ -56,6 +57,14 @@ fn total_bytes<'a>(messages: impl Iterator<Item = &'a HeldPublish>) -> usize {
     messages.map(|held| held.message.publication.size()).sum()
 }
 
+/// Whether retained messages had to queue, or have several leaders.
+fn needs_claim<'a>(shards: &Shards, mut retained: impl Iterator<Item = &'a HeldPublish>) -> bool {
+    let Some(first) = retained.next() else {
+        return false;
+    };
+    first.has_queued || retained.any(|held| held.has_queued || held.leader(shards) != first.leader(shards))
+}
+
 impl Pipeline {
     fn new() -> Box<Self> {
         Box::new(Self {
@@ -94,18 +103,18 @@ impl Publishing {
             && total_bytes(held.iter()) < GATHERED_BYTES_MAX
     }
 
-    /// Begins to claim the topics of the first held messages. Returns false if no retained one had
-    /// to queue, if their claim was refused before, or if QoS 2 messages are under way.
+    /// Begins to claim the topics of the first held messages. Returns false if one leader can take
+    /// the retained ones at once, if the last claim was refused, or if QoS 2 messages are under way.
     pub(super) fn begin_claim(&mut self, client: &Client) -> bool {
-        if self.has_released() || self.order.has_unreleased() {
-            return false;
-        }
-        let length = self.work.held.iter().take_while(|held| !held.is_kept).count();
-        let mut retained = self.work.held.range(..length).filter(|held| held.message.retain);
-        if retained.clone().any(|held| held.is_contested) || !retained.any(|held| held.has_queued) {
+        if self.work.is_contested || self.has_released() || self.order.has_unreleased() {
             return false;
         }
         let shards = client.handle.shards();
+        let length = self.work.held.iter().take_while(|held| !held.is_kept).count();
+        let retained = self.work.held.range(..length).filter(|held| held.message.retain);
+        if !needs_claim(shards, retained) {
+            return false;
+        }
         let (length, deliveries) = self.fill_entry(shards, length);
         let retained = self.work.held.range(..length).filter(|held| held.message.retain);
         let topics = retained.map(|held| held.message.publication.topic().as_str());
@@ -154,9 +163,7 @@ impl Publishing {
             return;
         };
         let Some(claim) = claim else {
-            for held in self.work.held.range_mut(..next.length) {
-                held.is_contested = true;
-            }
+            self.work.is_contested = true;
             return;
         };
         let run: Vec<HeldPublish> = self.work.held.drain(..next.length).collect();
