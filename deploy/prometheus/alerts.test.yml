@@ -909,6 +909,22 @@ tests:
           - labels: '{alertname="FlotillaSubscribersStalled"}'
             value: 1
 
+  - name: one message has a control character
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x40
+      - series: flotilla_control_characters_total{job="flotilla",instance="a"}
+        values: 0x5 1x35
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="FlotillaControlCharacters"}'
+            value: 1
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+
   - name: one large loss fires, and ends by itself
     interval: 1m
     input_series:

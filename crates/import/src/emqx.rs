@@ -97,6 +97,7 @@ fn with_configuration(
     limits::convert(&node.settings, &listeners, output, findings);
     limits::convert_delayed(&node.settings, output, findings);
     limits::convert_session_expiry(&listeners, output, findings);
+    limits::convert_strict_mode(&listeners, output, findings);
     auto_subscribe::convert(node, output, findings);
     integrations::convert(node, output, findings);
     let (checked, unchecked) = split_by_rules(node, listeners, output, findings);

@@ -76,6 +76,7 @@ pub(super) fn import(conf: &Path, destination: Destination) -> anyhow::Result<(O
         .output
         .section("mqtt")
         .set("copy_per_subscription_identifier", true);
+    import.output.section("mqtt").set("control_characters", "refuse");
     for bridge in import.bridges {
         bridge.finish(&mut import.output, &mut import.findings);
     }

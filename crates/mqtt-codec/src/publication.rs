@@ -10,6 +10,7 @@ use mqtt_topic::TopicName;
 use crate::properties::{Property, PropertyId, PutProperty, WriteProperties, own_str, read_checked};
 use crate::reader::Reader;
 use crate::sink::Sink;
+use crate::text::has_disallowed;
 use crate::types::UserProperties;
 
 /// An application message: topic, payload, and the properties that a server forwards unchanged.
@@ -173,6 +174,18 @@ impl Publication {
                     Property::ResponseTopic(_) | Property::CorrelationData(_)
                 )
             })
+    }
+
+    /// Whether the topic or a property has text for which a receiver may close its connection.
+    #[inline]
+    pub fn has_disallowed_text(&self) -> bool {
+        has_disallowed(self.topic.as_str())
+            || !self.properties.is_empty()
+                && self.has_property(|property| match property {
+                    Property::ContentType(text) | Property::ResponseTopic(text) => has_disallowed(text),
+                    Property::UserProperty(name, value) => has_disallowed(name) || has_disallowed(value),
+                    _ => false,
+                })
     }
 
     fn has_response_topic(&self) -> bool {

@@ -91,6 +91,8 @@ pub enum DeliveryOutcome {
     Queued,
     /// The message exceeds the client's Maximum Packet Size. [MQTT-3.1.2-25]
     TooLarge,
+    /// The message has control characters, and the server sends no such message.
+    Withheld,
     /// The Message Expiry Interval has passed. [MQTT-3.3.2-5]
     Expired,
     /// The session's queue was full. This many messages were dropped: the new one, or as many of

@@ -68,6 +68,7 @@ pub struct Session {
     durable: bool,
     /// Whether an earlier connection has left this session.
     is_resumed: bool,
+    withholds_control_characters: bool,
     inbound: Inbound,
     outbound: Outbound,
     inbound_aliases: InboundAliases,
@@ -124,6 +125,7 @@ impl Session {
             is_bridge: handshake.is_bridge,
             durable,
             is_resumed: resumed.is_present,
+            withholds_control_characters: false,
             inbound: Inbound::new(limits.receive_maximum, unreleased_bytes_max, resumed.unreleased),
             outbound: Outbound::new(window, resumed.first_sequence, durable),
             inbound_aliases: InboundAliases::default(),
@@ -145,6 +147,11 @@ impl Session {
     /// Whether the session is persistent.
     pub fn is_durable(&self) -> bool {
         self.durable
+    }
+
+    /// Decides whether messages with control characters are dropped instead of being sent.
+    pub fn withhold_control_characters(&mut self, withholds: bool) {
+        self.withholds_control_characters = withholds;
     }
 
     /// The topic of a received PUBLISH, resolving its alias. Call it before `handle`.
@@ -498,6 +505,7 @@ impl Session {
         match outcome {
             DeliveryOutcome::Sent => {}
             DeliveryOutcome::TooLarge => self.outbound.skip(sequence, DeliveryEnd::TooLarge),
+            DeliveryOutcome::Withheld => self.outbound.skip(sequence, DeliveryEnd::Denied),
             _ => self.outbound.skip(sequence, DeliveryEnd::Outdated),
         }
         outcome
@@ -620,6 +628,9 @@ impl Session {
         if delivery.expires_at.is_some_and(|at| at <= now_ms) && !was_in_flight {
             return DeliveryOutcome::Expired;
         }
+        if self.withholds(delivery.publication) {
+            return DeliveryOutcome::Withheld;
+        }
         if !self.encode(delivery, packet_id, repeated, now_ms, out) {
             return DeliveryOutcome::TooLarge;
         }
@@ -631,6 +642,16 @@ impl Session {
             self.outbound.begin(sequence, packet_id, stage);
         }
         DeliveryOutcome::Sent
+    }
+
+    /// Whether the client must not get a message. Before MQTT 5.0, it gets no properties.
+    #[inline]
+    fn withholds(&self, publication: &Publication) -> bool {
+        self.withholds_control_characters
+            && match self.version {
+                ProtocolVersion::V5 => publication.has_disallowed_text(),
+                _ => mqtt_codec::has_disallowed(publication.topic().as_str()),
+            }
     }
 
     /// Writes a PUBLISH. False: it is too large for the client.

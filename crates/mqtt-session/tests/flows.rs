@@ -336,6 +336,7 @@ fn only_expired_messages_that_fit_the_earlier_window_are_repeated() {
 #[test]
 fn a_resumed_session_repeats_messages_with_dup_and_the_same_packet_ids() {
     let resumed = ResumedSession {
+        is_present: true,
         first_sequence: 65_534,
         sent_before: 65_535,
         window_before: None,
@@ -370,6 +371,7 @@ fn a_resumed_session_repeats_messages_with_dup_and_the_same_packet_ids() {
 
 fn persistent(change: impl FnOnce(&mut Connect)) -> Server {
     let resumed = ResumedSession {
+        is_present: true,
         first_sequence: 0,
         sent_before: 0,
         window_before: None,
@@ -642,4 +644,23 @@ fn a_second_connect_ends_the_connection() {
         server.take(connect).unwrap_err().reason_code,
         ReasonCode::ProtocolError
     );
+}
+
+#[test]
+fn qos_2_without_room_is_a_fault_while_earlier_ones_are_being_stored() {
+    let large = |packet_id| {
+        let Packet::Publish(mut publish) = publish(QoS::ExactlyOnce, Some(packet_id)) else {
+            unreachable!("it is a PUBLISH");
+        };
+        publish.publication = publish.publication.with_payload(vec![0; 6000].into());
+        Packet::Publish(publish)
+    };
+    let mut server = Server::new(|_| {}, Some(ResumedSession::default()));
+    server.take(large(1)).unwrap();
+    server.take(large(2)).unwrap();
+    assert!(matches!(
+        server.actions[..],
+        [Action::Publish { .. }, Action::Overrun(_)]
+    ));
+    assert_eq!(server.sent(), []);
 }

@@ -382,6 +382,15 @@ groups:
           summary: '{{ $value | printf "%.0f" }} subscribers have stalled'
           description: They are connected, but acknowledge no messages. `flotilla ctl overview` names some.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSubscribersStalled.md'
+      - alert: FlotillaControlCharacters
+        expr: sum by (namespace, release) (increase(flotilla_control_characters_total{job="flotilla"}[15m])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Messages have control characters
+          description: Some libraries stop at them. `flotilla ctl overview` names the publishers; see `mqtt.control_characters`.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaControlCharacters.md'
       - alert: FlotillaTopicChecksFail
         expr: increase(flotilla_auth_http_topics_total{job="flotilla",result="unavailable"}[15m]) > 0
         for: 1m
@@ -389,7 +398,7 @@ groups:
           severity: warning
         annotations:
           summary: The login service does not answer {{ $labels.instance }} about topics
-          description: Messages and subscriptions without a cached answer are refused.
+          description: Messages and subscriptions without a cached answer get no acknowledgement.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaTopicChecksFail.md'
       - alert: FlotillaMessagesDenied
         expr: |
@@ -437,7 +446,7 @@ groups:
   - name: flotilla-messages
     rules:
       - alert: FlotillaMessagesDropped
-        expr: sum by (namespace, release, reason) (increase(flotilla_messages_dropped_total{job="flotilla",reason=~"queue_full|too_large|session_ended|declined|rate_limited|no_room"}[15m])) > 0
+        expr: sum by (namespace, release, reason) (increase(flotilla_messages_dropped_total{job="flotilla",reason=~"queue_full|too_large|session_ended|declined|rate_limited|no_room|control_characters"}[15m])) > 0
         for: 1m
         labels:
           severity: warning

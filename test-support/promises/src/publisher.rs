@@ -1,10 +1,10 @@
 //! A client that publishes numbered messages with QoS 1 or 2. After a lost connection it continues
-//! as the standard requires.
+//! as the standard requires. Like common libraries, it forgets a message at any reason code.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use harness::{Client, Message};
 use mqtt_codec::{Packet, PacketId, ProtocolVersion, ReasonCode};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -131,9 +131,16 @@ impl Publisher {
 
     async fn handle(&mut self, client: &mut Client, packet: Packet) -> Result<()> {
         match packet {
-            Packet::PubAck(ack) => self.acknowledged(ack.packet_id, ack.reason_code, true),
+            Packet::PubAck(ack) => {
+                self.answered(ack.packet_id, ack.reason_code, true);
+                Ok(())
+            }
             Packet::PubRec(ack) => {
-                self.acknowledged(ack.packet_id, ack.reason_code, false)?;
+                let is_done = ack.reason_code.is_error();
+                self.answered(ack.packet_id, ack.reason_code, is_done);
+                if is_done {
+                    return Ok(());
+                }
                 client.send_pubrel(ack.packet_id).await
             }
             Packet::PubComp(ack) => {
@@ -145,22 +152,22 @@ impl Publisher {
         }
     }
 
-    /// An error such as a missing quorum or a quota does not count as an acknowledgement: the
-    /// client reconnects and sends the message again.
-    fn acknowledged(&mut self, packet_id: PacketId, reason_code: ReasonCode, done: bool) -> Result<()> {
-        ensure!((reason_code as u8) < 0x80, "refused: {reason_code:?}");
+    /// Only a full cluster may refuse these messages. After any other code the message has to
+    /// arrive, since the client never repeats it.
+    fn answered(&mut self, packet_id: PacketId, reason_code: ReasonCode, done: bool) {
         let found = self
             .under_way
             .iter_mut()
             .find(|message| message.packet_id == packet_id.get());
-        let Some(message) = found else { return Ok(()) };
+        let Some(message) = found else { return };
         message.released = true;
-        self.run.history().acknowledged(&self.topic, message.number);
+        if reason_code != ReasonCode::QuotaExceeded {
+            self.run.history().acknowledged(&self.topic, message.number);
+        }
         if done {
             self.under_way
                 .retain(|message| message.packet_id != packet_id.get());
         }
-        Ok(())
     }
 }
 

@@ -319,6 +319,9 @@ impl Machine {
             config.overload.memory_max = config::ByteSize::from_mib(size.memory_mib);
         }
         config.mqtt.shared_prefer_connected = self.options.prefers_connected;
+        if self.options.has_fault_codes {
+            config.mqtt.fault_codes_for = vec!["*".to_owned()];
+        }
         if let Some(messages) = self.options.in_flight_min {
             config.limits.in_flight_min = messages;
         }

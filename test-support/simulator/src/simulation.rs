@@ -65,6 +65,8 @@ pub struct Options {
     /// `mqtt.shared_prefer_connected`. Without it, shared messages wait in the members' sessions
     /// and not in a group's backlog.
     pub prefers_connected: bool,
+    /// Whether all clients get error codes for passing faults: `mqtt.fault_codes_for = ["*"]`.
+    pub has_fault_codes: bool,
     /// Replaces the default of `limits.in_flight_min`.
     pub in_flight_min: Option<u16>,
     /// The limits of queues and streams.
@@ -124,6 +126,7 @@ impl Options {
             verify_interval: Duration::from_secs(60),
             wipe_interval: Duration::from_hours(1),
             prefers_connected: true,
+            has_fault_codes: false,
             in_flight_min: None,
             queues: QueueLimits::default(),
             sizes: &[],

@@ -21,6 +21,7 @@ mod group_dispatch;
 mod groups;
 mod keep_alive;
 mod large_messages;
+mod libraries;
 mod not_tested;
 mod publish;
 mod publish_order;

@@ -6,6 +6,7 @@ mod answers;
 mod api;
 mod commands;
 mod configured_streams;
+mod control_characters;
 mod ctl;
 mod dashboard;
 mod devices;

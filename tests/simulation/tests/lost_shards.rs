@@ -1,6 +1,8 @@
 //! While some shards are lost, an operation completes if neither it nor its client's will needs one
 //! of them. The waiting messages arrive once and in order when they return.
 
+mod answers;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -183,7 +183,7 @@ pub(super) const RULES: &[Rule] = &[
         metric: "flotilla_messages_dropped_total",
         only: Some((
             "reason",
-            "queue_full|too_large|session_ended|declined|rate_limited|no_room",
+            "queue_full|too_large|session_ended|declined|rate_limited|no_room|control_characters",
         )),
         subject: Subject::Label("reason"),
         test: Test::Events,
@@ -191,6 +191,18 @@ pub(super) const RULES: &[Rule] = &[
         text: "{value} did not reach their receivers in the last five minutes. `flotilla ctl refusals \
                --kind drop` names the receivers.",
         page: "refusals?kind=drop",
+        ..POSITIVE
+    },
+    Rule {
+        name: "control_characters",
+        alert: "FlotillaControlCharacters",
+        metric: "flotilla_control_characters_total",
+        subject: Subject::Cluster,
+        test: Test::Events,
+        title: "Messages have control characters",
+        text: "Some libraries close their connection at such a topic or property, and get it again for \
+               ever. Correct the publisher. `mqtt.control_characters = \"refuse\"` protects subscribers.",
+        page: "clients",
         ..POSITIVE
     },
     Rule {
@@ -427,6 +439,7 @@ pub(crate) fn clients_of(condition: &AlarmCondition, operator: &Operator) -> Vec
         "messages_dropped" => operator.drop_receivers(&condition.subject, CLIENTS_MAX),
         "slow_consumers" => operator.drop_receivers("qos0_congested", CLIENTS_MAX),
         "client_certificates_expiring" => operator.clients_with_ending_certificates(CLIENTS_MAX),
+        "control_characters" => operator.publishers_of_control_characters(CLIENTS_MAX),
         "subscribers_stalled" => operator.stalled_clients(),
         _ => Vec::new(),
     }

@@ -115,6 +115,7 @@ impl<S: Stream> Connection<S> {
             super::delivering::shed(&mut self.client, kept);
         }
         if flags.recheck {
+            self.client.reload_settings();
             self.publishing.reload_limits(&self.client);
             self.delivering.reload_limits(&self.client);
             self.access_handler().recheck()?;

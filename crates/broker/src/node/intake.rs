@@ -3,6 +3,7 @@
 //! - `take_timer` turns a message to `$delayed/60/a` into one to `a` with a timer of 60 s. A timer
 //!   with a key replaces the earlier one with the same topic and key.
 //! - `complete` adds the broker's properties and the expiry.
+//! - `check_text` finds control characters.
 //! - `may_store` checks the quotas, and the room for retained messages and timers. These count
 //!   against the quotas of their owner: the publisher's tenant or user. A deletion is never
 //!   refused.
@@ -10,7 +11,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use cluster::proto::{Measure, Timer};
-use config::Limits;
+use config::{ControlCharacters, Limits};
 use mqtt_codec::{Publication, QoS};
 
 use super::{Node, size_of_state};
@@ -24,6 +25,9 @@ use crate::routing::message::expires_at;
 use crate::routing::receipts::ID_PROPERTY;
 use crate::routing::sender_properties::{Sender, replace};
 use crate::routing::timer;
+
+/// The reason for refusing a message with control characters.
+pub(crate) const CONTROL_CHARACTERS: &str = "the topic or a property has a control character";
 
 impl LiveMessage {
     /// The bytes that each stored copy adds to the pace.
@@ -120,6 +124,24 @@ impl Node {
         } else if expiry_s.is_some() {
             message.expires_at = expires_at(&message.publication, self.clock.now_ms());
         }
+    }
+
+    pub(crate) fn refuses_control_characters(&self) -> bool {
+        self.live().mqtt.control_characters == ControlCharacters::Refuse
+    }
+
+    /// Reports a completed message that has control characters, and refuses it if that is
+    /// configured. A deletion passes, so that such a retained message can be removed.
+    #[inline]
+    pub(crate) fn check_text(&self, publisher: &str, message: &LiveMessage) -> Result<(), &'static str> {
+        let is_found = self
+            .metrics
+            .control_characters
+            .detect(publisher, &message.publication);
+        if is_found && self.refuses_control_characters() && !message.frees_room() {
+            return Err(CONTROL_CHARACTERS);
+        }
+        Ok(())
     }
 
     /// Sets the default expiry, except on a retained message: its topic would lose its state.

@@ -42,6 +42,7 @@ use crate::routing::router::Router;
 use crate::routing::sender_properties::SenderProperties;
 use crate::routing::timer::WallOffset;
 
+pub(crate) use intake::CONTROL_CHARACTERS;
 pub(crate) use room::{SMALL_WILL_BYTES, size_of_filter, size_of_state};
 
 /// Settings that a reload may change.

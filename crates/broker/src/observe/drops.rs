@@ -38,11 +38,13 @@ pub(crate) enum Loss {
     Banned,
     /// Room was tight, and the absent receiver held more than its fair share.
     NoRoom,
+    /// `mqtt.control_characters` is `refuse`.
+    ControlCharacters,
 }
 
 impl Loss {
     /// All reasons, in the order of the variants.
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::QueueFull,
         Self::Expired,
         Self::SessionEnded,
@@ -53,6 +55,7 @@ impl Loss {
         Self::Congested,
         Self::Banned,
         Self::NoRoom,
+        Self::ControlCharacters,
     ];
 
     /// The reason if a receiver has no room for a message of this QoS.
@@ -81,6 +84,7 @@ impl Loss {
             Self::Congested => "qos0_congested",
             Self::Banned => "banned",
             Self::NoRoom => "no_room",
+            Self::ControlCharacters => "control_characters",
         }
     }
 
@@ -126,6 +130,10 @@ impl Loss {
                 "room was tight, and the absent receiver had used up its share",
                 FREE_QUEUES,
             ),
+            Self::ControlCharacters => (
+                "their topics or properties had control characters",
+                "correct their publisher, and delete its retained messages; see mqtt.control_characters",
+            ),
         }
     }
 
@@ -158,14 +166,14 @@ struct Tally {
 
 /// Tallies by receiver. When it is full, the half with the older drops is forgotten.
 #[derive(Default)]
-struct Tallies<K> {
+pub(super) struct Tallies<K> {
     young: HashMap<K, Tally>,
     old: HashMap<K, Tally>,
 }
 
 impl<K: Hash + Eq + Clone> Tallies<K> {
     /// Adds to a receiver's tally. The key is copied only if it is new.
-    fn add<Q>(&mut self, receiver: &Q, count: u64)
+    pub(super) fn add<Q>(&mut self, receiver: &Q, count: u64)
     where
         K: Borrow<Q>,
         Q: Hash + Eq + ToOwned<Owned = K> + ?Sized,
@@ -191,6 +199,22 @@ impl<K: Hash + Eq + Clone> Tallies<K> {
     fn entries(&self) -> Vec<(K, Tally)> {
         let all = self.young.iter().chain(&self.old);
         all.map(|(key, tally)| (key.clone(), *tally)).collect()
+    }
+}
+
+impl Tallies<String> {
+    /// The clients that were counted in the last five minutes, the largest count first.
+    pub(super) fn most_frequent(&self, max: usize) -> Vec<String> {
+        let mut recent: Vec<_> = self
+            .young
+            .iter()
+            .chain(&self.old)
+            .filter(|(_, tally)| tally.last.elapsed() <= NAMED_FOR)
+            .map(|(client, tally)| (Reverse(tally.count), client))
+            .collect();
+        recent.sort_unstable();
+        let first = recent.into_iter().take(max);
+        first.map(|(_, client)| client.clone()).collect()
     }
 }
 
@@ -226,14 +250,7 @@ impl RecentDrops {
         let Some(loss) = Loss::from_label(reason) else {
             return Vec::new();
         };
-        let clients = self.clients[loss as usize].lock().entries();
-        let mut recent: Vec<_> = clients
-            .into_iter()
-            .filter(|(_, tally)| tally.last.elapsed() <= NAMED_FOR)
-            .map(|(client, tally)| (Reverse(tally.count), client))
-            .collect();
-        recent.sort_unstable();
-        recent.into_iter().take(max).map(|(_, client)| client).collect()
+        self.clients[loss as usize].lock().most_frequent(max)
     }
 
     /// All drops, newest first.

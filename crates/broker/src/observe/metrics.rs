@@ -16,6 +16,7 @@ use crate::auth::client_access::Denied;
 use crate::limits::overload::MemoryKind;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::proxy_protocol::Rejection;
+use crate::observe::control_characters::ControlCharacters;
 use crate::observe::drops::{Loss, RecentDrops};
 use crate::observe::top::Top;
 use crate::observe::traffic::Traffic;
@@ -116,6 +117,7 @@ pub(crate) struct Metrics {
     pub(crate) top: Top,
     pub(crate) trace_lines_lost: Counter,
     pub(crate) no_subscribers: Counter,
+    pub(crate) control_characters: ControlCharacters,
     losses: [SharedCounter; Loss::ALL.len()],
     pub(crate) drops: RecentDrops,
     pub(crate) dropped_peer_congested: SharedCounter,
@@ -227,6 +229,7 @@ impl Metrics {
             top: Top::default(),
             trace_lines_lost: counter!("flotilla_trace_lines_lost_total"),
             no_subscribers: counter!("flotilla_messages_dropped_total", "reason" => "no_subscribers"),
+            control_characters: ControlCharacters::new(),
             losses: Loss::ALL.map(Loss::label).map(dropped),
             drops: RecentDrops::default(),
             dropped_peer_congested: dropped("peer_congested"),
@@ -560,6 +563,10 @@ fn describe_messages() {
     describe_counter!(
         "flotilla_messages_dropped_total",
         "Messages not delivered to a subscriber, by reason"
+    );
+    describe_counter!(
+        "flotilla_control_characters_total",
+        "Messages with control characters that were published, or read again from storage"
     );
 }
 

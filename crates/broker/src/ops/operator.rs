@@ -214,6 +214,11 @@ impl Operator {
         self.node.metrics.drops.receivers(reason, max)
     }
 
+    /// The clients whose messages have recently had control characters on this node.
+    pub fn publishers_of_control_characters(&self, max: usize) -> Vec<String> {
+        self.node.metrics.control_characters.publishers(max)
+    }
+
     /// A few of this node's clients that have stopped acknowledging.
     pub fn stalled_clients(&self) -> Vec<String> {
         self.node.stalled_clients.lock().clone()

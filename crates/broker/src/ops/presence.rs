@@ -68,9 +68,11 @@ fn level(name: &str) -> String {
     for character in name.chars() {
         match character {
             _ if level.len() >= LEVEL_BYTES_MAX => break,
-            '/' | '+' | '#' | '%' | '\0' => {
-                // Writing to a String cannot fail.
-                let _ = write!(level, "%{:02X}", character as u8);
+            _ if "/+#%".contains(character) || mqtt_codec::is_disallowed(character) => {
+                for byte in character.encode_utf8(&mut [0; 4]).bytes() {
+                    // Writing to a String cannot fail.
+                    let _ = write!(level, "%{byte:02X}");
+                }
             }
             _ => level.push(character),
         }

@@ -66,7 +66,7 @@ const GROUPS: &[UnsupportedKeys] = &[
     UnsupportedKeys {
         severity: Note,
         keys: "mqtt.session_expiry_interval mqtt.retry_interval mqtt.await_rel_timeout mqtt.max_awaiting_rel \
-               mqtt.server_keepalive mqtt.keepalive_backoff mqtt.keepalive_multiplier mqtt.strict_mode \
+               mqtt.server_keepalive mqtt.keepalive_backoff mqtt.keepalive_multiplier \
                mqtt.mqueue_store_qos0 mqtt.mqueue_default_priority mqtt.mqueue_type mqtt.response_information \
                mqtt.response_topic_prefix mqtt.shared_subscription_strategy \
                mqtt.shared_subscription_initial_sticky_pick broker.shared_subscription_strategy \

@@ -166,6 +166,18 @@ pub(super) fn convert_session_expiry(
     }
 }
 
+/// Refuses control characters if a listener did. EMQX does that in its strict mode.
+pub(super) fn convert_strict_mode(listeners: &[Listener<'_>], output: &mut Output, findings: &mut Findings) {
+    for setting in listeners
+        .iter()
+        .filter_map(|listener| listener.mqtt("strict_mode"))
+    {
+        if setting.flag(findings) {
+            output.section("mqtt").set("control_characters", "refuse");
+        }
+    }
+}
+
 /// Converts the settings for `$delayed/`.
 pub(super) fn convert_delayed(settings: &Settings, output: &mut Output, findings: &mut Findings) {
     settings.dismiss("loaded.emqx_mod_delayed");

@@ -33,6 +33,9 @@ impl Session {
         if delivery.expires_at.is_some_and(|at| at <= now_ms) {
             return DeliveryOutcome::Expired;
         }
+        if self.withholds(&delivery.publication) {
+            return DeliveryOutcome::Withheld;
+        }
         if !self.encode(
             delivery.sending(),
             packet_id,

@@ -118,7 +118,9 @@ async fn a_viewer_of_a_topic_does_not_get_into_its_group() -> Result<()> {
 #[tokio::test]
 async fn after_a_failed_superuser_check_an_allow_counts_and_a_deny_is_a_failure() -> Result<()> {
     let service = MockService::start(by_json).await?;
-    let world = service.world("preset = 'go-auth-json'\nsuperuser_url = 'SERVICE/superuser'\n")?;
+    let world = service.world(
+        "preset = 'go-auth-json'\nsuperuser_url = 'SERVICE/superuser'\n[mqtt]\nfault_codes_for = ['*']\n",
+    )?;
     for (user, is_superuser) in [("anna", false), ("root", true)] {
         service.set(Mode::Broken("/superuser"));
         let mut client = world.client((user, "secret"), ConnectOptions::v5(user)).await?;

@@ -27,6 +27,7 @@ pub(super) async fn permissive() -> Result<Arc<MockService>> {
 fn with_local_users(service: &MockService) -> Result<World> {
     let config =
         service.config(UNCACHED) + "allow_ignored_topics = true\n[auth]\npassword_file = 'FILES/users'\n";
+    let config = config + "[mqtt]\nfault_codes_for = ['writer']\n";
     world(&[("users", MADE_BY_MOSQUITTO)], &config)
 }
 
@@ -60,14 +61,15 @@ async fn an_outage_neither_passes_nor_confirms_a_message() -> Result<()> {
         .send_subscribe(&[("#", subscription_options(1))], None)
         .await?;
     device.expect_closed().await?;
-    for qos in [1, 2] {
+    let new = ConnectOptions::v5("new").persistent();
+    for (options, qos) in [(&old, 1), (&old, 2), (&new, 1)] {
         let message = Message::new("repeated", "x").qos(qos).packet_id(7);
         service.set(DOWN);
-        let mut device = world.client(ANNA, old.clone()).await?;
+        let mut device = world.client(ANNA, options.clone()).await?;
         device.send_publish(message.clone()).await?;
         device.expect_closed().await?;
         service.set(Mode::Up);
-        let mut device = world.client(ANNA, old.clone()).await?;
+        let mut device = world.client(ANNA, options.clone()).await?;
         device.publish(message.dup()).await?;
         expect_topics(&mut reader, &["repeated"]).await?;
         ensure!(may_send(&mut writer, "end").await?);
@@ -230,8 +232,8 @@ async fn the_first_resume_after_a_pause_succeeds() -> Result<()> {
         ensure!(device.subscribe(filter, 1).await? == ReasonCode::GrantedQoS1);
     }
     service.set(Mode::Holding("slow"));
-    ensure!(device.publish(Message::new("slow", "x").qos(1)).await? == ReasonCode::UnspecifiedError);
-    device.disconnect().await?;
+    device.send_publish(Message::new("slow", "x").qos(1)).await?;
+    device.expect_closed().await?;
     let before = service.asked("kept/");
     let resumes = async || world.client(ANNA, options.clone()).await.is_ok();
     wait_for(resumes, LIMIT).await?;

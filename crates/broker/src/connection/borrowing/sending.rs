@@ -116,6 +116,10 @@ impl Borrowing {
         let Some(delivery) = delivery_of(client, membership, stored) else {
             return membership.end(&loan, LoanOutcome::Declined);
         };
+        if loan.is_repeated {
+            let control_characters = &client.node.metrics.control_characters;
+            control_characters.detect(&stored.publisher, &delivery.publication);
+        }
         let number = membership.packet_id_seed(&loan);
         let packet_id = (delivery.qos > QoS::AtMostOnce).then(|| client.session.packet_id_for_lent(number));
         let now = client.now_for(delivery.expires_at);
@@ -124,7 +128,8 @@ impl Borrowing {
             .send_lent(&delivery, packet_id, loan.is_repeated, now, &mut client.out);
         // Only a reader counts drops here. A group's partition counts expired messages itself, and
         // keeps an oversized one for other members.
-        if outcome == DeliveryOutcome::Sent || membership.reader.is_some() {
+        if matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Withheld) || membership.reader.is_some()
+        {
             let payload = delivery.publication.payload_len();
             let size = delivery.publication.size();
             delivering.note(client, outcome, &stored.topic, delivery.qos, payload, size);
@@ -137,7 +142,9 @@ impl Borrowing {
                 self.suspicion.sent(loan.failures);
                 self.in_flight.insert(packet_id, (membership.id, loan));
             }
-            (DeliveryOutcome::Sent, None) => membership.end(&loan, LoanOutcome::Finished),
+            (DeliveryOutcome::Sent, None) | (DeliveryOutcome::Withheld, _) => {
+                membership.end(&loan, LoanOutcome::Finished)
+            }
             (DeliveryOutcome::Expired, _) => membership.end(&loan, LoanOutcome::Expired),
             _ => membership.end(&loan, LoanOutcome::Declined),
         }

@@ -95,7 +95,14 @@ impl Client {
             repeats: None,
         };
         client.follow_traces(0);
+        client.reload_settings();
         client
+    }
+
+    /// Gives the session the settings that apply to open connections, too.
+    pub(super) fn reload_settings(&mut self) {
+        let withholds = self.node.refuses_control_characters();
+        self.session.withhold_control_characters(withholds);
     }
 
     /// The client id, in the cluster's view.

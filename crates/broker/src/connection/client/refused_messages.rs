@@ -6,6 +6,7 @@ use mqtt_codec::ReasonCode;
 
 use crate::limits::decision::{Decision, Fault};
 use crate::limits::refusal::Limited;
+use crate::node::CONTROL_CHARACTERS;
 use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
 
@@ -28,6 +29,7 @@ pub(crate) enum Failure {
     InvalidTimer(&'static str),
     /// A repeated message has only a topic alias of an earlier connection.
     UnknownAlias,
+    ControlCharacters(Decision),
     OversizedDelivery,
 }
 
@@ -45,6 +47,11 @@ impl Failure {
                 Kind::Protocol,
                 "a repeated message has only a topic alias of an earlier connection",
                 "Paho for Java does this: set limits.topic_alias_maximum = 0, and it loses no message",
+            ),
+            Self::ControlCharacters(_) => Cause::new(
+                Kind::Protocol,
+                CONTROL_CHARACTERS,
+                "remove it in the client; mqtt.control_characters protects subscribers from it",
             ),
             Self::QueuesFull => Cause::queues_full(),
             Self::Rejected(_) => Cause::new(
@@ -159,7 +166,9 @@ impl Client {
             }
             Failure::Fault(fault) if self.wants_fault_codes() => ("publish", Some(fault.code())),
             Failure::Fault(_) => ("publish", None),
-            Failure::Rejected(decision) => ("publish", Some(decision.code())),
+            Failure::Rejected(decision) | Failure::ControlCharacters(decision) => {
+                ("publish", Some(decision.code()))
+            }
             Failure::OversizedDelivery => ("deliver", None),
         };
         Refused {

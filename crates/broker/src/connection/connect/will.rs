@@ -82,6 +82,8 @@ async fn check(
         Sender::Client(&access.admission.principal),
         Some(&owner),
     );
+    node.check_text(client, &message)
+        .map_err(|reason| refuse(ReasonCode::TopicNameInvalid, reason))?;
     // The expiry starts when the will is published.
     message.expires_at = None;
     node.count(node.uncounted(&[&message], &owner)).await;

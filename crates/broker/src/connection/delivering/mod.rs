@@ -341,6 +341,7 @@ impl Delivering {
                 metrics.lost(Loss::TooLarge, client.id(), 1);
                 client.record_message(Failure::OversizedDelivery, topic);
             }
+            DeliveryOutcome::Withheld => metrics.lost(Loss::ControlCharacters, client.id(), 1),
             DeliveryOutcome::Expired => metrics.lost(Loss::Expired, client.id(), 1),
             DeliveryOutcome::QueueFull(dropped) => metrics.lost(Loss::QueueFull, client.id(), dropped as u64),
         }

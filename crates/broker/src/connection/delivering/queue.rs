@@ -157,6 +157,10 @@ impl Delivering {
             client.session.skip_durable(queued.sequence, DeliveryEnd::Denied);
             return;
         };
+        if client.session.has_redeliveries() {
+            let control_characters = &client.node.metrics.control_characters;
+            control_characters.detect(&queued.publication.publisher, &delivery.publication);
+        }
         let now = client.now_for(delivery.expires_at);
         let outcome = client
             .session

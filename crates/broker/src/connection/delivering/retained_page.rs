@@ -133,6 +133,8 @@ fn add(handle: &SessionHandle, part: &mut Part, stored: Publication) {
     if !handle.mailbox.receive_filter.admits(message.publication.topic()) {
         return;
     }
+    let control_characters = &handle.node.metrics.control_characters;
+    control_characters.detect(&stored.publisher, &message.publication);
     let subscription = &part.cursor.subscription;
     let qos = message.qos.min(subscription.options.qos);
     if handle.persistent && qos > QoS::AtMostOnce {

@@ -21,6 +21,7 @@ use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
 use crate::limits::decision::{Decision, Fault, NotStored, Reply, worse};
 use crate::limits::refusal::Limited;
+use crate::node::CONTROL_CHARACTERS;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::mailbox::{Event, Mailbox};
 use crate::routing::proposal::{AckTracker, Uptake};
@@ -272,6 +273,19 @@ pub(super) fn refuse(
     }
     acknowledge(client, packet_id, decision);
     Ok(())
+}
+
+/// Refuses a message that has control characters.
+#[cold]
+pub(super) fn refuse_text(client: &mut Client, publish: &HeldPublish) -> Result<(), End> {
+    let topic = publish.message.publication.topic().as_str();
+    let decision = if mqtt_codec::has_disallowed(topic) {
+        Decision::InvalidTopic
+    } else {
+        Decision::Refused
+    };
+    client.record_message(Failure::ControlCharacters(decision), topic);
+    refuse(client, publish.packet_id, decision, CONTROL_CHARACTERS)
 }
 
 /// Refuses a repeated message whose topic is not known.

@@ -38,7 +38,7 @@ use crate::routing::sender_properties::Sender;
 
 use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
-use answers::{PartialAck, acknowledge, refuse_to_store};
+use answers::{PartialAck, acknowledge, refuse_text, refuse_to_store};
 pub(super) use answers::{fail, refuse_alias};
 pub(super) use authorization::AskedPublish;
 use held::Wait;
@@ -284,6 +284,9 @@ impl Publishing {
         client
             .node
             .complete(&mut publish.message, sender, publish.owner.as_ref());
+        if client.node.check_text(client.id(), &publish.message).is_err() {
+            return refuse_text(client, &publish);
+        }
         publish.is_kept = publish.message.qos == QoS::ExactlyOnce && client.session.is_durable();
         let waits_for_room =
             !client.node.has_ample_room(&publish.message) && self.needs_room(client, &publish);

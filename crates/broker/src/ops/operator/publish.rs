@@ -489,6 +489,11 @@ impl Operator {
             let owner = new.timer.is_some().then(|| self.owner_of(&new));
             self.node.complete(&mut new, Sender::Via(&via), owner.as_ref());
         }
+        // A backup comes back whole. Subscribers are protected when the message is sent.
+        if source != Source::Restore {
+            let checked = self.node.check_text(&via, &new);
+            checked.map_err(|reason| format!("{reason} (mqtt.control_characters)"))?;
+        }
         if message.wait.is_some() {
             self.check_wait(&new)?;
         }

@@ -1,0 +1,35 @@
+//! Text that a sender should avoid, and for which a receiver may close its connection: control
+//! characters and Unicode non-characters. (1.5.4, 5.4.9)
+
+/// Whether a character is a control character or a non-character.
+pub fn is_disallowed(character: char) -> bool {
+    let code = u32::from(character);
+    character.is_control() || (0xFDD0..=0xFDEF).contains(&code) || code & 0xFFFE == 0xFFFE
+}
+
+/// Whether a text has a control character or a non-character.
+#[inline]
+pub fn has_disallowed(text: &str) -> bool {
+    // Most texts are printable ASCII. Without an early exit, that test is vectorized.
+    let is_printable = text
+        .bytes()
+        .fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
+    !is_printable && text.chars().any(is_disallowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_control_characters_and_non_characters_are_disallowed() {
+        for character in
+            "\u{1}\t\r\n\u{1F}\u{7F}\u{85}\u{9F}\u{FDD0}\u{FDEF}\u{FFFE}\u{FFFF}\u{1FFFE}\u{10FFFF}".chars()
+        {
+            assert!(has_disallowed(&format!("meters/{character}/a")), "{character:?}");
+        }
+        for character in " ~\u{A0}ü温\u{FDCF}\u{FDF0}\u{FEFF}\u{FFFD}\u{1F600}\u{10FFFD}".chars() {
+            assert!(!has_disallowed(&format!("meters/{character}/a")), "{character:?}");
+        }
+    }
+}

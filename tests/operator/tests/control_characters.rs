@@ -1,0 +1,123 @@
+//! Messages with control characters: the alarm, and `mqtt.control_characters`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use harness::{Broker, Client, ConnectOptions, Message, wait_for};
+use mqtt_codec::ReasonCode;
+use serde_json::json;
+
+use crate::support::Api;
+
+const LIMIT: Duration = Duration::from_secs(30);
+const BROKEN: &str = "meters/17\r";
+const REFUSE: &str = "[mqtt]\ncontrol_characters = 'refuse'\n";
+
+async fn connect(broker: &Broker, options: ConnectOptions) -> Result<Client> {
+    Client::connect(broker.mqtt_addr(), options).await
+}
+
+async fn expect_topic(client: &mut Client, topic: &str) -> Result<()> {
+    let received = client.receive().await?.publication;
+    ensure!(received.topic().as_str() == topic, "{:?}", received.topic());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_such_a_message_is_delivered_and_an_alarm_names_its_publisher() -> Result<()> {
+    let broker = Broker::with_config("")?;
+    let mut office = connect(&broker, ConnectOptions::v5("office")).await?;
+    office.subscribe("meters/#", 1).await?;
+    let mut meter = connect(&broker, ConnectOptions::v311("meter-17")).await?;
+    meter.publish(Message::new(BROKEN, "7").qos(1)).await?;
+    expect_topic(&mut office, BROKEN).await?;
+    let api = Api::at(broker.admin_addr());
+    let is_named = |alarm: &serde_json::Value| {
+        let alarm = alarm.to_string();
+        alarm.contains("meter-17") && alarm.contains("mqtt.control_characters")
+    };
+    let has_alarm = async || {
+        let overview = api.get("/api/v1/overview").unwrap_or_default();
+        overview["alarms"].as_array().into_iter().flatten().any(is_named)
+    };
+    wait_for(has_alarm, LIMIT).await.context("the alarm")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_entrance_refuses_such_text() -> Result<()> {
+    let broker = Broker::with_config(format!("{REFUSE}delayed_messages = true\n"))?;
+    let mut office = connect(&broker, ConnectOptions::v5("office")).await?;
+    office.subscribe("meters/#", 1).await?;
+    let mut meter = connect(&broker, ConnectOptions::v5("meter")).await?;
+    let plain = || Message::new("meters/17", "7");
+    let in_property = ReasonCode::ImplementationSpecificError;
+    for (message, code) in [
+        (Message::new(BROKEN, "7"), ReasonCode::TopicNameInvalid),
+        (
+            Message::new("$delayed/1/meters/\u{FFFF}", "7"),
+            ReasonCode::TopicNameInvalid,
+        ),
+        (plain().user_property("firmware", "1.2\n"), in_property),
+        (plain().user_property("\u{85}", "1.2"), in_property),
+        (plain().content_type("text\t"), in_property),
+        (plain().response_topic("answers/\u{7F}"), in_property),
+    ] {
+        meter.publish(message.clone()).await?;
+        for qos in [1, 2] {
+            ensure!(meter.publish(message.clone().qos(qos)).await? == code);
+        }
+    }
+    let mut old = connect(&broker, ConnectOptions::v311("old")).await?;
+    old.send_publish(Message::new(BROKEN, "7").qos(1)).await?;
+    old.expect_closed().await?;
+    let with_will = ConnectOptions::v5("will").will(Message::new(BROKEN, "gone"));
+    ensure!(Client::probe(broker.mqtt_addr(), with_will).await? == ReasonCode::TopicNameInvalid);
+    let api = Api::at(broker.admin_addr());
+    let posted = api.post("/api/v1/publish", &json!({"topic": BROKEN, "payload": "7"}));
+    ensure!(
+        format!("{posted:?}").contains("mqtt.control_characters"),
+        "{posted:?}"
+    );
+
+    // Payloads and correlation data are bytes.
+    let binary = Message::new("meters/18", "7\r\n").correlation_data(b"\x01");
+    ensure!(meter.publish(binary.qos(1)).await? == ReasonCode::Success);
+    expect_topic(&mut office, "meters/18").await?;
+    ensure!(broker.metric(DROPPED)? == 0.0);
+    Ok(())
+}
+
+const DROPPED: &str = "flotilla_messages_dropped_total{reason=\"control_characters\"}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_reload_stored_messages_are_withheld_and_later_ones_arrive() -> Result<()> {
+    let broker = Broker::start(harness::BrokerOptions::alone())?;
+    let sessions = [("queue", "meters/#", 2), ("worker", "$share/g/meters/#", 1)];
+    for (id, filter, qos) in sessions {
+        let mut client = connect(&broker, ConnectOptions::v5(id).persistent()).await?;
+        client.subscribe(filter, qos).await?;
+        client.disconnect().await?;
+    }
+    let mut meter = connect(&broker, ConnectOptions::v5("meter")).await?;
+    for topic in [BROKEN, "meters/18"] {
+        meter.publish(Message::new(topic, "7").qos(2).retain()).await?;
+    }
+    let mut viewer = connect(&broker, ConnectOptions::v311("viewer")).await?;
+
+    let folder = broker.data_dir().parent().context("a folder around the data")?;
+    std::fs::write(folder.join("flotilla.toml"), REFUSE)?;
+    let api = Api::at(broker.admin_addr());
+    api.ask("POST", "/api/v1/config/reload", None)?.good()?;
+
+    viewer.subscribe("meters/#", 1).await?;
+    expect_topic(&mut viewer, "meters/18").await?;
+    for (id, ..) in sessions {
+        let mut client = connect(&broker, ConnectOptions::v5(id).persistent()).await?;
+        expect_topic(&mut client, "meters/18").await?;
+    }
+    let are_counted = async || broker.metric(DROPPED).is_ok_and(|count| count == 3.0);
+    wait_for(are_counted, LIMIT).await.context("three drops")?;
+    let deleted = meter.publish(Message::new(BROKEN, "").qos(1).retain()).await?;
+    ensure!(!deleted.is_error(), "{deleted:?}");
+    Ok(())
+}

@@ -1,0 +1,197 @@
+//! Clients that never repeat an answered request lose nothing while a shard is lost for a while.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::{try_join, try_join_all};
+use harness::{Client, ConnectOptions, Message, Packet, subscription_options};
+use mqtt_codec::ReasonCode;
+use simulator::{Fault, Options, World, for_seeds, is_caught, run};
+use tokio::time::{Instant, sleep};
+
+use super::{Outage, PROMPT, name, names, options};
+use crate::common::START;
+
+const OUTAGE: Duration = Duration::from_secs(40);
+/// A client tries at most once in five seconds, even without a pause of its own.
+const ATTEMPTS_MAX: usize = OUTAGE.as_secs() as usize / 5 + 2;
+const CLIENTS: usize = 12;
+
+/// Runs the clients' requests through the outage. They must end soon after it.
+async fn through_outage<T>(
+    world: &World,
+    outage: &Outage,
+    requests: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    outage.begin(world).await?;
+    let ending = async {
+        sleep(OUTAGE).await;
+        for node in &outage.failing {
+            world.fault(Fault::Restart(*node));
+        }
+        world.settled(START).await?;
+        Ok(Instant::now())
+    };
+    let (result, ended) = try_join(requests, ending).await?;
+    ensure!(ended.elapsed() < PROMPT, "the retries have prolonged the fault");
+    Ok(result)
+}
+
+/// The next packet that is no message, or `None` if the connection ends.
+async fn answer(client: &mut Client) -> Option<Packet> {
+    loop {
+        match client.receive_packet().await {
+            Ok(Packet::Publish(_)) => {}
+            Err(error) if error.to_string().contains("no packet came") => {}
+            other => return other.ok(),
+        }
+    }
+}
+
+/// Repeats a message on new connections until it gets any PUBACK or PUBREC.
+async fn publish_until_answered(outage: &Outage, options: ConnectOptions, message: Message) -> Result<()> {
+    for attempt in 0..ATTEMPTS_MAX {
+        let mut gateway = outage.connect(attempt, options.clone()).await?;
+        gateway.send_publish(message.clone()).await?;
+        if answer(&mut gateway).await.is_some() {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("a gateway has tried more than {ATTEMPTS_MAX} times")
+}
+
+async fn readings_arrive(world: &World, seed: u64) -> Result<()> {
+    world.settled(START).await?;
+    let outage = Outage::plan(world, seed)?;
+    let session = ConnectOptions::v5(name("office", outage.lost)).persistent();
+    let mut office = outage.connect(0, session.clone()).await?;
+    office.subscribe("sites/#", 1).await?;
+    office.disconnect().await?;
+    let gateways = names("gateway", outage.healthy).take(CLIENTS).enumerate();
+    let readings = gateways.map(|(number, id)| {
+        let options = match number % 3 {
+            0 => ConnectOptions::v311(id),
+            _ => ConnectOptions::v5(id),
+        };
+        let reading = Message::new(&format!("sites/{number}"), "7").qos(1);
+        let reading = if number % 2 == 0 {
+            reading.retain()
+        } else {
+            reading
+        };
+        publish_until_answered(&outage, options.persistent_if(number < CLIENTS / 2), reading)
+    });
+    through_outage(world, &outage, try_join_all(readings)).await?;
+    let mut office = outage.connect(0, session).await?;
+    let mut topics = BTreeSet::new();
+    while topics.len() < CLIENTS {
+        let reading = office.receive().await.context("an answered reading is lost")?;
+        topics.insert(reading.publication.topic().to_string());
+    }
+    Ok(())
+}
+
+/// Connects until a SUBSCRIBE gets any SUBACK. Some programs subscribe only without a session.
+async fn subscribe_until_answered(
+    outage: &Outage,
+    options: ConnectOptions,
+    refusals: &AtomicUsize,
+) -> Result<Client> {
+    for attempt in 0..ATTEMPTS_MAX {
+        let mut device = outage.connect(attempt, options.clone()).await?;
+        if device.connack().session_present {
+            return Ok(device);
+        }
+        device
+            .send_subscribe(&[("fleet/#", subscription_options(1))], None)
+            .await?;
+        if let Some(Packet::SubAck(suback)) = answer(&mut device).await {
+            refusals.fetch_add(
+                usize::from(suback.reason_codes != [ReasonCode::GrantedQoS1]),
+                Relaxed,
+            );
+            return Ok(device);
+        }
+    }
+    anyhow::bail!("a device has tried more than {ATTEMPTS_MAX} times")
+}
+
+async fn devices_hear(world: &World, seed: u64) -> Result<()> {
+    world.settled(START).await?;
+    let outage = Outage::plan(world, seed)?;
+    let planner = ConnectOptions::v5(name("planner", outage.healthy));
+    let setting = Message::new(&name("fleet/", outage.lost), "setting")
+        .qos(1)
+        .retain();
+    outage.connect(0, planner.clone()).await?.publish(setting).await?;
+    let refusals = AtomicUsize::new(0);
+    let devices = names("device", outage.healthy).take(CLIENTS).enumerate();
+    let devices = devices.map(|(number, id)| {
+        let options = match number % 3 {
+            0 => ConnectOptions::v311(id),
+            _ => ConnectOptions::v5(id),
+        };
+        subscribe_until_answered(
+            &outage,
+            options.keep_alive(0).persistent_if(number % 2 == 0),
+            &refusals,
+        )
+    });
+    let mut devices = through_outage(world, &outage, try_join_all(devices)).await?;
+    ensure!(refusals.into_inner() == 0, "a device stays deaf");
+    let command = Message::new("fleet/command", "open").qos(1);
+    outage.connect(0, planner).await?.publish(command).await?;
+    for device in &mut devices {
+        let mut missing = BTreeSet::from([&b"setting"[..], b"open"]);
+        while !missing.is_empty() {
+            let message = device.receive().await.context("a device stays deaf")?;
+            missing.remove(message.publication.payload_slice());
+        }
+    }
+    Ok(())
+}
+
+fn with_fault_codes(seed: u64) -> Options {
+    Options {
+        has_fault_codes: true,
+        ..options(seed)
+    }
+}
+
+#[test]
+fn readings_outlast_a_lost_shard() {
+    for_seeds("readings_outlast_a_lost_shard", |seed| {
+        run(&options(seed), async move |world| {
+            readings_arrive(&world, seed).await
+        })
+    });
+}
+
+#[test]
+fn subscriptions_outlast_a_lost_shard() {
+    for_seeds("subscriptions_outlast_a_lost_shard", |seed| {
+        run(&options(seed), async move |world| {
+            devices_hear(&world, seed).await
+        })
+    });
+}
+
+#[test]
+fn an_error_code_that_loses_a_reading_is_caught() {
+    is_caught("an answered reading is lost", |seed| {
+        run(&with_fault_codes(seed), async move |world| {
+            readings_arrive(&world, seed).await
+        })
+    });
+}
+
+#[test]
+fn an_error_code_that_leaves_a_device_deaf_is_caught() {
+    is_caught("a device stays deaf", |seed| {
+        run(&with_fault_codes(seed), async move |world| {
+            devices_hear(&world, seed).await
+        })
+    });
+}
