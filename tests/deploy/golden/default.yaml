@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
 spec:
   podSelector:
     matchLabels:
@@ -78,9 +78,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -98,23 +98,23 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/configmap.yaml
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: flotilla-config-17197dca
+  name: flotilla-config-3aac6757
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
   annotations:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false
@@ -157,9 +157,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
 data:
   replicaCount: "3"
 ---
@@ -174,9 +174,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -200,9 +200,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -224,9 +224,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -248,9 +248,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: ws
 spec:
   type: ClusterIP
@@ -272,11 +272,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
   annotations:
-    checksum/pods: 56164ce1d23eafebd77b875000ad4fa78d4d518876ebfa0cabc1b95283ebfdc2
+    checksum/pods: 4ac25044a0783bbb3e99764c3bc544f2f413b8dba57cf51b4c06817b147da523
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -333,7 +333,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.6.0
+          image: flotilla:0.7.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -425,7 +425,7 @@ spec:
       volumes:
         - name: config
           configMap:
-            name: flotilla-config-17197dca
+            name: flotilla-config-3aac6757
         - name: cluster-tls
           secret:
             secretName: flotilla-cluster-tls
@@ -454,9 +454,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -481,9 +481,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
@@ -525,9 +525,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -546,9 +546,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
@@ -593,9 +593,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -616,9 +616,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -643,7 +643,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla-test
-  name: flotilla-test-473847f1
+  name: flotilla-test-f4d5fd2e
   namespace: mqtt
 spec:
   automountServiceAccountToken: false
@@ -653,7 +653,7 @@ spec:
     - --admin=flotilla-admin:9100
     - --mqtt=flotilla-mqtt:1883
     - --topic=flotilla-smoke-test
-    image: flotilla:0.6.0
+    image: flotilla:0.7.0
     imagePullPolicy: IfNotPresent
     name: smoke-test
     resources:
@@ -685,14 +685,14 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: flotilla-secret-f9d5fa28
+  name: flotilla-secret-6705fded
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -727,7 +727,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: secret
-          image: flotilla:0.6.0
+          image: flotilla:0.7.0
           imagePullPolicy: IfNotPresent
           args:
           - create-secret
@@ -760,14 +760,14 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: flotilla-upgrade-f1b13675
+  name: flotilla-upgrade-a0cbd259
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.6.0
+    helm.sh/chart: flotilla-0.7.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
@@ -802,7 +802,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: flotilla
-          image: flotilla:0.6.0
+          image: flotilla:0.7.0
           imagePullPolicy: IfNotPresent
           args:
           - prepare-upgrade

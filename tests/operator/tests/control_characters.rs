@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Broker, Client, ConnectOptions, Message, wait_for};
+use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, wait_for};
 use mqtt_codec::ReasonCode;
 use serde_json::json;
 
@@ -11,6 +11,7 @@ use crate::support::Api;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const BROKEN: &str = "meters/17\r";
+const DROPPED: &str = "flotilla_messages_dropped_total{reason=\"control_characters\"}";
 const REFUSE: &str = "[mqtt]\ncontrol_characters = 'refuse'\n";
 
 async fn connect(broker: &Broker, options: ConnectOptions) -> Result<Client> {
@@ -87,11 +88,12 @@ async fn every_entrance_refuses_such_text() -> Result<()> {
     Ok(())
 }
 
-const DROPPED: &str = "flotilla_messages_dropped_total{reason=\"control_characters\"}";
-
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_reload_stored_messages_are_withheld_and_later_ones_arrive() -> Result<()> {
-    let broker = Broker::start(harness::BrokerOptions::alone())?;
+    let broker = Broker::start(BrokerOptions {
+        config: Some(REFUSE.replace("refuse", "allow")),
+        ..BrokerOptions::alone()
+    })?;
     let sessions = [("queue", "meters/#", 2), ("worker", "$share/g/meters/#", 1)];
     for (id, filter, qos) in sessions {
         let mut client = connect(&broker, ConnectOptions::v5(id).persistent()).await?;

@@ -202,7 +202,7 @@ impl Node {
         let has_receipts = message.timer.is_none() && self.dispatcher.tracked.covers(message);
         let topic = message.publication.topic().as_str();
         let room = if has_receipts && !self.quotas.receipts.has_room(&self.cluster, topic) {
-            Err(NotStored::Behind(Limited::Receipts))
+            Err(NotStored::Refused(Limited::Receipts))
         } else {
             owner.map_or(Ok(()), |owner| self.may_keep_now(message, owner))
         };
