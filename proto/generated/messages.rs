@@ -1580,6 +1580,10 @@ pub struct Will {
     /// was too large.
     #[prost(message, optional, boxed, tag = "4")]
     pub author: ::core::option::Option<::prost::alloc::boxed::Box<Author>>,
+    /// The will waits at least this long, even if its session ends. It is dropped if the same user
+    /// connects meanwhile. Since protocol 9.
+    #[prost(uint32, tag = "5")]
+    pub grace_s: u32,
 }
 /// The client's attributes for access rules. They are stored because the client may be gone when its
 /// will is published.
@@ -1754,6 +1758,9 @@ pub struct Disconnect {
     /// As in `PresenceEvent`.
     #[prost(bool, tag = "9")]
     pub is_discarded: bool,
+    /// Replaces `Will.grace_s`. Since protocol 9.
+    #[prost(uint32, optional, tag = "10")]
+    pub will_grace_s: ::core::option::Option<u32>,
 }
 /// The end of a session's last connection, for operators.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3102,6 +3109,9 @@ pub struct WillFacts {
     /// It was addressed to `$delayed/`, and so sets a timer. Since protocol 8.
     #[prost(bool, tag = "7")]
     pub is_timer: bool,
+    /// Since protocol 9.
+    #[prost(uint32, tag = "8")]
+    pub grace_s: u32,
 }
 /// Asks a node to count in those of these shards of which it has a complete replica.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5527,7 +5537,8 @@ pub struct SessionRecord {
     pub expires_at_ms: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "6")]
     pub will: ::core::option::Option<Will>,
-    /// Set while the client is disconnected and `will` is still to be published.
+    /// Set while the client is disconnected and `will` is still to be published. With a
+    /// `session_expiry_s` of 0, the session has ended, and only its will is left. Since protocol 9.
     #[prost(uint64, optional, tag = "7")]
     pub will_due_ms: ::core::option::Option<u64>,
     #[prost(uint64, tag = "8")]

@@ -202,6 +202,9 @@ pub struct WillView {
     pub retain: bool,
     /// Will Delay Interval in seconds.
     pub delay_s: u32,
+    /// Seconds for which it waits for the client to return: `mqtt.will_grace`, or 0.
+    #[serde(default)]
+    pub grace_s: u32,
     /// Size of the payload.
     pub bytes: u64,
     /// Seconds until it is published. `None` while the client is connected.

@@ -70,6 +70,8 @@ fn connect() -> impl Strategy<Value = Command> {
             will("w", delay_s)
         }
     });
+    let will =
+        (will, select(vec![0, 0, 1, 10])).prop_map(|(will, grace_s)| cluster_proto::Will { grace_s, ..will });
     let will = prop::option::of(will);
     let limits = (
         select(vec![0u64, 1, 3, 100]),
@@ -390,6 +392,7 @@ fn command() -> impl Strategy<Value = Command> {
                 client, epoch, publish_will, session_expiry_s, sent_before,
                 hand_over: if publish_will { vec!["$share/g/t".into()] } else { Vec::new() },
                 reason: 3, reason_code: session_expiry_s, is_discarded: publish_will,
+                will_grace_s: sent_before.map(|number| number as u32 % 3),
             })
         ),
         4 => (owner(), prop::collection::vec(subscription(), 0..3)).prop_map(

@@ -9,6 +9,7 @@ mod connections;
 mod cost;
 mod fair_share;
 mod golden;
+mod grace;
 mod hand_over;
 mod histories;
 mod memory;

@@ -282,6 +282,9 @@ fn will_text(will: &WillView) -> String {
     if will.delay_s > 0 {
         text += &format!(", delay {}", span(Some(will.delay_s)));
     }
+    if will.grace_s > 0 {
+        text += &format!(", grace {}", span(Some(will.grace_s)));
+    }
     if will.due_in_s.is_some() {
         text += &format!(", due in {}", span(will.due_in_s));
     }

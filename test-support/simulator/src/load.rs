@@ -55,6 +55,7 @@ use twins::Twins;
 use visits::Visits;
 pub(crate) use visits::{STEP_TIMEOUT, visit_all};
 use wills::Wills;
+pub(crate) use wills::configure_wills;
 use workers::Workers;
 
 const RETAINED: [&str; 2] = ["state/0", "state/1"];
@@ -64,7 +65,7 @@ const RETAINED: [&str; 2] = ["state/0", "state/1"];
 pub struct Features {
     /// Workers that come and go share messages with QoS 1 and 2.
     pub workers: bool,
-    /// Devices with a will lose their connections.
+    /// Devices with a will lose their connections. Some wills have a grace.
     pub wills: bool,
     /// Messages wait for absent sessions until the end.
     pub backlog: bool,

@@ -28,7 +28,7 @@ use crate::Damage;
 use crate::authenticator::RulesOnly;
 use crate::clock::SimulatedClock;
 use crate::firewall::Firewall;
-use crate::load::{Warehouse, configure_commands, configure_tenants};
+use crate::load::{Warehouse, configure_commands, configure_tenants, configure_wills};
 use crate::net::SimulatedNet;
 use crate::simulation::{MachineSize, Options};
 use crate::slow_line;
@@ -328,6 +328,9 @@ impl Machine {
         config.mqtt.presence_events = self.options.features.export;
         if self.options.features.commands {
             configure_commands(&mut config.mqtt);
+        }
+        if self.options.features.wills {
+            configure_wills(&mut config.mqtt);
         }
         let queues = self.options.queues;
         config.queues.messages_max = queues.messages_max.unwrap_or(config.queues.messages_max);

@@ -33,6 +33,7 @@ mod status;
 mod stored_access;
 mod strangers;
 mod takeover;
+mod will_grace;
 mod wills;
 mod wiped;
 mod workers;

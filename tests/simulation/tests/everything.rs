@@ -387,6 +387,25 @@ fn wills_that_a_short_partition_loses_are_caught() {
 }
 
 #[test]
+fn a_will_of_a_device_that_returned_in_its_grace_is_caught() {
+    catches("about wills, first Invented", plain, &[], |options| {
+        (options.features.wills, options.faults.skips_will_grace) = (true, true)
+    });
+}
+
+#[test]
+fn wills_with_a_grace_are_published_once_through_power_failures() {
+    for_seeds(
+        "wills_with_a_grace_are_published_once_through_power_failures",
+        |seed| {
+            let mut options = plain(seed);
+            options.features.wills = true;
+            follow(&options, &[PowerLoss, Suffer(ShortCut), PowerLoss])
+        },
+    );
+}
+
+#[test]
 fn a_second_member_for_a_repeated_message_is_caught() {
     catches(
         "to workers, first Duplicated",

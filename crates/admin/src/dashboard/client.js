@@ -237,6 +237,7 @@ function willSummary(will) {
     bytes(will.bytes),
     will.retain && 'retained',
     will.delay_s > 0 && `delay ${span(will.delay_s)}`,
+    will.grace_s > 0 && `grace ${span(will.grace_s)}`,
     will.due_in_s !== null && `due in ${span(will.due_in_s)}`,
   ];
   return [mono(will.topic), h('div', {}, hint(details.filter(Boolean).join(', ')))];

@@ -419,6 +419,7 @@ fn will_view(will: WillFacts, now_ms: u64) -> WillView {
         qos: will.qos as u8,
         retain: will.retain,
         delay_s: will.delay_s,
+        grace_s: will.grace_s,
         bytes: will.payload_bytes,
         due_in_s: will.due_ms.map(|at| at.saturating_sub(now_ms) / 1000),
     }

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use cluster::Ending;
 use cluster::proto::{Disconnect, DisconnectReason, shard_command::Command};
+use cluster::{Ending, protocol};
 use metrics::Gauge;
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
@@ -28,6 +28,8 @@ pub(super) struct Attachment {
     /// Whether the will is published: always, unless the client disconnects normally.
     /// [MQTT-3.1.2-10]
     publish_will: bool,
+    /// The configured grace of the will, or 0.
+    pub(super) will_grace_s: u32,
     /// The Session Expiry Interval from the client's DISCONNECT, which replaces that of CONNECT.
     new_expiry: Option<u32>,
     /// The reason for the end of the connection, which its session remembers.
@@ -58,6 +60,7 @@ impl Attachment {
             subscriptions: Subscriptions::default(),
             session_expiry_interval,
             publish_will: true,
+            will_grace_s: 0,
             new_expiry: None,
             ending: (DisconnectReason::Unknown, None),
             _slots: slots,
@@ -95,6 +98,20 @@ impl Attachment {
         self.publish_will = false;
     }
 
+    /// The will's grace for this end of the connection. It is sent again, because the cluster may
+    /// have been upgraded since the CONNECT.
+    fn final_will_grace_s(&self) -> Option<u32> {
+        if self.will_grace_s == 0 || !self.handle.shards().uses_protocol(protocol::WILL_GRACE) {
+            return None;
+        }
+        match self.ending {
+            // The client or an operator has asked for the will.
+            (DisconnectReason::ClientDisconnect, Some(ReasonCode::DisconnectWithWillMessage))
+            | (DisconnectReason::Administrative | DisconnectReason::Banned, _) => Some(0),
+            _ => Some(self.will_grace_s),
+        }
+    }
+
     /// Resolves when the end of this connection is committed. It is proposed when the attachment is
     /// dropped.
     pub(super) fn end_committed(&mut self) -> oneshot::Receiver<()> {
@@ -118,7 +135,8 @@ impl Drop for Attachment {
             self.ending.0,
             DisconnectReason::ServerShutdown | DisconnectReason::Moved
         );
-        let (reason, reason_code) = if stays || has_presence || is_planned {
+        let will_grace_s = self.final_will_grace_s();
+        let (reason, reason_code) = if stays || has_presence || is_planned || will_grace_s.is_some() {
             self.ending
         } else {
             Default::default()
@@ -127,6 +145,7 @@ impl Drop for Attachment {
             client: handle.client().to_string(),
             epoch: handle.epoch.0,
             publish_will: self.publish_will,
+            will_grace_s,
             session_expiry_s: self.new_expiry,
             sent_before: self.sent_before,
             hand_over,

@@ -136,6 +136,7 @@ impl ShardState {
             if expired.is_some_and(|session| session.is_alive(context.now_ms)) {
                 return answer::rejected(Reason::SessionExists);
             }
+            self.cut_grace_short(id);
             self.end(context, id, EndReason::Expired, effects);
         }
         self.last_epoch += 1;

@@ -101,7 +101,9 @@ impl ShardState {
                 session.connected || session.will.is_none() == will_due_ms.is_none(),
                 || format!("{client} has a will without a deadline"),
             )?;
-            require(session.connected || session.expiry_s != 0, || {
+            let is_empty = session.subscriptions.is_empty() && session.queue.len() == 0;
+            let waits = session.is_only_will() && is_empty;
+            require(session.connected || session.expiry_s != 0 || waits, || {
                 format!("{client} is disconnected, and its session should have ended")
             })?;
         }

@@ -52,7 +52,7 @@ impl ShardState {
         if let Some(owner) = self.owner_to_wait_for(&command) {
             return answer::of(Response::Owned(owner));
         }
-        if command.existing_only && live.is_none() {
+        if command.existing_only && live.is_none() && !self.has_only_will(&command.client) {
             return answer::rejected(Reason::NoSession);
         }
         let previous = self.report_lost_owner(&command.client, effects);
@@ -114,6 +114,12 @@ impl ShardState {
         session.filter(|session| session.is_alive(now_ms))
     }
 
+    /// Whether an ended session still takes up the client's place in the quota.
+    fn has_only_will(&self, client: &str) -> bool {
+        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        session.is_some_and(StoredSession::is_only_will)
+    }
+
     /// Returns the current owner if it is on another node, and the proposer has not closed it yet.
     /// The takeover must wait, because that owner's last acknowledgements may not be committed.
     fn owner_to_wait_for(&self, command: &Connect) -> Option<Owner> {
@@ -161,8 +167,17 @@ impl ShardState {
             is_discarded: command.clean_start,
         };
         self.report_departure(context, id, departure, effects);
+        if !self
+            .sessions
+            .get(id)
+            .is_some_and(|session| is_same_user(session, command))
+        {
+            self.cut_grace_short(id);
+        }
         if let Some(reason) = self.reason_to_end(context, command, id) {
             self.end_in_parts(context, id, reason, command.release_max, effects)?;
+            // A will that is still there was in its grace, and its client is back.
+            self.discard_will(&command.client);
             return Ok(None);
         }
         if command.records_takeover {
@@ -197,12 +212,10 @@ impl ShardState {
         let client = Arc::clone(client);
         // Connecting before the delay is over cancels the will. A will without a delay is published
         // for the lost connection. [MQTT-3.1.3-9]
-        let delay_over = match session.will_due_ms.take() {
-            Some(due_ms) => due_ms <= context.now_ms,
-            None => session.will.as_ref().is_some_and(|will| will.delay_s == 0),
-        };
-        let will = self.sessions.replace_will(id, None);
-        if delay_over && let Some(will) = will {
+        let is_due = session.will_due_ms.is_some_and(|due_ms| due_ms <= context.now_ms);
+        if let Some(will) = self.take_will(id)
+            && (is_due || (will.delay_s == 0 && will.grace_s == 0))
+        {
             self.publish_will(context, &client, will.decode(), effects);
         }
         Some(id)
@@ -253,6 +266,9 @@ impl ShardState {
         }
         if !command.publish_will {
             self.sessions.replace_will(id, None);
+        }
+        if let Some(grace_s) = command.will_grace_s {
+            self.set_grace(id, grace_s);
         }
         if command.reason != 0 {
             self.note_disconnect(context, id, command.reason, command.reason_code, effects);
@@ -327,6 +343,10 @@ impl ShardState {
             self.deadlines.set(session.expires_at_ms, Due::Expiry, client);
         }
         let Some(will) = &session.will else { return };
+        if will.grace_s > 0 {
+            self.hold_will(context, id);
+            return;
+        }
         if will.delay_s > 0 {
             session.will_due_ms = Some(after(context.now_ms, will.delay_s));
             self.deadlines.set(session.will_due_ms, Due::Will, client);
@@ -352,6 +372,7 @@ impl ShardState {
         }
         let previous = self.report_lost_owner(&command.client, effects);
         self.report_departure(context, id, DisconnectReason::Administrative.into(), effects);
+        self.cut_grace_short(id);
         let reason = EndReason::Requested;
         match self.end_in_parts(context, id, reason, command.release_max, effects) {
             Ok(()) => answer::done(),
@@ -363,12 +384,7 @@ impl ShardState {
         let Some(id) = self.sessions.find(client) else {
             return answer::rejected(Reason::NoSession);
         };
-        if let Some((client, session)) = self.sessions.get_mut(id) {
-            self.deadlines
-                .cancel(session.will_due_ms.take(), Due::Will, client);
-        }
-        self.sessions.replace_will(id, None);
-        self.sessions.session_changed(id);
+        self.take_will(id);
         answer::done()
     }
 
@@ -434,6 +450,7 @@ impl ShardState {
     pub(super) fn last_owned(&self, client: &str, epoch: u64) -> Result<SessionId, Reason> {
         let id = self.sessions.find(client).ok_or(Reason::NoSession)?;
         match self.sessions.get(id) {
+            Some(session) if session.is_only_will() => Err(Reason::NoSession),
             Some(session) if session.owner.epoch == epoch => Ok(id),
             _ => Err(Reason::StaleEpoch),
         }
@@ -467,10 +484,15 @@ impl ShardState {
     }
 }
 
-/// Whether the session belongs to another user. A renewed token in the user name is the same user.
-fn is_closed_to(session: &StoredSession, command: &Connect) -> bool {
+/// Whether a CONNECT has the session's user. A renewed token in the user name is the same user.
+fn is_same_user(session: &StoredSession, command: &Connect) -> bool {
     let is_renewal = command.renewed_epoch != 0 && command.renewed_epoch == session.owner.epoch;
-    command.is_bound_to_user && !is_renewal && is_other_user(&session.user, &command.user)
+    is_renewal || *session.user == command.user
+}
+
+/// Whether the session belongs to another user.
+fn is_closed_to(session: &StoredSession, command: &Connect) -> bool {
+    command.is_bound_to_user && !is_same_user(session, command) && is_other_user(&session.user, &command.user)
 }
 
 /// Whether a session of the user `owner` is closed to `user`. Both are empty for anonymous clients,

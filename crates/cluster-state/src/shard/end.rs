@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cluster_proto::ReceiptKind;
 
 use super::deadlines::Due;
-use super::session::SessionId;
+use super::session::{SessionId, StoredSession};
 use super::{ApplyContext, DropReason, Effect, EndReason, ShardState};
 
 /// The session has ended, but only a part of it was released. The next command releases more.
@@ -43,7 +43,8 @@ impl ShardState {
         Err(Unfinished)
     }
 
-    /// Ends a session, releases all it holds, and publishes its will. [MQTT-3.1.2-8]
+    /// Ends a session, releases all it holds, and publishes its will unless that has a grace.
+    /// [MQTT-3.1.2-8]
     pub(super) fn end(
         &mut self,
         context: &ApplyContext,
@@ -51,11 +52,9 @@ impl ShardState {
         reason: EndReason,
         effects: &mut Vec<Effect>,
     ) {
+        let has_ended_before = self.sessions.get(id).is_some_and(StoredSession::is_only_will);
         self.forget_connection(id, None);
-        if let Some((client, session)) = self.sessions.get_mut(id) {
-            self.deadlines
-                .cancel(session.will_due_ms.take(), Due::Will, client);
-        }
+        let is_will_held = self.hold_will(context, id);
         self.release_subscriptions(context, id, usize::MAX, effects);
         self.hand_over(id, 0..u64::MAX, |_| true, effects);
         let Some(session) = self.sessions.get(id) else {
@@ -83,31 +82,35 @@ impl ShardState {
         }
         // Publish the will after `hand_over`. Both add to the outbox, whose order must be the same
         // on all replicas, including those that run an older version.
-        if let Some(will) = session.will {
+        if !is_will_held && let Some(will) = &session.will {
             self.publish_will(context, &client, will.decode(), effects);
         }
-        effects.push(Effect::SessionEnded {
-            client,
-            reason,
-            expiry_s: session.expiry_s,
-            is_expiry_capped: session.is_expiry_capped,
-        });
+        if !has_ended_before {
+            effects.push(Effect::SessionEnded {
+                client: Arc::clone(&client),
+                reason,
+                expiry_s: session.expiry_s,
+                is_expiry_capped: session.is_expiry_capped,
+            });
+        }
+        if is_will_held {
+            self.keep_only_will(client, session);
+        }
     }
 
     /// Marks a session as expired, so that the next command or `Tick` releases the rest.
     fn expire_now(&mut self, context: &ApplyContext, id: SessionId, effects: &mut Vec<Effect>) {
         self.forget_connection(id, None);
+        let is_will_held = self.hold_will(context, id);
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return;
         };
-        self.deadlines
-            .cancel(session.will_due_ms.take(), Due::Will, client);
         // A disconnected session must not have an expiry of 0.
         session.expiry_s = session.expiry_s.max(1);
         session.expires_at_ms = Some(context.now_ms);
         self.deadlines.set(session.expires_at_ms, Due::Expiry, client);
         let client = Arc::clone(client);
-        if let Some(will) = self.sessions.replace_will(id, None) {
+        if !is_will_held && let Some(will) = self.take_will(id) {
             self.publish_will(context, &client, will.decode(), effects);
         }
         self.sessions.session_changed(id);

@@ -24,6 +24,7 @@ mod effect;
 mod end;
 mod fair_share;
 mod footprint;
+mod grace;
 mod inbound;
 mod messages;
 mod origins;

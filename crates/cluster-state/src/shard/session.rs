@@ -136,9 +136,9 @@ pub(crate) struct Dirty {
 }
 
 impl StoredSession {
-    /// Whether the session has not expired. A connected session never expires.
+    /// Whether the session has not ended or expired. A connected session never expires.
     pub(crate) fn is_alive(&self, now_ms: u64) -> bool {
-        self.connected || self.expires_at_ms.is_none_or(|at| at > now_ms)
+        self.connected || (!self.is_only_will() && self.expires_at_ms.is_none_or(|at| at > now_ms))
     }
 
     /// Whether the queue has room for this many messages with this size in total.

@@ -81,6 +81,7 @@ impl ShardState {
         }
         let id = self.sessions.find(client).ok_or(Reason::NoSession)?;
         match self.sessions.get(id) {
+            Some(session) if session.is_only_will() => Err(Reason::NoSession),
             Some(session) if !session.connected => Ok(id),
             _ => Err(Reason::StaleEpoch),
         }

@@ -116,15 +116,13 @@ impl ShardState {
     }
 
     fn will_due(&mut self, context: &ApplyContext, id: SessionId, effects: &mut Vec<Effect>) {
-        let Some((client, session)) = self.sessions.get_mut(id) else {
+        let Some((client, _)) = self.sessions.entry(id) else {
             return;
         };
         let client = client.clone();
-        session.will_due_ms = None;
-        if let Some(will) = self.sessions.replace_will(id, None) {
+        if let Some(will) = self.take_will(id) {
             self.publish_will(context, &client, will.decode(), effects);
         }
-        self.sessions.session_changed(id);
     }
 
     /// Drops expired messages of a disconnected session. Messages that may have been sent are kept,

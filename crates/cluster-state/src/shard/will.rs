@@ -5,11 +5,14 @@ use cluster_proto::{Will, WillFacts};
 use prost::Message;
 
 use super::ShardState;
+use super::deadlines::Due;
 use super::messages::size_of;
+use super::session::SessionId;
 
 #[derive(Debug)]
 pub(crate) struct StoredWill {
     pub(crate) delay_s: u32,
+    pub(crate) grace_s: u32,
     pub(crate) message_expiry_s: u32,
     /// The size of the message for limits and totals.
     pub(crate) size: u64,
@@ -28,6 +31,7 @@ impl StoredWill {
         };
         Box::new(Self {
             delay_s: will.delay_s,
+            grace_s: will.grace_s,
             message_expiry_s: will.message_expiry_s,
             size,
             payload,
@@ -45,18 +49,36 @@ impl StoredWill {
 }
 
 impl ShardState {
+    /// Removes a will with its deadline, and the session if nothing else was left of it.
+    pub(super) fn take_will(&mut self, id: SessionId) -> Option<Box<StoredWill>> {
+        let (client, session) = self.sessions.get_mut(id)?;
+        let is_only_will = session.is_only_will();
+        self.deadlines
+            .cancel(session.will_due_ms.take(), Due::Will, client);
+        if is_only_will {
+            self.totals.sessions -= 1;
+            return self.sessions.remove(id)?.1.will;
+        }
+        self.sessions.session_changed(id);
+        self.sessions.replace_will(id, None)
+    }
+
     /// The will of a session, without its payload.
     pub fn will_facts(&self, client: &str) -> Option<WillFacts> {
         let session = self.sessions.get(self.sessions.find(client)?)?;
         let will = session.will.as_ref()?.decode();
         let publication = will.publication?;
-        // The end of the session cuts the delay short.
-        let ends_at_ms = session.expires_at_ms.unwrap_or(u64::MAX);
+        // The end of the session cuts the delay short, but not the grace.
+        let ends_at_ms = match session.expires_at_ms {
+            Some(at_ms) if will.grace_s == 0 => at_ms,
+            _ => u64::MAX,
+        };
         Some(WillFacts {
             topic: publication.topic,
             qos: publication.qos,
             retain: publication.retain,
             delay_s: will.delay_s,
+            grace_s: will.grace_s,
             payload_bytes: publication.payload.len() as u64,
             due_ms: session.will_due_ms.map(|due_ms| due_ms.min(ends_at_ms)),
             is_timer: publication.timer.is_some(),

@@ -309,8 +309,7 @@ pub(crate) fn will(payload: &str, delay_s: u32) -> Will {
     Will {
         publication: Some(message("wills", payload, 1)),
         delay_s,
-        message_expiry_s: 0,
-        author: None,
+        ..Will::default()
     }
 }
 

@@ -149,6 +149,8 @@ flags! {
     admits_all,
     /// A waiting CONNECT is proposed although its client has closed the connection.
     admits_gone_clients,
+    /// A will gets no grace.
+    skips_will_grace,
     /// The CONNECTs for all shards wait in one queue.
     one_connect_queue,
     /// The meta group's voters never change.

@@ -91,10 +91,13 @@ impl<S: Stream> PendingConnection<'_, S> {
         let persistent = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) =
             self.register(claim, &mut connect, Epoch(connected.epoch), persistent)?;
-        if asks_service {
-            Box::pin(self.ask_after_claim(&mut connect, &connected))
-                .await
-                .inspect_err(|_| attachment.suppress_will())?;
+        attachment.will_grace_s = connect.will.as_ref().map_or(0, |will| will.grace_s);
+        if asks_service && let Err(refusal) = Box::pin(self.ask_after_claim(&mut connect, &connected)).await {
+            // A will with a grace has replaced the earlier one, and must report a client that stays away.
+            if connect.will.as_ref().is_none_or(|will| will.stored.grace_s == 0) {
+                attachment.suppress_will();
+            }
+            return Err(refusal);
         }
         let CheckedConnect { client, access, .. } = &*connect;
         let mut cursors = Vec::new();
@@ -479,10 +482,26 @@ impl<S: Stream> PendingConnection<'_, S> {
         let client = &connect.client;
         let command = self.connect_command(connect, closed_epoch, refused.is_some());
         let cluster = &self.node.cluster;
-        let mut answer = cluster.sessions().connect(command).await;
+        let has_grace = !self.node.config.mqtt.will_grace_topics.is_empty();
+        let mut answer = if has_grace && renewed_token::has_token(&connect.access) {
+            // No refusal would tell that a waiting will is this client's own.
+            Box::pin(renewed_token::connect_as_renewal(
+                cluster,
+                command,
+                &connect.access,
+            ))
+            .await
+        } else {
+            cluster.sessions().connect(command).await
+        };
         if matches!(&answer, Ok(first) if renewed_token::may_be_renewal(first, &connect.access)) {
             let command = self.connect_command(connect, closed_epoch, refused.is_some());
-            answer = Box::pin(renewed_token::connect_again(cluster, command, &connect.access)).await;
+            answer = Box::pin(renewed_token::connect_as_renewal(
+                cluster,
+                command,
+                &connect.access,
+            ))
+            .await;
         }
         match answer {
             Ok(_) => turn.committed(),

@@ -56,13 +56,18 @@ pub(super) fn may_resume(owner: &str, access: &ClientAccess) -> bool {
         || Identity::vouched(access).is_some_and(|own| Identity::of(owner) == Some(own))
 }
 
-/// Whether the shard has refused a client that may only have renewed its token.
-pub(super) fn may_be_renewal(answer: &ShardResponse, access: &ClientAccess) -> bool {
-    names_other_user(answer) && Identity::vouched(access).is_some()
+/// Whether a client's user name has a token that may have been renewed.
+pub(super) fn has_token(access: &ClientAccess) -> bool {
+    Identity::vouched(access).is_some()
 }
 
-/// Repeats a refused command, as a renewal if the session has an earlier token of this client.
-pub(super) async fn connect_again(
+/// Whether the shard has refused a client that may only have renewed its token.
+pub(super) fn may_be_renewal(answer: &ShardResponse, access: &ClientAccess) -> bool {
+    names_other_user(answer) && has_token(access)
+}
+
+/// Proposes a command, as a renewal if the session has an earlier token of this client.
+pub(super) async fn connect_as_renewal(
     cluster: &Cluster,
     mut command: Connect,
     access: &ClientAccess,
@@ -74,8 +79,9 @@ pub(super) async fn connect_again(
     let is_foreign = facts
         .as_ref()
         .is_some_and(|facts| !may_resume(&facts.user, access));
-    if !is_foreign {
-        command.renewed_epoch = facts.and_then(|facts| facts.owner).map_or(0, |owner| owner.epoch);
+    // The session of an anonymous client is open to all, but is not this user's own.
+    if !is_foreign && let Some(facts) = facts.filter(|facts| !facts.user.is_empty()) {
+        command.renewed_epoch = facts.owner.map_or(0, |owner| owner.epoch);
     }
     let answer = cluster.sessions().connect(command).await?;
     if !is_foreign && names_other_user(&answer) {

@@ -4,11 +4,11 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use admission::Priority;
-use cluster::proto;
+use cluster::{fault, proto, protocol};
 use config::DeniedWill;
 use mqtt_codec::{ProtocolVersion, ReasonCode, Will};
 use mqtt_session::Handshake;
-use mqtt_topic::TopicName;
+use mqtt_topic::{TopicFilter, TopicName};
 
 use super::{Origin, PendingConnection, Refusal, SHORT_OF_MEMORY, rejection_of};
 use crate::auth::author;
@@ -27,6 +27,8 @@ pub(super) struct CheckedWill {
     pub(super) local_topic: TopicName,
     /// The topic with the tenant's prefix.
     pub(super) topic: TopicName,
+    /// The configured grace. `stored` has none while the cluster has nodes that would ignore it.
+    pub(super) grace_s: u32,
     pub(super) stored: proto::Will,
 }
 
@@ -105,7 +107,10 @@ async fn check(
             ),
         });
     }
+    let grace_s = grace_s(node, will.publication.topic());
+    let knows_grace = node.cluster.shards().uses_protocol(protocol::WILL_GRACE);
     let stored = proto::Will {
+        grace_s: if knows_grace { grace_s } else { 0 },
         publication: Some(Position::WILL.stamp(to_owned(&message, client, &owner))),
         delay_s: will.delay_interval.min(node.live().session.will_delay_max),
         message_expiry_s: message.publication.message_expiry_interval().unwrap_or(0),
@@ -115,8 +120,21 @@ async fn check(
     Ok(Some(Box::new(CheckedWill {
         local_topic,
         topic: will.publication.topic().clone(),
+        grace_s,
         stored,
     })))
+}
+
+/// The grace of a will in whole seconds. `topic` has the tenant's prefix.
+fn grace_s(node: &Node, topic: &TopicName) -> u32 {
+    fault!(node.cluster.faults(), skips_will_grace => return 0);
+    let mqtt = &node.config.mqtt;
+    let covers =
+        |text: &String| TopicFilter::parse(text.as_str().into()).is_ok_and(|filter| filter.matches(topic));
+    if !mqtt.will_grace_topics.iter().any(covers) {
+        return 0;
+    }
+    mqtt.will_grace.get().as_millis().div_ceil(1000) as u32
 }
 
 /// Applies the tenant's quota for stored bytes to a will that stays as a retained message or a
