@@ -164,6 +164,13 @@ impl Registry {
         self.part_of(client).connected.get(client).cloned()
     }
 
+    /// The number of connections on this node that have a client id, or are claiming it.
+    pub(crate) fn contenders(&self, client: &str) -> usize {
+        let clients = self.part_of(client);
+        let claims = clients.claims.get(client).map_or(0, |claims| claims.count);
+        claims + usize::from(clients.connected.contains_key(client))
+    }
+
     /// Begins a claim. Call it before the client's shard is asked, and keep it until `enter`.
     pub(crate) fn claim(&self, client: ByteString) -> Claim<'_> {
         let mut clients = self.part_of(&client);
