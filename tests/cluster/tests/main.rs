@@ -1,5 +1,6 @@
 //! Several nodes as one broker, with and without faults. One module for each subject.
 
+mod abandoned;
 mod backup;
 mod blackout;
 mod changed_settings;

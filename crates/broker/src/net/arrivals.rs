@@ -21,8 +21,8 @@ pub(crate) fn during<T>(read: impl FnOnce() -> T) -> (T, bool) {
     (result, HAS_ARRIVED.get())
 }
 
-/// Runs the final reads of a closing connection. They also return bytes that the kernel has
-/// received and the runtime has not reported yet.
+/// Runs reads that cannot be repeated later, such as those of a closing connection. They also
+/// return bytes that the kernel has received and the runtime has not reported yet.
 pub(crate) fn as_last_reads<T>(reads: impl FnOnce() -> T) -> T {
     /// Also clears the flag after a panic, which ends only one task of the thread.
     struct Reset;

@@ -6,7 +6,8 @@
 //! the shard names another owner, B kicks that one and tries again.
 //!
 //! Each owner gets a higher *epoch*, and the shard rejects the commands of earlier ones. A slow
-//! CONNECT is *overtaken* if its client has connected again meanwhile, and is then refused.
+//! CONNECT is *overtaken* if its client has connected again meanwhile, and is then refused. So is
+//! an *abandoned* one, whose stream has ended, if it would close another connection.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -21,7 +22,7 @@ use cluster::{
 use config::{ClientIds, Limits};
 use mqtt_codec::{DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, WriteQueue};
 use mqtt_session::{ResumedSession, Session};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use crate::auth::client_access::ClientAccess;
@@ -43,6 +44,9 @@ use super::{CheckedConnect, NO_SHARD, PendingConnection, Refusal, SHORT_OF_MEMOR
 /// A CONNECT that has waited this long does not close a connection that was opened meanwhile. Its
 /// client may have given up, and opened that one.
 const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
+/// Time for a connection that its client has closed to leave its session. A client that closes its
+/// side right after each CONNECT must not be refused because of its previous connection.
+const LEAVING_WAIT: Duration = Duration::from_millis(100);
 /// How long an unreachable node is notified that its connection has lost the session.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two such attempts.
@@ -80,9 +84,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;
-        if node.registry.get(&connect.client).is_some() {
-            self.check_still_open()?;
-        }
+        self.check_not_abandoned(&connect).await?;
         self.check_user(&connect)?;
         self.check_not_overtaken(&connect)?;
         let claim = node.registry.claim(connect.client.clone());
@@ -152,6 +154,20 @@ impl<S: Stream> PendingConnection<'_, S> {
         let owner = previous.facts.bound_user.as_deref().unwrap_or_default();
         if !may_resume(owner, &connect.access) {
             return Err(of_other_user(connect.handshake.version));
+        }
+        Ok(())
+    }
+
+    /// Refuses an abandoned CONNECT if another connection has its client id, or is claiming it.
+    async fn check_not_abandoned(&mut self, connect: &CheckedConnect) -> Result<(), Refusal> {
+        let is_in_use = |this: &Self| {
+            this.node.registry.contenders(&connect.client) > 0 || this.known_owner(connect).is_some()
+        };
+        if is_in_use(self) && self.has_ended() {
+            Box::pin(sleep(LEAVING_WAIT)).await;
+            if is_in_use(self) {
+                return self.check_still_open();
+            }
         }
         Ok(())
     }
@@ -386,6 +402,11 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Some(Err(why)) if !takes_over => Some(*why),
                 _ => None,
             };
+            // The shard replaces a connection of this node without asking. A CONNECT that arrives
+            // after this check is proposed later, and wins.
+            if self.node.registry.contenders(&connect.client) > 1 {
+                self.check_still_open()?;
+            }
             let claimed = self.request(connect, turn, closed_epoch, refused);
             match claimed.await? {
                 Claimed::Taken(connected) => {
@@ -397,13 +418,21 @@ impl<S: Stream> PendingConnection<'_, S> {
                     }
                     return Ok(connected);
                 }
-                Claimed::OwnedBy(_) if has_waited => {
+                Claimed::OwnedBy(_) if has_waited || self.was_overtaken_on_its_way(connect, begun) => {
                     return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
                 }
+                // Without a replica, this node learns only now of an owner that may be leaving.
+                Claimed::OwnedBy(_) if tried == 0 && self.has_ended() => Box::pin(sleep(LEAVING_WAIT)).await,
                 Claimed::OwnedBy(later) => owner = Some(later),
             }
         }
         Err(unopened(handshake.version))
+    }
+
+    /// Whether the owner that a slow shard has named came while the CONNECT was on its way. Only a
+    /// replica on this node can tell. A client that still waits takes over at its next attempt.
+    fn was_overtaken_on_its_way(&self, connect: &CheckedConnect, begun: Instant) -> bool {
+        begun.elapsed() > OVERTAKEN_AFTER && self.known_owner(connect).is_some()
     }
 
     /// Closes the client's connection on another node.
@@ -621,7 +650,7 @@ async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by:
         tokio::select! {
             biased;
             () = node.stopping.cancelled() => return,
-            () = tokio::time::sleep(NOTIFY_PAUSE) => {}
+            () = sleep(NOTIFY_PAUSE) => {}
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::{NO_SHARD, PendingConnection, Refusal};
 use crate::limits::refusal::Rejected;
-use crate::net::Stream;
+use crate::net::{Stream, arrivals};
 
 /// A client that closes its connection does not count as gone until its CONNECT is this old.
 /// Some close their side right after CONNECT, and still read the answer.
@@ -76,11 +76,17 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// Fails if the stream has ended right behind the CONNECT, even before `GONE_FROM`. The CONNECT
     /// may have waited in the kernel or a proxy, and must not close its client's next connection.
     pub(super) fn check_still_open(&mut self) -> Result<(), Refusal> {
-        fault!(self.node.cluster.faults(), admits_gone_clients => return Ok(()));
-        if self.gives_up().now_or_never() == Some(true) && self.input.is_empty() {
+        if self.has_ended() {
             return Err(GAVE_UP);
         }
         Ok(())
+    }
+
+    /// Whether the end of the stream follows the CONNECT. This asks the kernel: after a short read,
+    /// the runtime takes the socket for empty until its next event.
+    pub(super) fn has_ended(&mut self) -> bool {
+        fault!(self.node.cluster.faults(), admits_gone_clients => return false);
+        arrivals::as_last_reads(|| self.gives_up().now_or_never()) == Some(true) && self.input.is_empty()
     }
 
     /// Waits for the first thing behind the CONNECT. Returns true if it is the end of the stream or
