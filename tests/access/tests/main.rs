@@ -24,6 +24,7 @@ mod tenant_mistakes;
 mod tenants;
 mod tls;
 mod token_names;
+mod token_renewal;
 mod tokens;
 mod users;
 mod version_1;

@@ -30,6 +30,9 @@ use mqtt_topic::TopicName;
 use crate::net::Origin;
 use question::{Question, TopicAnswer};
 
+/// Authentication methods whose data is a token. The names are those of Azure Event Grid.
+pub(crate) const TOKEN_METHODS: [&str; 2] = ["OAUTH2-JWT", "CUSTOM-JWT"];
+
 /// Credentials and connection details of a client at CONNECT.
 #[derive(Clone, Debug)]
 pub struct Login {
@@ -145,6 +148,14 @@ impl AcceptedLogin {
             may_be_superuser: false,
         }
     }
+
+    /// Takes away the rights of a superuser.
+    pub(crate) fn demote(&mut self) {
+        self.may_be_superuser = false;
+        self.principal
+            .acl
+            .take_if(|acl| **acl == Permissions::unrestricted());
+    }
 }
 
 /// A refused login.
@@ -156,6 +167,17 @@ pub struct Denial {
     pub cause: Option<DenialCause>,
     /// Whether the login met a back-off after these same credentials had failed.
     pub is_own_backoff: bool,
+}
+
+impl Denial {
+    /// Whether the credentials were not checked, for a reason that will pass.
+    pub(crate) fn is_temporary(&self) -> bool {
+        match self.reason_code {
+            ReasonCode::ServerBusy | ReasonCode::ServerUnavailable => true,
+            ReasonCode::ConnectionRateExceeded => !self.is_own_backoff,
+            _ => false,
+        }
+    }
 }
 
 /// The explanation of a refused login.
@@ -174,6 +196,12 @@ pub type Judgement = Result<AcceptedLogin, Denial>;
 pub trait Authenticator: Send + Sync + 'static {
     /// Checks the credentials in a CONNECT packet, if it has any.
     fn login(&self, login: Login) -> Pin<Box<dyn Future<Output = Judgement> + Send + '_>>;
+
+    /// Checks the token of an authentication method, which `login` has as its password. Returns
+    /// `None` if the listener takes no tokens.
+    fn login_by_token(&self, _login: Login) -> Option<BoxFuture<'_, Judgement>> {
+        None
+    }
 
     /// Starts an exchange for an authentication method; `None` if the method is not supported.
     /// [MQTT-4.12.0-1]
@@ -247,7 +275,7 @@ pub trait Authenticator: Send + Sync + 'static {
 }
 
 /// An enhanced authentication, at CONNECT or later.
-pub trait Exchange: Send {
+pub trait Exchange: Send + Sync {
     /// Processes the client's data and returns the next step.
     fn step(&mut self, data: Option<Bytes>) -> Step;
 }

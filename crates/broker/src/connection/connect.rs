@@ -16,7 +16,6 @@ mod will;
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::rules::Permissions;
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 use cluster::{Deadline, LeaveState};
@@ -30,7 +29,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use crate::auth::client_access::ClientAccess;
-use crate::auth::{AcceptedLogin, Login, Secret, Step, bans};
+use crate::auth::{AcceptedLogin, Login, Secret, Step, TOKEN_METHODS, bans};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
@@ -41,6 +40,7 @@ use crate::observe::cause::{Cause, HAS_LEFT};
 use crate::observe::trace::event;
 
 use super::Connection;
+use super::recheck::Method;
 use refusal::{Refusal, rejection_of};
 
 const SHORT_OF_MEMORY: &str = "this node is short of memory";
@@ -106,7 +106,7 @@ struct CheckedConnect {
     /// new connection has to be checked against them.
     generation: u64,
     slots: Box<[ConnectionSlot]>,
-    method: Option<ByteString>,
+    method: Option<Box<Method>>,
     authentication_data: Option<Bytes>,
 }
 
@@ -160,7 +160,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     /// Reads the CONNECT, authenticates the client and checks the limits.
     async fn check_connect(&mut self, slot: Option<&HandshakeSlot>) -> Result<Box<CheckedConnect>, Refusal> {
         let mut connect = self.read_connect().await?;
-        if connect.properties.authentication_method.is_none() {
+        let method = connect.properties.authentication_method.as_deref();
+        if method.is_none_or(|method| TOKEN_METHODS.contains(&method)) {
             slot.inspect(|slot| slot.complete());
         }
         if !self.node.cluster.is_ready() {
@@ -183,11 +184,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         )?;
         if tenant.is_none() && self.node.tenants().is_on() {
             // Without a tenant, a superuser would reach the topics of all tenants.
-            admission.may_be_superuser = false;
-            admission
-                .principal
-                .acl
-                .take_if(|acl| **acl == Permissions::unrestricted());
+            admission.demote();
         }
         let access = ClientAccess::new(
             &*self.node.authenticator,
@@ -201,8 +198,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         };
         let slots = self.take_slots(&access, &client, handshake.version)?;
         Ok(Box::new(CheckedConnect {
-            method: connect.properties.authentication_method.clone(),
-
+            method: Method::of(&connect),
             handshake,
             client,
             will,
@@ -299,7 +295,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         })
     }
 
-    /// Verifies the client's credentials, by a password or by an exchange of AUTH packets.
+    /// Verifies the client's credentials, by a password, a token or an exchange of AUTH packets.
     async fn authenticate(
         &mut self,
         connect: &Connect,
@@ -307,13 +303,23 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     ) -> Result<(AcceptedLogin, Option<Bytes>), Refusal> {
         let mut login = Login::new(&self.origin, &handshake.client_id);
         let (admission, data) = match &connect.properties.authentication_method {
-            Some(method) => Box::pin(self.exchange(connect, method, login)).await?,
-            None => {
+            Some(method) if !TOKEN_METHODS.contains(&&**method) => {
+                Box::pin(self.exchange(connect, method, login)).await?
+            }
+            method => {
                 login.username = connect.username.as_ref().map(ToString::to_string);
                 login.clean_start = connect.clean_start;
-                login.password = connect.password.clone().map(Secret);
-                let node = self.node;
-                let judgement = self.unless_gone(node.authenticator.login(login)).await?;
+                let authenticator = &self.node.authenticator;
+                let judging = if method.is_some() {
+                    let token = connect.properties.authentication_data.clone();
+                    login.password = Some(Secret(token.unwrap_or_default()));
+                    let judging = authenticator.login_by_token(login);
+                    judging.ok_or_else(|| unknown_method(connect.version))?
+                } else {
+                    login.password = connect.password.clone().map(Secret);
+                    authenticator.login(login)
+                };
+                let judgement = self.unless_gone(judging).await?;
                 (
                     judgement.map_err(|denial| self.denied(denial, connect.version))?,
                     None,
@@ -426,12 +432,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     ) -> Result<(AcceptedLogin, Option<Bytes>), Refusal> {
         let refuse = |why, reason, detail| Refusal::new(why, connect.version, reason, detail);
         let Some(mut exchange) = self.node.authenticator.exchange(method, &login) else {
-            // [MQTT-4.12.0-1]
-            return Err(refuse(
-                Rejected::Credentials,
-                ReasonCode::BadAuthenticationMethod,
-                "unknown authentication method",
-            ));
+            return Err(unknown_method(connect.version));
         };
         let mut data = connect.properties.authentication_data.clone();
         loop {
@@ -541,4 +542,14 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         }
         let _ = stream.flush().await;
     }
+}
+
+/// [MQTT-4.12.0-1]
+fn unknown_method(version: ProtocolVersion) -> Refusal {
+    Refusal::new(
+        Rejected::Credentials,
+        version,
+        ReasonCode::BadAuthenticationMethod,
+        "unknown authentication method",
+    )
 }

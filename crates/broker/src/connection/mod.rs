@@ -268,6 +268,7 @@ impl<S: Stream> Connection<S> {
             Some(Answer::Prepared(publish, room)) => {
                 self.publishing.admit(&mut self.client, *publish, room)?
             }
+            Some(Answer::TokenChecked(judgement)) => self.access_handler().token_checked(*judgement)?,
             Some(Answer::CaughtUp(action)) => self.act(*action)?,
         }
         // Before the client's next packet, which may start another request.

@@ -14,6 +14,7 @@ use super::Client;
 use super::on_behalf::OnBehalf;
 use super::publishing::{AskedPublish, HeldPublish};
 use super::subscribing::Step;
+use crate::auth::Judgement;
 use crate::limits::decision::NotStored;
 
 /// Time after the CONNACK in which requests count as a part of the CONNECT.
@@ -31,6 +32,8 @@ pub(super) enum Answer {
     Prepared(Box<HeldPublish>, Result<(), NotStored>),
     /// The login service has answered about a PUBLISH.
     Decided(Box<AskedPublish>),
+    /// A renewed token was checked, or could not be.
+    TokenChecked(Box<Option<Judgement>>),
 }
 
 #[derive(Default)]

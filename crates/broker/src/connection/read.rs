@@ -242,7 +242,11 @@ impl<S: Stream> Connection<S> {
             Action::Refused(reason_code) => client.node.audit.declined(client.id(), reason_code),
             Action::Subscribe(request) => self.subscribe_with_next(request),
             Action::Unsubscribe(packet) => self.subscribe_handler().unsubscribe(packet)?,
-            Action::Authenticate(packet) => self.access_handler().authenticate(packet)?,
+            Action::Authenticate(packet) => {
+                if let Some(login) = self.access_handler().authenticate(packet)? {
+                    self.operation.check_token(&self.client.node, login);
+                }
+            }
             Action::Disconnect(packet) => return Err(self.attachment.end_for(packet)),
         }
         Ok(())

@@ -108,6 +108,10 @@ impl Authenticator for Gates {
         self.of(&login.listener).login(login)
     }
 
+    fn login_by_token(&self, login: Login) -> Option<BoxFuture<'_, Judgement>> {
+        self.of(&login.listener).login_by_token(login)
+    }
+
     fn exchange(&self, method: &str, login: &Login) -> Option<Box<dyn Exchange>> {
         self.of(&login.listener).exchange(method, login)
     }

@@ -54,8 +54,8 @@ impl Decision {
 }
 
 impl GateState {
-    pub(super) async fn login(&self, login: Login) -> Judgement {
-        let mut result = self.authenticate(&login).await;
+    pub(super) async fn login(&self, login: Login, order: &[AuthMethod]) -> Judgement {
+        let mut result = self.authenticate(&login, order).await;
         if let Ok(accepted) = &result
             && let Err(refusal) = self.check_client_id(accepted)
         {
@@ -69,7 +69,7 @@ impl GateState {
         })
     }
 
-    async fn authenticate(&self, login: &Login) -> Result<AcceptedLogin, Refusal> {
+    async fn authenticate(&self, login: &Login, order: &[AuthMethod]) -> Result<AcceptedLogin, Refusal> {
         let has_credentials = login.username.is_some() || login.password.is_some();
         let mut attempt = Attempt::new(&self.login_queue, self.keys(login));
         if has_credentials && self.knows_users() {
@@ -80,7 +80,7 @@ impl GateState {
         let mut was_checked = false;
         let mut is_denied = false;
         let mut cause = None;
-        for method in &self.auth.order {
+        for method in order {
             let started = Instant::now();
             let decision = match method {
                 AuthMethod::Certificate => Ok(self.by_certificate(login)),

@@ -284,7 +284,20 @@ impl Gate {
 
 impl Authenticator for Gate {
     fn login(&self, login: Login) -> Pin<Box<dyn Future<Output = Judgement> + Send + '_>> {
-        Box::pin(self.inner.login(login))
+        Box::pin(self.inner.login(login, &self.inner.auth.order))
+    }
+
+    fn login_by_token(&self, mut login: Login) -> Option<BoxFuture<'_, Judgement>> {
+        let auth = &self.inner.auth;
+        let mut order = auth.order.clone();
+        order.retain(|method| *method != AuthMethod::Password);
+        let takes_tokens = (order.contains(&AuthMethod::Jwt) && auth.has_tokens())
+            || (order.contains(&AuthMethod::Http) && auth.http.url.is_some());
+        if !takes_tokens {
+            return None;
+        }
+        login.permits_anonymous = false;
+        Some(Box::pin(async move { self.inner.login(login, &order).await }))
     }
 
     fn exchange(&self, method: &str, login: &Login) -> Option<Box<dyn Exchange>> {

@@ -106,7 +106,7 @@ impl Client {
     }
 
     /// Logs why the server ends a connection.
-    fn audit(&self, event: &'static str) {
+    pub(crate) fn audit(&self, event: &'static str) {
         self.audit_with(event, None, 0);
     }
 

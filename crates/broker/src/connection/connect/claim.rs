@@ -319,7 +319,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     ) -> Result<Box<Connection<S>>, Refusal> {
         let handshake = &connect.handshake;
         let mut connack = handshake.accept(connected.session_present, &self.live.session);
-        connack.properties.authentication_method = connect.method.clone();
+        connack.properties.authentication_method = connect.method.as_ref().map(|method| method.name.clone());
         connack.properties.authentication_data = connect.authentication_data;
         let mut out = WriteQueue::new();
         if !handshake.write_connack(connack, &mut out) {

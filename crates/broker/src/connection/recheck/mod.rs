@@ -7,7 +7,6 @@
 mod reauthentication;
 
 use access::rules::Permissions;
-use bytestring::ByteString;
 use config::DeniedWill;
 use mqtt_topic::TopicName;
 
@@ -16,7 +15,7 @@ use crate::auth::client_access::{ClientAccess, Denied};
 use crate::auth::{AdmittedBy, author, bans};
 use crate::node::Node;
 use crate::routing::mailbox::Close;
-use reauthentication::Method;
+pub(super) use reauthentication::Method;
 
 /// The parts of a CONNECT that later checks of the client need.
 pub(super) struct AccessState {
@@ -28,11 +27,11 @@ pub(super) struct AccessState {
 }
 
 impl AccessState {
-    pub(super) fn new(will_topic: Option<TopicName>, method: Option<ByteString>) -> Self {
+    pub(super) fn new(will_topic: Option<TopicName>, method: Option<Box<Method>>) -> Self {
         Self {
             generation: 0,
             will_topic: will_topic.map(Box::new),
-            method: method.map(|name| Box::new(Method { name, exchange: None })),
+            method,
         }
     }
 
