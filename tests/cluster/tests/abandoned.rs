@@ -48,6 +48,10 @@ async fn open(cluster: &Cluster, listener: Listener) -> Result<Box<dyn Transport
 /// Sends a CONNECT and the end of its stream, which node 0 finds together. Returns whether it gets
 /// a CONNACK.
 async fn is_answered(cluster: &Cluster, listener: Listener, client: &str) -> Result<bool> {
+    if matches!(listener, Listener::Tcp) {
+        // The whole attempt waits in the listener's queue.
+        cluster.pause(0)?;
+    }
     let mut stream = open(cluster, listener).await?;
     let mut connect = ConnectOptions::v311(client).encode();
     if matches!(listener, Listener::WebSocket) {

@@ -221,7 +221,7 @@ impl<S: Stream> Connection<S> {
                 self.poll_input(cx)
             };
             self.settle();
-            progress |= read?;
+            progress |= read.inspect_err(|end| self.answer_half_closed(end, cx))?;
             progress |= self.adapt_window();
             progress |= self.poll_ping(cx)?;
             if self.client.is_fenced() {
@@ -240,6 +240,16 @@ impl<S: Stream> Connection<S> {
                 cx.waker().wake_by_ref();
                 return Ok(());
             }
+        }
+    }
+
+    /// Writes the CONNACK of a client that has closed its side right after CONNECT. It may still read.
+    #[cold]
+    fn answer_half_closed(&mut self, end: &End, cx: &mut Context<'_>) {
+        let owes_connack = matches!(end, End::Lost) && !self.socket.has_written;
+        if owes_connack && !self.client.is_fenced() && !self.operation.holds_connack() {
+            // The connection ends either way.
+            let _ = self.socket.poll_write(&mut self.client, cx);
         }
     }
 

@@ -49,6 +49,8 @@ pub(super) struct Socket<S> {
     /// there.
     has_failed_read: bool,
     has_failed_write: bool,
+    /// Whether any byte was written. The first ones are the CONNACK.
+    pub(super) has_written: bool,
 }
 
 impl<S: Stream> Socket<S> {
@@ -63,6 +65,7 @@ impl<S: Stream> Socket<S> {
             pace: Pace::new(),
             has_failed_read: false,
             has_failed_write: false,
+            has_written: false,
         }
     }
 

@@ -38,6 +38,7 @@ impl<S: Stream> Socket<S> {
         client.trace_written();
         client.tally.sent.bytes += written as u64;
         self.sent_bytes.add(written);
+        self.has_written |= written > 0;
         client.line_room = match sent {
             Poll::Pending => 0,
             Poll::Ready(Ok(())) => self.pace.portion(),
