@@ -28,8 +28,8 @@ pub(super) struct Attachment {
     /// Whether the will is published: always, unless the client disconnects normally.
     /// [MQTT-3.1.2-10]
     publish_will: bool,
-    /// The configured grace of the will, or 0.
-    pub(super) will_grace_s: u32,
+    /// Whether the will is on one of `mqtt.will_grace_topics`.
+    pub(super) has_will_grace: bool,
     /// The Session Expiry Interval from the client's DISCONNECT, which replaces that of CONNECT.
     new_expiry: Option<u32>,
     /// The reason for the end of the connection, which its session remembers.
@@ -60,7 +60,7 @@ impl Attachment {
             subscriptions: Subscriptions::default(),
             session_expiry_interval,
             publish_will: true,
-            will_grace_s: 0,
+            has_will_grace: false,
             new_expiry: None,
             ending: (DisconnectReason::Unknown, None),
             _slots: slots,
@@ -101,14 +101,14 @@ impl Attachment {
     /// The will's grace for this end of the connection. It is sent again, because the cluster may
     /// have been upgraded since the CONNECT.
     fn final_will_grace_s(&self) -> Option<u32> {
-        if self.will_grace_s == 0 || !self.handle.shards().uses_protocol(protocol::WILL_GRACE) {
+        if !self.has_will_grace || !self.handle.shards().uses_protocol(protocol::WILL_GRACE) {
             return None;
         }
         match self.ending {
             // The client or an operator has asked for the will.
             (DisconnectReason::ClientDisconnect, Some(ReasonCode::DisconnectWithWillMessage))
             | (DisconnectReason::Administrative | DisconnectReason::Banned, _) => Some(0),
-            _ => Some(self.will_grace_s),
+            _ => Some(will_grace_s(&self.handle.node.config.mqtt)),
         }
     }
 
@@ -119,6 +119,11 @@ impl Attachment {
         self.committed = Some(committed);
         receiver
     }
+}
+
+/// `mqtt.will_grace`, rounded up to whole seconds.
+pub(super) fn will_grace_s(mqtt: &config::Mqtt) -> u32 {
+    mqtt.will_grace.get().as_millis().div_ceil(1000) as u32
 }
 
 impl Drop for Attachment {

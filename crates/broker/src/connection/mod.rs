@@ -243,7 +243,7 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    /// Writes the CONNACK of a client that has closed its side right after CONNECT. It may still read.
+    /// Writes the CONNACK of a client that has closed its side right after CONNECT.
     #[cold]
     fn answer_half_closed(&mut self, end: &End, cx: &mut Context<'_>) {
         let owes_connack = matches!(end, End::Lost) && !self.socket.has_written;

@@ -93,9 +93,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         let persistent = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) =
             self.register(claim, &mut connect, Epoch(connected.epoch), persistent)?;
-        attachment.will_grace_s = connect.will.as_ref().map_or(0, |will| will.grace_s);
+        attachment.has_will_grace = connect.will.as_ref().is_some_and(|will| will.has_grace);
         if asks_service && let Err(refusal) = Box::pin(self.ask_after_claim(&mut connect, &connected)).await {
-            // A will with a grace has replaced the earlier one, and must report a client that stays away.
+            // A will with a grace has replaced the earlier one, so it has to stay.
             if connect.will.as_ref().is_none_or(|will| will.stored.grace_s == 0) {
                 attachment.suppress_will();
             }
@@ -421,7 +421,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Claimed::OwnedBy(_) if has_waited || self.was_overtaken_on_its_way(connect, begun) => {
                     return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
                 }
-                // Without a replica, this node learns only now of an owner that may be leaving.
+                // The owner may be leaving. A node that has no replica learns of it only now.
                 Claimed::OwnedBy(_) if tried == 0 && self.has_ended() => Box::pin(sleep(LEAVING_WAIT)).await,
                 Claimed::OwnedBy(later) => owner = Some(later),
             }

@@ -14,6 +14,7 @@ use super::{Origin, PendingConnection, Refusal, SHORT_OF_MEMORY, rejection_of};
 use crate::auth::author;
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::connection::asking;
+use crate::connection::attachment::will_grace_s;
 use crate::limits::refusal::{Limited, Rejected, SHORT_OF_DISK};
 use crate::net::Stream;
 use crate::node::{Node, SMALL_WILL_BYTES, size_of_state};
@@ -27,8 +28,8 @@ pub(super) struct CheckedWill {
     pub(super) local_topic: TopicName,
     /// The topic with the tenant's prefix.
     pub(super) topic: TopicName,
-    /// The configured grace. `stored` has none while the cluster has nodes that would ignore it.
-    pub(super) grace_s: u32,
+    /// Whether its topic has a grace. `stored` has none while some nodes would ignore it.
+    pub(super) has_grace: bool,
     pub(super) stored: proto::Will,
 }
 
@@ -107,10 +108,14 @@ async fn check(
             ),
         });
     }
-    let grace_s = grace_s(node, will.publication.topic());
+    let has_grace = has_grace(node, will.publication.topic());
     let knows_grace = node.cluster.shards().uses_protocol(protocol::WILL_GRACE);
     let stored = proto::Will {
-        grace_s: if knows_grace { grace_s } else { 0 },
+        grace_s: if has_grace && knows_grace {
+            will_grace_s(&node.config.mqtt)
+        } else {
+            0
+        },
         publication: Some(Position::WILL.stamp(to_owned(&message, client, &owner))),
         delay_s: will.delay_interval.min(node.live().session.will_delay_max),
         message_expiry_s: message.publication.message_expiry_interval().unwrap_or(0),
@@ -120,21 +125,17 @@ async fn check(
     Ok(Some(Box::new(CheckedWill {
         local_topic,
         topic: will.publication.topic().clone(),
-        grace_s,
+        has_grace,
         stored,
     })))
 }
 
-/// The grace of a will in whole seconds. `topic` has the tenant's prefix.
-fn grace_s(node: &Node, topic: &TopicName) -> u32 {
-    fault!(node.cluster.faults(), skips_will_grace => return 0);
-    let mqtt = &node.config.mqtt;
+/// Whether a will gets `mqtt.will_grace`. `topic` has the tenant's prefix.
+fn has_grace(node: &Node, topic: &TopicName) -> bool {
+    fault!(node.cluster.faults(), skips_will_grace => return false);
     let covers =
         |text: &String| TopicFilter::parse(text.as_str().into()).is_ok_and(|filter| filter.matches(topic));
-    if !mqtt.will_grace_topics.iter().any(covers) {
-        return 0;
-    }
-    mqtt.will_grace.get().as_millis().div_ceil(1000) as u32
+    node.config.mqtt.will_grace_topics.iter().any(covers)
 }
 
 /// Applies the tenant's quota for stored bytes to a will that stays as a retained message or a

@@ -128,7 +128,7 @@ impl AccessHandler<'_> {
             return Err(End::Revoked);
         }
         if self.client.access.tenant.is_none() && tenants.is_on() {
-            // Without a tenant, a superuser would reach the topics of all tenants.
+            // A superuser without a tenant would reach the topics of all tenants.
             admission.demote();
         }
         self.client.access.admission = admission;
