@@ -7,7 +7,7 @@ use mqtt_codec::{Auth, Packet, ReasonCode};
 use crate::common::*;
 use crate::tokens::{SECRET, signed, token};
 
-const METHOD: &str = "OAUTH2-JWT";
+pub(crate) const METHOD: &str = "OAUTH2-JWT";
 const ANNA_CLAIMS: &str = r#""sub":"anna","site":7"#;
 const CONFIG: &str = "\
 [auth]
@@ -27,7 +27,7 @@ fn tokens() -> Result<World> {
     )
 }
 
-fn with_token(client_id: &str, method: &str, token: &str) -> ConnectOptions {
+pub(crate) fn with_token(client_id: &str, method: &str, token: &str) -> ConnectOptions {
     let options = ConnectOptions::v5(client_id).authentication_method(method);
     options.authentication_data(token.as_bytes())
 }
@@ -48,7 +48,7 @@ async fn send_token(client: &mut Client, token: String) -> Result<()> {
     client.send(&Packet::Auth(auth)).await
 }
 
-async fn renew(client: &mut Client, token: String) -> Result<()> {
+pub(crate) async fn renew(client: &mut Client, token: String) -> Result<()> {
     send_token(client, token).await?;
     match client.receive_packet().await? {
         Packet::Auth(auth) if auth.reason_code == ReasonCode::Success => {
