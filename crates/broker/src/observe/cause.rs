@@ -18,7 +18,7 @@ pub(crate) const CHECK_CLUSTER: &str =
 pub(crate) const CHECK_RULES: &str = "correct the client's topic, or allow it in the access rules";
 pub(crate) const HAS_LEFT: &str = "this node has left the cluster";
 pub(crate) const LOGIN_REQUIRED: &str = "anonymous access has ended: log in with a user name and password";
-pub(crate) const UNDECIDED: &str = "the login service has not decided on a topic";
+pub(crate) const UNDECIDED: &str = "the login service has not decided";
 const CHECK_CREDENTIALS: &str = "check the client's user name and its password, token or certificate";
 const FREE_MEMORY: &str = "give the nodes more memory (overload.memory_max), add nodes, or delete stored data; `flotilla ctl \
     overview` shows what takes it";

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::auth::{AcceptedLogin, Exchange, Judgement, Login, Secret, Step, TOKEN_METHODS};
 use crate::connection::operation::{Answer, Operation};
+use crate::limits::decision::Fault;
 use crate::limits::tenants::Tenant;
 use crate::node::Node;
 
@@ -89,12 +90,7 @@ impl AccessHandler<'_> {
             Some(Ok(admission)) => self.readmit(admission)?,
             // DISCONNECT has no reason code for wrong credentials.
             Some(Err(_)) => return Err(refusal(ReasonCode::NotAuthorized, FAILED)),
-            None => {
-                return Err(refusal(
-                    ReasonCode::ServerBusy,
-                    "the new token cannot be checked now",
-                ));
-            }
+            None => return Err(End::Fault(Fault::Undecided)),
         }
         self.client.audit("token renewed");
         self.answer(ReasonCode::Success, None)
