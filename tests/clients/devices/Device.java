@@ -2,26 +2,68 @@ import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 
 /**
- * Devices that use a Java library. The first argument is "paho" or "hivemq".
+ * Devices that use a Java library. The first argument is "paho", "paho-blocking" or "hivemq".
  * ../tests/support/fleet/devices.rs describes the other arguments and the output.
  */
-final class Device {
-    public static void main(String[] arguments) throws Exception {
-        int port = Integer.parseInt(arguments[1]);
-        String kind = arguments[0] + " " + arguments[2];
-        for (String clientId : Arrays.copyOfRange(arguments, 3, arguments.length)) {
-            switch (kind) {
-                case "paho 3.1.1" -> PahoMqtt3.start(port, clientId);
-                case "paho 5" -> PahoMqtt5.start(port, clientId);
-                case "hivemq 3.1.1" -> HiveMq.startMqtt3(port, clientId);
-                case "hivemq 5" -> HiveMq.startMqtt5(port, clientId);
-                default -> throw new IllegalArgumentException("unknown library or version: " + kind);
-            }
-        }
-        Thread.currentThread().join();
+record Device(int port, int intervalMs, String group, String clientId) {
+    /** A library's call that publishes with QoS 1, and does not wait for the PUBACK. */
+    interface Publisher {
+        void publish(String topic, byte[] payload) throws Exception;
     }
 
-    static void report(String clientId, byte[] payload) {
-        System.out.println(clientId + " received " + new String(payload, StandardCharsets.UTF_8));
+    public static void main(String[] arguments) {
+        int port = Integer.parseInt(arguments[1]);
+        int intervalMs = Integer.parseInt(arguments[3]);
+        String kind = arguments[0] + " " + arguments[2];
+        for (String clientId : Arrays.copyOfRange(arguments, 5, arguments.length)) {
+            Device device = new Device(port, intervalMs, arguments[4], clientId);
+            new Thread(() -> device.run(kind)).start();
+        }
+    }
+
+    private void run(String kind) {
+        try {
+            Publisher publisher = connect(kind);
+            for (int number = 1; ; number++) {
+                publish(publisher, number);
+                Thread.sleep(intervalMs);
+            }
+        } catch (Exception error) {
+            print("ended: " + error);
+        }
+    }
+
+    private Publisher connect(String kind) throws Exception {
+        return switch (kind) {
+            case "paho 3.1.1" -> PahoMqtt3.connect(this, false);
+            case "paho 5" -> PahoMqtt5.connect(this, false);
+            case "paho-blocking 3.1.1" -> PahoMqtt3.connect(this, true);
+            case "paho-blocking 5" -> PahoMqtt5.connect(this, true);
+            case "hivemq 3.1.1" -> HiveMq.connectMqtt3(this);
+            case "hivemq 5" -> HiveMq.connectMqtt5(this);
+            default -> throw new IllegalArgumentException("unknown library or version: " + kind);
+        };
+    }
+
+    private void publish(Publisher publisher, int number) {
+        byte[] payload = (clientId + " " + number).getBytes(StandardCharsets.UTF_8);
+        try {
+            publisher.publish(group + "/" + clientId, payload);
+            print("accepted " + number);
+        } catch (Exception error) {
+            print("rejected " + number + " " + error);
+        }
+    }
+
+    String filter() {
+        return group + "/+";
+    }
+
+    void report(byte[] payload) {
+        print("received " + new String(payload, StandardCharsets.UTF_8));
+    }
+
+    void print(String event) {
+        System.out.println(clientId + " " + event);
     }
 }

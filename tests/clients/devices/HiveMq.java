@@ -4,37 +4,41 @@ import com.hivemq.client.mqtt.datatypes.MqttQos;
 import com.hivemq.client.mqtt.mqtt3.Mqtt3AsyncClient;
 import com.hivemq.client.mqtt.mqtt5.Mqtt5AsyncClient;
 
-/** Devices that use HiveMQ's client. */
+/**
+ * Devices that use HiveMQ's client. It repeats an unanswered SUBSCRIBE by itself. A publish that it
+ * rejects has failed at once, which `getNow` turns into an exception.
+ */
 final class HiveMq {
-    static void startMqtt3(int port, String clientId) {
-        Mqtt3AsyncClient client = builder(port, clientId).useMqttVersion3().buildAsync();
+    private static final MqttQos QOS = MqttQos.AT_LEAST_ONCE;
+
+    static Device.Publisher connectMqtt3(Device device) {
+        Mqtt3AsyncClient client = builder(device).useMqttVersion3().buildAsync();
+        client.subscribeWith()
+                .topicFilter(device.filter())
+                .qos(QOS)
+                .callback(message -> device.report(message.getPayloadAsBytes()))
+                .send();
         client.connectWith().cleanSession(false).send().join();
-        client.subscribeWith()
-                .topicFilter("fleet")
-                .qos(MqttQos.AT_LEAST_ONCE)
-                .callback(message -> Device.report(clientId, message.getPayloadAsBytes()))
-                .send()
-                .join();
+        return (topic, payload) -> client.publishWith().topic(topic).qos(QOS).payload(payload).send().getNow(null);
     }
 
-    static void startMqtt5(int port, String clientId) {
-        Mqtt5AsyncClient client = builder(port, clientId).useMqttVersion5().buildAsync();
+    static Device.Publisher connectMqtt5(Device device) {
+        Mqtt5AsyncClient client = builder(device).useMqttVersion5().buildAsync();
+        client.subscribeWith()
+                .topicFilter(device.filter())
+                .qos(QOS)
+                .callback(message -> device.report(message.getPayloadAsBytes()))
+                .send();
         client.connectWith().cleanStart(false).sessionExpiryInterval(3600).send().join();
-        client.subscribeWith()
-                .topicFilter("fleet")
-                .qos(MqttQos.AT_LEAST_ONCE)
-                .callback(message -> Device.report(clientId, message.getPayloadAsBytes()))
-                .send()
-                .join();
+        return (topic, payload) -> client.publishWith().topic(topic).qos(QOS).payload(payload).send().getNow(null);
     }
 
-    private static MqttClientBuilder builder(int port, String clientId) {
+    private static MqttClientBuilder builder(Device device) {
         return MqttClient.builder()
-                .identifier(clientId)
+                .identifier(device.clientId())
                 .serverHost("127.0.0.1")
-                .serverPort(port)
+                .serverPort(device.port())
                 .automaticReconnectWithDefaultConfig()
-                .addDisconnectedListener(
-                        context -> System.out.println(clientId + " disconnected: " + context.getCause()));
+                .addDisconnectedListener(context -> device.print("disconnected: " + context.getCause()));
     }
 }

@@ -1,4 +1,4 @@
-//! Routine work on a cluster behind HAProxy strands no device, whichever library it uses.
+//! Routine work and passing faults strand no device and lose no message, whichever library it uses.
 
 use anyhow::Result;
 
@@ -20,25 +20,51 @@ const DEFAULTS: &str = "# load_balancer_wait has its default.\n";
 )]
 async fn javascript_c_and_python_devices_return_with_all_messages() -> Result<()> {
     let libraries = [Library::MqttJs, Library::Mosquitto, Library::PahoPython];
-    let mut fleet = Fleet::start(&libraries, DEFAULTS).await?;
+    let mut fleet = Fleet::start(&libraries, 3, DEFAULTS).await?;
     fleet.restart_drain_and_kill().await
 }
 
 /// The part `libraries` of the full suite.
 mod libraries {
-    use anyhow::{bail, ensure};
+    use anyhow::{Context, bail, ensure};
+    use harness::{Broker, Client, ConnectOptions, Daemon, Message};
 
     use super::*;
+    use crate::support::Version;
+
+    const ALL: [Library; 6] = [
+        Library::MqttJs,
+        Library::Mosquitto,
+        Library::PahoPython,
+        Library::PahoJava,
+        Library::PahoGo,
+        Library::HiveMq,
+    ];
+
+    /// The libraries that close their connection at a control character in a topic.
+    const STRICT: [Library; 2] = [Library::Mosquitto, Library::PahoJava];
+
+    /// Makes passing faults give error codes.
+    const FAULT_CODES: &str = "[mqtt]\nfault_codes_for = ['*']\n";
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     #[cfg_attr(
-        any(missing = "haproxy", missing = "java-clients", missing = "paho-go"),
-        ignore = "needs haproxy, java-clients and paho-go"
+        any(
+            missing = "haproxy",
+            missing = "mqttjs",
+            missing = "mosquitto_pub",
+            missing = "mosquitto-recent",
+            missing = "paho",
+            missing = "java-clients",
+            missing = "paho-go"
+        ),
+        ignore = "needs haproxy, mqttjs, mosquitto_pub, mosquitto-recent, paho, java-clients and paho-go"
     )]
-    async fn java_and_go_devices_return_with_all_messages() -> Result<()> {
-        let libraries = [Library::PahoJava, Library::HiveMq, Library::PahoGo];
-        let mut fleet = Fleet::start(&libraries, DEFAULTS).await?;
-        fleet.restart_drain_and_kill().await
+    async fn a_rolling_restart_a_drain_and_a_kill_lose_no_message() -> Result<()> {
+        Fleet::start(&ALL, 3, DEFAULTS)
+            .await?
+            .restart_drain_and_kill()
+            .await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -50,18 +76,149 @@ mod libraries {
         let broken = "[mqtt]\nrefuse_with_connack = true\n[drain]\nload_balancer_wait = '0s'\n";
         // On a slow machine, the health checks may win every race of one run against the devices.
         for _ in 0..3 {
-            let mut fleet = Fleet::start(&[Library::MqttJs], broken).await?;
-            if let Err(error) = fleet.restart_drain_and_kill().await {
-                let report = error.to_string();
-                println!("{report}");
-                ensure!(
-                    report.starts_with("devices lack messages") && report.contains("Connection refused: "),
-                    "the run failed for another reason: {error:#}"
-                );
-                return Ok(());
+            let mut fleet = Fleet::start(&[Library::MqttJs], 3, broken).await?;
+            let result = fleet.restart_drain_and_kill().await;
+            if result.is_err() {
+                return expect_caught(result, "Connection refused: ");
             }
         }
         bail!("no device was stranded")
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[cfg_attr(
+        any(
+            missing = "haproxy",
+            missing = "mqttjs",
+            missing = "mosquitto_pub",
+            missing = "mosquitto-recent",
+            missing = "paho",
+            missing = "java-clients",
+            missing = "paho-go"
+        ),
+        ignore = "needs haproxy, mqttjs, mosquitto_pub, mosquitto-recent, paho, java-clients and paho-go"
+    )]
+    async fn stalled_disks_lose_no_message() -> Result<()> {
+        Fleet::start(&ALL, 3, DEFAULTS).await?.stall_disks().await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[cfg_attr(
+        any(
+            missing = "haproxy",
+            missing = "mqttjs",
+            missing = "mosquitto_pub",
+            missing = "mosquitto-recent",
+            missing = "paho",
+            missing = "java-clients",
+            missing = "paho-go"
+        ),
+        ignore = "needs haproxy, mqttjs, mosquitto_pub, mosquitto-recent, paho, java-clients and paho-go"
+    )]
+    async fn two_of_five_nodes_away_lose_no_message_and_leave_no_device_deaf() -> Result<()> {
+        Fleet::start(&ALL, 5, DEFAULTS).await?.lose_two_nodes().await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[cfg_attr(
+        any(missing = "haproxy", missing = "java-clients"),
+        ignore = "needs haproxy and java-clients"
+    )]
+    async fn paho_for_java_loses_nothing_without_topic_aliases() -> Result<()> {
+        let config = format!("{DEFAULTS}[limits]\ntopic_alias_maximum = 0\n");
+        let mut fleet = Fleet::start(&[Library::PahoJava], 5, &config).await?;
+        fleet.stall_disks().await?;
+        fleet.lose_two_nodes().await?;
+        fleet.restart_drain_and_kill().await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[cfg_attr(missing = "java-clients", ignore = "needs java-clients")]
+    async fn paho_for_java_gets_its_queue_while_it_awaits_a_suback_in_connect_complete() -> Result<()> {
+        let broker = Broker::with_config("")?;
+        let address = broker.mqtt_addr();
+        let files = tempfile::tempdir()?;
+        let library = Library::PahoJavaBlocking;
+        library.build(files.path())?;
+        for version in Version::ALL {
+            let name = format!("back-end-{}", version.name());
+            let mut session = Client::connect(address, ConnectOptions::v5(&name).persistent()).await?;
+            session.subscribe(&format!("{name}/+"), 1).await?;
+            session.disconnect().await?;
+            let order = |number| Message::new(&format!("{name}/shop"), format!("order {number}")).qos(1);
+            let mut shop = Client::connect(address, ConnectOptions::v5("shop")).await?;
+            shop.publish_pipelined((1..=60).map(order)).await?;
+
+            let mut command = library.command(files.path(), address.port(), version, &name);
+            let back_end = Daemon::start(command.arg(&name), &files.path().join("back-end.log"))?;
+            for number in 1..=60 {
+                back_end.logged(&format!(" received order {number}\n"), 1).await?;
+            }
+        }
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[cfg_attr(
+        any(
+            missing = "haproxy",
+            missing = "mosquitto_pub",
+            missing = "mosquitto-recent",
+            missing = "java-clients"
+        ),
+        ignore = "needs haproxy, mosquitto_pub, mosquitto-recent and java-clients"
+    )]
+    async fn refusing_control_characters_keeps_strict_libraries_going() -> Result<()> {
+        let config = "[mqtt]\ncontrol_characters = 'refuse'\n";
+        let mut fleet = Fleet::start(&STRICT, 1, config).await?;
+        let codes = fleet.publish_to_all("meter\r").await?;
+        ensure!(codes.iter().all(|code| *code as u8 >= 0x80), "{codes:?}");
+        fleet.expect_all_messages("the refusal").await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[cfg_attr(
+        any(
+            missing = "haproxy",
+            missing = "mosquitto_pub",
+            missing = "mosquitto-recent",
+            missing = "java-clients"
+        ),
+        ignore = "needs haproxy, mosquitto_pub, mosquitto-recent and java-clients"
+    )]
+    async fn a_stored_control_character_stops_strict_libraries_until_it_is_refused() -> Result<()> {
+        let config = "[mqtt]\ncontrol_characters = 'allow'\n";
+        let mut fleet = Fleet::start(&STRICT, 1, config).await?;
+        fleet.publish_to_all("meter\r").await?;
+        expect_caught(fleet.expect_all_messages("the message").await, "no new message")?;
+        fleet.reconfigure("'allow'", "'refuse'")?;
+        fleet.expect_all_messages("the reload").await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[cfg_attr(any(missing = "haproxy", missing = "paho"), ignore = "needs haproxy and paho")]
+    async fn error_codes_for_stalled_disks_are_caught() -> Result<()> {
+        let mut fleet = Fleet::start(&[Library::PahoPython], 3, FAULT_CODES).await?;
+        expect_caught(fleet.stall_disks().await, "has lost the accepted messages")
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[cfg_attr(any(missing = "haproxy", missing = "paho"), ignore = "needs haproxy and paho")]
+    async fn error_codes_for_shards_without_a_majority_are_caught() -> Result<()> {
+        let mut fleet = Fleet::start(&[Library::PahoPython], 5, FAULT_CODES).await?;
+        expect_caught(fleet.lose_two_nodes().await, "has lost the accepted messages")
+    }
+
+    /// Succeeds if devices lacked messages, and the report contains this text.
+    fn expect_caught(result: Result<()>, text: &str) -> Result<()> {
+        let error = result.err().context("no device lacked a message")?;
+        let report = error.to_string();
+        println!("{report}");
+        ensure!(
+            report.starts_with("devices lack messages") && report.contains(text),
+            "the run failed for another reason: {error:#}"
+        );
+        Ok(())
     }
 
     #[test]

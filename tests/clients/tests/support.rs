@@ -17,7 +17,7 @@ use harness::{Broker, BrokerOptions};
 
 pub(crate) use bridge::MosquittoBridge;
 pub(crate) use cluster::{paho_over_nodes, paho_while_nodes_die};
-pub(crate) use fleet::{Fleet, Library, lint_device_programs};
+pub(crate) use fleet::{Fleet, Library, Version, lint_device_programs};
 pub(crate) use listener_kind::ListenerKind;
 pub(crate) use node_red::NodeRed;
 pub(crate) use old_broker::OldBroker;

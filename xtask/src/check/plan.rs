@@ -178,7 +178,8 @@ pub(crate) static FULL: [Part; 15] = [
     },
     Part {
         name: "libraries",
-        tools: "haproxy paho mypy ruff node mqttjs tsc javac java-clients go paho-go",
+        tools: "haproxy mosquitto_pub mosquitto-recent paho mypy ruff node mqttjs tsc javac java-clients go \
+                paho-go",
         tests: &["tests/clients::fleet::libraries::"],
         ..EMPTY
     },

@@ -1,79 +1,173 @@
-//! Devices with real client libraries, connected to three nodes through HAProxy.
+//! Devices with real client libraries, connected to a cluster through HAProxy.
 
 mod balancer;
 mod devices;
+mod disks;
 mod library;
-mod publisher;
+mod shards;
+mod tally;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Cluster, ClusterOptions, ctl, wait_for};
+use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, ReasonCode, ctl, wait_for};
 
 use balancer::Balancer;
 use devices::Devices;
-pub(crate) use library::{Library, lint_device_programs};
-use publisher::Publisher;
+use disks::Disks;
+pub(crate) use library::{Library, Version, lint_device_programs};
 
 /// Longest time for each step. It leaves room for the exponential back-off of some libraries.
 const STEP_LIMIT: Duration = Duration::from_secs(90);
 
-/// A cluster with its load balancer, its devices, and a publisher that keeps sending to all of them.
+/// Length of a stall or an outage. It exceeds the time for which a node holds a request.
+const FAULT_LENGTH: Duration = Duration::from_secs(30);
+
+/// Devices in a group. Each gets the messages of all, so the load grows with the square of this.
+const GROUP_SIZE: usize = 6;
+
+/// Devices that start together for each version of MQTT. Many libraries get smaller groups.
+const DEVICES_MAX: usize = 18;
+
+/// A cluster with its load balancer, and devices that keep publishing to each other.
 /// It needs a runtime with worker threads, because the operator's commands block.
 pub(crate) struct Fleet {
-    publisher: Publisher,
+    libraries: Vec<Library>,
     devices: Vec<Devices>,
-    /// Number of the first message that every device must receive.
-    first_due: u64,
+    /// Whether the nodes offer topic aliases, with which Paho for Java loses open messages.
+    offers_aliases: bool,
     balancer: Balancer,
     cluster: Cluster,
+    disks: Disks,
 }
 
 impl Fleet {
     /// Starts nodes with these sections in their configuration, and waits until all devices have
     /// subscribed.
-    pub(crate) async fn start(libraries: &[Library], config: &str) -> Result<Self> {
-        let mut cluster = Cluster::prepare(ClusterOptions::of(3, config))?;
+    pub(crate) async fn start(libraries: &[Library], nodes: usize, config: &str) -> Result<Self> {
+        let disks = Disks::build()?;
+        let mut cluster = Cluster::prepare(ClusterOptions {
+            env: disks.env(),
+            ..ClusterOptions::of(nodes, config)
+        })?;
         for library in libraries {
             library.build(cluster.files())?;
         }
         balancer::add_listeners(&cluster)?;
         cluster.launch_all(STEP_LIMIT)?;
-        let balancer = Balancer::start(&cluster)?;
-        let publisher = Publisher::start(balancer.address());
-        // Most libraries do not retry their first connection, so HAProxy has to serve by then.
-        publisher.next_acknowledged().await?;
-        let mut devices = Vec::new();
-        for library in libraries {
-            devices.extend(Devices::start_all(
-                *library,
-                balancer.address().port(),
-                cluster.files(),
-            )?);
-        }
-        for process in &devices {
-            process.wait_subscribed().await?;
-        }
-        Ok(Self {
-            first_due: publisher.next_acknowledged().await?,
-            publisher,
-            devices,
-            balancer,
+        let mut fleet = Self {
+            libraries: libraries.to_vec(),
+            devices: Vec::new(),
+            offers_aliases: !config.contains("topic_alias_maximum = 0"),
+            balancer: Balancer::start(&cluster).await?,
             cluster,
-        })
+            disks,
+        };
+        fleet.start_devices("early")?;
+        fleet.expect_all_messages("the start").await?;
+        Ok(fleet)
     }
 
     /// Runs a rolling restart, a drain and a kill. After each, all devices must be back with every
-    /// acknowledged message.
+    /// accepted message.
     pub(crate) async fn restart_drain_and_kill(&mut self) -> Result<()> {
         self.rolling_restart().await?;
         self.expect_all_messages("the rolling restart").await?;
         // The devices have left the last node. The drain moves all to it, so the kill hits all too.
-        self.drain(&[0, 1]).await?;
+        let last = self.cluster.all().len() - 1;
+        let others = self.cluster.others(last);
+        self.drain(&others).await?;
         self.expect_all_messages("the drain").await?;
-        self.undrain(&[0, 1]).await?;
-        self.cluster.kill9(2);
+        self.undrain(&others).await?;
+        self.kill_with_open_messages(last).await?;
         self.expect_all_messages("the kill").await
+    }
+
+    /// Stalls the disks of all nodes. Afterwards all devices must be back with every accepted message.
+    pub(crate) async fn stall_disks(&mut self) -> Result<()> {
+        self.disks.stall(FAULT_LENGTH).await?;
+        self.expect_all_messages("the stall").await
+    }
+
+    /// Takes the majority from some shards of five nodes. Meanwhile as many devices again start and
+    /// subscribe. Afterwards all must get messages, and the earlier ones every accepted message.
+    pub(crate) async fn lose_two_nodes(&mut self) -> Result<()> {
+        shards::wait_spread(&self.cluster).await?;
+        let away = shards::majority_of_new_archive(&self.cluster).await?;
+        for node in &away {
+            self.cluster.kill9(*node);
+        }
+        let series = "flotilla_cluster_shards_without_majority";
+        let reports = |node| self.cluster.metric(node, series).is_ok_and(|shards| shards > 0.0);
+        let lacks_majority = async || self.cluster.all().into_iter().any(reports);
+        let waited = wait_for(lacks_majority, STEP_LIMIT).await;
+        waited.context("no shard has lost its majority")?;
+        self.start_devices("late")?;
+        tokio::time::sleep(FAULT_LENGTH).await;
+        self.cluster.launch_ready(&away, STEP_LIMIT)?;
+        self.expect_all_messages("the outage").await
+    }
+
+    /// Publishes to a topic with this last level in each group. Returns the codes of the PUBACKs.
+    pub(crate) async fn publish_to_all(&self, level: &str) -> Result<Vec<ReasonCode>> {
+        let mut client = Client::connect(self.balancer.address(), ConnectOptions::v5("meter")).await?;
+        let mut codes = Vec::new();
+        for devices in &self.devices {
+            let message = Message::new(&format!("{}/{level}", devices.group), "reading");
+            codes.push(client.publish(message.qos(1)).await?);
+        }
+        Ok(codes)
+    }
+
+    /// Replaces a text in the configuration of all nodes, and reloads it.
+    pub(crate) fn reconfigure(&self, old: &str, new: &str) -> Result<()> {
+        for node in self.cluster.all() {
+            let path = self.cluster.config_path(node);
+            std::fs::write(&path, std::fs::read_to_string(&path)?.replace(old, new))?;
+            ctl(self.cluster.admin_addr(node), "config reload", "")?;
+        }
+        Ok(())
+    }
+
+    /// Waits until each device has a new message from each of its group, and all accepted ones before.
+    pub(crate) async fn expect_all_messages(&mut self, step: &str) -> Result<()> {
+        self.mark();
+        let offers_aliases = self.offers_aliases;
+        let is_complete = async || {
+            let mut groups = self.devices.iter_mut();
+            groups.all(|devices| gaps(devices, offers_aliases).is_empty())
+        };
+        let complete = wait_for(is_complete, STEP_LIMIT).await;
+        let mut report = Vec::new();
+        for devices in &mut self.devices {
+            let group = devices.group.clone();
+            println!("after {step}, {group}: {}", devices.tally());
+            let gaps = gaps(devices, offers_aliases);
+            if gaps.is_empty() {
+                devices.tally().start_counting();
+            } else {
+                report.extend(gaps.into_iter().chain(devices.diagnostics()));
+            }
+        }
+        complete.with_context(|| format!("devices lack messages after {step}:\n{}", report.join("\n")))
+    }
+
+    fn start_devices(&mut self, batch: &str) -> Result<()> {
+        let port = self.balancer.address().port();
+        let count = GROUP_SIZE.min(DEVICES_MAX / self.libraries.len());
+        for library in &self.libraries {
+            for version in Version::ALL {
+                let devices = Devices::start(*library, version, batch, count, port, self.cluster.files())?;
+                self.devices.push(devices);
+            }
+        }
+        Ok(())
+    }
+
+    fn mark(&mut self) {
+        for devices in &mut self.devices {
+            devices.tally().mark();
+        }
     }
 
     /// Follows "Upgrade a cluster" in the manual, which waits for neither HAProxy nor the devices.
@@ -106,21 +200,33 @@ impl Fleet {
         self.balancer.wait_all_up().await
     }
 
+    /// Freezes the node first, so that each device has a message without a PUBACK.
+    async fn kill_with_open_messages(&mut self, node: usize) -> Result<()> {
+        self.cluster.pause(node)?;
+        self.mark();
+        let have_published = async || {
+            let mut groups = self.devices.iter_mut();
+            groups.all(|devices| devices.tally().all_have_published())
+        };
+        let waited = wait_for(have_published, STEP_LIMIT).await;
+        self.cluster.kill9(node);
+        waited.context("a device has stopped publishing")
+    }
+
     async fn ctl_until_success(&self, node: usize, command: &str) -> Result<()> {
         let run = || ctl(self.cluster.admin_addr(node), command, "");
         let succeeded = wait_for(async || run().is_ok(), STEP_LIMIT).await;
         succeeded.with_context(|| format!("{:?}", run()))
     }
+}
 
-    /// Waits until each device has all messages so far and a new one, which shows that it is connected.
-    async fn expect_all_messages(&self, step: &str) -> Result<()> {
-        let newest = self.publisher.next_acknowledged().await;
-        let due = self.first_due..=newest.with_context(|| format!("after {step}"))?;
-        let gaps = || self.devices.iter().flat_map(|process| process.gaps(&due));
-        let complete = wait_for(async || gaps().next().is_none(), STEP_LIMIT).await;
-        complete.with_context(|| {
-            let lines: Vec<String> = gaps().collect();
-            format!("devices lack messages after {step}:\n{}", lines.join("\n"))
-        })
+/// A line for each device whose messages do not arrive as the manual promises.
+fn gaps(devices: &mut Devices, offers_aliases: bool) -> Vec<String> {
+    let repeats_aliases = devices.library == Library::PahoJava && devices.version == Version::Mqtt5;
+    let tally = devices.tally();
+    let mut lines = tally.silences();
+    if !(repeats_aliases && offers_aliases) {
+        lines.extend(tally.losses());
     }
+    lines
 }

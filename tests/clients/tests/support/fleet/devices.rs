@@ -1,93 +1,83 @@
-//! Runs the programs in the folder `devices`, and reads what they have received.
+//! Runs the programs in the folder `devices`, and checks what they have published and received.
 //!
-//! A program takes the arguments `PORT VERSION CLIENT_ID...`, where the version is `3.1.1` or `5`. Each
-//! client has a persistent session and automatic reconnection, and otherwise its library's defaults. It
-//! subscribes to `fleet` with QoS 1, and prints `CLIENT_ID received PAYLOAD` for each message. Other lines
-//! are shown after a failure.
+//! A program takes the arguments `PORT VERSION INTERVAL_MS GROUP CLIENT_ID...`, where the version is
+//! `3.1.1` or `5`. Each client has a persistent session and automatic reconnection, and otherwise its
+//! library's defaults or the manual's remedy. It subscribes to `GROUP/+` after each CONNACK. At each
+//! interval it publishes `CLIENT_ID NUMBER` to `GROUP/CLIENT_ID`. All of this has QoS 1. It prints:
+//!
+//! - `CLIENT_ID accepted NUMBER` if the library's `publish()` has returned without an error;
+//! - `CLIENT_ID rejected NUMBER REASON` if that call has failed;
+//! - `CLIENT_ID received PAYLOAD` for each message.
+//!
+//! Other lines are shown after a failure.
 
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 use std::path::Path;
 
-use anyhow::{Context, Result};
-use harness::{Daemon, wait_for};
+use anyhow::Result;
+use harness::Daemon;
 
-use super::{Library, STEP_LIMIT};
+use super::tally::Tally;
+use super::{Library, Version};
 
-/// The topic that all devices subscribe to.
-pub(super) const TOPIC: &str = "fleet";
+/// Lines of diagnostics that a failure shows for each process.
+const DIAGNOSTICS_MAX: usize = 40;
 
-/// Devices for each library and version of MQTT.
-const DEVICES_EACH: usize = 6;
-
-/// The devices of one process, which ends with this value.
+/// A group of devices in one process, which ends with this value. Each gets the messages of all.
 pub(super) struct Devices {
-    client_ids: Vec<String>,
+    pub(super) library: Library,
+    pub(super) version: Version,
+    /// The first level of their topics.
+    pub(super) group: String,
     process: Daemon,
+    /// Length of the output that the tally has.
+    counted_bytes: usize,
+    tally: Tally,
 }
 
 impl Devices {
-    /// Starts the devices of a library, with both versions of MQTT.
-    pub(super) fn start_all(library: Library, port: u16, directory: &Path) -> Result<Vec<Self>> {
-        let per_process = if library == Library::Mosquitto {
-            1
-        } else {
-            DEVICES_EACH
-        };
-        let mut started = Vec::new();
-        for version in ["3.1.1", "5"] {
-            let all: Vec<String> = (1..=DEVICES_EACH)
-                .map(|number| format!("{library:?}-{version}-{number}"))
-                .collect();
-            for client_ids in all.chunks(per_process) {
-                let mut command = library.command(directory, port, version, client_ids);
-                let log = directory.join(format!("{}.log", client_ids[0]));
-                started.push(Self {
-                    client_ids: client_ids.to_vec(),
-                    process: Daemon::start(command.current_dir(directory), &log)?,
-                });
-            }
-        }
-        Ok(started)
+    /// Starts a group of `count` devices. `batch` tells groups of the same library and version apart.
+    pub(super) fn start(
+        library: Library,
+        version: Version,
+        batch: &str,
+        count: usize,
+        port: u16,
+        directory: &Path,
+    ) -> Result<Self> {
+        let group = format!("{batch}-{library:?}-{}", version.name());
+        let client_ids: Vec<String> = (1..=count).map(|number| format!("{group}-{number}")).collect();
+        let mut command = library.command(directory, port, version, &group);
+        let log = directory.join(format!("{group}.log"));
+        Ok(Self {
+            process: Daemon::start(command.args(&client_ids), &log)?,
+            counted_bytes: 0,
+            tally: Tally::new(&client_ids),
+            library,
+            version,
+            group,
+        })
     }
 
-    /// Waits until each device has received a message.
-    pub(super) async fn wait_subscribed(&self) -> Result<()> {
-        for client_id in &self.client_ids {
-            let has_one = async || !received(&self.process.log(), client_id).is_empty();
-            let waited = wait_for(has_one, STEP_LIMIT).await;
-            waited.with_context(|| format!("{client_id} did not subscribe:\n{}", self.process.log()))?;
-        }
-        Ok(())
-    }
-
-    /// A line for each device that lacks some of these messages. If there is one, the program's
-    /// diagnostics follow.
-    pub(super) fn gaps(&self, due: &RangeInclusive<u64>) -> Vec<String> {
+    /// The tally, with all complete lines of the output so far.
+    pub(super) fn tally(&mut self) -> &mut Tally {
         let output = self.process.log();
-        let mut lines = Vec::new();
-        for client_id in &self.client_ids {
-            let received = received(&output, client_id);
-            let missing: Vec<u64> = due.clone().filter(|number| !received.contains(number)).collect();
-            if let Some(first) = missing.first() {
-                lines.push(format!(
-                    "{client_id} lacks {} of the messages {first} to {}",
-                    missing.len(),
-                    due.end()
-                ));
-            }
+        let new = output.get(self.counted_bytes..).unwrap_or_default();
+        for line in new.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+            self.tally.count(line.trim_end());
+            self.counted_bytes += line.len();
         }
-        if !lines.is_empty() {
-            let diagnostics = output.lines().filter(|line| !line.contains(" received "));
-            lines.extend(diagnostics.map(|line| format!("    {line}")));
-        }
-        lines
+        &mut self.tally
     }
-}
 
-/// The numbers of the messages that a device has reported.
-fn received(output: &str, client_id: &str) -> BTreeSet<u64> {
-    let prefix = format!("{client_id} received ");
-    let payloads = output.lines().filter_map(|line| line.strip_prefix(&prefix));
-    payloads.filter_map(|payload| payload.parse().ok()).collect()
+    /// The last lines of the output that are not about a single message.
+    pub(super) fn diagnostics(&self) -> Vec<String> {
+        let output = self.process.log();
+        let events = [" accepted ", " rejected ", " received "];
+        let mut lines: Vec<String> = output
+            .lines()
+            .filter(|line| !events.iter().any(|event| line.contains(event)))
+            .map(|line| format!("    {line}"))
+            .collect();
+        lines.split_off(lines.len().saturating_sub(DIAGNOSTICS_MAX))
+    }
 }

@@ -7,23 +7,46 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use test_tools::tool;
 
-use super::devices::TOPIC;
-use crate::support::{mosquitto, output_within};
+use crate::support::output_within;
 
 /// Longest time for a compiler or linter. Go's first build includes its standard library.
 const BUILD_LIMIT: Duration = Duration::from_secs(300);
+
+/// Time between two messages of a device.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A version of MQTT.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Version {
+    Mqtt311,
+    Mqtt5,
+}
+
+impl Version {
+    pub(crate) const ALL: [Self; 2] = [Self::Mqtt311, Self::Mqtt5];
+
+    /// The argument for a device program.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Mqtt311 => "3.1.1",
+            Self::Mqtt5 => "5",
+        }
+    }
+}
 
 /// An MQTT client library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Library {
     /// MQTT.js on Node.js.
     MqttJs,
-    /// libmosquitto, as `mosquitto_sub`.
+    /// libmosquitto: Debian's for MQTT 3.1.1, and a recent one for 5.0.
     Mosquitto,
     /// Paho for Python.
     PahoPython,
     /// Paho for Java: `mqttv3` and `mqttv5`.
     PahoJava,
+    /// Paho for Java, in a program that awaits its SUBACK in `connectComplete`.
+    PahoJavaBlocking,
     /// Paho for Go: `paho.mqtt.golang` for MQTT 3.1.1, and `autopaho` for 5.0.
     PahoGo,
     /// HiveMQ's client for Java.
@@ -32,11 +55,20 @@ pub(crate) enum Library {
 
 impl Library {
     /// Compiles the program into a directory, if its language needs that.
-    pub(super) fn build(self, directory: &Path) -> Result<()> {
+    pub(crate) fn build(self, directory: &Path) -> Result<()> {
         match self {
-            Self::MqttJs | Self::Mosquitto | Self::PahoPython => Ok(()),
+            Self::MqttJs | Self::PahoPython => Ok(()),
+            Self::Mosquitto => {
+                let mut compiler = Command::new("cc");
+                compiler
+                    .args(["-Wall", "-Wextra", "-Werror"])
+                    .arg(source("device.c"));
+                compiler.arg("-I").arg(recent_mosquitto("include"));
+                compiler.arg("-L").arg(recent_mosquitto("lib")).arg("-lmosquitto");
+                run(compiler.arg("-o").arg(directory.join("mosquitto-device")))
+            }
             Self::PahoGo => run(go("build").arg("-o").arg(directory).arg(source("device.go"))),
-            Self::PahoJava | Self::HiveMq => {
+            Self::PahoJava | Self::PahoJavaBlocking | Self::HiveMq => {
                 let mut javac = Command::new(tool("javac"));
                 javac.args(["-Xlint", "-Werror", "-cp", &class_path(directory)]);
                 javac.arg("-sourcepath").arg(source(""));
@@ -45,16 +77,17 @@ impl Library {
         }
     }
 
-    /// The command that runs these clients. `mosquitto_sub` can run only one.
-    pub(super) fn command(
-        self,
-        directory: &Path,
-        port: u16,
-        version: &str,
-        client_ids: &[String],
-    ) -> Command {
+    /// The command that runs a group of devices. It still needs their client ids.
+    pub(crate) fn command(self, directory: &Path, port: u16, version: Version, group: &str) -> Command {
         let mut command = match self {
-            Self::Mosquitto => return mosquitto_sub(port, version, &client_ids[0]),
+            Self::Mosquitto => {
+                let mut program = Command::new(directory.join("mosquitto-device"));
+                // Debian 12 has libmosquitto 2.0.11, which never reconnects after a server's DISCONNECT.
+                if version == Version::Mqtt5 {
+                    program.env("LD_LIBRARY_PATH", recent_mosquitto("lib"));
+                }
+                program
+            }
             Self::MqttJs => {
                 let mut node = Command::new("node");
                 node.arg(source("device.js"))
@@ -68,14 +101,17 @@ impl Library {
             }
             Self::PahoGo => Command::new(directory.join("device")),
             Self::PahoJava => java(directory, "paho"),
+            Self::PahoJavaBlocking => java(directory, "paho-blocking"),
             Self::HiveMq => java(directory, "hivemq"),
         };
-        command.args([&port.to_string(), version]).args(client_ids);
+        command.current_dir(directory);
+        command.args([&port.to_string(), version.name()]);
+        command.args([&INTERVAL.as_millis().to_string(), group]);
         command
     }
 }
 
-/// Checks the programs in Go, Python and JavaScript. The lints of Java are part of its build.
+/// Checks the programs in Go, Python and JavaScript. The lints of C and Java are part of their builds.
 pub(crate) fn lint_device_programs() -> Result<()> {
     run(go("vet").arg(source("device.go")))?;
     let gofmt = tool("go").canonicalize()?.with_file_name("gofmt");
@@ -98,21 +134,15 @@ pub(crate) fn lint_device_programs() -> Result<()> {
         .current_dir(modules))
 }
 
-fn mosquitto_sub(port: u16, version: &str, client_id: &str) -> Command {
-    // Debian 12 has libmosquitto 2.0.11, which never reconnects after a server's DISCONNECT.
-    let mut command = if version == "5" {
-        mosquitto(&tool("mosquitto-recent").to_string_lossy())
-    } else {
-        mosquitto("mosquitto_sub")
-    };
-    command.args(["-h", "127.0.0.1", "-p", &port.to_string()]);
-    command.args(["-V", &version.replace('.', ""), "-i", client_id, "-c"]);
-    command.args(["-t", TOPIC, "-q", "1", "-F", &format!("{client_id} received %p")]);
-    command
+/// A folder of the recent Mosquitto's installation.
+fn recent_mosquitto(folder: &str) -> PathBuf {
+    folder_of("mosquitto-recent").with_file_name(folder)
 }
 
 fn java(directory: &Path, library: &str) -> Command {
     let mut java = Command::new(tool("javac").with_file_name("java"));
+    // Several machines start at once, and have little to compute.
+    java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
     java.args(["-cp", &class_path(directory), "Device", library]);
     java
 }
@@ -141,7 +171,7 @@ fn source(name: &str) -> PathBuf {
 }
 
 /// Runs a compiler or linter, which must succeed and report nothing.
-fn run(command: &mut Command) -> Result<()> {
+pub(super) fn run(command: &mut Command) -> Result<()> {
     let output = output_within(command, BUILD_LIMIT)?;
     ensure!(
         output.status.success() && output.stdout.is_empty(),
