@@ -1,5 +1,11 @@
+import java.io.File;
+import java.lang.reflect.Method;
+import java.net.URL;
+import java.net.URLClassLoader;
 import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.List;
 
 /**
  * Devices that use a Java library. The first argument is "paho", "paho-blocking" or "hivemq".
@@ -11,14 +17,32 @@ record Device(int port, int intervalMs, String group, String clientId) {
         void publish(String topic, byte[] payload) throws Exception;
     }
 
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws Exception {
+        for (String clientId : Arrays.copyOfRange(arguments, 5, arguments.length)) {
+            // Paho's back-off is a static field. Each device needs its own, as on a machine of its own.
+            Class<?> device = arguments[0].equals("hivemq") ? Device.class : loadAgain();
+            Method start = device.getDeclaredMethod("start", String[].class, String.class);
+            start.setAccessible(true);
+            start.invoke(null, arguments, clientId);
+        }
+    }
+
+    /** A copy of this class, with copies of the libraries. */
+    private static Class<?> loadAgain() throws Exception {
+        List<URL> classPath = new ArrayList<>();
+        for (String entry : System.getProperty("java.class.path").split(File.pathSeparator)) {
+            classPath.add(new File(entry).toURI().toURL());
+        }
+        ClassLoader loader = new URLClassLoader(classPath.toArray(URL[]::new), ClassLoader.getPlatformClassLoader());
+        Thread.currentThread().setContextClassLoader(loader);
+        return loader.loadClass("Device");
+    }
+
+    private static void start(String[] arguments, String clientId) {
         int port = Integer.parseInt(arguments[1]);
         int intervalMs = Integer.parseInt(arguments[3]);
-        String kind = arguments[0] + " " + arguments[2];
-        for (String clientId : Arrays.copyOfRange(arguments, 5, arguments.length)) {
-            Device device = new Device(port, intervalMs, arguments[4], clientId);
-            new Thread(() -> device.run(kind)).start();
-        }
+        Device device = new Device(port, intervalMs, arguments[4], clientId);
+        new Thread(() -> device.run(arguments[0] + " " + arguments[2])).start();
     }
 
     private void run(String kind) {

@@ -26,6 +26,8 @@ async fn javascript_c_and_python_devices_return_with_all_messages() -> Result<()
 
 /// The part `libraries` of the full suite.
 mod libraries {
+    use std::time::Duration;
+
     use anyhow::{Context, bail, ensure};
     use harness::{Broker, Client, ConnectOptions, Daemon, Message};
 
@@ -41,7 +43,7 @@ mod libraries {
         Library::HiveMq,
     ];
 
-    /// The libraries that close their connection at a control character in a topic.
+    /// The libraries that cannot read a control character in a topic.
     const STRICT: [Library; 2] = [Library::Mosquitto, Library::PahoJava];
 
     /// Makes passing faults give error codes.
@@ -79,7 +81,7 @@ mod libraries {
             let mut fleet = Fleet::start(&[Library::MqttJs], 3, broken).await?;
             let result = fleet.restart_drain_and_kill().await;
             if result.is_err() {
-                return expect_caught(result, "Connection refused: ");
+                return expect_caught(result, &["Connection refused: "]);
             }
         }
         bail!("no device was stranded")
@@ -190,32 +192,44 @@ mod libraries {
         let config = "[mqtt]\ncontrol_characters = 'allow'\n";
         let mut fleet = Fleet::start(&STRICT, 1, config).await?;
         fleet.publish_to_all("meter\r").await?;
-        expect_caught(fleet.expect_all_messages("the message").await, "no new message")?;
+        let stopped = fleet
+            .expect_all_messages_within("the message", Duration::from_secs(20))
+            .await;
+        expect_caught(
+            stopped,
+            &[
+                "no new message of early-Mosquitto",
+                "no new message of early-PahoJava",
+            ],
+        )?;
         fleet.reconfigure("'allow'", "'refuse'")?;
-        fleet.expect_all_messages("the reload").await
+        // The reading thread of Paho for Java has died. Only its keep alive notices that, within minutes.
+        fleet
+            .expect_all_messages_within("the reload", Duration::from_secs(300))
+            .await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     #[cfg_attr(any(missing = "haproxy", missing = "paho"), ignore = "needs haproxy and paho")]
     async fn error_codes_for_stalled_disks_are_caught() -> Result<()> {
         let mut fleet = Fleet::start(&[Library::PahoPython], 3, FAULT_CODES).await?;
-        expect_caught(fleet.stall_disks().await, "has lost the accepted messages")
+        expect_caught(fleet.stall_disks().await, &["has lost the accepted messages"])
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     #[cfg_attr(any(missing = "haproxy", missing = "paho"), ignore = "needs haproxy and paho")]
     async fn error_codes_for_shards_without_a_majority_are_caught() -> Result<()> {
         let mut fleet = Fleet::start(&[Library::PahoPython], 5, FAULT_CODES).await?;
-        expect_caught(fleet.lose_two_nodes().await, "has lost the accepted messages")
+        expect_caught(fleet.lose_two_nodes().await, &["has lost the accepted messages"])
     }
 
-    /// Succeeds if devices lacked messages, and the report contains this text.
-    fn expect_caught(result: Result<()>, text: &str) -> Result<()> {
+    /// Succeeds if devices lacked messages, and the report contains these texts.
+    fn expect_caught(result: Result<()>, texts: &[&str]) -> Result<()> {
         let error = result.err().context("no device lacked a message")?;
         let report = error.to_string();
         println!("{report}");
         ensure!(
-            report.starts_with("devices lack messages") && report.contains(text),
+            report.starts_with("devices lack messages") && texts.iter().all(|text| report.contains(text)),
             "the run failed for another reason: {error:#}"
         );
         Ok(())

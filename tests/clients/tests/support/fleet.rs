@@ -129,15 +129,20 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until each device has a new message from each of its group, and all accepted ones before.
+    /// Like `expect_all_messages_within`, with the usual limit.
     pub(crate) async fn expect_all_messages(&mut self, step: &str) -> Result<()> {
+        self.expect_all_messages_within(step, STEP_LIMIT).await
+    }
+
+    /// Waits until each device has a new message from each of its group, and all accepted ones before.
+    pub(crate) async fn expect_all_messages_within(&mut self, step: &str, limit: Duration) -> Result<()> {
         self.mark();
         let offers_aliases = self.offers_aliases;
         let is_complete = async || {
             let mut groups = self.devices.iter_mut();
             groups.all(|devices| gaps(devices, offers_aliases).is_empty())
         };
-        let complete = wait_for(is_complete, STEP_LIMIT).await;
+        let complete = wait_for(is_complete, limit).await;
         let mut report = Vec::new();
         for devices in &mut self.devices {
             let group = devices.group.clone();

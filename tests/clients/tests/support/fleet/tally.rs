@@ -13,7 +13,7 @@ pub(super) struct Tally {
 struct Sender {
     accepted: BTreeSet<u64>,
     rejected: BTreeSet<u64>,
-    /// By the client id of the receiver.
+    /// The numbers that each receiver has reported, by its client id.
     received: BTreeMap<String, BTreeSet<u64>>,
     /// The first message that was published when all had subscribed.
     first_due: Option<u64>,
