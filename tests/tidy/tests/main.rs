@@ -2,7 +2,6 @@
 
 mod builds;
 mod crates;
-mod dependencies;
 mod files;
 mod generated;
 mod layers;
