@@ -325,6 +325,11 @@ impl Session {
         self.inbound.is_unreleased(packet_id)
     }
 
+    /// Whether a QoS 2 message from the client has no PUBREC yet.
+    pub fn awaits_pubrec(&self, packet_id: PacketId) -> bool {
+        self.inbound.is_pending(packet_id)
+    }
+
     /// Number of messages that are not acknowledged. The broker pauses reading when there are too
     /// many.
     pub fn unacknowledged(&self) -> usize {

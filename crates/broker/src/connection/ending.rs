@@ -384,7 +384,7 @@ impl<S: Stream> Connection<S> {
     /// Sends the last packet, and gives back all that the connection held.
     async fn finish(mut self: Box<Self>, end: End, left_over: Vec<Event>) {
         if self.leaves_will(&end) {
-            self.publishing.release_early(&self.client.handle);
+            self.publishing.release_early(&self.client);
             if !self.publishing.is_routed() {
                 // Otherwise the will would overtake messages that wait for a round.
                 self.client.handle.shards().skip_round();

@@ -11,7 +11,7 @@ use mqtt_codec::ReasonCode;
 use simulator::{Fault, Options, World, for_seeds, is_caught, run};
 use tokio::time::{Instant, sleep};
 
-use super::{Outage, PROMPT, name, names, options};
+use super::{Outage, PROMPT, expect, name, names, options};
 use crate::common::START;
 
 const OUTAGE: Duration = Duration::from_secs(40);
@@ -93,6 +93,40 @@ async fn readings_arrive(world: &World, seed: u64) -> Result<()> {
     Ok(())
 }
 
+/// The gateways' own shard is lost. It returns just after their connections have ended, so that it
+/// takes their wills, but not the readings that they sent before.
+async fn exact_readings_arrive_once(world: &World, seed: u64) -> Result<()> {
+    world.settled(START).await?;
+    let outage = Outage::plan(world, seed)?;
+    let session = ConnectOptions::v5(name("office", outage.healthy)).persistent();
+    let mut office = outage.connect(0, session).await?;
+    office.subscribe("sites/#", 2).await?;
+    let topics: Vec<_> = names("sites/", outage.healthy).take(CLIENTS).collect();
+    let sessions = names("gateway", outage.lost).take(CLIENTS).map(|id| {
+        let will = Message::new("status", "offline");
+        ConnectOptions::v5(id).persistent().will(will)
+    });
+    let sessions: Vec<_> = sessions.collect();
+    let connect_all = || try_join_all(sessions.iter().map(|session| outage.connect(0, session.clone())));
+    let mut gateways = connect_all().await?;
+    outage.begin(world).await?;
+    for (gateway, topic) in gateways.iter_mut().zip(&topics) {
+        gateway.send_publish(Message::new(topic, "7").qos(2)).await?;
+    }
+    for gateway in &mut gateways {
+        ensure!(answer(gateway).await.is_none(), "a lost shard has answered");
+    }
+    for node in &outage.failing {
+        world.fault(Fault::Restart(*node));
+    }
+    world.settled(START).await?;
+    // Each connection begins with the same packet id, so these are repeats.
+    for (mut gateway, topic) in connect_all().await?.into_iter().zip(&topics) {
+        gateway.publish(Message::new(topic, "7").qos(2)).await?;
+    }
+    expect(&mut office, &topics, &["7"]).await
+}
+
 /// Connects until a SUBSCRIBE gets any SUBACK. Some programs subscribe only without a session.
 async fn subscribe_until_answered(
     outage: &Outage,
@@ -165,6 +199,15 @@ fn readings_outlast_a_lost_shard() {
     for_seeds("readings_outlast_a_lost_shard", |seed| {
         run(&options(seed), async move |world| {
             readings_arrive(&world, seed).await
+        })
+    });
+}
+
+#[test]
+fn a_qos_2_reading_that_was_never_stored_is_no_duplicate() {
+    for_seeds("a_qos_2_reading_that_was_never_stored_is_no_duplicate", |seed| {
+        run(&options(seed), async move |world| {
+            exact_readings_arrive_once(&world, seed).await
         })
     });
 }

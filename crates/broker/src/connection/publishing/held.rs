@@ -267,7 +267,7 @@ impl Publishing {
             if self.work.batches_under_way > 0 {
                 return false;
             }
-            self.release_early(&client.handle);
+            self.release_early(client);
         }
         // Released QoS 2 messages travel through an outbox, so their numbers have to be known.
         // Another node may route a retained message, so earlier messages have to arrive first.

@@ -22,6 +22,7 @@ use mqtt_topic::TopicName;
 
 use super::held::{RetainedRun, Wait};
 use super::{HeldPublish, Publishing};
+use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
 use crate::observe::metrics::Overtaking;
 use crate::routing::mailbox::Event;
@@ -183,11 +184,16 @@ impl Publishing {
     /// Publishes the QoS 2 messages that wait for their PUBREL, because a later message or the will
     /// must not overtake them. A placeholder keeps each packet id in use until its PUBREL, so a
     /// repeated PUBLISH is still recognized. [MQTT-4.3.3-10]
-    pub(in crate::connection) fn release_early(&mut self, handle: &SessionHandle) {
+    ///
+    /// A message without a PUBREC may not be stored. It gets no placeholder, which would make its
+    /// repeat look like a duplicate.
+    pub(in crate::connection) fn release_early(&mut self, client: &Client) {
         let Some(under_way) = &mut self.order.under_way else {
             return;
         };
-        for packet_id in under_way.unreleased.drain(..) {
+        let handle = &client.handle;
+        let unreleased = under_way.unreleased.drain(..);
+        for packet_id in unreleased.filter(|id| !client.session.awaits_pubrec(*id)) {
             let placeholder = proto::Publication {
                 topic: PLACEHOLDER_TOPIC.to_owned(),
                 publisher: handle.client().to_string(),
