@@ -9,6 +9,7 @@ mod schedule;
 mod sources;
 mod targets;
 mod tests;
+mod update;
 
 use std::ffi::OsString;
 use std::process::Command;
@@ -23,6 +24,7 @@ pub(crate) use self::plan::UPGRADES;
 use self::plan::{CI, FULL, Load, Part, PartKind};
 use self::report::Report;
 use self::tests::Executable;
+pub(crate) use self::update::update;
 use crate::{fuzz, measure, release, step, tools, upgrade};
 
 /// CPU time of the fuzzer in `cargo xtask full`.
@@ -62,10 +64,19 @@ pub(crate) fn lint() -> Result<()> {
 
 /// `cargo xtask ci`: the lints, and the tests that CI adds to `cargo test`.
 pub(crate) fn ci() -> Result<()> {
+    let started = Instant::now();
     let (installed, executables) = install_and_build(&CI)?;
+    let building = started.elapsed();
     let (mut jobs, skipped) = lints::jobs()?;
     jobs.extend(jobs_of_part(&executables, &CI)?);
-    step::all_of([installed, run(jobs, skipped, true)])
+    let tested = run(jobs, skipped, true);
+    let testing = started.elapsed() - building;
+    println!(
+        "{:>5} s  second tier: installing and building",
+        building.as_secs()
+    );
+    println!("{:>5} s  second tier: lints and tests", testing.as_secs());
+    step::all_of([installed, tested])
 }
 
 /// `cargo xtask full`: the named parts of the full suite, or all of them.

@@ -11,6 +11,7 @@ Check
   test NAME..   builds and runs the tests whose names contain a NAME
   lint          checks format, dependencies, clippy and documentation
   fix           applies the automatic fixes of clippy and rustfmt
+  update        writes all generated files
   ci            lints, simulations, real clients, clusters, chart; needs root
   full [PART]   all other tests, for hours; needs root
   tools [NAME]  only installs the tools of tests
@@ -39,6 +40,10 @@ lint
 
 fix
   Applies the automatic fixes of clippy and rustfmt.
+
+update
+  Writes all generated files: the code of `proto/`, the references of keys and
+  metrics, the lists of the interface, and the generated parts of the chart.
 
 ci
   Installs tools, and runs the lints and the tests that CI adds to `cargo test`.

@@ -46,6 +46,7 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "test" => check::test(rest),
         "lint" => check::lint(),
         "fix" => check::fix(),
+        "update" => check::update(),
         "ci" => check::ci(),
         "full" => check::full(rest),
         "tools" => tools::run(rest),

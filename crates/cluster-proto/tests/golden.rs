@@ -160,7 +160,7 @@ fn every_message_is_known_with_all_its_fields() {
         let names: BTreeSet<_> = new.lines().filter_map(|line| line.split(' ').next()).collect();
         assert!(
             names.is_empty(),
-            "{names:?} have something new: run this test with {UPDATE}=1"
+            "{names:?} have something new: cargo xtask update"
         );
     }
 }

@@ -50,7 +50,7 @@ async fn every_metric_is_documented() -> Result<()> {
     let [old, new] = [old, &table].map(|text| text.lines().collect::<BTreeSet<_>>());
     bail!(
         "docs/reference/metrics.md is out of date: \
-         FLOTILLA_UPDATE=1 cargo xtask test tests/cluster::metrics\n\
+         cargo xtask update\n\
          only in the page: {:#?}\nonly in the node: {:#?}",
         &old - &new,
         &new - &old

@@ -45,7 +45,7 @@ fn the_schema_has_the_configuration_keys_of_the_broker() -> Result<()> {
     }
     ensure!(
         serde_json::from_str::<Value>(present)? == generated,
-        "{FILE} is out of date: FLOTILLA_UPDATE=1 cargo xtask test tests/deploy::schema"
+        "{FILE} is out of date: cargo xtask update"
     );
     Ok(())
 }

@@ -79,15 +79,8 @@ fn every_alert_has_a_test_and_a_runbook_and_every_runbook_an_alert() -> Result<(
 
 #[test]
 fn the_chart_holds_copies_of_the_rules_and_of_the_dashboard() -> Result<()> {
-    ensure!(
-        read(ALERTS)? == read("helm/flotilla/files/alerts.yml")?,
-        "cp {ALERTS} helm/flotilla/files/alerts.yml"
-    );
-    ensure!(
-        read(DASHBOARD)? == read("helm/flotilla/files/dashboard.json")?,
-        "cp {DASHBOARD} helm/flotilla/files/dashboard.json"
-    );
-    Ok(())
+    crate::chart::expect_generated("helm/flotilla/files/alerts.yml", &read(ALERTS)?)?;
+    crate::chart::expect_generated("helm/flotilla/files/dashboard.json", &read(DASHBOARD)?)
 }
 
 #[test]

@@ -183,7 +183,7 @@ fn a_removed_name_fails_and_a_new_name_must_be_listed() -> Result<()> {
         .expect_err("the list is stale")
         .to_string();
     ensure!(
-        told.contains("FLOTILLA_UPDATE=1") && told.contains("a --new"),
+        told.contains("cargo xtask update") && told.contains("a --new"),
         "{told}"
     );
     Ok(())

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 pub(crate) use schema::add_schema;
 
 /// Command that updates a list.
-const RENEW: &str = "FLOTILLA_UPDATE=1 cargo xtask test tests/interface";
+const RENEW: &str = "cargo xtask update";
 const SEPARATOR: &str = ": ";
 
 /// Names, each with its types.

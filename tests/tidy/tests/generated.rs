@@ -63,7 +63,7 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         if std::fs::read(&fresh)? != std::fs::read(&committed)? {
             ensure!(
                 std::env::var_os("FLOTILLA_UPDATE").is_some(),
-                "proto/generated/{name} is out of date: FLOTILLA_UPDATE=1 cargo xtask test generated_code"
+                "proto/generated/{name} is out of date: cargo xtask update"
             );
             std::fs::copy(&fresh, &committed)?;
         }

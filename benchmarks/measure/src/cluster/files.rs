@@ -165,7 +165,7 @@ mod tests {
             let written = std::fs::read_to_string(&path).unwrap_or_default();
             assert!(
                 written == text,
-                "deploy/local/{name} is out of date: FLOTILLA_UPDATE=1 cargo xtask test benchmarks/measure"
+                "deploy/local/{name} is out of date: cargo xtask update"
             );
         }
     }

@@ -698,11 +698,13 @@ fn output_names_origins_and_is_a_valid_configuration() {
 #[test]
 fn documented_reference_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
+    if std::env::var_os("FLOTILLA_UPDATE").is_some() {
+        std::fs::write(&path, reference()).unwrap();
+    }
     let written = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         written == reference(),
-        "docs/reference/configuration.md is out of date: run cargo run -- check-config --reference > \
-         docs/reference/configuration.md"
+        "docs/reference/configuration.md is out of date: cargo xtask update"
     );
 }
 
