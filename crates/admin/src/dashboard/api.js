@@ -30,6 +30,7 @@ export function queryString(query) {
   return given.length ? `?${new URLSearchParams(given)}` : '';
 }
 
+/** @type {(path: string, options: RequestInit & {query?, headers?: Record<string, string>}) => Promise<Response>} */
 async function request(path, { query = {}, headers = {}, ...options }) {
   if (token()) headers.Authorization = `Bearer ${token()}`;
   // oauth2-proxy then answers an ended session with 401, instead of redirecting to the sign-in.
@@ -50,6 +51,7 @@ async function request(path, { query = {}, headers = {}, ...options }) {
 }
 
 /// Sends a request with an optional JSON body. Resolves to the JSON of the response, or null.
+/** @type {(path: string, options?: {method?: 'GET' | 'POST' | 'PUT' | 'DELETE', query?, body?}) => Promise<any>} */
 export async function ask(path, { method = 'GET', query, body } = {}) {
   const headers = body === undefined ? {} : { 'Content-Type': 'application/json' };
   const signal = AbortSignal.timeout(TIMEOUT_MS);

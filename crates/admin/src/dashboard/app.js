@@ -26,6 +26,8 @@ import { banner, documentLink, hint, input, prose } from './widgets.js';
 
 /// The pages by section, each with its address, label and function. The function gets an element to
 /// fill, the query, and the rest of the address. It may return a function that cleans up.
+/** @typedef {[string, string, (page: HTMLElement, query: any, rest: string) => Function | void]} Page */
+/** @type {Record<string, Page[]>} */
 const SECTIONS = {
   Monitor: [
     ['overview', 'Overview', overview],
@@ -59,7 +61,8 @@ let cleanUp = null;
 
 /// The sections with the pages that the caller may see.
 function sections() {
-  const isOpen = ([name]) => isOperator() || TENANT_PAGES.includes(name);
+  const isOpen = (/** @type {Page} */ [name]) => isOperator() || TENANT_PAGES.includes(name);
+  /** @type {[string, Page[]][]} */
   const all = Object.entries(SECTIONS).map(([title, pages]) => [title, pages.filter(isOpen)]);
   return all.filter(([, pages]) => pages.length > 0);
 }
@@ -128,13 +131,13 @@ async function open() {
 }
 
 function navigation(alarmCount) {
-  const entry = ([name, label]) =>
+  const entry = (/** @type {Page} */ [name, label]) =>
     h('a', { href: `#/${name}`, 'data-page': name }, icon(name), label, name === 'overview' && alarmCount);
   const entries = sections().map(([title, pages]) => [h('h3', {}, title), pages.map(entry)]);
   // Narrow screens show the first pages, and this button for the others.
   const more = h('button', { type: 'button', 'aria-expanded': 'false' }, icon('more'), 'More');
   const onclick = ({ target }) => {
-    more.ariaExpanded = more.contains(target) && more.ariaExpanded === 'false';
+    more.ariaExpanded = String(more.contains(target) && more.ariaExpanded === 'false');
   };
   return h(
     'nav',
@@ -211,7 +214,7 @@ function route() {
   const pages = sections().flatMap(([, some]) => some);
   const [page, label, build] = pages.find(([known]) => known === name) ?? pages[0];
   for (const link of document.querySelectorAll('.nav a'))
-    link.ariaCurrent = link.dataset.page === page ? 'page' : null;
+    link.ariaCurrent = link.getAttribute('data-page') === page ? 'page' : null;
   document.title = `${label} · Flotilla`;
   leavePage();
   target.replaceChildren();

@@ -102,7 +102,7 @@ function termFields(units, chosen, reason) {
   const unit = select('unit', units, chosen);
   const adaptLength = () => {
     length.disabled = !Number(unit.value);
-    length.value = length.disabled ? '' : length.value || 1;
+    length.value = length.disabled ? '' : length.value || '1';
   };
   unit.addEventListener('change', adaptLength);
   adaptLength();

@@ -41,6 +41,7 @@ const QUEUE_COLUMNS = [
 export function clientPage(page, id) {
   const path = `clients/${encodeURIComponent(id)}`;
   const [state, actions, trace] = [h('span'), h('div', { class: 'row' }), traceCard(id)];
+  /** @type {any[]} */
   const sections = Array.from({ length: 6 }, () => h('div', { class: 'optional' }));
   const story = storyCards(id);
   page.append(

@@ -81,7 +81,7 @@ export function clients(page, query, clientId) {
     columns: COLUMNS,
     nothing: (isSearch) =>
       isSearch
-        ? empty('No session matches', [storyLink(list.form.elements.filter.value.trim()), unnamedRefusalsHint()], 'search')
+        ? empty('No session matches', [storyLink(list.form.elements['filter'].value.trim()), unnamedRefusalsHint()], 'search')
         : empty('No clients', 'No client is connected, and none has a persistent session.', 'clients'),
     loaded,
   });

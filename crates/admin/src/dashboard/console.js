@@ -83,7 +83,8 @@ export function tryout(page) {
     );
     update(connecting.querySelector('button'), state.client ? 'Disconnect' : 'Connect');
     for (const one of connecting.querySelectorAll('input')) one.disabled = state.client !== null;
-    for (const one of [subscribing, publishing]) one.querySelector('button.act').disabled = !state.connected;
+    for (const one of [subscribing, publishing])
+      one.querySelector('button.act').toggleAttribute('disabled', !state.connected);
     update(chips, [...state.subscriptions].map(subscriptionChip));
     show(tally, `${state.received} received`);
     drawFeed(feed);

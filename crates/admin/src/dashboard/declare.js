@@ -7,6 +7,7 @@ import { dateAndTime } from './format.js';
 import { field, input, prose } from './widgets.js';
 
 /// The limits of a declaration: key, label, size of the label's unit, and help.
+/** @type {[string, string, number, string][]} */
 const LIMITS = [
   ['keep_for_seconds', 'Keep for (hours)', 3600, 'A group can be rewound this far.'],
   ['bytes_max', 'Size limit (MiB)', 2 ** 20, 'Empty: only the disk limits it.'],

@@ -6,6 +6,8 @@ import { banner, button, prose, toast } from './widgets.js';
 /// Opens a dialog. `submit` gets the values of its named fields. If it fails, the dialog stays open
 /// with the input and shows the error; text that it returns becomes a notification. Resolves to
 /// whether the dialog was submitted. Without a `verb`, it only shows its content.
+/** @param {{title: string, text?, content?, verb?: string, danger?: boolean, wide?: boolean,
+  submit?: (values: any) => Promise<string | void>}} options */
 export function dialog({ title, text, content, verb, danger, wide, submit }) {
   const problem = h('div', { class: 'w6 optional' });
   const confirm = h('button', { class: danger ? 'act danger' : 'act main-act' }, verb);

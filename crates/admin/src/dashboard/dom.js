@@ -3,6 +3,8 @@
 
 const SVG = 'http://www.w3.org/2000/svg';
 
+/** @typedef {HTMLElementTagNameMap} Elements */
+/** @type {<Tag extends keyof Elements>(tag: Tag, attributes?: object, ...children: any[]) => Elements[Tag]} */
 export function h(tag, attributes = {}, ...children) {
   return fill(document.createElement(tag), attributes, children);
 }

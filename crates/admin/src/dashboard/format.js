@@ -5,12 +5,7 @@ export function short(number) {
   if (number === null || number === undefined || Number.isNaN(number)) return '–';
   const size = Math.abs(number);
   if (size < 1000) return Number.isInteger(number) ? String(number) : number.toFixed(size < 10 ? 1 : 0);
-  for (const [limit, sign] of [
-    [1e12, 'T'],
-    [1e9, 'G'],
-    [1e6, 'M'],
-    [1e3, 'k'],
-  ]) {
+  for (const [sign, limit] of Object.entries({ T: 1e12, G: 1e9, M: 1e6, k: 1e3 })) {
     if (size >= limit) {
       const value = number / limit;
       return `${Number(value.toFixed(value < 10 ? 2 : value < 100 ? 1 : 0))} ${sign}`;
@@ -38,6 +33,7 @@ export function bytes(number) {
 
 export function span(seconds) {
   if (seconds === null || seconds === undefined) return '–';
+  /** @type {[number, string][]} */
   const parts = [
     [86400, 'd'],
     [3600, 'h'],

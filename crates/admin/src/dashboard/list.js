@@ -41,7 +41,7 @@ export class List {
       if (!options.query) history.replaceState(null, '', location.hash.split('?')[0] + queryString(this.#query()));
       this.#generation += 1;
       this.#pages = 1;
-      this.#rows.ariaBusy = true;
+      this.#rows.ariaBusy = 'true';
       // "Show more" would continue the previous search.
       show(this.#footer);
       this.#reloadAfter(TYPING_PAUSE_MS);
@@ -77,7 +77,7 @@ export class List {
     const [generation, began, query] = [++this.#generation, performance.now(), this.#query()];
     const page = await this.#fetchPages(query, after, generation).catch((error) => ({ error }));
     if (generation !== this.#generation) return;
-    this.#rows.ariaBusy = false;
+    this.#rows.ariaBusy = 'false';
     if (page.error) {
       show(this.#rows, empty('Cannot load the list', prose(page.error.message), 'warn'));
       show(this.#footer);

@@ -109,8 +109,15 @@ const WINDOW = 64;
 /// An MQTT connection. `events` has the callbacks `connected`, `closed(text)` and `message({topic,
 /// payload, qos, retain})`. Methods return promises for the acknowledgement.
 export class Client {
+  nextId = 1;
+  waiting = new Map();
+  incoming = new Set();
+  buffer = new Uint8Array(0);
+  open = false;
+
   constructor({ url, clientId, username, password, cleanStart, expiry, keepAlive = 30 }, events) {
-    Object.assign(this, { events, keepAlive, nextId: 1, waiting: new Map(), incoming: new Set(), buffer: new Uint8Array(0), open: false });
+    this.events = events;
+    this.keepAlive = keepAlive;
     this.socket = new WebSocket(url, ['mqtt']);
     this.socket.binaryType = 'arraybuffer';
     this.socket.onopen = () => this.send(connectPacket({ clientId, username, password, cleanStart, expiry, keepAlive }));
@@ -268,6 +275,7 @@ function connectPacket({ clientId, username, password, cleanStart, expiry, keepA
 export function readable(payload) {
   try {
     const shown = utf8.decode(payload);
+    // eslint-disable-next-line no-control-regex -- Control characters mark a payload as binary.
     if (!/[\u0000-\u0008\u000e-\u001f]/.test(shown)) return shown;
   } catch { /* Not UTF-8. */ }
   return [...payload.subarray(0, 64)].map((byte) => byte.toString(16).padStart(2, '0')).join(' ') + (payload.length > 64 ? ' …' : '');

@@ -171,6 +171,7 @@ function healthPill(alarms) {
   return alarms.length ? pill('warn', 'Warnings') : pill('good', 'Healthy');
 }
 
+/** @param {{severity: string, title: string, text, runbook_url?: string, page_url?: string}} alarm */
 function alarmRow({ severity, title, text, runbook_url, page_url }) {
   const name = h('strong', {}, title);
   return h(

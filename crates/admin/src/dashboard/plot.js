@@ -15,6 +15,7 @@ const LEGEND_MAX = 3;
 /// Creates a chart. Each line has a `name`, a `colour`, and `value(sample)`, which returns undefined
 /// for a gap. `set` takes samples, incidents, and the period `from` and `to` in milliseconds.
 /// It shades outages, and the incidents for which `concerns` is true.
+/** @param {{title: string, lines: any[], concerns?: (incident) => boolean, format?: Function, base?: number}} chart */
 export function plot({ title, lines, concerns, format = short, base = 10 }) {
   let [data, pointerX] = [null, null];
   const svg = s('svg', { role: 'img', 'aria-label': title });
@@ -48,7 +49,7 @@ export function plot({ title, lines, concerns, format = short, base = 10 }) {
   }
 
   for (const type of ['pointerdown', 'pointermove', 'pointerleave']) {
-    element.addEventListener(type, (event) => {
+    element.addEventListener(type, (/** @type {any} */ event) => {
       pointerX = type === 'pointerleave' ? null : event.clientX - svg.getBoundingClientRect().left;
       draw();
     });
@@ -129,7 +130,8 @@ function timeAxis({ from, to }, { width, height, x }) {
 }
 
 function bandLegend(incidents) {
-  const noticesLast = incidents.toSorted((one, other) => (one.severity === 'notice') - (other.severity === 'notice'));
+  const rank = ({ severity }) => Number(severity === 'notice');
+  const noticesLast = incidents.toSorted((one, other) => rank(one) - rank(other));
   const severities = new Map(noticesLast.map(({ title, severity }) => [title, severity]));
   const entry = ([title, severity]) => h('span', {}, h('i', { class: severity }), title);
   const more = severities.size - LEGEND_MAX;

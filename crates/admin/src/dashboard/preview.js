@@ -22,7 +22,7 @@ export function previewPanel(preview) {
   const clear = () => newest(null).then(() => show(result));
   const run = async () => {
     const form = result.closest('form');
-    form.oninput = ({ target }) => target.name !== 'consent' && clear();
+    form.oninput = (/** @type {{target: any}} */ { target }) => target.name !== 'consent' && clear();
     show(result, h('p', { class: 'soft w6' }, 'Checking sessions and users…'));
     const values = Object.fromEntries(new FormData(form));
     const content = await newest(preview(values).then(report, failure));

@@ -180,6 +180,7 @@ function deleteMessage(topic) {
 /// duplicate keys, or with large numbers in a browser without `JSON.rawJSON`.
 function pretty(text) {
   if (!/^\s*[[{]/.test(text)) return text;
+  // @ts-expect-error TypeScript does not know `JSON.rawJSON` yet.
   const keepSource = (_, value, context) => (context?.source ? JSON.rawJSON(context.source) : value);
   try {
     const indented = JSON.stringify(JSON.parse(text, keepSource), null, 2);

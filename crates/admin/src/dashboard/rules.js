@@ -165,6 +165,7 @@ async function save({ revision }, items) {
 }
 
 /// A dialog that replaces the rules by the lines that `itemsOf` makes of its values.
+/** @type {(current, itemsOf: (values) => string[], options: Parameters<typeof dialog>[0]) => Promise<boolean>} */
 function rulesDialog(current, itemsOf, { content, ...options }) {
   return dialog({
     ...options,

@@ -61,7 +61,8 @@ const MEMBER_COLUMNS = [
 
 export function streams(page, query) {
   if (!query.name) return listPage(page, query);
-  return isIntegration(query.name) ? location.replace(streamLink(query.name, query.publisher)) : streamPage(page, query.name);
+  if (isIntegration(query.name)) return location.replace(streamLink(query.name, query.publisher).href);
+  return streamPage(page, query.name);
 }
 
 function lastMember(letter) {
@@ -236,6 +237,7 @@ export function tilesOf(one) {
 }
 
 /// Label, value and note of each tile.
+/** @returns {any[]} */
 function tileTexts(one) {
   const rate = (label, value, total) => [
     label,

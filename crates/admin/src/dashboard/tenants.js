@@ -38,6 +38,7 @@ export function tenants(page, query) {
   );
 }
 
+/** @param {Record<string, {bytes: number}>} usage */
 function stored({ queued, retained, timers, streams }) {
   return queued.bytes + retained.bytes + timers.bytes + streams.bytes;
 }

@@ -12,6 +12,7 @@ const FILE_BYTES_MAX = 8 * 1024 * 1024;
 const SAVE_MS = 60_000;
 
 /// Asks for a file of `users`, `rules` or `bans`, and imports it.
+/** @type {(kind: string, options: {text, example: string, warning?, hasPreview?: boolean}) => Promise<boolean>} */
 export function importFile(kind, { text, example, warning, hasPreview }) {
   const send = async (path, { file, skip_columns }) => {
     if (!file.name) throw new Error('Choose a file.');

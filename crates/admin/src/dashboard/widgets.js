@@ -90,6 +90,7 @@ const orders = new WeakMap();
 /// sort key]. On a narrow screen, a row becomes a block: `side-cell` is at its top right, and
 /// `wide` cells have their own line. A part of a list is not sortable, since its first row would
 /// mislead.
+/** @type {(columns: any[], items: any[], options?: {isPart?: boolean, rowsMax?: number}) => HTMLElement} */
 export function table(columns, items, { isPart = false, rowsMax } = {}) {
   const shown = columns.filter(Boolean);
   const order = isPart ? undefined : orders.get(columns);
@@ -109,7 +110,7 @@ export function table(columns, items, { isPart = false, rowsMax } = {}) {
       orders.set(columns, { key, direction: isDescending ? 'descending' : 'ascending' });
       const next = table(columns, items, { rowsMax });
       currentTarget.closest('.scroll').replaceWith(next);
-      next.querySelectorAll('th')[index].firstChild.focus();
+      next.querySelectorAll('th')[index].querySelector('button').focus();
     };
     const sorter = key && !isPart && h('button', { 'aria-label': `Sort by ${title}`, onclick }, title);
     return h('th', { class: isNumber && 'num', 'aria-sort': direction }, sorter || title);
