@@ -31,7 +31,7 @@ pub enum Source {
     Go(&'static str),
 }
 
-/// All tools. Newer releases of Node-RED need a newer Node.js than Debian's.
+/// All tools. Newer releases of ESLint and Node-RED need a newer Node.js than Debian's.
 #[rustfmt::skip]
 pub const TOOLS: &[Tool] = &[
     machine("container-runtime"),
@@ -92,10 +92,11 @@ pub const TOOLS: &[Tool] = &[
     tool("paho-1.6", "bin/python", Source::Python("paho-mqtt==1.6.*")),
     tool("ruff", "bin/ruff", Source::Python("ruff==0.14.*")),
     tool("umqtt", "umqtt", Source::MicroPython("micropython-umqtt.simple==1.3.4 micropython-umqtt.robust==1.0")),
+    tool("eslint", "node_modules/.bin/eslint", Source::Npm("eslint@9.39.5")),
     tool("mqttjs", "node_modules/mqtt", Source::Npm("mqtt@^5.16")),
     tool("node-red", "node_modules/node-red/red.js", Source::Npm("node-red@4.1")),
     tool("readme-generator", "node_modules/.bin/readme-generator", Source::Npm("@bitnami/readme-generator-for-helm@2")),
-    tool("tsc", "node_modules/.bin/tsc", Source::Npm("typescript@5")),
+    tool("tsc", "node_modules/.bin/tsc", Source::Npm("typescript@5.9.3")),
     tool("actionlint", "bin/actionlint", Source::Conda("actionlint")),
     tool("go", "bin/go", Source::Conda("go-nocgo")),
     tool("helm", "bin/helm", Source::Conda("kubernetes-helm>=4,<5")),

@@ -1,4 +1,4 @@
-//! The checks of the source code: format, dependencies, clippy and documentation.
+//! The checks of the source code: format, dependencies, clippy, documentation and the dashboard's scripts.
 
 use std::time::Duration;
 
@@ -11,6 +11,17 @@ use crate::tools;
 
 /// The C libraries of the feature `kafka`. Clippy links nothing, so it need not build them.
 const KAFKA_LIBRARIES: [&str; 3] = ["rdkafka", "z", "zstd"];
+
+/// The lints that are tools of the catalog, with their arguments.
+const TOOL_LINTS: [(&str, &str); 3] = [
+    // The database of advisories comes from the network: `cargo deny check advisories`.
+    ("cargo-deny", "--locked check bans licenses sources"),
+    (
+        "eslint",
+        "--config crates/admin/eslint.config.cjs --max-warnings 0 crates/admin/src/dashboard",
+    ),
+    ("tsc", "--project crates/admin"),
+];
 
 /// One job for each lint that can run, and the results of those that lack a tool.
 pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
@@ -31,10 +42,11 @@ pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
     let mut docs = cargo_job("rustdoc", "doc --workspace --no-deps --locked");
     docs.command.env("RUSTDOCFLAGS", "-D warnings");
     let mut jobs = vec![cargo_job("rustfmt", "fmt --all --check"), clippy, docs];
-    match tools::find("cargo-deny") {
-        // The database of advisories comes from the network: `cargo deny check advisories`.
-        Some(program) => jobs.push(job("cargo-deny", program, "--locked check bans licenses sources")),
-        None => skipped.push(lacking("cargo-deny", "cargo-deny")),
+    for (tool, arguments) in TOOL_LINTS {
+        match tools::find(tool) {
+            Some(program) => jobs.push(job(tool, program, arguments)),
+            None => skipped.push(lacking(tool, tool)),
+        }
     }
     Ok((jobs, skipped))
 }

@@ -77,7 +77,7 @@ pub(crate) static CI: Part = Part {
     name: "ci",
     tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream stunnel \
             mosquitto mosquitto_pub mosquitto-recent paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
-            helm kubernetes-validate readme-generator prometheus promtool actionlint \
+            helm kubernetes-validate readme-generator prometheus promtool actionlint eslint tsc \
             kubernetes containerd cni-plugins iptables curl clickhouse-server influxd victoria-metrics",
     tests: &[""],
     repeats: &[Repeat {
