@@ -68,9 +68,6 @@ async fn every_entrance_refuses_such_text() -> Result<()> {
             ensure!(meter.publish(message.clone().qos(qos)).await? == code);
         }
     }
-    let mut old = connect(&broker, ConnectOptions::v311("old")).await?;
-    old.send_publish(Message::new(BROKEN, "7").qos(1)).await?;
-    old.expect_closed().await?;
     let with_will = ConnectOptions::v5("will").will(Message::new(BROKEN, "gone"));
     ensure!(Client::probe(broker.mqtt_addr(), with_will).await? == ReasonCode::TopicNameInvalid);
     let api = Api::at(broker.admin_addr());
@@ -86,6 +83,35 @@ async fn every_entrance_refuses_such_text() -> Result<()> {
     expect_topic(&mut office, "meters/18").await?;
     ensure!(broker.metric(DROPPED)? == 0.0);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_mqtt_3_publisher_goes_on_after_such_a_message() -> Result<()> {
+    let broker = Broker::start(BrokerOptions {
+        config: Some(REFUSE.to_owned()),
+        ..BrokerOptions::alone()
+    })?;
+    let mut office = connect(&broker, ConnectOptions::v5("office")).await?;
+    office.subscribe("meters/#", 1).await?;
+    let mut meter = connect(&broker, ConnectOptions::v311("meter").persistent()).await?;
+    for qos in [1, 2] {
+        meter.publish(Message::new(BROKEN, "7").qos(qos)).await?;
+        meter.publish(Message::new("meters/18", "7").qos(qos)).await?;
+        expect_topic(&mut office, "meters/18").await?;
+    }
+    ensure!(broker.metric(DROPPED)? == 2.0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_mqtt_3_publisher_is_closed_if_denials_close() -> Result<()> {
+    let broker = Broker::start(BrokerOptions {
+        config: Some(format!("{REFUSE}\n[auth]\ndeny_action = \"disconnect\"\n")),
+        ..BrokerOptions::alone()
+    })?;
+    let mut meter = connect(&broker, ConnectOptions::v311("meter")).await?;
+    meter.send_publish(Message::new(BROKEN, "7").qos(1)).await?;
+    meter.expect_closed().await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use cluster::ProposeError;
 use cluster::proto::{ShardResponse, Size};
+use config::DenyAction;
 use mqtt_codec::PacketId;
 use mqtt_session::ProtocolError;
 use smallvec::SmallVec;
@@ -22,6 +23,7 @@ use crate::connection::{Client, End};
 use crate::limits::decision::{Decision, Fault, NotStored, Reply, worse};
 use crate::limits::refusal::Limited;
 use crate::node::CONTROL_CHARACTERS;
+use crate::observe::drops::Loss;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::mailbox::{Event, Mailbox};
 use crate::routing::proposal::{AckTracker, Uptake};
@@ -275,7 +277,8 @@ pub(super) fn refuse(
     Ok(())
 }
 
-/// Refuses a message that has control characters.
+/// Refuses a message that has control characters. Before MQTT 5.0, it is dropped like a denied one:
+/// after a close, its client would repeat it for ever, and get no later message through.
 #[cold]
 pub(super) fn refuse_text(client: &mut Client, publish: &HeldPublish) -> Result<(), End> {
     let topic = publish.message.publication.topic().as_str();
@@ -285,7 +288,12 @@ pub(super) fn refuse_text(client: &mut Client, publish: &HeldPublish) -> Result<
         Decision::Refused
     };
     client.record_message(Failure::ControlCharacters(decision), topic);
-    refuse(client, publish.packet_id, decision, CONTROL_CHARACTERS)
+    if client.is_v5() || client.node.config.auth.deny_action == DenyAction::Disconnect {
+        return refuse(client, publish.packet_id, decision, CONTROL_CHARACTERS);
+    }
+    client.node.metrics.lost(Loss::ControlCharacters, client.id(), 1);
+    acknowledge(client, publish.packet_id, decision);
+    Ok(())
 }
 
 /// Refuses a repeated message whose topic is not known.
