@@ -188,20 +188,21 @@ impl Queue {
     /// skipped, because the shard accepts no gaps in the numbers. Proposals that are still waiting
     /// are abandoned, too: they would overtake the lost messages when the publisher repeats these.
     ///
-    /// The ends of connections are proposed again in the new series. No
-    /// client repeats them, and without them wills are not published and sessions do not expire.
-    /// The shard ignores one that it has applied. Returns the callbacks, in order.
+    /// The ends of connections are proposed again in the new series, and so are the cursors of
+    /// retained messages that they leave. No client repeats them. Without them, wills are not
+    /// published, sessions do not expire, and a subscription misses its retained messages. The shard
+    /// ignores an end that it has applied. Returns the callbacks, in order.
     fn begin_next_series(&mut self, faults: FaultInjection) -> Vec<BatchDone> {
         let mut commands = Vec::new();
         let mut callbacks = Vec::new();
         for flight in std::mem::take(&mut self.flights) {
             let entry =
                 ShardEntry::decode(flight.entry.encoded).expect("this proposer has encoded the entry");
-            commands.extend(entry.commands.into_iter().filter(is_disconnect));
+            commands.extend(entry.commands.into_iter().filter(outlasts_series));
             callbacks.extend(flight.waiting.into_iter().map(|(_, done)| done));
         }
         for proposal in std::mem::take(&mut self.waiting) {
-            commands.extend(proposal.commands.into_iter().filter(is_disconnect));
+            commands.extend(proposal.commands.into_iter().filter(outlasts_series));
             callbacks.push(proposal.done);
         }
         fault!(faults, drops_ends => commands.clear());
@@ -604,8 +605,12 @@ impl Proposer {
     }
 }
 
-fn is_disconnect(command: &ShardCommand) -> bool {
-    matches!(command.command, Some(Command::Disconnect(_)))
+/// Whether a command that has timed out is proposed again: see `begin_next_series`.
+fn outlasts_series(command: &ShardCommand) -> bool {
+    matches!(
+        command.command,
+        Some(Command::Disconnect(_) | Command::TrackRetained(_))
+    )
 }
 
 fn may_sync_later(command: &ShardCommand) -> bool {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::{try_join, try_join_all};
 use harness::{Client, ConnectOptions, Message, Packet, subscription_options};
-use mqtt_codec::ReasonCode;
-use simulator::{Fault, Options, World, for_seeds, is_caught, run};
+use mqtt_codec::{ReasonCode, RetainHandling};
+use simulator::{Fault, Options, World, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::{Instant, sleep};
 
 use super::{Outage, PROMPT, expect, name, names, options};
@@ -187,6 +187,47 @@ async fn devices_hear(world: &World, seed: u64) -> Result<()> {
     Ok(())
 }
 
+/// The shard applies a SUBSCRIBE long after its connection has ended. A repeat with Retain Handling
+/// 1 then finds the subscription, and asks for no retained messages.
+async fn late_subscriptions_get_retained(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let mut planner = connect_at_last(1, ConnectOptions::v5("planner")).await?;
+    let setting = Message::new("fleet/setting", "7").qos(1).retain();
+    planner.publish(setting).await?;
+    let session = |number| ConnectOptions::v5(format!("device{number}")).persistent();
+    let connect_all = || try_join_all((0..CLIENTS).map(|number| connect_at_last(1, session(number))));
+    let mut only_if_new = subscription_options(1);
+    only_if_new.retain_handling = RetainHandling::SendIfNew;
+    let filters = [("fleet/#", only_if_new)];
+    let mut devices = connect_all().await?;
+    let slow_down = |sync| {
+        world
+            .nodes()
+            .for_each(|node| world.fault(Fault::SlowDisk(node, sync)))
+    };
+    slow_down(Some(OUTAGE));
+    for device in &mut devices {
+        device.send_subscribe(&filters, None).await?;
+    }
+    for device in &mut devices {
+        ensure!(answer(device).await.is_none(), "a stalled shard has answered");
+    }
+    sleep(OUTAGE / 2).await;
+    slow_down(None);
+    sleep(OUTAGE / 2).await;
+    world.settled(START).await?;
+    for mut device in connect_all().await? {
+        device.send_subscribe(&filters, None).await?;
+        let mut is_retained = false;
+        while !is_retained {
+            let packet = device.receive_packet().await;
+            let packet = packet.context("a retained message is missing")?;
+            is_retained = matches!(packet, Packet::Publish(publish) if publish.retain);
+        }
+    }
+    Ok(())
+}
+
 fn with_fault_codes(seed: u64) -> Options {
     Options {
         has_fault_codes: true,
@@ -219,6 +260,18 @@ fn subscriptions_outlast_a_lost_shard() {
             devices_hear(&world, seed).await
         })
     });
+}
+
+#[test]
+fn a_subscription_that_is_stored_late_gets_its_retained_messages() {
+    for_seeds(
+        "a_subscription_that_is_stored_late_gets_its_retained_messages",
+        |seed| {
+            run(&options(seed), async |world| {
+                late_subscriptions_get_retained(&world).await
+            })
+        },
+    );
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl SubscribeHandler<'_> {
         self.delivering.take_first_page(self.client, Vec::new());
     }
 
-    /// Ends the connection for a SUBSCRIBE that is in the router, and leaves its rest to the
+    /// Ends the connection for a SUBSCRIBE that may be stored, and leaves its rest to the
     /// session's next connection.
     pub(super) fn postpone(&mut self, pending: &PendingSubscribe) {
         let handle = &self.client.handle;

@@ -68,6 +68,21 @@ impl Entry {
             wants_retained: false,
         }
     }
+
+    /// `is_known` says whether the connection has the subscription, and `existed` whether its
+    /// shard had it.
+    fn accepted(subscription: Subscription, is_known: bool, existed: Option<bool>) -> Self {
+        let replaced = existed.unwrap_or(is_known);
+        let handling = subscription.options.retain_handling;
+        let send = handling == RetainHandling::SendAtSubscribe
+            || (handling == RetainHandling::SendIfNew && !replaced);
+        Self {
+            code: granted(subscription.options.qos),
+            wants_retained: send && subscription.filter.share().is_none() && subscription.stream.is_none(),
+            new: !replaced && !is_known,
+            subscription: Some(subscription),
+        }
+    }
 }
 
 impl PendingSubscribe {
@@ -253,7 +268,7 @@ impl SubscribeHandler<'_> {
         // Messages that the client published before are not for the new subscriptions.
         self.publishing.flush(&self.client.handle);
         let Some(stored) = stored else {
-            return self.fail_request(&request, Fault::Unconfirmed);
+            return self.store_failed(request);
         };
         let unannounced = (!stored.unannounced.is_empty()).then_some(Unannounced {
             shard: self.client.handle.shard,
@@ -271,6 +286,22 @@ impl SubscribeHandler<'_> {
             },
         };
         self.enter_stored(stored);
+    }
+
+    /// Fails a SUBSCRIBE whose write has no answer. The shard may still apply it.
+    fn store_failed(&mut self, request: SubscribeRequest) {
+        if self.reports_faults() {
+            return self.fail_request(&request, Fault::Unconfirmed);
+        }
+        let entries = request.entries.into_iter().flatten().map(|subscription| {
+            let is_known = self.subscriptions.by_name.contains_key(&subscription.name);
+            Entry::accepted(subscription, is_known, None)
+        });
+        let pending = PendingSubscribe {
+            packets: request.packets,
+            entries: entries.collect(),
+        };
+        self.postpone(&pending);
     }
 
     /// Enters subscriptions into the router, yielding after each batch.
@@ -322,8 +353,7 @@ impl SubscribeHandler<'_> {
 
     /// Enters a subscription into the router. `existed` says whether the shard had it before.
     fn enter_filter(&mut self, subscription: Subscription, existed: Option<bool>) -> Entry {
-        let known = self.subscriptions.by_name.contains_key(&subscription.name);
-        let replaced = existed.unwrap_or(known);
+        let is_known = self.subscriptions.by_name.contains_key(&subscription.name);
         let node = &self.client.node;
         if let Some(doubt) = node.config.doubt_about_filter(&subscription.name) {
             node.audit.doubt(self.client.id(), &doubt);
@@ -331,15 +361,7 @@ impl SubscribeHandler<'_> {
         self.subscriptions
             .enter(&self.client.handle, &self.client.access, &subscription);
         self.subscriptions.count(self.client);
-        let handling = subscription.options.retain_handling;
-        let send = handling == RetainHandling::SendAtSubscribe
-            || (handling == RetainHandling::SendIfNew && !replaced);
-        Entry {
-            code: granted(subscription.options.qos),
-            wants_retained: send && subscription.filter.share().is_none() && subscription.stream.is_none(),
-            new: !replaced && !known,
-            subscription: Some(subscription),
-        }
+        Entry::accepted(subscription, is_known, existed)
     }
 
     /// Continues with a SUBSCRIBE that was announced. A persistent session stores its first
