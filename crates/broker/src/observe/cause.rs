@@ -164,6 +164,9 @@ impl Cause {
     pub(crate) fn connack(why: Rejected, error: &ProtocolError) -> Self {
         let (kind, advice) = match (why, error.reason_code) {
             (Rejected::Limit | Rejected::Protocol, _) => return Self::protocol(error),
+            (Rejected::Will, ReasonCode::TopicNameInvalid) => {
+                (Kind::Protocol, "correct the will in the client")
+            }
             (Rejected::Will, ReasonCode::NotAuthorized) => (Kind::Rule, CHECK_RULES),
             (Rejected::Credentials, ReasonCode::ClientIdentifierNotValid) => {
                 (Kind::Login, "use a client id that auth.client_ids permits")
