@@ -8,7 +8,8 @@ use std::task::{Context, Poll, Waker, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use turmoil::net::TcpStream;
+
+use crate::digest::Digested;
 
 /// The tasks that wait for it, while it is closed.
 #[derive(Clone, Default)]
@@ -35,7 +36,7 @@ impl Firewall {
 }
 
 /// An accepted connection.
-pub(crate) struct Guarded(pub(crate) TcpStream, pub(crate) Firewall);
+pub(crate) struct Guarded(pub(crate) Digested, pub(crate) Firewall);
 
 impl AsyncRead for Guarded {
     fn poll_read(

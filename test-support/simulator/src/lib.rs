@@ -2,14 +2,13 @@
 //! that depend on a seed.
 //!
 //! The network is turmoil's, below gRPC and MQTT. The disks are those of `storage`, which lose all
-//! data that was not synced. Everything runs in one thread, and all random numbers come from the
-//! seed. A run with the same seed is therefore the same run, on any machine and under any load.
-//! Only tokio's order of waking several tasks may differ, which changes the order of events within
-//! one millisecond of one node.
+//! data that was not synced. Each seed runs in one thread of a process of its own, and all random
+//! numbers come from the seed. A run with the same seed is therefore the same run, under any load.
 
 mod authenticator;
 mod clock;
 mod dial;
+mod digest;
 mod faults;
 mod firewall;
 mod links;
@@ -18,6 +17,7 @@ mod log;
 mod machine;
 mod net;
 mod operator;
+mod process;
 mod recorder;
 mod seeds;
 mod simulation;
@@ -32,6 +32,6 @@ pub use log::RecordedLog;
 pub use machine::Setup;
 pub use operator::{Procedure, Sickness, operate};
 pub use recorder::{Counts, METRICS, NodeRecorder};
-pub use seeds::{for_seeds, for_seeds_up_to, is_caught, print_logs};
-pub use simulation::{MachineSize, Options, run, run_and_end_nodes, run_and_tell};
+pub use seeds::{System, for_seed, for_seeds, for_seeds_up_to, is_caught, repeats};
+pub use simulation::{MachineSize, Options, run, run_and_end_nodes};
 pub use world::{World, wait_until};

@@ -27,6 +27,7 @@ use turmoil::net::TcpListener;
 use crate::Damage;
 use crate::authenticator::RulesOnly;
 use crate::clock::SimulatedClock;
+use crate::digest::Digested;
 use crate::firewall::Firewall;
 use crate::load::{Warehouse, configure_commands, configure_tenants, configure_wills};
 use crate::net::SimulatedNet;
@@ -40,6 +41,8 @@ const PEER_PORT: u16 = 7883;
 const DATA_DIR: &str = "/data";
 /// Time that a sync of a normal disk takes.
 const SYNC: Duration = Duration::from_micros(300);
+/// The budget of a machine without a size. A node without any would measure the real process.
+const AMPLE_MEMORY_MIB: u64 = 4096;
 const LOOK: Duration = Duration::from_millis(10);
 const STALL_LOOK: Duration = Duration::from_millis(500);
 
@@ -284,11 +287,11 @@ impl Machine {
                 biased;
                 accepted = listener.accept() => {
                     let (stream, peer) = accepted?;
-                    broker.serve_stream(stream, peer, "simulated");
+                    broker.serve_stream(Digested::new(stream)?, peer, "simulated");
                 }
                 accepted = slow_listener.accept() => {
                     let (stream, peer) = accepted?;
-                    broker.serve_stream(slow_line::before(stream), peer, "simulated");
+                    broker.serve_stream(slow_line::before(Digested::new(stream)?), peer, "simulated");
                 }
                 () = tokio::time::sleep(LOOK) => {}
                 () = &mut restart => {
@@ -315,9 +318,8 @@ impl Machine {
         config.node.data_dir = PathBuf::from(DATA_DIR);
         config.storage.shards = self.options.shards.into();
         config.durability.ack = self.options.ack;
-        if let Some(size) = self.size {
-            config.overload.memory_max = config::ByteSize::from_mib(size.memory_mib);
-        }
+        let memory_mib = self.size.map_or(AMPLE_MEMORY_MIB, |size| size.memory_mib);
+        config.overload.memory_max = config::ByteSize::from_mib(memory_mib);
         config.mqtt.shared_prefer_connected = self.options.prefers_connected;
         if self.options.has_fault_codes {
             config.mqtt.fault_codes_for = vec!["*".to_owned()];

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use transport::{Accepted, BoxFuture, Incoming, Io, Net, Proof};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::digest::Digested;
 use crate::firewall::{Firewall, Guarded};
 use crate::uplink::Uplink;
 
@@ -19,7 +20,7 @@ impl Net for SimulatedNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         Box::pin(async move {
             let stream = TcpStream::connect(address).await?;
-            Ok(self.uplink.carry(stream))
+            Ok(self.uplink.carry(Digested::new(stream)?))
         })
     }
 
@@ -50,7 +51,7 @@ impl Incoming for SimulatedIncoming {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
-            let stream = Guarded(stream, self.firewall.clone());
+            let stream = Guarded(Digested::new(stream)?, self.firewall.clone());
             Ok((self.uplink.carry(stream), peer.to_string(), Proof::none()))
         })
     }

@@ -15,7 +15,7 @@ use turmoil::Sim;
 
 use crate::links::Links;
 use crate::machine::{Machine, name};
-use crate::{Fault, Features, QueueLimits, World, seeds};
+use crate::{Fault, Features, QueueLimits, World, digest, process};
 
 /// Host of all clients. Faults do not affect it, but clients lose their connections to nodes that
 /// fail.
@@ -164,14 +164,6 @@ where
     judged.map_err(|error| error.context(format!("log of the run:\n{}", log.join("\n"))))
 }
 
-/// Like `run`. Returns the log in any case.
-pub fn run_and_tell<F>(options: &Options, story: impl FnOnce(Arc<World>) -> F) -> (Result<()>, Vec<String>)
-where
-    F: Future<Output = Result<()>> + 'static,
-{
-    simulate(options, boxed(story), &mut |end_node| end_node())
-}
-
 /// A test without its type. With it, the whole simulation would be compiled again for each test.
 type Story<'a> = Box<dyn FnOnce(Arc<World>) -> LocalBoxFuture<'static, Result<()>> + 'a>;
 
@@ -187,6 +179,10 @@ fn simulate(
     story: Story,
     around: &mut dyn FnMut(&mut dyn FnMut()),
 ) -> (Result<()>, Vec<String>) {
+    assert!(
+        process::is_child(),
+        "this run would not repeat: put it into `for_seeds` or `for_seed`"
+    );
     crate::dial::HAS_TENANTS.set(options.features.tenants);
     cluster::simulate(Some(options.seed));
     let world = Arc::new(World::new(options));
@@ -209,7 +205,7 @@ fn simulate(
         Ok(())
     });
     let stepped = step_to_the_end(&mut sim, &world);
-    seeds::simulated(world.elapsed_ms());
+    process::simulated(world.elapsed_ms());
     let told = outcome.lock().take();
     let judged = match (stepped, told) {
         (_, Some(Err(error))) | (Err(error), _) => Err(error),
@@ -224,6 +220,7 @@ fn simulate(
     drop(sim);
     cluster::simulate(None);
     let log = std::mem::take(&mut *world.log.lock());
+    digest::add((&log, world.elapsed_ms(), judged.is_ok()));
     (judged, log)
 }
 

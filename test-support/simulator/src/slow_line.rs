@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, copy, duplex, split};
-use turmoil::net::TcpStream;
+
+use crate::digest::Digested;
 
 /// The port on which nodes serve clients through such a line.
 pub(crate) const PORT: u16 = 1884;
@@ -12,7 +13,7 @@ const PIECE_BYTES: usize = 500;
 const PIECE_TIME: Duration = Duration::from_millis(100);
 
 /// Puts a line before an accepted connection, and returns the node's end of it.
-pub(crate) fn before(client: TcpStream) -> DuplexStream {
+pub(crate) fn before(client: Digested) -> DuplexStream {
     let (node, line) = duplex(PIECE_BYTES);
     let (mut from_node, mut to_node) = split(line);
     let (mut from_client, mut to_client) = split(client);

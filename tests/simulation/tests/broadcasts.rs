@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use harness::{ConnectOptions, Message};
-use simulator::{Fault, Options, World, connect_at_last, run};
+use simulator::{Fault, Options, World, connect_at_last, for_seed, run};
 use tokio::time::Instant;
 
 use crate::common::{START, sound};
@@ -69,12 +69,14 @@ async fn burst(world: &World, is_retained: bool) -> Result<()> {
 
 #[test]
 fn a_burst_for_a_fleet_takes_short_entries_and_lets_other_clients_pass() {
-    let options = Options {
-        nodes: 5,
-        shards: 2,
-        ..sound(0, 65_000)
-    };
     for is_retained in [false, true] {
-        run(&options, async move |world| burst(&world, is_retained).await).unwrap();
+        for_seed(0, |seed| {
+            let options = Options {
+                nodes: 5,
+                shards: 2,
+                ..sound(seed, 65_000)
+            };
+            run(&options, async move |world| burst(&world, is_retained).await)
+        });
     }
 }

@@ -65,7 +65,7 @@ const SIZES: [MachineSize; 3] = [
     },
 ];
 
-fn everything(seed: u64) -> Result<()> {
+pub(crate) fn everything(seed: u64) -> Result<()> {
     let mut random = SmallRng::seed_from_u64(seed ^ 0xe7e1);
     let founders = FOUNDERS[seed as usize % FOUNDERS.len()];
     let machines = (founders + 2 * random.random_range(0..2)).clamp(3, 7);

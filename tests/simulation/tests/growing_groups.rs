@@ -12,7 +12,7 @@ use cluster::{Cluster, DeadLetterRemoval};
 use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message, Packet};
 use mqtt_codec::{Acknowledgement, ReasonCode};
-use simulator::{Options, World, connect_at_last, for_seeds, is_caught, run};
+use simulator::{Options, World, connect_at_last, for_seed, for_seeds, is_caught, run};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{START, sound};
@@ -176,7 +176,11 @@ async fn grow_past_a_hung_worker(world: &World) -> Result<()> {
 
 #[test]
 fn a_hung_worker_does_not_hold_up_new_partitions() {
-    run(&options(0), async |world| grow_past_a_hung_worker(&world).await).unwrap();
+    for_seed(0, |seed| {
+        run(&options(seed), async |world| {
+            grow_past_a_hung_worker(&world).await
+        })
+    });
 }
 
 async fn requeue_all(cluster: Cluster) -> Result<u64> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message};
-use simulator::{Fault, Options, World, connect_at_last, for_seeds, run};
+use simulator::{Fault, Options, World, connect_at_last, for_seed, for_seeds, run};
 use tokio::time::Instant;
 
 use crate::common::{START, sound};
@@ -181,5 +181,7 @@ async fn come_online_with_qos_0(world: &World) -> Result<()> {
 
 #[test]
 fn a_retained_state_with_qos_0_is_stored_although_its_leader_fails() {
-    run(&options(0), async |world| come_online_with_qos_0(&world).await).unwrap();
+    for_seed(0, |seed| {
+        run(&options(seed), async |world| come_online_with_qos_0(&world).await)
+    });
 }

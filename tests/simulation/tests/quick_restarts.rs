@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
 use promises::Stream;
-use simulator::{Fault, Load, Options, for_seeds_up_to, is_caught, run, wait_until};
+use simulator::{Fault, Load, Options, for_seed, for_seeds_up_to, is_caught, run, wait_until};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};
@@ -38,7 +38,7 @@ fn flickers(options: &Options) -> anyhow::Result<()> {
 #[test]
 fn a_quickly_restarted_leader_overwrites_no_entry() {
     for seed in 1..=2 {
-        flickers(&sound(seed, 0)).unwrap();
+        for_seed(seed, |seed| flickers(&sound(seed, 0)));
     }
 }
 

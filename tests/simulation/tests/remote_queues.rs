@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message};
-use simulator::{Fault, NodeRecorder, Options, World, connect, for_seeds, is_caught, run};
+use simulator::{Fault, NodeRecorder, Options, World, connect, for_seed, for_seeds, is_caught, run};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{START, sound};
@@ -206,13 +206,13 @@ async fn broadcast_in_few_calls(world: &World, recorder: &NodeRecorder) -> Resul
 
 #[test]
 fn broadcast_takes_fewer_calls_than_devices() {
-    let recorder = Arc::new(NodeRecorder::default());
-    let counted = recorder.clone();
-    recorder
-        .record(|| {
-            run(&five(0), async move |world| {
+    for_seed(0, |seed| {
+        let recorder = Arc::new(NodeRecorder::default());
+        let counted = recorder.clone();
+        recorder.record(|| {
+            run(&five(seed), async move |world| {
                 broadcast_in_few_calls(&world, &counted).await
             })
         })
-        .unwrap();
+    });
 }
