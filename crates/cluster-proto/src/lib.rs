@@ -2,6 +2,7 @@
 #![allow(missing_docs, reason = "the comments are in the .proto files")]
 
 mod amounts;
+mod command_class;
 mod date;
 mod disconnect_reason;
 mod failure_domain;
@@ -25,6 +26,7 @@ pub mod raft {
     }
 }
 
+pub use command_class::{AnswerKind, Audience, LoggedBody};
 pub use date::Date;
 pub use failure_domain::FailureDomain;
 pub use ids::{Epoch, Incarnation, LogIndex, NodeId, ShardId};

@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use cluster_proto::{
-    AnswerRecord, Connected, Origin, OriginRecord, ShardResponse, rejected::Reason, shard_command::Command,
-    shard_response::Response,
+    AnswerKind, AnswerRecord, Connected, Origin, OriginRecord, ShardResponse, rejected::Reason,
+    shard_command::Command, shard_response::Response,
 };
 
 use super::connect::connected;
@@ -255,7 +255,7 @@ impl ShardState {
             // The counts of receiving sessions and of drops were not kept.
             None if matches!(command, Command::Append(_)) => answer::appended(0, 0),
             // The answer had details, which are no longer known.
-            None if self.origins.is_old(sequence) && !has_plain_answer(command) => {
+            None if self.origins.is_old(sequence) && command.answer_kind() == AnswerKind::Detailed => {
                 answer::rejected(Reason::Unknown)
             }
             None => answer::done(),
@@ -280,18 +280,4 @@ impl ShardState {
             Err(reason) => answer::rejected(reason),
         }
     }
-}
-
-/// Whether a successful answer to the command has no details.
-fn has_plain_answer(command: &Command) -> bool {
-    !matches!(
-        command,
-        Command::Connect(_)
-            | Command::Subscribe(_)
-            | Command::Unsubscribe(_)
-            | Command::Release(_)
-            | Command::Unannounce(_)
-            | Command::CancelTimers(_)
-            | Command::CancelDeliveries(_)
-    )
 }

@@ -18,9 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_proto::partition_command::Action;
 use cluster_proto::{
-    Downtime, NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command,
+    Audience, Downtime, NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command,
 };
 use memory::{Pool, Reservation, Turn, Use};
 use metrics::{Histogram, histogram};
@@ -628,23 +627,16 @@ fn clean_client(command: ShardCommand) -> Option<String> {
     }
 }
 
-/// Whether a command's effect is read from this node's replica: a CONNECT, a body that is named
-/// by its digest, or a retained message for a new subscription.
-pub(crate) fn is_read_back(command: &ShardCommand) -> bool {
-    match &command.command {
-        Some(Command::Connect(_) | Command::KeepBody(_)) => true,
-        Some(Command::Append(append)) => append.retained && !append.only_client.is_empty(),
-        _ => false,
-    }
+/// Whether a command's effect is read from this node's replica right after the answer.
+fn is_read_back(command: &ShardCommand) -> bool {
+    matches!(
+        command.audience(),
+        Audience::Proposer(_) | Audience::ProposerAndAll
+    )
 }
 
-/// Whether only the leader reads a command's effect: it alone hands a stream's messages to
-/// consumers.
-pub(crate) fn is_for_leader(command: &ShardCommand) -> bool {
-    let Some(Command::Partition(partition)) = &command.command else {
-        return false;
-    };
-    matches!(partition.action, Some(Action::Append(_) | Action::Settle(_)))
+fn is_for_leader(command: &ShardCommand) -> bool {
+    command.audience() == Audience::Leader
 }
 
 enum Next {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use cluster_proto::{Publication, ShardEntry, raft::entry::Payload, shard_command::Command};
+use cluster_proto::{LoggedBody, Publication, ShardEntry, raft::entry::Payload};
 use cluster_state::MessageId;
 use prost::Message;
 use storage::{GroupLog, SegmentKey, Segments, StorageError};
@@ -179,14 +179,9 @@ impl DecodedEntry {
     }
 
     fn body(&self, command: u32) -> Option<&Publication> {
-        match self.entry.commands.get(command as usize)?.command.as_ref()? {
-            Command::Append(append) => append.publication.as_ref(),
-            Command::Inbound(inbound) => inbound.publication.as_ref(),
-            Command::Partition(command) => command.body.as_ref(),
-            Command::SetTimer(set) => set.publication.as_ref(),
-            Command::KeepBody(keep) => keep.publication.as_ref(),
-            Command::RestoreMessage(restore) => restore.publication.as_ref(),
-            _ => None,
+        match self.entry.commands.get(command as usize)?.body() {
+            LoggedBody::Offered(body) | LoggedBody::Kept(body) => body.as_ref(),
+            LoggedBody::Absent => None,
         }
     }
 }

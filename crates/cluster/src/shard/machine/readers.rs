@@ -2,32 +2,22 @@
 //! the node of a client whose queue grows. A busy leader tells only these of the commit at once.
 //! The other followers learn of it with the next entry, or after a short delay.
 
-use cluster_proto::{NodeId, ShardEntry, Totals, shard_command::Command};
+use cluster_proto::{Audience, NodeId, ShardEntry, Totals};
 use cluster_state::Effect;
 
-use crate::raft::{Readers, is_for_leader, is_read_back};
+use crate::raft::Readers;
 
 /// The unit in which retained bytes are compared. Nearly every new value changes the exact count.
 const RETAINED_BYTES_STEP: u64 = 4096;
 
-/// The readers that follow from an entry's commands. Rare commands are for all nodes.
+/// The readers that follow from an entry's commands.
 pub(super) fn of_commands(entry: &ShardEntry) -> Readers {
     let mut readers = Readers::Only(Vec::new());
     for command in &entry.commands {
-        let Some(kind) = &command.command else { continue };
-        match kind {
-            Command::Connect(connect) => readers.add(NodeId(connect.node)),
-            Command::Append(_) if !is_read_back(command) => {}
-            Command::Partition(_) if is_for_leader(command) => {}
-            Command::Disconnect(_)
-            | Command::Acknowledge(_)
-            | Command::Receive(_)
-            | Command::Inbound(_)
-            | Command::Release(_)
-            | Command::Assign(_)
-            | Command::OutboxDone(_)
-            | Command::Retain(_) => {}
-            _ => return Readers::All,
+        match command.audience() {
+            Audience::Owners | Audience::Leader => {}
+            Audience::Proposer(node) => readers.add(node),
+            Audience::ProposerAndAll | Audience::All => return Readers::All,
         }
     }
     readers

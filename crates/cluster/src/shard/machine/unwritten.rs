@@ -5,9 +5,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
-use cluster_proto::{Publication, ShardCommand, ShardResponse};
+use cluster_proto::{LoggedBody, Publication, ShardCommand, ShardResponse};
 use cluster_state::Effect;
 
 use super::Shard;
@@ -30,9 +29,9 @@ fn size_of(publication: &Publication) -> u64 {
 
 impl EntrySize {
     pub(super) fn new(whole: usize, commands: &[ShardCommand]) -> Self {
-        let offered = commands.iter().filter_map(|command| match &command.command {
-            Some(Command::Append(append)) => append.publication.as_ref(),
-            _ => None,
+        let offered = commands.iter().filter_map(|command| match command.body() {
+            LoggedBody::Offered(body) => body.as_ref(),
+            LoggedBody::Kept(_) | LoggedBody::Absent => None,
         });
         Self {
             whole: whole as u64,
