@@ -12,6 +12,7 @@ mod refusal_kind;
 mod session_query;
 mod size;
 mod streams;
+mod words;
 mod v1 {
     include!("../../../proto/generated/messages.rs");
 }

@@ -111,14 +111,14 @@ impl Announcements {
             && let Some(filter) = self.changed.pop_first()
         {
             let value = self.announced.contains(&filter).then(encode);
-            changes.insert(named(record::ANNOUNCED, &filter), value);
+            changes.insert(named(record::Kind::Announced.letter(), &filter), value);
         }
         self.changed.is_empty()
     }
 
     pub(super) fn records(&self, changes: &mut Changes) {
         for filter in &self.announced {
-            changes.insert(named(record::ANNOUNCED, filter), Some(encode()));
+            changes.insert(named(record::Kind::Announced.letter(), filter), Some(encode()));
         }
     }
 

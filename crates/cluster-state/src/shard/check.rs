@@ -9,6 +9,7 @@ use cluster_proto::Totals;
 use super::deadlines::Due;
 use super::fair_share::Holders;
 use super::messages::size_of;
+use super::record::Kind;
 use super::session::StoredSession;
 use super::{MessageId, OutboxBody, ShardState};
 
@@ -40,22 +41,24 @@ impl ShardState {
 
     fn check_references(&self) -> Result<(), String> {
         let mut references: BTreeMap<MessageId, u64> = BTreeMap::new();
-        let queued = self
-            .sessions
-            .iter()
-            .flat_map(|(_, _, session)| session.queue.messages());
-        let inbound = self
-            .sessions
-            .iter()
-            .flat_map(|(_, _, session)| session.inbound.values().copied());
-        let elsewhere = self.outbox.messages().chain(self.messages.digests.pinned());
-        for message in queued
-            .chain(inbound)
-            .chain(elsewhere)
-            .chain(self.deferred.messages())
-            .chain(self.timers.messages())
-            .chain(self.partitions.messages())
-        {
+        let sessions = || self.sessions.iter().map(|(_, _, session)| session);
+        let mut found = Vec::new();
+        for kind in Kind::ALL {
+            match kind {
+                Kind::Chunk => found.extend(sessions().flat_map(|session| session.queue.messages())),
+                Kind::Queue => found.extend(sessions().flat_map(|session| session.inbound.values().copied())),
+                Kind::Digest => found.extend(self.messages.digests.pinned()),
+                Kind::Outbox => found.extend(self.outbox.messages()),
+                Kind::Deferred => found.extend(self.deferred.messages()),
+                Kind::Timer => found.extend(self.timers.messages()),
+                Kind::Partition => found.extend(self.partitions.messages()),
+                // The partition lists the messages of these.
+                Kind::Block | Kind::DeadLetter => {}
+                Kind::Session | Kind::Subscription | Kind::Message => {}
+                Kind::Retained | Kind::Announced | Kind::Shard => {}
+            }
+        }
+        for message in found {
             *references.entry(message).or_default() += 1;
         }
         let counted: BTreeMap<_, _> = self

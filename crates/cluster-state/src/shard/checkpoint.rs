@@ -2,6 +2,7 @@
 //!
 //! A checkpoint is the state saved as key-value records. Indexes, deadlines, totals and reference
 //! counts are not saved: a restore rebuilds them. Message bodies are stored by the caller.
+#![deny(clippy::wildcard_enum_match_arm)]
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use super::origins::Origins;
 use super::outbox::Outbox;
 use super::partition::Partitions;
 use super::queue::Queue;
-use super::record;
+use super::record::{self, Kind};
 use super::session::{Options, QueueLimits, SessionId, StoredSession, Sweep};
 use super::sources::Sources;
 use super::turns::TenantKey;
@@ -40,16 +41,23 @@ impl ShardState {
     pub fn take_dirty_part(&mut self, max: usize) -> DirtyPart {
         let mut changes = self.sessions.take_gone();
         let max = max.saturating_add(changes.len());
-        let mut is_last = self.sessions.take_dirty(max, &mut changes);
-        is_last &= self.messages.take_dirty(max, &mut changes);
-        is_last &= self.outbox.take_dirty(record::OUTBOX, max, &mut changes);
-        is_last &= self.deferred.take_dirty(record::DEFERRED, max, &mut changes);
-        is_last &= self.timers.take_dirty(max, &mut changes);
-        is_last &= self.retained.take_dirty(max, &mut changes);
-        is_last &= self.announcements.take_dirty(max, &mut changes);
-        self.partitions.take_dirty(&mut changes);
-        if std::mem::take(&mut self.dirty) {
-            changes.insert(vec![record::SHARD], Some(self.encode_shard()));
+        let mut is_last = true;
+        for kind in Kind::ALL {
+            let changes = &mut changes;
+            match kind {
+                Kind::Session => is_last &= self.sessions.take_dirty(max, changes),
+                Kind::Message => is_last &= self.messages.take_dirty(max, changes),
+                Kind::Outbox => is_last &= self.outbox.take_dirty(kind, max, changes),
+                Kind::Deferred => is_last &= self.deferred.take_dirty(kind, max, changes),
+                Kind::Timer => is_last &= self.timers.take_dirty(max, changes),
+                Kind::Retained => is_last &= self.retained.take_dirty(max, changes),
+                Kind::Announced => is_last &= self.announcements.take_dirty(max, changes),
+                Kind::Partition => self.partitions.take_dirty(changes),
+                Kind::Shard => changes.extend(std::mem::take(&mut self.dirty).then(|| self.shard_record())),
+                // These are written with their session, message or partition.
+                Kind::Queue | Kind::Subscription | Kind::Chunk => {}
+                Kind::Digest | Kind::Block | Kind::DeadLetter => {}
+            }
         }
         DirtyPart { changes, is_last }
     }
@@ -57,15 +65,22 @@ impl ShardState {
     /// All records, sorted by key.
     pub fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut changes = Changes::new();
-        changes.insert(vec![record::SHARD], Some(self.encode_shard()));
-        self.sessions.records(&mut changes);
-        self.messages.records(&mut changes);
-        self.outbox.records(record::OUTBOX, &mut changes);
-        self.deferred.records(record::DEFERRED, &mut changes);
-        self.timers.records(&mut changes);
-        self.partitions.records(&mut changes);
-        self.retained.records(&mut changes);
-        self.announcements.records(&mut changes);
+        for kind in Kind::ALL {
+            match kind {
+                Kind::Session => self.sessions.records(&mut changes),
+                Kind::Message => self.messages.records(&mut changes),
+                Kind::Outbox => self.outbox.records(kind, &mut changes),
+                Kind::Deferred => self.deferred.records(kind, &mut changes),
+                Kind::Timer => self.timers.records(&mut changes),
+                Kind::Retained => self.retained.records(&mut changes),
+                Kind::Announced => self.announcements.records(&mut changes),
+                Kind::Partition => self.partitions.records(&mut changes),
+                Kind::Shard => changes.extend([self.shard_record()]),
+                // These are written with their session, message or partition.
+                Kind::Queue | Kind::Subscription | Kind::Chunk => {}
+                Kind::Digest | Kind::Block | Kind::DeadLetter => {}
+            }
+        }
         changes
             .into_iter()
             .filter_map(|(key, value)| Some((key, value?)))
@@ -78,23 +93,35 @@ impl ShardState {
         digest_of(self.records())
     }
 
-    fn encode_shard(&self) -> Vec<u8> {
-        ShardRecord {
-            applied: Some(self.applied.encode()),
-            last_epoch: self.last_epoch,
-            downtime_until_ms: self.downtime_until_ms,
-            next_outbox_number: self.outbox.next_number(),
-            outbox_overtaken_to: self.outbox.overtaken_to(),
-            sources: self.sources.encode(),
-            assignments: self.assignments.encode(),
-            origins: self.origins.encode(),
-            unannounced_at: self.announcements.withdrawn_at(),
-            streams_version: self.partitions.version,
-            receipts: self.deferred.next_number() - 1,
-            last_receipt_turn: self.receipt_turns.last.0,
-            last_timer_turn: self.timers.turns.last.0,
-        }
-        .encode_to_vec()
+    /// The record of `Kind::Shard`. The pattern has no `..`, so a new field of the state does not
+    /// compile until it is stored here, has a `Kind`, or is known to be rebuilt.
+    fn shard_record(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        #[rustfmt::skip]
+        let Self {
+            applied, last_epoch, downtime_until_ms, sources, assignments, origins, receipt_turns,
+            // These have a `Kind` of their own.
+            outbox, deferred, timers, partitions, announcements, sessions: _, messages: _, retained: _,
+            // A restore rebuilds these.
+            filters: _, shares: _, deadlines: _, owners: _, totals: _, filter_bytes: _,
+            // These are no part of the replicated state.
+            held_receipts: _, matches: _, dirty: _,
+        } = self;
+        let record = ShardRecord {
+            applied: Some(applied.encode()),
+            last_epoch: *last_epoch,
+            downtime_until_ms: *downtime_until_ms,
+            next_outbox_number: outbox.next_number(),
+            outbox_overtaken_to: outbox.overtaken_to(),
+            sources: sources.encode(),
+            assignments: assignments.encode(),
+            origins: origins.encode(),
+            unannounced_at: announcements.withdrawn_at(),
+            streams_version: partitions.version,
+            receipts: deferred.next_number() - 1,
+            last_receipt_turn: receipt_turns.last.0,
+            last_timer_turn: timers.turns.last.0,
+        };
+        (vec![Kind::Shard.letter()], Some(record.encode_to_vec()))
     }
 
     /// Restores the state from records, in any order.
@@ -137,32 +164,35 @@ struct RecordsByKind {
 impl RecordsByKind {
     fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
         let owned = key.to_vec();
-        match key.first() {
-            Some(&record::SHARD) => self.shard = Some(decode(key, value)?),
-            Some(&record::SESSION) => self.sessions.push((owned, decode(key, value)?)),
-            Some(&record::QUEUE) => self.queues.push((owned, decode(key, value)?)),
-            Some(&record::SUBSCRIPTION) => self.subscriptions.push((owned, decode(key, value)?)),
-            Some(&record::CHUNK) => self.chunks.push((owned, decode(key, value)?)),
-            Some(&record::MESSAGE) => self
+        match Kind::of_key(key).ok_or_else(|| fault(key, "unknown kind of record"))? {
+            Kind::Shard => self.shard = Some(decode(key, value)?),
+            Kind::Session => self.sessions.push((owned, decode(key, value)?)),
+            Kind::Queue => self.queues.push((owned, decode(key, value)?)),
+            Kind::Subscription => self.subscriptions.push((owned, decode(key, value)?)),
+            Kind::Chunk => self.chunks.push((owned, decode(key, value)?)),
+            Kind::Message => self
                 .messages
                 .restore(record::split_message(key)?, &decode(key, value)?),
-            Some(&record::RETAINED) => self.retained.push((owned, decode(key, value)?)),
-            Some(&record::TIMER) => self.timers.push((owned, decode(key, value)?)),
-            Some(&(record::OUTBOX | record::DEFERRED)) => self.outbox.push((owned, decode(key, value)?)),
-            Some(&record::ANNOUNCED) => self.announced.push(name_of(key)?.into()),
-            Some(&record::DIGEST) => self.digests.push((owned, decode(key, value)?)),
-            Some(&(record::PARTITION | record::BLOCK | record::DEAD_LETTER)) => {
-                self.partitions.push((owned, value.to_vec()))
-            }
-            _ => return Err(fault(key, "unknown kind of record")),
+            Kind::Retained => self.retained.push((owned, decode(key, value)?)),
+            Kind::Timer => self.timers.push((owned, decode(key, value)?)),
+            Kind::Outbox | Kind::Deferred => self.outbox.push((owned, decode(key, value)?)),
+            Kind::Announced => self.announced.push(name_of(key)?.into()),
+            Kind::Digest => self.digests.push((owned, decode(key, value)?)),
+            Kind::Partition | Kind::Block | Kind::DeadLetter => self.partitions.push((owned, value.to_vec())),
         }
         Ok(())
     }
 
-    fn build(mut self) -> Result<ShardState, RestoreError> {
-        let Some(shard) = self.shard else {
+    fn build(self) -> Result<ShardState, RestoreError> {
+        // The pattern has no `..`, so that no kind is decoded and then left out.
+        #[rustfmt::skip]
+        let Self {
+            shard, mut sessions, queues, subscriptions, chunks, mut messages, retained, outbox, timers,
+            announced, digests, partitions,
+        } = self;
+        let Some(shard) = shard else {
             // No command was ever applied, so there can be no other record.
-            let any = self.sessions.first().map(|(key, _)| key.clone());
+            let any = sessions.first().map(|(key, _)| key.clone());
             return any.map_or_else(
                 || Ok(ShardState::new()),
                 |key| Err(fault(&key, "the shard record is missing")),
@@ -178,41 +208,41 @@ impl RecordsByKind {
             assignments: Assignments::restore(shard.assignments),
             origins: Origins::restore(shard.origins),
             announcements: Announcements::restore(shard.unannounced_at),
-            partitions: Partitions::restore(shard.streams_version, self.partitions, &mut self.messages)?,
-            messages: self.messages,
+            partitions: Partitions::restore(shard.streams_version, partitions, &mut messages)?,
+            messages,
             ..ShardState::default()
         };
-        self.sessions.sort_by(|(one, _), (other, _)| one.cmp(other));
-        for (key, record) in self.sessions {
+        sessions.sort_by(|(one, _), (other, _)| one.cmp(other));
+        for (key, record) in sessions {
             state.restore_session(&key, record)?;
         }
-        for (key, subscription) in self.subscriptions {
+        for (key, subscription) in subscriptions {
             state.restore_subscription_record(&key, &subscription)?;
         }
-        for (key, record) in self.queues {
+        for (key, record) in queues {
             state.restore_queue(&key, record)?;
         }
-        for (key, record) in self.digests {
+        for (key, record) in digests {
             state.restore_digest(&key, &record)?;
         }
-        for (key, chunk) in self.chunks {
+        for (key, chunk) in chunks {
             state.restore_chunk(&key, &chunk)?;
         }
-        for (key, publication) in self.retained {
+        for (key, publication) in retained {
             state
                 .retained
                 .restore(name_of(&key)?.into(), publication, &mut state.deadlines);
         }
-        for (key, item) in self.outbox {
+        for (key, item) in outbox {
             state.restore_outbox(&key, item)?;
         }
         state.restore_receipt_turns();
         state.receipt_turns.last = TenantKey(shard.last_receipt_turn);
         state.timers.turns.last = TenantKey(shard.last_timer_turn);
-        for (key, timer) in self.timers {
+        for (key, timer) in timers {
             state.restore_timer(&key, timer)?;
         }
-        for filter in self.announced {
+        for filter in announced {
             let needs_route = state.needs_route(&filter);
             state
                 .announcements
@@ -340,7 +370,7 @@ impl ShardState {
 
     fn restore_outbox(&mut self, key: &[u8], item: OutboxRecord) -> Result<(), RestoreError> {
         let number = record::number(key, key.get(1..).unwrap_or_default())?;
-        let outbox = if key.starts_with(&[record::DEFERRED]) {
+        let outbox = if Kind::of_key(key) == Some(Kind::Deferred) {
             &mut self.deferred
         } else {
             &mut self.outbox

@@ -99,7 +99,7 @@ impl Digests {
 }
 
 fn key(digest: &Digest) -> Vec<u8> {
-    [&[record::DIGEST][..], digest].concat()
+    [&[record::Kind::Digest.letter()][..], digest].concat()
 }
 
 fn encode((id, until_ms): &(MessageId, u64)) -> Vec<u8> {

@@ -3,6 +3,7 @@
 
 use cluster_proto::Size;
 
+use super::record::Kind;
 use super::surplus::{MESSAGE_BYTES, REFERENCE_BYTES};
 use super::{Partition, ShardState};
 
@@ -39,12 +40,14 @@ pub struct Footprint {
 impl Footprint {
     /// The name and the size of each kind.
     pub fn kinds(&self) -> [(&'static str, Size); 5] {
+        #[rustfmt::skip]
+        let Self { queues, retained, sessions, timers, streams, removal_bytes: _ } = *self;
         [
-            ("queues", self.queues),
-            ("retained", self.retained),
-            ("sessions", self.sessions),
-            ("timers", self.timers),
-            ("streams", self.streams),
+            ("queues", queues),
+            ("retained", retained),
+            ("sessions", sessions),
+            ("timers", timers),
+            ("streams", streams),
         ]
     }
 
@@ -55,12 +58,14 @@ impl Footprint {
 
     /// Adds the data of another shard.
     pub fn add(&mut self, other: &Self) {
-        self.queues = self.queues + other.queues;
-        self.retained = self.retained + other.retained;
-        self.sessions = self.sessions + other.sessions;
-        self.timers = self.timers + other.timers;
-        self.streams = self.streams + other.streams;
-        self.removal_bytes += other.removal_bytes;
+        *self = Self {
+            queues: self.queues + other.queues,
+            retained: self.retained + other.retained,
+            sessions: self.sessions + other.sessions,
+            timers: self.timers + other.timers,
+            streams: self.streams + other.streams,
+            removal_bytes: self.removal_bytes + other.removal_bytes,
+        };
     }
 }
 
@@ -77,16 +82,43 @@ impl ShardState {
         let queued = (self.messages.len() as u64).saturating_sub(blocks + totals.timers);
         let on_disk = |bytes| Size::new(bytes, 0);
         let in_both = |bytes| Size::new(bytes, bytes);
-        Footprint {
-            queues: on_disk(queued_bytes) + MESSAGE.times(queued) + REFERENCE.times(totals.queued_messages),
-            retained: in_both(totals.retained_bytes) + RETAINED.times(totals.retained_messages),
-            sessions: in_both(self.sessions.will_bytes() + self.filter_bytes)
-                + SESSION.times(self.sessions.len())
-                + SUBSCRIPTION.times(totals.subscriptions)
-                + FILTER_LEVEL.times(self.filters.level_count() as u64),
-            timers: on_disk(totals.timer_bytes) + (MESSAGE + TIMER).times(totals.timers),
-            streams: on_disk(stream_bytes) + MESSAGE.times(2 * blocks),
+        let mut all = Footprint {
             removal_bytes: FILTER_COPIES_TO_REMOVE * self.filter_bytes,
+            ..Footprint::default()
+        };
+        for kind in Kind::ALL {
+            let (sum, size) = match kind {
+                Kind::Message => (&mut all.queues, on_disk(queued_bytes) + MESSAGE.times(queued)),
+                Kind::Chunk => (&mut all.queues, REFERENCE.times(totals.queued_messages)),
+                Kind::Retained => (
+                    &mut all.retained,
+                    in_both(totals.retained_bytes) + RETAINED.times(totals.retained_messages),
+                ),
+                Kind::Session => (
+                    &mut all.sessions,
+                    in_both(self.sessions.will_bytes()) + SESSION.times(self.sessions.len()),
+                ),
+                Kind::Subscription => (
+                    &mut all.sessions,
+                    in_both(self.filter_bytes)
+                        + SUBSCRIPTION.times(totals.subscriptions)
+                        + FILTER_LEVEL.times(self.filters.level_count() as u64),
+                ),
+                Kind::Timer => (
+                    &mut all.timers,
+                    on_disk(totals.timer_bytes) + (MESSAGE + TIMER).times(totals.timers),
+                ),
+                Kind::Block => (
+                    &mut all.streams,
+                    on_disk(stream_bytes) + MESSAGE.times(2 * blocks),
+                ),
+                // These are part of the cost of a session, subscription, message or block.
+                Kind::Queue | Kind::Announced | Kind::Digest | Kind::Outbox | Kind::DeadLetter => continue,
+                // These are small, or their number has a bound.
+                Kind::Deferred | Kind::Partition | Kind::Shard => continue,
+            };
+            *sum = *sum + size;
         }
+        all
     }
 }

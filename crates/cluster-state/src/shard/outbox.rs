@@ -313,25 +313,25 @@ impl Outbox {
     }
 
     /// Adds changed checkpoint records until `changes` has `max`. Returns true if none is left.
-    pub(crate) fn take_dirty(&mut self, letter: u8, max: usize, changes: &mut Changes) -> bool {
+    pub(crate) fn take_dirty(&mut self, kind: record::Kind, max: usize, changes: &mut Changes) -> bool {
         while changes.len() < max
             && let Some(number) = self.done.pop()
         {
-            changes.insert(record::outbox_key(letter, number), None);
+            changes.insert(record::outbox_key(kind, number), None);
         }
         let mut new = self.items.range(self.checkpointed..);
         while changes.len() < max
             && let Some((number, item)) = new.next()
         {
-            changes.insert(record::outbox_key(letter, *number), Some(encode(&item.body)));
+            changes.insert(record::outbox_key(kind, *number), Some(encode(&item.body)));
             self.checkpointed = number + 1;
         }
         self.done.is_empty() && new.next().is_none()
     }
 
-    pub(crate) fn records(&self, letter: u8, changes: &mut Changes) {
+    pub(crate) fn records(&self, kind: record::Kind, changes: &mut Changes) {
         for (number, item) in &self.items {
-            changes.insert(record::outbox_key(letter, *number), Some(encode(&item.body)));
+            changes.insert(record::outbox_key(kind, *number), Some(encode(&item.body)));
         }
     }
 }

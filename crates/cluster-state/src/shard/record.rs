@@ -1,30 +1,48 @@
 //! Keys of a shard's checkpoint records: a letter, the client id with its length, and a big-endian
 //! number, as far as the kind needs them.
-//!
-//! `c` shard, `s` session, `k` queue numbers, `u` subscription, `q` queue chunk, `i` message, `r`
-//! retained message, `o` outbox, `n` announced filter, `d` digest, `p` partition, `t` block of a
-//! partition, `x` dead letter, `w` timer, `e` receipt that waits for the outbox.
 
-use cluster_proto::Publication;
+use cluster_proto::{Publication, words};
 
 use super::MessageId;
 use crate::encoding::{RestoreError, fault};
 
-pub(crate) const SHARD: u8 = b'c';
-pub(crate) const SESSION: u8 = b's';
-pub(crate) const QUEUE: u8 = b'k';
-pub(crate) const SUBSCRIPTION: u8 = b'u';
-pub(crate) const CHUNK: u8 = b'q';
-pub(crate) const MESSAGE: u8 = b'i';
-pub(crate) const RETAINED: u8 = b'r';
-pub(crate) const OUTBOX: u8 = b'o';
-pub(crate) const ANNOUNCED: u8 = b'n';
-pub(crate) const DIGEST: u8 = b'd';
-pub(crate) const PARTITION: u8 = b'p';
-pub(crate) const BLOCK: u8 = b't';
-pub(crate) const DEAD_LETTER: u8 = b'x';
-pub(crate) const TIMER: u8 = b'w';
-pub(crate) const DEFERRED: u8 = b'e';
+words! {
+    /// The kinds of records that a shard stores, with the first letter of their keys. A new kind
+    /// does not compile until checkpoints, `footprint` and `check` handle it.
+    pub(crate) enum Kind {
+        Session = "s",
+        /// The numbers of a session's queue.
+        Queue = "k",
+        Subscription = "u",
+        /// A part of a session's queue.
+        Chunk = "q",
+        Message = "i",
+        Digest = "d",
+        Outbox = "o",
+        /// A receipt that waits for the outbox.
+        Deferred = "e",
+        Timer = "w",
+        Retained = "r",
+        /// An announced filter.
+        Announced = "n",
+        Partition = "p",
+        /// A block of a partition.
+        Block = "t",
+        DeadLetter = "x",
+        /// The single record with the shard's counters and small tables.
+        Shard = "c",
+    }
+}
+
+impl Kind {
+    pub(crate) const fn letter(self) -> u8 {
+        self.as_str().as_bytes()[0]
+    }
+
+    pub(crate) fn of_key(key: &[u8]) -> Option<Self> {
+        Self::from_word(std::str::from_utf8(key.get(..1)?).ok()?)
+    }
+}
 
 /// Client ids, topics and filters have a two-byte length, as on the wire. [MQTT-1.5.4]
 pub(crate) const NAME_BYTES_MAX: usize = u16::MAX as usize;
@@ -34,9 +52,9 @@ pub(crate) fn is_storable(publication: &Publication) -> bool {
     (1..=NAME_BYTES_MAX).contains(&publication.topic.len()) && publication.qos <= 2
 }
 
-pub(crate) fn client_key(letter: u8, client: &str, rest: &[u8]) -> Vec<u8> {
+pub(crate) fn client_key(kind: Kind, client: &str, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(3 + client.len() + rest.len());
-    key.push(letter);
+    key.push(kind.letter());
     key.extend_from_slice(&(client.len() as u16).to_be_bytes());
     key.extend_from_slice(client.as_bytes());
     key.extend_from_slice(rest);
@@ -58,11 +76,11 @@ pub(crate) fn split_client(key: &[u8]) -> Result<(&str, &[u8]), RestoreError> {
 }
 
 pub(crate) fn chunk_key(client: &str, chunk: u64) -> Vec<u8> {
-    client_key(CHUNK, client, &chunk.to_be_bytes())
+    client_key(Kind::Chunk, client, &chunk.to_be_bytes())
 }
 
 pub(crate) fn message_key(id: MessageId) -> Vec<u8> {
-    let mut key = vec![MESSAGE];
+    let mut key = vec![Kind::Message.letter()];
     key.extend_from_slice(&id.index.to_be_bytes());
     key.extend_from_slice(&id.command.to_be_bytes());
     key
@@ -79,8 +97,8 @@ pub(crate) fn split_message(key: &[u8]) -> Result<MessageId, RestoreError> {
     })
 }
 
-pub(crate) fn outbox_key(letter: u8, number: u64) -> Vec<u8> {
-    let mut key = vec![letter];
+pub(crate) fn outbox_key(kind: Kind, number: u64) -> Vec<u8> {
+    let mut key = vec![kind.letter()];
     key.extend_from_slice(&number.to_be_bytes());
     key
 }

@@ -107,14 +107,17 @@ impl Retained {
             && let Some(topic) = self.changed.pop_first()
         {
             let value = self.topics.get(&topic).map(Message::encode_to_vec);
-            changes.insert(named(record::RETAINED, &topic), value);
+            changes.insert(named(record::Kind::Retained.letter(), &topic), value);
         }
         self.changed.is_empty()
     }
 
     pub(crate) fn records(&self, changes: &mut Changes) {
         for (topic, publication) in &self.topics {
-            changes.insert(named(record::RETAINED, topic), Some(publication.encode_to_vec()));
+            changes.insert(
+                named(record::Kind::Retained.letter(), topic),
+                Some(publication.encode_to_vec()),
+            );
         }
     }
 }

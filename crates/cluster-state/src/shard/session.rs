@@ -246,12 +246,12 @@ impl StoredSession {
         let dirty = std::mem::take(&mut self.dirty);
         if dirty.session {
             changes.insert(
-                record::client_key(record::SESSION, client, &[]),
+                record::client_key(record::Kind::Session, client, &[]),
                 Some(self.encode_session()),
             );
         }
         changes.insert(
-            record::client_key(record::QUEUE, client, &[]),
+            record::client_key(record::Kind::Queue, client, &[]),
             Some(self.encode_queue()),
         );
         for filter in dirty.filters.keys() {
@@ -265,9 +265,12 @@ impl StoredSession {
     fn records(&self, client: &str, gone: bool, changes: &mut Changes) {
         let value = |value: &dyn Fn() -> Vec<u8>| if gone { None } else { Some(value()) };
         let session = || self.encode_session();
-        changes.insert(record::client_key(record::SESSION, client, &[]), value(&session));
         changes.insert(
-            record::client_key(record::QUEUE, client, &[]),
+            record::client_key(record::Kind::Session, client, &[]),
+            value(&session),
+        );
+        changes.insert(
+            record::client_key(record::Kind::Queue, client, &[]),
             value(&|| self.encode_queue()),
         );
         for (filter, options) in self.subscriptions.iter() {
@@ -289,7 +292,7 @@ impl StoredSession {
 }
 
 fn subscription_key(client: &str, filter: &str) -> Vec<u8> {
-    record::client_key(record::SUBSCRIPTION, client, filter.as_bytes())
+    record::client_key(record::Kind::Subscription, client, filter.as_bytes())
 }
 
 fn encode_options(options: &Options) -> Vec<u8> {

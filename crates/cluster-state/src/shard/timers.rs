@@ -206,7 +206,7 @@ impl Timers {
 }
 
 fn key_of(id: &TimerId) -> Vec<u8> {
-    [&[record::TIMER][..], id].concat()
+    [&[record::Kind::Timer.letter()][..], id].concat()
 }
 
 impl ShardState {

@@ -12,11 +12,11 @@ use super::{DeadLetters, Partition, Partitions, Store};
 use crate::Offsets;
 use crate::encoding::{Changes, RestoreError, decode, fault};
 use crate::shard::messages::{MessageId, Messages};
-use crate::shard::record::{self, BLOCK, DEAD_LETTER, PARTITION};
+use crate::shard::record::{self, Kind};
 
-fn key(letter: u8, numbers: &[u64]) -> Vec<u8> {
+fn key(kind: Kind, numbers: &[u64]) -> Vec<u8> {
     let numbers = numbers.iter().flat_map(|number| number.to_be_bytes());
-    std::iter::once(letter).chain(numbers).collect()
+    std::iter::once(kind.letter()).chain(numbers).collect()
 }
 
 impl Partitions {
@@ -48,7 +48,7 @@ impl Partitions {
         for (key, value) in &records {
             let (stream, rest) = key[1..].split_at_checked(8).unwrap_or_default();
             let stream = record::number(key, stream)?;
-            if key[0] == PARTITION {
+            if key[0] == Kind::Partition.letter() {
                 partitions
                     .by_stream
                     .insert(stream, Partition::restore(decode(key, value)?));
@@ -66,26 +66,26 @@ impl Partition {
     fn take_dirty(&mut self, changes: &mut Changes) {
         let stream = self.plan.stream;
         self.is_dirty = false;
-        changes.insert(key(PARTITION, &[stream]), Some(self.encode()));
+        changes.insert(key(Kind::Partition, &[stream]), Some(self.encode()));
         for (first, block) in self.blocks.take_dirty() {
-            changes.insert(key(BLOCK, &[stream, first]), block.map(encode_block));
+            changes.insert(key(Kind::Block, &[stream, first]), block.map(encode_block));
         }
         for (first, block) in self.dead_letters.blocks.take_dirty() {
             let single = self.dead_letters.singles.get(&first);
             let value = block.map(|block| encode_letters(block, single));
-            changes.insert(key(DEAD_LETTER, &[stream, first]), value);
+            changes.insert(key(Kind::DeadLetter, &[stream, first]), value);
         }
     }
 
     fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         let stream = self.plan.stream;
-        let block = move |block: &Block| (key(BLOCK, &[stream, block.first]), encode_block(block));
+        let block = move |block: &Block| (key(Kind::Block, &[stream, block.first]), encode_block(block));
         let letters = self.dead_letters.blocks.from(0).map(move |block| {
             let value = encode_letters(block, self.dead_letters.single(block.first));
-            (key(DEAD_LETTER, &[stream, block.first]), value)
+            (key(Kind::DeadLetter, &[stream, block.first]), value)
         });
         let parts = self.blocks.from(0).map(block).chain(letters);
-        parts.chain([(key(PARTITION, &[stream]), self.encode())])
+        parts.chain([(key(Kind::Partition, &[stream]), self.encode())])
     }
 
     /// Releases all messages, and adds deletions of all records that a checkpoint may have.
@@ -168,7 +168,7 @@ impl Partition {
             let found = id.and_then(|id| Some((id, messages.get(id)?.size)));
             found.ok_or_else(|| fault(key, "the record's message is missing"))
         };
-        if key[0] == DEAD_LETTER {
+        if key[0] == Kind::DeadLetter.letter() {
             let record: DeadLetterRecord = decode(key, value)?;
             let (message, bytes) = refer(record.message)?;
             let block = Block::new(message, offset, record.more.saturating_add(1), bytes, 0);
