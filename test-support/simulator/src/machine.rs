@@ -419,10 +419,10 @@ impl Observer for Deaf {
         self.0.share_member(filter, member, added);
     }
     fn owner_lost(&self, _: &str, _: Epoch) {}
-    fn session_ended(&self, client: &str, reason: &'static str) {
+    fn session_ended(&self, client: &str, reason: cluster::EndReason) {
         self.0.session_ended(client, reason);
     }
-    fn dropped(&self, reason: &'static str, receiver: &cluster::DropReceiver, count: u64) {
+    fn dropped(&self, reason: cluster::DropReason, receiver: &cluster::DropReceiver, count: u64) {
         self.0.dropped(reason, receiver, count);
     }
     fn forwarded(&self, from: NodeId, messages: Vec<ForwardMessage>) {

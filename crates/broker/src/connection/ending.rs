@@ -24,6 +24,7 @@ use tracing::debug;
 use crate::limits::decision::Fault;
 use crate::limits::rate_limit_carryover::Carryover;
 use crate::observe::drops::Loss;
+use crate::observe::metrics::close_label;
 use crate::routing::mailbox::{Close, Event};
 
 use super::delivering::hand_over;
@@ -98,10 +99,7 @@ impl End {
 
     /// The label `reason` of the metric.
     pub(super) fn metric(&self) -> &'static str {
-        match self.reason() {
-            Reason::Banned => Reason::AccessRevoked.as_str(),
-            reason => reason.as_str(),
-        }
+        close_label(self.reason())
     }
 
     /// The reason code, where it says more than `reason`.
@@ -392,7 +390,7 @@ impl<S: Stream> Connection<S> {
         }
         let client = &mut self.client;
         client.begin_turn();
-        client.node.metrics.closed(end.metric());
+        client.node.metrics.closed(end.reason());
         let lived_ms = client.node.clock.now_ms().saturating_sub(client.facts.since_ms);
         if end.is_loss(lived_ms, client.facts.keep_alive) {
             client.node.metrics.connections_lost.increment(1);

@@ -1,9 +1,11 @@
 //! Prometheus metrics of the broker. Handles are created once, so that nothing is looked up per
 //! message.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::ProposeError;
+use cluster::proto::DisconnectReason;
 use config::Protocol;
 use memory::Use;
 use metrics::{
@@ -21,22 +23,15 @@ use crate::observe::drops::{Loss, RecentDrops};
 use crate::observe::top::Top;
 use crate::observe::traffic::Traffic;
 
-/// Values of the label `reason` for closed connections.
-pub(crate) const CLOSE_REASONS: [&str; 13] = [
-    "client_disconnect",
-    "keepalive_timeout",
-    "takeover",
-    "protocol_error",
-    "limit_exceeded",
-    "administrative",
-    "moved",
-    "server_shutdown",
-    "unavailable",
-    "fenced",
-    "access_revoked",
-    "credentials_expired",
-    "io_error",
-];
+/// The label `reason` of a closed connection.
+pub(crate) fn close_label(reason: DisconnectReason) -> &'static str {
+    match reason {
+        DisconnectReason::Banned => DisconnectReason::AccessRevoked.as_str(),
+        // No connection ends itself for these reasons, so they have no label of their own.
+        DisconnectReason::Unknown | DisconnectReason::NodeDown => DisconnectReason::IoError.as_str(),
+        reason => reason.as_str(),
+    }
+}
 
 /// Values of the label `transport`, in the order of `Protocol`.
 pub(super) const TRANSPORTS: [&str; 4] = ["tcp", "tls", "ws", "wss"];
@@ -98,7 +93,7 @@ pub(crate) struct Metrics {
     /// Open connections by transport and protocol version.
     connections: [[Gauge; 3]; 4],
     opened: [Counter; 4],
-    closed: [Counter; CLOSE_REASONS.len()],
+    closed: BTreeMap<DisconnectReason, Counter>,
     rejected: [Counter; Rejected::WORDS.len()],
     limited: [Counter; Limited::WORDS.len()],
     exceeded: [Counter; Limit::ALL.len()],
@@ -176,6 +171,12 @@ fn open_connections() -> [[Gauge; VERSIONS.len()]; TRANSPORTS.len()] {
     })
 }
 
+fn closed_connections() -> BTreeMap<DisconnectReason, Counter> {
+    let reasons = (0..=u8::MAX).filter_map(|number| DisconnectReason::try_from(i32::from(number)).ok());
+    let counter = |reason| counter!("flotilla_connections_closed_total", "reason" => close_label(reason));
+    reasons.map(|reason| (reason, counter(reason))).collect()
+}
+
 fn dropped(reason: &'static str) -> SharedCounter {
     SharedCounter::new(counter!("flotilla_messages_dropped_total", "reason" => reason))
 }
@@ -206,7 +207,7 @@ impl Metrics {
         Self {
             connections: open_connections(),
             opened: counters("flotilla_connections_opened_total", "transport", TRANSPORTS),
-            closed: counters("flotilla_connections_closed_total", "reason", CLOSE_REASONS),
+            closed: closed_connections(),
             rejected: counters("flotilla_connects_rejected_total", "reason", Rejected::WORDS),
             limited: counters("flotilla_rate_limited_total", "kind", Limited::WORDS),
             exceeded: Limit::ALL
@@ -310,10 +311,9 @@ impl Metrics {
         self.opened[transport as usize].increment(1);
     }
 
-    /// Counts a closed connection; `reason` is one of `CLOSE_REASONS`.
-    pub(crate) fn closed(&self, reason: &str) {
-        let place = CLOSE_REASONS.iter().position(|known| *known == reason);
-        self.closed[place.unwrap_or(CLOSE_REASONS.len() - 1)].increment(1);
+    /// Counts a closed connection.
+    pub(crate) fn closed(&self, reason: DisconnectReason) {
+        self.closed[&reason].increment(1);
     }
 
     /// Counts a batch for another node. `refused_qos_0` is set if the batch was refused: it is the

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use cluster::{
-    ConnectionSummary, DropReceiver, Epoch, Kicked, KickedBy, NodeId, Observer, RefusalPage, RetainedDone,
-    ShardId, StreamPolicy, proto,
+    ConnectionSummary, DropReason, DropReceiver, EndReason, Epoch, Kicked, KickedBy, NodeId, Observer,
+    RefusalPage, RetainedDone, ShardId, StreamPolicy, proto,
 };
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -119,13 +119,9 @@ impl Observer for NodeObserver {
         }
     }
 
-    fn session_ended(&self, client: &str, reason: &'static str) {
-        match reason {
-            "expired" => self.metrics.sessions_expired.increment(1),
-            "administrative" => {
-                self.registry.fence(client, Epoch::MAX, Close::Administrative);
-            }
-            _ => {}
+    fn session_ended(&self, _: &str, reason: EndReason) {
+        if reason == EndReason::Expired {
+            self.metrics.sessions_expired.increment(1);
         }
     }
 
@@ -133,8 +129,14 @@ impl Observer for NodeObserver {
         self.expired.note(client, expiry_s, is_capped);
     }
 
-    fn dropped(&self, reason: &'static str, receiver: &DropReceiver, count: u64) {
-        let loss = Loss::from_label(reason).unwrap_or(Loss::QueueFull);
+    fn dropped(&self, reason: DropReason, receiver: &DropReceiver, count: u64) {
+        let loss = match reason {
+            DropReason::QueueFull => Loss::QueueFull,
+            DropReason::Expired => Loss::Expired,
+            DropReason::SessionEnded => Loss::SessionEnded,
+            DropReason::Declined => Loss::Declined,
+            DropReason::NoRoom => Loss::NoRoom,
+        };
         match receiver {
             DropReceiver::Client(client) => self.metrics.lost(loss, client, count),
             DropReceiver::Stream(stream) => self.metrics.lost_by_stream(loss, *stream, count),

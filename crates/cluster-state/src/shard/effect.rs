@@ -199,18 +199,6 @@ pub enum EndReason {
     Requested,
 }
 
-impl EndReason {
-    /// The name used in metric labels and logs.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::CleanStart => "clean_start",
-            Self::Expired => "expired",
-            Self::Disconnected => "disconnected",
-            Self::Requested => "requested",
-        }
-    }
-}
-
 /// The reason why a delivery was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DropReason {
@@ -224,17 +212,4 @@ pub enum DropReason {
     Declined,
     /// Room was tight, and the absent session held more than its fair share.
     NoRoom,
-}
-
-impl DropReason {
-    /// The name used in metric labels and logs.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::QueueFull => "queue_full",
-            Self::Expired => "expired",
-            Self::SessionEnded => "session_ended",
-            Self::Declined => "declined",
-            Self::NoRoom => "no_room",
-        }
-    }
 }

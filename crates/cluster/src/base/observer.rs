@@ -9,7 +9,7 @@ use cluster_proto::{
     NodeId, NodeNumbers, PastConnection, PollTrace, RefusalQuery, RetainedAnswer, RetainedMessage, ShardId,
     ShareMember, SlowSubscriber, Story, SubscriptionQuery, TenantQuery, TenantUsage, Top, TracedEvents,
 };
-use cluster_state::DropReceiver;
+use cluster_state::{DropReason, DropReceiver, EndReason};
 use tokio::sync::oneshot;
 
 use super::ending::Ended;
@@ -97,14 +97,14 @@ pub trait Observer: Send + Sync + 'static {
         None
     }
     /// A session was deleted.
-    fn session_ended(&self, client: &str, reason: &'static str);
+    fn session_ended(&self, client: &str, reason: EndReason);
     /// A session with this expiry interval has expired, in a shard that this node leads.
     fn session_expired(&self, client: &str, expiry_s: u32, is_capped: bool) {
         let _ = (client, expiry_s, is_capped);
     }
 
-    /// Messages for a receiver were dropped, with the name of a `DropReason`.
-    fn dropped(&self, reason: &'static str, receiver: &DropReceiver, count: u64);
+    /// Messages for a receiver were dropped.
+    fn dropped(&self, reason: DropReason, receiver: &DropReceiver, count: u64);
     /// Messages from another node's publishers for connections on this node, in order. They are
     /// acknowledged when this returns.
     fn forwarded(&self, from: NodeId, messages: Vec<ForwardMessage>);

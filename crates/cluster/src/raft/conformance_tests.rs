@@ -26,8 +26,8 @@ impl Observer for Nobody {
     fn outbox_ready(&self, _: ShardId) {}
     fn share_member(&self, _: &str, _: &ShareMember, _: bool) {}
     fn owner_lost(&self, _: &str, _: Epoch) {}
-    fn session_ended(&self, _: &str, _: &'static str) {}
-    fn dropped(&self, _: &'static str, _: &cluster_state::DropReceiver, _: u64) {}
+    fn session_ended(&self, _: &str, _: cluster_state::EndReason) {}
+    fn dropped(&self, _: cluster_state::DropReason, _: &cluster_state::DropReceiver, _: u64) {}
     fn forwarded(&self, _: NodeId, _: Vec<ForwardMessage>) {}
     fn kick(&self, _: &str, _: Epoch, _: crate::KickedBy) -> Option<crate::Kicked> {
         None

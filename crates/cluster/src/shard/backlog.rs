@@ -146,7 +146,7 @@ async fn drop_surplus(slot: &Slot, surplus: Surplus, observer: &dyn Observer) ->
     for ((response, command), count) in responses.iter().zip(&surplus.commands).zip(&surplus.deliveries) {
         if matches!(response.response, Some(Response::Done(_))) {
             let receiver = DropReceiver::Client(command.client.as_str().into());
-            observer.dropped(DropReason::QueueFull.as_str(), &receiver, *count);
+            observer.dropped(DropReason::QueueFull, &receiver, *count);
             dropped += *count;
         }
     }

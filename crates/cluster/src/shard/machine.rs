@@ -521,7 +521,7 @@ impl Shard {
                 if reason == EndReason::Expired && self.node.remote_owners.leads(self.id) {
                     observer.session_expired(&client, expiry_s, is_expiry_capped);
                 }
-                observer.session_ended(&client, reason.as_str());
+                observer.session_ended(&client, reason);
             }
             Effect::SharedMember {
                 filter,
@@ -537,9 +537,7 @@ impl Shard {
                 reason,
                 receiver,
                 count,
-            } if self.node.remote_owners.leads(self.id) => {
-                observer.dropped(reason.as_str(), &receiver, count)
-            }
+            } if self.node.remote_owners.leads(self.id) => observer.dropped(reason, &receiver, count),
             Effect::StreamDropped {
                 stream,
                 reason,

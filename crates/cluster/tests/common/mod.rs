@@ -56,8 +56,8 @@ impl Observer for Notes {
     fn owner_lost(&self, _: &str, _: Epoch) {
         self.owners_lost.fetch_add(1, Ordering::Relaxed);
     }
-    fn session_ended(&self, _: &str, _: &'static str) {}
-    fn dropped(&self, _: &'static str, _: &cluster::DropReceiver, _: u64) {}
+    fn session_ended(&self, _: &str, _: cluster::EndReason) {}
+    fn dropped(&self, _: cluster::DropReason, _: &cluster::DropReceiver, _: u64) {}
     fn forwarded(&self, _: NodeId, messages: Vec<ForwardMessage>) {
         self.forwarded.lock().extend(messages);
     }
