@@ -20,6 +20,9 @@ macro_rules! choice {
         }
 
         impl $choice {
+            /// All variants. `variant as usize` is the index of each.
+            pub const ALL: [Self; [$($word),*].len()] = [$(Self::$variant),*];
+
             /// The word for this variant in a configuration.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $word,)* }
