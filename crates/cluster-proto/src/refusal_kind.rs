@@ -1,72 +1,31 @@
 //! The values of `Refusal.kind`.
 
-/// The category of a refusal. Operators filter by it, and nodes keep a separate list for each.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RefusalKind {
-    Login,
-    Ban,
-    Rule,
-    Tls,
-    Plaintext,
-    WebSocket,
-    Proxy,
-    Protocol,
-    Oversized,
-    Limit,
-    Timeout,
-    Takeover,
-    Unavailable,
-    Operator,
-    Drop,
-    Expiry,
-    Certificate,
+use crate::words;
+
+words! {
+    /// The category of a refusal. Operators filter by it, and nodes keep a separate list for each.
+    pub enum RefusalKind {
+        Login = "login",
+        Ban = "ban",
+        Rule = "rule",
+        Tls = "tls",
+        Plaintext = "plaintext",
+        WebSocket = "websocket",
+        Proxy = "proxy",
+        Protocol = "protocol",
+        Oversized = "oversized",
+        Limit = "limit",
+        Timeout = "timeout",
+        Takeover = "takeover",
+        Unavailable = "unavailable",
+        Operator = "operator",
+        Drop = "drop",
+        Expiry = "expiry",
+        Certificate = "certificate",
+    }
 }
 
 impl RefusalKind {
-    /// All kinds, in the order of the variants.
-    pub const ALL: [Self; 17] = [
-        Self::Login,
-        Self::Ban,
-        Self::Rule,
-        Self::Tls,
-        Self::Plaintext,
-        Self::WebSocket,
-        Self::Proxy,
-        Self::Protocol,
-        Self::Oversized,
-        Self::Limit,
-        Self::Timeout,
-        Self::Takeover,
-        Self::Unavailable,
-        Self::Operator,
-        Self::Drop,
-        Self::Expiry,
-        Self::Certificate,
-    ];
-
-    /// The name in the API and between nodes.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Login => "login",
-            Self::Ban => "ban",
-            Self::Rule => "rule",
-            Self::Tls => "tls",
-            Self::Plaintext => "plaintext",
-            Self::WebSocket => "websocket",
-            Self::Proxy => "proxy",
-            Self::Protocol => "protocol",
-            Self::Oversized => "oversized",
-            Self::Limit => "limit",
-            Self::Timeout => "timeout",
-            Self::Takeover => "takeover",
-            Self::Unavailable => "unavailable",
-            Self::Operator => "operator",
-            Self::Drop => "drop",
-            Self::Expiry => "expiry",
-            Self::Certificate => "certificate",
-        }
-    }
-
     /// A short explanation for operators.
     pub const fn description(self) -> &'static str {
         match self {

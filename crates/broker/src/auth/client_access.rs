@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use access::rules::{Coverage, Permissions, Verdict};
 use cluster::proto::Amount;
+use cluster::proto::words;
 use config::{Limits, WideSubscriptions};
 use mqtt_codec::QoS;
 use mqtt_topic::{SubscriptionFilter, TopicName};
@@ -37,23 +38,16 @@ pub(crate) struct ClientAccess {
     pub(crate) grants: Option<Box<ServiceGrants>>,
 }
 
-/// Denied action, as the metric's label `action`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Denied {
-    Publish,
-    Subscribe,
-    Will,
-    /// Delivery of a queued message to a session that may no longer read its topic.
-    Deliver,
-    /// A subscription of a resumed session.
-    Resume,
-}
-
-impl Denied {
-    pub(crate) const WORDS: [&'static str; 5] = ["publish", "subscribe", "will", "deliver", "resume"];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        Self::WORDS[self as usize]
+words! {
+    /// Denied action, as the metric's label `action`.
+    pub(crate) enum Denied {
+        Publish = "publish",
+        Subscribe = "subscribe",
+        Will = "will",
+        /// Delivery of a queued message to a session that may no longer read its topic.
+        Deliver = "deliver",
+        /// A subscription of a resumed session.
+        Resume = "resume",
     }
 }
 

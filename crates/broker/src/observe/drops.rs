@@ -8,7 +8,7 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use cluster::RefusalKind;
-use cluster::proto::Refusal;
+use cluster::proto::{Refusal, words};
 use foldhash::HashMap;
 use mqtt_codec::QoS;
 use parking_lot::Mutex;
@@ -22,69 +22,34 @@ const RECEIVERS_MAX: usize = 1000;
 /// Time after its last drop in which alarms name a client.
 const NAMED_FOR: Duration = Duration::from_secs(300);
 
-/// The reason why a known receiver does not get a message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Loss {
-    QueueFull,
-    Expired,
-    SessionEnded,
-    ConnectionLost,
-    Declined,
-    TooLarge,
-    RateLimited,
-    Congested,
-    /// The publisher of a delayed message was banned, or the tenant of a will suspended. This loss
-    /// is recorded for the publisher.
-    Banned,
-    /// Room was tight, and the absent receiver held more than its fair share.
-    NoRoom,
-    /// `mqtt.control_characters` is `refuse`.
-    ControlCharacters,
+words! {
+    /// The reason why a known receiver does not get a message, as the metric's label `reason`.
+    pub(crate) enum Loss {
+        QueueFull = "queue_full",
+        Expired = "expired",
+        SessionEnded = "session_ended",
+        ConnectionLost = "connection_lost",
+        Declined = "declined",
+        TooLarge = "too_large",
+        RateLimited = "rate_limited",
+        Congested = "qos0_congested",
+        /// The publisher of a delayed message was banned, or the tenant of a will suspended. This loss
+        /// is recorded for the publisher.
+        Banned = "banned",
+        /// Room was tight, and the absent receiver held more than its fair share.
+        NoRoom = "no_room",
+        /// `mqtt.control_characters` is `refuse`.
+        ControlCharacters = "control_characters",
+    }
 }
 
 impl Loss {
-    /// All reasons, in the order of the variants.
-    pub(super) const ALL: [Self; 11] = [
-        Self::QueueFull,
-        Self::Expired,
-        Self::SessionEnded,
-        Self::ConnectionLost,
-        Self::Declined,
-        Self::TooLarge,
-        Self::RateLimited,
-        Self::Congested,
-        Self::Banned,
-        Self::NoRoom,
-        Self::ControlCharacters,
-    ];
-
     /// The reason if a receiver has no room for a message of this QoS.
     pub(crate) fn no_room(qos: QoS) -> Self {
         if qos == QoS::AtMostOnce {
             Self::Congested
         } else {
             Self::QueueFull
-        }
-    }
-
-    pub(crate) fn from_label(label: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|loss| loss.label() == label)
-    }
-
-    /// The value of the metric's label `reason`.
-    pub(super) fn label(self) -> &'static str {
-        match self {
-            Self::QueueFull => "queue_full",
-            Self::Expired => "expired",
-            Self::SessionEnded => "session_ended",
-            Self::ConnectionLost => "connection_lost",
-            Self::Declined => "declined",
-            Self::TooLarge => "too_large",
-            Self::RateLimited => "rate_limited",
-            Self::Congested => "qos0_congested",
-            Self::Banned => "banned",
-            Self::NoRoom => "no_room",
-            Self::ControlCharacters => "control_characters",
         }
     }
 
@@ -150,8 +115,8 @@ impl Loss {
             action: action.to_owned(),
             client: receiver,
             kind: RefusalKind::Drop.as_str().to_owned(),
-            reason: format!("messages dropped: {reason} ({})", self.label()),
-            advice: format!("{advice} ({})", self.label()),
+            reason: format!("messages dropped: {reason} ({})", self.as_str()),
+            advice: format!("{advice} ({})", self.as_str()),
             ..Refusal::default()
         }
     }
@@ -247,7 +212,7 @@ impl RecentDrops {
     /// Clients with a drop in the last five minutes, the largest count first. `reason` is the
     /// metric's label.
     pub(crate) fn receivers(&self, reason: &str, max: usize) -> Vec<String> {
-        let Some(loss) = Loss::from_label(reason) else {
+        let Some(loss) = Loss::from_word(reason) else {
             return Vec::new();
         };
         self.clients[loss as usize].lock().most_frequent(max)
@@ -272,14 +237,6 @@ impl RecentDrops {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_label_finds_its_own_place() {
-        for (place, loss) in Loss::ALL.into_iter().enumerate() {
-            assert_eq!(loss as usize, place);
-            assert_eq!(Loss::from_label(loss.label()), Some(loss));
-        }
-    }
 
     #[test]
     fn a_flood_is_bounded_and_leaves_other_reasons_and_frequent_receivers() {

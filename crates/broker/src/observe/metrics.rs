@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::ProposeError;
-use cluster::proto::DisconnectReason;
+use cluster::proto::{DisconnectReason, words};
 use config::Protocol;
 use memory::Use;
 use metrics::{
@@ -33,11 +33,6 @@ pub(crate) fn close_label(reason: DisconnectReason) -> &'static str {
     }
 }
 
-/// Values of the label `transport`, in the order of `Protocol`.
-pub(super) const TRANSPORTS: [&str; 4] = ["tcp", "tls", "ws", "wss"];
-/// Values of the label `protocol`, in the order of `ProtocolVersion`.
-const VERSIONS: [&str; 3] = ["3.1", "3.1.1", "5.0"];
-
 /// A counter whose value the `$SYS` topics also show.
 pub(crate) struct SharedCounter {
     counter: Counter,
@@ -61,38 +56,28 @@ impl SharedCounter {
     }
 }
 
-/// An event after which messages may arrive out of order.
-#[derive(Clone, Copy)]
-pub(crate) enum Overtaking {
-    /// A connection has ended while its messages were on their way.
-    ConnectionEnded,
-    /// Another node has not confirmed a client's QoS 0 messages in time.
-    Qos0Unconfirmed,
-    /// QoS 0 messages were sent although the end of the subscriber's queue is not known.
-    QueueUnknown,
-    /// The leader has not answered for retained messages, so this node publishes them again.
-    RetainedResent,
-    /// Too many topics have changed while a subscriber receives its retained messages.
-    TooManyTopics,
-    /// Too many of a client's own messages have waited for its retained messages.
-    TooManyOwn,
-}
-
-impl Overtaking {
-    const WORDS: [&str; 6] = [
-        "connection_ended",
-        "qos0_unconfirmed",
-        "queue_unknown",
-        "retained_resent",
-        "too_many_topics",
-        "too_many_own",
-    ];
+words! {
+    /// An event after which messages may arrive out of order.
+    pub(crate) enum Overtaking {
+        /// A connection has ended while its messages were on their way.
+        ConnectionEnded = "connection_ended",
+        /// Another node has not confirmed a client's QoS 0 messages in time.
+        Qos0Unconfirmed = "qos0_unconfirmed",
+        /// QoS 0 messages were sent although the end of the subscriber's queue is not known.
+        QueueUnknown = "queue_unknown",
+        /// The leader has not answered for retained messages, so this node publishes them again.
+        RetainedResent = "retained_resent",
+        /// Too many topics have changed while a subscriber receives its retained messages.
+        TooManyTopics = "too_many_topics",
+        /// Too many of a client's own messages have waited for its retained messages.
+        TooManyOwn = "too_many_own",
+    }
 }
 
 pub(crate) struct Metrics {
     /// Open connections by transport and protocol version.
-    connections: [[Gauge; 3]; 4],
-    opened: [Counter; 4],
+    connections: [[Gauge; 3]; Protocol::ALL.len()],
+    opened: [Counter; Protocol::ALL.len()],
     closed: BTreeMap<DisconnectReason, Counter>,
     rejected: [Counter; Rejected::WORDS.len()],
     limited: [Counter; Limited::WORDS.len()],
@@ -105,7 +90,7 @@ pub(crate) struct Metrics {
     /// Duration for QoS 1 and for QoS 2.
     pub(crate) ack_duration: [Histogram; 2],
     pub(crate) delivery_duration: Histogram,
-    proxy_rejected: [Counter; Rejection::REASONS.len()],
+    proxy_rejected: [Counter; 4],
     denied: [Counter; Denied::WORDS.len()],
     overtakings: [Counter; Overtaking::WORDS.len()],
     pub(crate) traffic: Traffic,
@@ -164,11 +149,10 @@ pub(super) fn counters<const N: usize>(
     values.map(|value| counter!(name, label => value))
 }
 
-fn open_connections() -> [[Gauge; VERSIONS.len()]; TRANSPORTS.len()] {
-    TRANSPORTS.map(|transport| {
-        VERSIONS
-            .map(|protocol| gauge!("flotilla_connections", "transport" => transport, "protocol" => protocol))
-    })
+fn open_connections(transport: Protocol) -> [Gauge; 3] {
+    ["3.1", "3.1.1", "5.0"].map(
+        |protocol| gauge!("flotilla_connections", "transport" => transport.as_str(), "protocol" => protocol),
+    )
 }
 
 fn closed_connections() -> BTreeMap<DisconnectReason, Counter> {
@@ -205,8 +189,12 @@ impl Metrics {
         describe();
         let handshakes = |result: &'static str| counter!("flotilla_tls_handshakes_total", "result" => result);
         Self {
-            connections: open_connections(),
-            opened: counters("flotilla_connections_opened_total", "transport", TRANSPORTS),
+            connections: Protocol::ALL.map(open_connections),
+            opened: counters(
+                "flotilla_connections_opened_total",
+                "transport",
+                Protocol::ALL.map(Protocol::as_str),
+            ),
             closed: closed_connections(),
             rejected: counters("flotilla_connects_rejected_total", "reason", Rejected::WORDS),
             limited: counters("flotilla_rate_limited_total", "kind", Limited::WORDS),
@@ -222,7 +210,7 @@ impl Metrics {
             proxy_rejected: counters(
                 "flotilla_proxy_headers_rejected_total",
                 "reason",
-                Rejection::REASONS,
+                ["untrusted", "missing", "malformed", "late"],
             ),
             denied: counters("flotilla_access_denied_total", "action", Denied::WORDS),
             overtakings: counters("flotilla_overtakings_total", "reason", Overtaking::WORDS),
@@ -231,7 +219,7 @@ impl Metrics {
             trace_lines_lost: counter!("flotilla_trace_lines_lost_total"),
             no_subscribers: counter!("flotilla_messages_dropped_total", "reason" => "no_subscribers"),
             control_characters: ControlCharacters::new(),
-            losses: Loss::ALL.map(Loss::label).map(dropped),
+            losses: Loss::WORDS.map(dropped),
             drops: RecentDrops::default(),
             dropped_peer_congested: dropped("peer_congested"),
             dropped_overload: dropped("overload"),
@@ -303,7 +291,12 @@ impl Metrics {
 
     /// Gauge of open connections by transport and protocol version.
     pub(crate) fn connections(&self, transport: Protocol, version: ProtocolVersion) -> &Gauge {
-        &self.connections[transport as usize][version as usize]
+        let [v3_1, v3_1_1, v5] = &self.connections[transport as usize];
+        match version {
+            ProtocolVersion::V3_1 => v3_1,
+            ProtocolVersion::V3_1_1 => v3_1_1,
+            ProtocolVersion::V5 => v5,
+        }
     }
 
     /// Counts an accepted CONNECT.
@@ -368,7 +361,13 @@ impl Metrics {
 
     /// Counts a connection closed because of its PROXY protocol header.
     pub(crate) fn proxy_rejected(&self, rejection: Rejection) {
-        self.proxy_rejected[rejection.index()].increment(1);
+        let [untrusted, missing, malformed, late] = &self.proxy_rejected;
+        match rejection {
+            Rejection::Untrusted => untrusted.increment(1),
+            Rejection::Missing => missing.increment(1),
+            Rejection::Malformed(_) => malformed.increment(1),
+            Rejection::Late => late.increment(1),
+        }
     }
 
     /// Counts messages that found no room before their receivers were known.
@@ -633,23 +632,4 @@ fn describe_cluster() {
         "Times that the node closed all client connections because it lost contact with a majority of the \
          cluster"
     );
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn labels_match_the_order_of_their_enums() {
-        let transports = [Protocol::Tcp, Protocol::Tls, Protocol::Ws, Protocol::Wss];
-        let versions = [
-            ProtocolVersion::V3_1,
-            ProtocolVersion::V3_1_1,
-            ProtocolVersion::V5,
-        ];
-        assert_eq!(transports.map(|transport| transport.to_string()), TRANSPORTS);
-        assert_eq!(transports.map(|transport| transport as usize), [0, 1, 2, 3]);
-        assert_eq!(versions.map(|version| version.to_string()), VERSIONS);
-        assert_eq!(versions.map(|version| version as usize), [0, 1, 2]);
-    }
 }

@@ -10,7 +10,7 @@ use metrics::{Counter, counter};
 use mqtt_codec::{PacketCounts, PacketType};
 use parking_lot::Mutex;
 
-use super::metrics::{TRANSPORTS, counters};
+use super::metrics::counters;
 
 /// Number of separate counts. Further threads share them.
 const STRIPES: usize = 32;
@@ -76,7 +76,7 @@ impl Flow {
 pub(crate) struct Counts {
     packets: [u64; PACKET_TYPES],
     messages: [u64; 3],
-    bytes: [u64; TRANSPORTS.len()],
+    bytes: [u64; Protocol::ALL.len()],
     pub(crate) payload_bytes: u64,
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct Traffic {
 struct Exported {
     packets: Vec<(PacketType, Counter)>,
     messages: [Counter; 3],
-    bytes: [Counter; TRANSPORTS.len()],
+    bytes: [Counter; Protocol::ALL.len()],
 }
 
 impl Traffic {
@@ -188,7 +188,7 @@ impl Exported {
         Self {
             packets: types.iter().map(of_type).collect(),
             messages: counters(messages, "qos", ["0", "1", "2"]),
-            bytes: counters(bytes, "transport", TRANSPORTS),
+            bytes: counters(bytes, "transport", Protocol::ALL.map(Protocol::as_str)),
         }
     }
 

@@ -36,6 +36,7 @@ use access::password::PasswordFile;
 use access::rules::{Permissions, Rules};
 use access::{ClientIdRule, Principal, scram};
 use arc_swap::ArcSwap;
+use cluster::proto::words;
 use cluster::{Clock, Cluster};
 use config::{Auth, AuthMethod, Config, Listener, Problem};
 use futures_util::future::BoxFuture;
@@ -138,44 +139,34 @@ impl Refusal {
     }
 }
 
-/// Result of a login, as in the metric's label `result`.
-#[derive(Clone, Copy)]
-enum LoginResult {
-    Accepted,
-    Refused,
-    BackedOff,
-    Busy,
-    Unavailable,
+words! {
+    /// Result of a login, as in the metric's label `result`.
+    enum LoginResult {
+        Accepted = "accepted",
+        Refused = "refused",
+        BackedOff = "backed_off",
+        Busy = "busy",
+        Unavailable = "unavailable",
+    }
 }
 
-/// Authentication methods in the order of `AuthMethod`.
-const BACKENDS: [AuthMethod; 4] = [
-    AuthMethod::Certificate,
-    AuthMethod::Password,
-    AuthMethod::Jwt,
-    AuthMethod::Http,
-];
-
-/// Decision of one method, as in the metric's label `result`.
-#[derive(Clone, Copy)]
-enum BackendVerdict {
-    Allow,
-    Deny,
-    Ignore,
-    Unavailable,
-}
-
-impl BackendVerdict {
-    const WORDS: [&'static str; 4] = ["allow", "deny", "ignore", "unavailable"];
+words! {
+    /// Decision of one method, as in the metric's label `result`.
+    enum BackendVerdict {
+        Allow = "allow",
+        Deny = "deny",
+        Ignore = "ignore",
+        Unavailable = "unavailable",
+    }
 }
 
 struct Metrics {
     /// Logins by `LoginResult`.
-    logins: [Counter; 5],
+    logins: [Counter; LoginResult::ALL.len()],
     /// Decisions by `AuthMethod` and `BackendVerdict`.
-    verdicts: [[Counter; 4]; 4],
-    durations: [Histogram; 4],
-    topic_verdicts: [Counter; 4],
+    verdicts: [[Counter; BackendVerdict::ALL.len()]; AuthMethod::ALL.len()],
+    durations: [Histogram; AuthMethod::ALL.len()],
+    topic_verdicts: [Counter; BackendVerdict::ALL.len()],
     from_cache: Counter,
     /// Counters of successful and failed fetches of keys.
     key_fetches: [Counter; 2],
@@ -494,14 +485,6 @@ impl GateState {
     }
 }
 
-impl LoginResult {
-    fn as_str(self) -> &'static str {
-        Self::WORDS[self as usize]
-    }
-
-    const WORDS: [&'static str; 5] = ["accepted", "refused", "backed_off", "busy", "unavailable"];
-}
-
 impl Metrics {
     fn new() -> Self {
         describe_counter!("flotilla_logins_total", "Logins, by result");
@@ -536,10 +519,10 @@ impl Metrics {
             from_cache: counter!("flotilla_auth_http_cached_total"),
             key_fetches: ["done", "failed"]
                 .map(|result| counter!("flotilla_jwt_key_fetches_total", "result" => result)),
-            verdicts: BACKENDS.map(verdicts),
+            verdicts: AuthMethod::ALL.map(verdicts),
             topic_verdicts: BackendVerdict::WORDS
                 .map(|result| counter!("flotilla_auth_http_topics_total", "result" => result)),
-            durations: BACKENDS.map(duration),
+            durations: AuthMethod::ALL.map(duration),
             logins: LoginResult::WORDS.map(|result| counter!("flotilla_logins_total", "result" => result)),
         }
     }

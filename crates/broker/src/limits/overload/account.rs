@@ -1,6 +1,7 @@
 //! Compares memory in use with its budget, which follows from `overload.memory_max`, the limits of
 //! control groups, or the machine's memory.
 
+use cluster::proto::words;
 use tracing::warn;
 
 use super::control_group::{Charge, ControlGroup, limited_groups};
@@ -14,22 +15,14 @@ const ALLOWED_TENTHS: u64 = 9;
 /// runs.
 const CHECKS_PER_LIMITS: u64 = 100;
 
-/// Kind of memory that is compared with the budget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MemoryKind {
-    /// Resident memory of this process.
-    Resident,
-    /// All memory that a control group is charged for: resident memory, socket buffers and other
-    /// kernel memory.
-    ControlGroup,
-}
-
-impl MemoryKind {
-    /// Values of the metric's label `counted`, in the order of the variants.
-    pub(crate) const WORDS: [&str; 2] = ["resident", "control_group"];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        Self::WORDS[self as usize]
+words! {
+    /// Kind of memory that is compared with the budget, as the metric's label `counted`.
+    pub(crate) enum MemoryKind {
+        /// Resident memory of this process.
+        Resident = "resident",
+        /// All memory that a control group is charged for: resident memory, socket buffers and other
+        /// kernel memory.
+        ControlGroup = "control_group",
     }
 }
 

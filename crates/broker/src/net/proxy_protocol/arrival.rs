@@ -30,21 +30,6 @@ pub(crate) enum Rejection {
     Late,
 }
 
-impl Rejection {
-    /// Values of the metric's label `reason`, by [`Self::index`].
-    pub(crate) const REASONS: [&str; 4] = ["untrusted", "missing", "malformed", "late"];
-
-    /// Position of this variant in [`Self::REASONS`].
-    pub(crate) fn index(self) -> usize {
-        match self {
-            Self::Untrusted => 0,
-            Self::Missing => 1,
-            Self::Malformed(_) => 2,
-            Self::Late => 3,
-        }
-    }
-}
-
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
