@@ -44,11 +44,13 @@ pub const CANCELLING: u32 = 8;
 /// A will can wait for its client to return, also with a clean session.
 pub const WILL_GRACE: u32 = 9;
 
-/// The earliest version with which this program serves clients and talks to peers.
+/// The earliest version with which this program serves clients and talks to peers: that of the last
+/// release. Code that runs only on a ready node needs no gate for it.
 ///
 /// Data of earlier versions still opens. Such a cluster runs its Raft groups and its membership
-/// only, until all members have run a later version or were removed by an operator.
-pub const OLDEST: u32 = 6;
+/// only, until all members have run a later version or were removed by an operator. Commands
+/// that it could propose meanwhile must wait for this version, so that it can still be downgraded.
+pub const OLDEST: u32 = 8;
 
 /// The latest version that this program supports. A cluster uses a version once every member
 /// supports it. From then on it refuses older nodes, because they would apply the log differently.

@@ -1,4 +1,4 @@
-//! A cluster with data of a version before 0.4.0 serves once all its members have run a later version.
+//! A cluster with data of a version before 0.6.0 serves once all its members have run a later version.
 
 use std::path::Path;
 use std::time::Duration;
@@ -87,18 +87,28 @@ async fn a_waiting_node_serves_after_a_recovery() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_protocol_4_stays_unchanged_until_the_last_member_has_started() -> Result<()> {
-    stays_unchanged(4, "layout-3").await
+    stays_unchanged(4, 3, "layout-3").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_protocol_5_stays_unchanged_until_the_last_member_has_started() -> Result<()> {
-    stays_unchanged(5, "layout-3-protocol-5").await
+    stays_unchanged(5, 3, "layout-3-protocol-5").await
 }
 
-async fn stays_unchanged(protocol: u32, archive: &str) -> Result<()> {
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_protocol_6_stays_unchanged_until_the_last_member_has_started() -> Result<()> {
+    stays_unchanged(6, 4, "layout-4").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_protocol_7_stays_unchanged_until_the_last_member_has_started() -> Result<()> {
+    stays_unchanged(7, 4, "layout-4-protocol-7").await
+}
+
+async fn stays_unchanged(protocol: u32, layout: u32, archive: &str) -> Result<()> {
     let examples = Examples { protocol };
     let webhook = Webhook::start().await?;
-    let mut cluster = start_two(3, archive, examples.options(&webhook)).await?;
+    let mut cluster = start_two(layout, archive, examples.options(&webhook)).await?;
     let declare = "shares declare $share/early/jobs";
     let refused = block_in_place(|| ctl(cluster.admin_addr(0), declare, ""));
     let is_explained = matches!(&refused, Err(error) if format!("{error:#}").contains("not ready"));

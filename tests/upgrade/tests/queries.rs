@@ -29,9 +29,5 @@ async fn a_new_node_shows_subscriptions_and_refusals_of_an_old_one() -> Result<(
         String::from_utf8_lossy(&shown.stdout).contains("$share/g/jobs"),
         "{shown:?}"
     );
-
-    // The old node could not read this rule, and would deny everything.
-    let refused = harness::ctl(cluster.admin_addr(1), "rules add 'allow all # tenant=*'", "");
-    ensure!(refused.is_err_and(|error| error.to_string().contains("finish the upgrade")));
     Ok(())
 }

@@ -34,7 +34,7 @@ pub(crate) async fn run(local: &LocalNode, meta: &MetaGroup) {
         }
         if let Some(era) = local.clock.unstored_era()
             && meta.group.leads()
-            && meta.uses_protocol(protocol::CALENDAR)
+            && meta.uses_protocol(protocol::OLDEST)
         {
             // If the proposal fails, the next pass repeats it.
             let _ = meta.propose(Command::BeginEra(era), CHECK_INTERVAL).await;

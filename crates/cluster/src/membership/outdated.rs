@@ -1,7 +1,7 @@
 //! Explains to operators why an upgraded node does not serve yet: a peer runs too old a version, or
 //! a member is down and keeps the cluster from raising its protocol.
 //!
-//! Nodes before version 0.4.0 and those of this version refuse each other's calls, but answer
+//! Nodes before version 0.6.0 and those of this version refuse each other's calls, but answer
 //! greetings.
 
 use std::collections::BTreeMap;
@@ -18,12 +18,12 @@ pub(super) struct OutdatedPeers(Mutex<BTreeMap<NodeId, String>>);
 
 /// The version of the program that has an outdated protocol.
 fn version_with(protocol: u32) -> &'static str {
-    if protocol < protocol::SEGMENTS {
-        "0.1.0"
-    } else if protocol < protocol::PATTERN_RETIREMENT {
-        "0.2.0"
-    } else {
-        "0.3.0"
+    match protocol {
+        ..=3 => "0.1.0",
+        4 => "0.2.0",
+        5 => "0.3.0",
+        6 => "0.4.0",
+        _ => "0.5.0",
     }
 }
 

@@ -103,7 +103,7 @@ impl Shards {
         // Seconds are read as milliseconds on purpose: a restart of less than a thousandth of the
         // expiry interval is not worth rewriting all sessions.
         let is_long = downtime.until_ms > from_ms + u64::from(session_expiry_min_s).min(RESTART_MAX_MS);
-        (is_long && self.uses_protocol(protocol::CALENDAR)).then_some(Downtime {
+        (is_long && self.uses_protocol(protocol::OLDEST)).then_some(Downtime {
             session_expiry_min_s,
             ..downtime
         })
