@@ -187,15 +187,6 @@ impl MemberNames {
         silent.into_iter().map(note).collect()
     }
 
-    /// Like `silence_notes`, for a question that nodes before version 0.6.0 do not know.
-    pub(crate) fn silence_or_age_notes(&self, silent: Vec<NodeId>, missing: &str) -> Vec<String> {
-        let note = |node| {
-            let name = self.get(node);
-            format!("{name} did not respond, or has an older version: {missing} are missing.")
-        };
-        silent.into_iter().map(note).collect()
-    }
-
     /// Finds a member by its name or its formatted id.
     pub(crate) fn find(&self, wanted: &str) -> Option<NodeId> {
         let mut members = self.0.iter();

@@ -15,7 +15,6 @@ use axum::middleware::Next;
 use axum::response::Response;
 use broker::operator::Operator;
 use cluster::proto::{BanKind, Stream};
-use cluster::protocol;
 use mqtt_topic::{TopicSpace, expand_queue};
 
 use crate::access::Granted;
@@ -99,9 +98,9 @@ fn permit(node: &NodeCell, tenant: &str, method: &Method, route: &str) -> Result
         .ok_or_else(|| AdminError::unavailable("the node is still starting"))?;
     let operator = node.operator()?;
     let cluster = operator.cluster();
-    if !cluster.has_tenants() || !cluster.shards().uses_protocol(protocol::TENANT_QUERIES) {
+    if !cluster.has_tenants() {
         node.ready()?;
-        let reason = "a role that is bound to a tenant needs `tenants.from`, and version 0.6.0 on all nodes";
+        let reason = "a role that is bound to a tenant needs `tenants.from`";
         return Err(AdminError::forbidden(reason));
     }
     // Otherwise its back end would bring back what a deletion removes.

@@ -37,12 +37,6 @@ impl Rules {
         lines.dedup();
         lines
     }
-
-    /// Whether a rule has `tenant=*` or `no-tenant`, which nodes before protocol 8 cannot read.
-    pub fn tests_for_any_tenant(&self) -> bool {
-        let mut conditions = self.rules.iter().flat_map(|rule| &rule.conditions);
-        conditions.any(|condition| matches!(condition, Condition::AnyTenant | Condition::NoTenant))
-    }
 }
 
 /// Whether a rule applies to clients without a tenant, and names none in particular.

@@ -11,15 +11,14 @@ mod timers;
 mod transfer;
 mod users;
 
-use access::rules::Rules;
 use access_lists::review::{Affected, Review, Surroundings};
 use api::{ListPage, ListQuery, Role, limit_of};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::response::NoContent;
 use cluster::access::{ChangeError, refusal};
-use cluster::proto::{BanKind, ChangeAccess};
-use cluster::{Clock, Cluster, protocol};
+use cluster::proto::ChangeAccess;
+use cluster::{Clock, Cluster};
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
@@ -136,27 +135,7 @@ impl Lists {
         Ok(Warned(warnings, NoContent))
     }
 
-    /// Refuses rules that an older node cannot read. It would deny everything.
-    fn check_readable(&self, rules: &str) -> Result<(), AdminError> {
-        if self.cluster.shards().uses_protocol(protocol::ANY_TENANT)
-            || !Rules::parse(rules).is_ok_and(|rules| rules.tests_for_any_tenant())
-        {
-            return Ok(());
-        }
-        let reason = "`tenant=*` and `no-tenant` need version 0.6.0 on all nodes: finish the upgrade first";
-        Err(AdminError::Conflict(reason.to_owned()))
-    }
-
     async fn propose(&self, mut change: ChangeAccess) -> Result<(), AdminError> {
-        if let Some(rules) = &change.rules {
-            self.check_readable(rules.text())?;
-        }
-        if change.bans.iter().any(|ban| ban.kind() == BanKind::Tenant)
-            && !self.cluster.shards().uses_protocol(protocol::SUSPENSIONS)
-        {
-            let reason = "suspending a tenant needs version 0.6.0 on all nodes: finish the upgrade first";
-            return Err(AdminError::Conflict(reason.to_owned()));
-        }
         change.request = rand::random();
         self.cluster
             .ops()

@@ -1,8 +1,8 @@
 //! Cancelling a queued command.
 
 use api::{CancelCommand, CancelledCommand, LIMIT_MAX};
+use cluster::ShardUnavailable;
 use cluster::proto::{Cancellation, CommandQuery};
-use cluster::{ShardUnavailable, protocol};
 use parking_lot::Mutex;
 use tracing::info;
 use utoipa_axum::routes;
@@ -37,10 +37,6 @@ async fn cancel_command(
     let query = query_of(&scope, request)?;
     let operator = this.ready()?;
     let cluster = operator.cluster();
-    if !cluster.shards().uses_protocol(protocol::CANCELLING) {
-        let reason = "cancelling a command needs version 0.6.0 on all nodes";
-        return Err(AdminError::Conflict(reason.to_owned()));
-    }
     let answer = Mutex::new(CancelledCommand::default());
     let report = |client: &str, result| count(&mut answer.lock(), client, result);
     let ended = cluster.ops().cancel_command(&query, &report).await;

@@ -51,7 +51,7 @@ async fn client_story(scope: Scope, this: ThisNode, Path(client): Path<String>) 
         is_same
     });
     connections.truncate(STORY_CONNECTIONS);
-    let mut notes = names.silence_or_age_notes(silent, "the connections that ended there");
+    let mut notes = names.silence_notes(silent, "the connections that ended there");
     if !is_complete {
         notes.push("There may be more dead letters: search those of each group by publisher.".to_owned());
     }

@@ -151,7 +151,7 @@ async fn listed(this: &ThisNode, operator: &Operator, first: String, limit: usiz
         items: views.collect(),
         covers: this.covers(operator, found.shards),
         next: None,
-        notes: MemberNames::of(operator).silence_or_age_notes(silent, "its connections and traffic"),
+        notes: MemberNames::of(operator).silence_notes(silent, "its connections and traffic"),
     }
 }
 

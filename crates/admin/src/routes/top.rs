@@ -37,7 +37,7 @@ async fn top(this: ThisNode, Query(query): Query<TopQuery>) -> Reply<Top> {
     let seconds = |top: &proto::Top| top.period_ms.div_ceil(1000);
     let period_s = tops.iter().map(|(_, top)| seconds(top)).max().unwrap_or(0);
     let names = MemberNames::of(&operator);
-    let mut notes = names.silence_or_age_notes(silent, "its messages");
+    let mut notes = names.silence_notes(silent, "its messages");
     for (node, top) in &tops {
         if seconds(top) + SAME_START_S < period_s.min(u64::from(minutes) * 60) {
             let name = names.get(*node);
