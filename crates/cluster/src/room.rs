@@ -20,7 +20,7 @@ use cluster_proto::{ClusterRoom, FairShare, NodeId, RoomOutlook, RoomReport, Siz
 use cluster_state::MetaState;
 use parking_lot::Mutex;
 
-use crate::base::{fault, protocol};
+use crate::base::fault;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use pace::Pace;
@@ -273,7 +273,7 @@ impl Room {
         room
     }
 
-    /// Takes what came with this node's lease. A leader of version 0.5.0 sends nothing.
+    /// Takes what came with this node's lease.
     pub(crate) fn learn(&self, room: ClusterRoom) {
         let mut known = self.known.lock();
         known.reports.retain(|node, _| *node == self.local.id.0);
@@ -308,7 +308,6 @@ impl Room {
                 .collect(),
             up: up.iter().map(|member| member.node).collect(),
             down: down.iter().map(|member| member.node).collect(),
-            has_fair_shares: state.protocol() >= protocol::ROOM,
             has_tenants: state.has_tenants(),
         }
     }

@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use cluster_proto::{ShardId, StreamRecord};
-use cluster_state::{protocol, shard_of};
+use cluster_state::shard_of;
 use storage::{GroupId, GroupLog, RaftLog};
 
 use crate::base::{NodeQueues, StartError, fault, simulation_env, storage_failed};
@@ -47,7 +47,7 @@ use crate::time::Rounds;
 
 pub(crate) use body_cache::Bodies;
 pub(crate) use intake::{Arrival, propose_here};
-pub(crate) use machine::{RemoteOwners, Shard, ShardContext, StoppedShard, has_author};
+pub(crate) use machine::{RemoteOwners, Shard, ShardContext, StoppedShard};
 pub use named_bodies::NamedBody;
 pub(crate) use outbox_waiters::OutboxProgress;
 pub use proposals::{Done, command};
@@ -131,10 +131,6 @@ impl Shards {
     /// Gives a record of a stream this time, and the date that belongs to it.
     pub fn stamp_at(&self, record: &mut StreamRecord, time_ms: u64) {
         record.stamp(time_ms, self.local.clock.date_of(time_ms));
-        // Version 0.4.0 would derive another id from the same record.
-        if record.date_ms != 0 && !self.uses_protocol(protocol::CALENDAR) {
-            record.date_ms = 0;
-        }
     }
 
     /// The number of shards.

@@ -63,24 +63,14 @@ pub(crate) struct Appending {
 
 impl Appending {
     pub(crate) fn new(
-        dispatcher: &Dispatcher,
         stream: &Stream,
         message: &LiveMessage,
         publisher: &str,
         source: Option<OutboxId>,
     ) -> Self {
         let record = cluster::record_of(&to_stored(message, publisher), 0);
-
-        let limits_span = dispatcher
-            .cluster
-            .shards()
-            .uses_protocol(cluster::protocol::CALENDAR);
         let append = AppendRecord {
-            block_span_max_ms: if limits_span {
-                stream.keep_for_ms / BLOCKS_PER_KEEP_FOR
-            } else {
-                0
-            },
+            block_span_max_ms: stream.keep_for_ms / BLOCKS_PER_KEEP_FOR,
             source_shard: source.map(|source| source.shard.into()),
             source_number: source.map_or(0, |source| cluster::source_number(source.number)),
             source_floor: source.map_or(0, OutboxId::source_floor),

@@ -140,7 +140,7 @@ pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handov
         .group_route(&handover.group, &dispatcher.cluster)
         && let Some(stream) = group.backlog_for(handover.message.qos)
     {
-        let appending = Appending::new(dispatcher, stream, &handover.message, &handover.publisher, None);
+        let appending = Appending::new(stream, &handover.message, &handover.publisher, None);
         let shard = appending.shard;
         let command = appending.command(dispatcher);
         match dispatcher.cluster.shards().request(shard, command).await {

@@ -321,11 +321,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             tracking: tracking.into(),
             times_waiting: tracking != Tracking::None,
             is_only_destination,
-            copy_per_identifier: dispatcher.copy_per_identifier
-                && dispatcher
-                    .cluster
-                    .shards()
-                    .uses_protocol(cluster::protocol::COPIES_PER_IDENTIFIER),
+            copy_per_identifier: dispatcher.copy_per_identifier,
             ..self.append(dispatcher, pending)
         }));
         self.propose(pending, shard, |_| Some(append));
@@ -403,8 +399,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         if is_qos_0 && (dispatcher.overload.sheds() || dispatcher.cluster.room().refuses_stream(stream.id)) {
             return dispatcher.metrics.dropped_overload.increment(1);
         }
-        let mut appending =
-            Appending::new(dispatcher, stream, &pending.message, &self.client, pending.source);
+        let mut appending = Appending::new(stream, &pending.message, &self.client, pending.source);
         if let Some(login) = login {
             appending.set_user(&login.user);
         }

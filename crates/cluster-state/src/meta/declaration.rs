@@ -11,8 +11,8 @@ use mqtt_topic::SubscriptionFilter;
 
 /// Maximum number of partitions of a stream.
 pub const PARTITIONS_MAX: u32 = 16;
-/// The most filters of a stream, and of an integration before protocol 8.
-pub const FILTERS_MAX: usize = 16;
+/// The most filters of a stream.
+const FILTERS_MAX: usize = 16;
 const INTEGRATION_FILTERS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 200;
 /// The allowed values of `deliveries_max`, the failed deliveries that make a message a dead letter.

@@ -25,7 +25,7 @@ use cluster_proto::{
     ShardVoters, ShareMember, TenantSettings, meta_command::Command,
 };
 
-pub use declaration::{FILTERS_MAX, PARTITIONS_MAX, declaration_problems};
+pub use declaration::{PARTITIONS_MAX, declaration_problems};
 pub use discovery::{FILTERS_MIN, SAMPLE_MAX};
 pub use group_room::{GroupLimit, GroupRoom, tenant_of};
 pub use patterns::{Pattern, Patterns};

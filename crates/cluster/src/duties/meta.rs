@@ -306,7 +306,7 @@ impl MetaDuties<'_> {
         let ledger = self.room.ledger();
         // A node reports its room within a second after it has joined.
         let is_unknown = |member: &Member| !member.down && !ledger.has_report(member.node);
-        if self.meta.uses_protocol(protocol::ROOM) && usable.iter().any(is_unknown) {
+        if usable.iter().any(is_unknown) {
             return;
         }
         match ledger.next_step(&plan.wanted, &self.silent_members(plan), usable, absent, *factor) {

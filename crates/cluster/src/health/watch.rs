@@ -15,7 +15,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_proto::{HealthReport, Member, NodeId, Symptom};
-use cluster_state::protocol;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -64,10 +63,10 @@ struct PeerHealth {
 }
 
 impl Health {
-    /// Whether the cluster's protocol version lets large bodies travel apart from their calls.
+    /// Whether large bodies travel apart from their calls. Only a simulation turns that off.
     fn cuts_bodies(&self) -> bool {
         fault!(self.local.config.faults, repeats_bodies => return false);
-        self.meta.uses_protocol(protocol::CUT_BODIES)
+        true
     }
 
     /// Keeps this node's report up to date until the node stops.

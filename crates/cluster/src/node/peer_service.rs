@@ -316,7 +316,6 @@ impl Node {
             }
             Body::KeyedRoutes(request) => self.routes.answer(request, reply),
             Body::AskStreams(_) => reply.send(call_response::Body::Streams(self.streams.local_facts())),
-            Body::AskQueueEnd(ask) => reply.send(self.shards.answer_queue_end(ask)),
             Body::AskQueueEnds(ask) => reply.send(self.shards.answer_queue_ends(&ask)),
             Body::ShareTicketKeys(keys) => reply.send(self.key_sharing().answer(keys)),
             Body::Kick(kick) => self.answer_kick(kick, reply),

@@ -99,8 +99,6 @@ pub(super) struct Layout {
     pub(super) placed: Vec<Vec<u64>>,
     pub(super) up: Vec<u64>,
     pub(super) down: Vec<u64>,
-    /// Whether all nodes apply fair shares.
-    pub(super) has_fair_shares: bool,
     pub(super) has_tenants: bool,
 }
 
@@ -313,7 +311,7 @@ fn fair_share(disk: &Gauges<'_>, memory: &Gauges<'_>, layout: &Layout) -> Option
         let kept = gauge.capacity / PASSING_PART_OF_MEMORY / 2 / gauge.replicas;
         if_tight(gauge, shrinking.max(kept))
     });
-    (layout.has_fair_shares && bytes.min(entry_bytes) < i64::MAX).then_some(FairShare {
+    (bytes.min(entry_bytes) < i64::MAX).then_some(FairShare {
         bytes: bytes as u64,
         messages: entry_bytes as u64 / REFERENCE_BYTES,
         has_tenants: layout.has_tenants,
@@ -363,7 +361,6 @@ mod tests {
             up: all.iter().copied().filter(|node| !down.contains(node)).collect(),
             down: down.to_vec(),
             placed: vec![all],
-            has_fair_shares: true,
             has_tenants: false,
         };
         Verdict::of(&reports.collect(), &layout)
@@ -420,7 +417,6 @@ mod tests {
                 up: (0..4).filter(|node| !down.contains(node)).collect(),
                 down: down.to_vec(),
                 placed: vec![placed],
-                has_fair_shares: true,
                 has_tenants: false,
             };
             Verdict::of(&reports.collect(), &layout).fair_share.is_some()
@@ -466,7 +462,6 @@ mod tests {
             report.memory.as_mut().unwrap().messages = message_mib * MIB;
             let layout = Layout {
                 up: vec![0],
-                has_fair_shares: true,
                 ..Layout::default()
             };
             let verdict = Verdict::of(&[(0, report)].into(), &layout);

@@ -52,7 +52,6 @@ use bodies::BodyReader;
 use checkpoint::Disk;
 use loading::Loads;
 pub(crate) use stopped::StoppedShard;
-pub(crate) use timers::has_author;
 
 use super::body_cache::Bodies;
 use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker, fault};

@@ -16,7 +16,7 @@ use cluster_proto::{OutboxDone, OutboxGaps, ShardCommand, ShardId, shard_command
 use cluster_state::{MetaState, ShardState};
 
 use super::{Shard, Shards, Slot, command};
-use crate::base::{OutboxMessage, ProposeError, fault, protocol};
+use crate::base::{OutboxMessage, ProposeError, fault};
 use crate::time::{LONG_ROUND, RoundRole};
 
 /// Maximum number of messages whose mark may wait for the shard's next entry.
@@ -36,7 +36,7 @@ pub(super) struct OutboxCursor {
 impl Shards {
     /// Whether the shards let tenants take turns at waiting receipts and timers.
     pub fn takes_turns(&self) -> bool {
-        self.uses_protocol(cluster_state::protocol::TURNS) && self.meta.read(MetaState::has_tenants)
+        self.meta.read(MetaState::has_tenants)
     }
 
     /// The command for a mark.
@@ -50,13 +50,12 @@ impl Shards {
     /// Whether outboxes go on without a shard, because it has too few live voters for a majority.
     pub fn is_lost(&self, shard: ShardId) -> bool {
         fault!(self.local.config.faults, blocks_outboxes => return false);
-        let lacks_majority = self.meta.read(|state| {
+        self.meta.read(|state| {
             let recorded = state.voters(shard.0);
             let voters = recorded.map_or(state.replicas(shard.0), |voters| &voters.nodes[..]);
             let is_live = |node: &&u64| state.member(**node).is_some_and(|member| !member.down);
             !voters.is_empty() && voters.iter().filter(is_live).count() * 2 <= voters.len()
-        });
-        lacks_majority && self.meta.uses_protocol(protocol::OUTBOX_GAPS)
+        })
     }
 
     /// The shards for which `is_lost` holds.

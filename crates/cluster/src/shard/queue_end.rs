@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AskQueueEnd, AskQueueEnds, Empty, FlushProposals, NodeId, QueueEnds, ShardId, call_response,
-    failed::Reason,
+    AskQueueEnds, Empty, FlushProposals, NodeId, QueueEnds, ShardId, call_response, failed::Reason,
 };
 use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -129,15 +128,6 @@ impl Shards {
             let _ = timeout_despite_stall(STEP_TIMEOUT, slot.proposer.flushed()).await;
         }
         call_response::Body::Done(Empty {})
-    }
-
-    /// Answers a node of version 0.4.0, which has a request of its own for a single client.
-    pub(crate) fn answer_queue_end(&self, ask: AskQueueEnd) -> call_response::Body {
-        let clients = vec![ask.client];
-        match self.answer_queue_ends(&AskQueueEnds { clients }) {
-            call_response::Body::QueueEnds(one) => call_response::Body::QueueEnd(one.ends[0]),
-            refusal => refusal,
-        }
     }
 
     pub(crate) fn answer_queue_ends(&self, ask: &AskQueueEnds) -> call_response::Body {

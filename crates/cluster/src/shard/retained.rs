@@ -19,12 +19,10 @@ const PAGE_MESSAGES_MAX: usize = 1000;
 const PAGE_BYTES: usize = 2 << 20;
 
 impl Shards {
-    /// Gives a message that is about to be retained the present date, if all nodes would store it.
+    /// Gives a message that is about to be retained the present date.
     pub fn dated(&self, mut message: Publication) -> Publication {
-        if self.uses_protocol(cluster_state::protocol::RETAINED_DATES) {
-            let date_s = self.local.clock.date().unix_ms() / 1000;
-            message.retained_at_s = u32::try_from(date_s).unwrap_or(0);
-        }
+        let date_s = self.local.clock.date().unix_ms() / 1000;
+        message.retained_at_s = u32::try_from(date_s).unwrap_or(0);
         message
     }
 

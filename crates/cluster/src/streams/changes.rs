@@ -13,14 +13,14 @@ use cluster_proto::{
     change_stream::Change, meta_command::Command, partition_command::Action, shard_command,
     shard_response::Response,
 };
-use cluster_state::meta::{FILTERS_MAX, GroupLimit, NO_SUCH_STREAM, declaration_problems};
+use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
 use futures_util::future::BoxFuture;
 
 use super::dead_letters::block_body;
 use super::growth::check_growth;
 use super::requests::shard_of;
 use super::{StreamError, Streams, record_body};
-use crate::base::{ShareStrategy, protocol};
+use crate::base::ShareStrategy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,22 +40,10 @@ impl Streams {
         if declare.is_keyed_by_topic.is_none() && self.defaults_to_topic_key(name) {
             declare.is_keyed_by_topic = Some(true);
         }
-        if !self.meta.uses_protocol(protocol::GROUP_WINDOWS)
-            && declare.in_flight_max.take().is_some_and(|count| count > 0)
-        {
-            return Err(StreamError::Conflict(format!(
-                "{name:?}: in_flight_max needs version 0.6.0 on all nodes: finish the upgrade first"
-            )));
-        }
-        if declare.filters.len() > FILTERS_MAX && !self.meta.uses_protocol(protocol::MORE_FILTERS) {
-            return Err(StreamError::Conflict(format!(
-                "{name:?}: more than {FILTERS_MAX} filters need version 0.6.0 on all nodes: finish the upgrade first"
-            )));
-        }
-        declare.may_grow = self.meta.uses_protocol(protocol::GROWING_STREAMS);
+        declare.may_grow = true;
         if let Some((known, wanted)) = self.find(name).zip(declare.partitions) {
             let present = known.shards.len() as u32;
-            check_growth(present, wanted, self.shards.count().into(), declare.may_grow)
+            check_growth(present, wanted, self.shards.count().into())
                 .map_err(|problem| StreamError::Conflict(format!("{name:?}: {problem}")))?;
         }
         self.change(name, Change::Declare(declare)).await?;
@@ -81,7 +69,7 @@ impl Streams {
         name: &str,
         mut open: OpenGroup,
     ) -> Result<Option<Arc<Stream>>, StreamError> {
-        open.spreads = self.meta.uses_protocol(protocol::GROWING_STREAMS);
+        open.spreads = true;
         if self.find(name).is_none() {
             match self.group_room().limit_for(name) {
                 Some(GroupLimit::Cluster) => return Ok(None),
@@ -255,10 +243,9 @@ impl Streams {
         if commands.is_empty() {
             return Ok(0);
         }
-        let repeats_count = self.meta.uses_protocol(protocol::REPEATED_COUNTS);
         for command in &mut commands {
             if let Some(shard_command::Command::Partition(command)) = &mut command.command {
-                command.repeats_count = repeats_count;
+                command.repeats_count = true;
             }
         }
         let mut count = 0;
@@ -266,7 +253,6 @@ impl Streams {
             match response.response {
                 Some(Response::Appended(appended)) => count += u64::from(appended.sessions),
                 Some(Response::Rejected(_)) => return Err(StreamError::NotFound),
-                // Before protocol 7, the answer to a repeated entry has no number.
                 _ => {}
             }
         }

@@ -265,14 +265,12 @@ fn has_steps_left(stream: &Stream, growth: &Growth) -> bool {
 
 /// Checks that `wanted` is a multiple of the present number of partitions. This repeats the rule of
 /// `MetaState::grow`, which decides, only to give the operator better advice. Keep the two in step.
-pub(super) fn check_growth(present: u32, wanted: u32, shards: u32, may_grow: bool) -> Result<(), String> {
+pub(super) fn check_growth(present: u32, wanted: u32, shards: u32) -> Result<(), String> {
     let wanted = wanted.min(shards);
-    if wanted == present || may_grow && wanted.is_multiple_of(present) {
+    if wanted.is_multiple_of(present) {
         return Ok(());
     }
-    let advice = if !may_grow {
-        "it can get more when all nodes run version 0.5.0".to_owned()
-    } else if shards < PARTITIONS_MAX {
+    let advice = if shards < PARTITIONS_MAX {
         format!("use a multiple of that, up to the {shards} of `storage.shards`")
     } else {
         format!("use a multiple of that, up to {PARTITIONS_MAX}")
@@ -288,10 +286,9 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_limit_that_applies() {
-        let problem = |wanted, shards, may_grow| check_growth(4, wanted, shards, may_grow).unwrap_err();
-        assert!(problem(8, 6, true).contains("storage.shards"));
-        assert!(problem(2, 16, true).ends_with("up to 16"));
-        assert!(problem(8, 16, false).contains("0.5.0"));
-        assert_eq!(check_growth(4, 16, 8, true), Ok(()));
+        let problem = |wanted, shards| check_growth(4, wanted, shards).unwrap_err();
+        assert!(problem(8, 6).contains("storage.shards"));
+        assert!(problem(2, 16).ends_with("up to 16"));
+        assert_eq!(check_growth(4, 16, 8), Ok(()));
     }
 }

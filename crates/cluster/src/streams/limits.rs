@@ -52,8 +52,6 @@ pub(super) struct Sizes<'a> {
     pub(super) has_tenants: bool,
     /// Whether a full group refuses new messages. Otherwise it drops the oldest.
     pub(super) refuses: bool,
-    /// Whether all nodes can drop an integration's dead letters to leave room for its backlog.
-    pub(super) has_backlog_room: bool,
     pub(super) now_ms: u64,
     pub(super) faults: FaultInjection,
 }
@@ -153,7 +151,7 @@ impl Sizes<'_> {
     fn drops_dead_letters(&self, (stream, _): PartitionId) -> bool {
         let stream = self.streams.get(&stream);
         let is_integration = stream.is_some_and(|stream| stream.integration().is_some());
-        self.refuses && self.has_backlog_room && is_integration
+        self.refuses && is_integration
     }
 
     /// The partitions of integrations whose dead letters take over half of the available room. They
@@ -347,7 +345,6 @@ mod tests {
             nodes,
             has_tenants: false,
             refuses,
-            has_backlog_room: true,
             now_ms: 10_000,
             faults: FaultInjection::default(),
         }

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use super::Streams;
 use super::drops::Drops;
 use super::limits::{Ceiling, Sizes};
-use crate::base::protocol;
 use crate::shard::{Shard, Slot, command};
 use crate::time::{Clock, Ticks};
 
@@ -134,7 +133,6 @@ impl Streams {
             nodes: &nodes,
             has_tenants: self.meta.read(MetaState::has_tenants),
             refuses: self.local.observer.stream_policy().refuses,
-            has_backlog_room: self.meta.uses_protocol(protocol::BACKLOG_ROOM),
             now_ms: self.local.clock.now_ms(),
             faults: self.faults(),
         };

@@ -583,8 +583,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             incarnation: cluster.incarnation().0,
             clean_start: handshake.clean_start,
             session_expiry_s: handshake.session_expiry_interval,
-            is_expiry_capped: handshake.session_expiry_interval >= queues.session_expiry_max
-                && cluster.shards().uses_protocol(cluster::protocol::CALENDAR),
+            is_expiry_capped: handshake.session_expiry_interval >= queues.session_expiry_max,
             will: connect.will.as_ref().map(|will| will.stored.clone()),
             user: access.user().unwrap_or_default().to_owned(),
             queue_messages_max: queues.queue_messages_max as u64,

@@ -198,13 +198,13 @@ impl Ops {
                 Question::Session(of) => session(slot, of, self.local.observer.clone()).await,
                 Question::Subscriptions(query) => subscriptions(slot, query).await,
                 Question::Keepers(of) => keepers(slot, of),
-                Question::Totals(_) => totals(slot),
                 Question::Timers(query) => self.timers_here(slot, query.clone()).await,
                 Question::Command(query) => self.command_here(slot, query.clone()).await,
                 Question::LongestQueues(ranking) => longest_queues(slot, clamp_items(ranking.limit)).await,
                 Question::Level(query) => super::tree::level(slot, query).await,
                 Question::TenantsStored(query) => self.tenants_here(slot, query).await,
                 Question::Connected(_)
+                | Question::Totals(_)
                 | Question::TenantsTraffic(_)
                 | Question::Story(_)
                 | Question::Top(_)
@@ -407,13 +407,6 @@ fn keepers(slot: &Slot, of: &KeepersOf) -> Option<Inspected> {
             count: clients.len() as u64,
             first: clients.iter().take(listed).map(ToString::to_string).collect(),
         }),
-        ..Inspected::default()
-    })
-}
-
-fn totals(slot: &Slot) -> Option<Inspected> {
-    Some(Inspected {
-        totals: Some(Box::new(slot.replica()?.machine.totals())),
         ..Inspected::default()
     })
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::super::Ops;
 use super::ShardUnavailable;
 use crate::base::simulation_env;
-use crate::shard::{OutboxProgress, READ_TIMEOUT, Slot, has_author};
+use crate::shard::{OutboxProgress, READ_TIMEOUT, Slot};
 
 impl Ops {
     /// A page of the timers of all shards. It may be short or empty although more follow.
@@ -43,17 +43,8 @@ impl Ops {
     /// The shard has no quorum, or cannot read a message.
     pub async fn timers_in(&self, shard: ShardId, query: &TimerQuery) -> Result<TimerPage, ShardUnavailable> {
         let found = self.ask_shard(shard, Question::Timers(query.clone())).await;
-        let mut page = found
-            .and_then(|found| found.timers)
-            .ok_or(ShardUnavailable(shard))?;
-        // An older node lists the timers of all authors.
-        page.timers.retain(|timer| {
-            timer
-                .publication
-                .as_ref()
-                .is_some_and(|message| has_author(query, message))
-        });
-        Ok(*page)
+        let page = found.and_then(|found| found.timers);
+        page.map(|page| *page).ok_or(ShardUnavailable(shard))
     }
 
     pub(super) async fn timers_here(&self, slot: &Arc<Slot>, query: TimerQuery) -> Option<Inspected> {

@@ -26,7 +26,7 @@ pub(super) fn fire(publication: &mut Publication, due_ms: u64) -> Option<Box<Tim
 }
 
 /// Whether a timer's message is from the client, user and tenant that a query asks for.
-pub(crate) fn has_author(query: &TimerQuery, publication: &Publication) -> bool {
+fn has_author(query: &TimerQuery, publication: &Publication) -> bool {
     let user = publication.timer.as_ref().map_or("", |timer| &timer.user);
     (query.publisher.is_empty() || query.publisher == publication.publisher)
         && (query.user.is_empty() || query.user == user)
