@@ -35,9 +35,8 @@ pub mod access {
 pub use base::times::{ANNOUNCE_TIMEOUT, BEAT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP, TAKEOVER_WAIT};
 pub use base::{
     AckLevel, Config, ConnectionSummary, DIGEST_PREFIX, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute,
-    Observer, OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone,
-    SessionInfo, SessionWaker, ShareStrategy, StartError, StreamPolicy, searched_user, shown_user,
-    split_at_token,
+    Observer, OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RetainedDone, SessionInfo,
+    SessionWaker, ShareStrategy, StartError, StreamPolicy, searched_user, shown_user, split_at_token,
 };
 #[doc(hidden)]
 pub use base::{

@@ -8,6 +8,7 @@ pub(crate) mod drops;
 pub(crate) mod expired_sessions;
 pub(crate) mod logins;
 pub(crate) mod metrics;
+pub(crate) mod refusal_page;
 pub(crate) mod refusals;
 pub(crate) mod stories;
 pub(crate) mod top;

@@ -5,13 +5,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use cluster::proto::{Refusal, RefusalQuery};
-use cluster::{Clock, RefusalKind, RefusalPage};
+use cluster::{Clock, RefusalKind};
 use mqtt_codec::ReasonCode;
 use parking_lot::Mutex;
 
 use crate::auth::client_access::ClientAccess;
 use crate::net::Origin;
 use crate::observe::cause::Cause;
+use crate::observe::refusal_page::RefusalPage;
 
 /// Maximum number of refusals kept of each kind; the oldest are dropped.
 const REFUSALS_MAX: usize = 1000;

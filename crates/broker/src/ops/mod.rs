@@ -8,6 +8,7 @@ pub mod operator;
 pub(crate) mod outbox;
 pub(crate) mod overload;
 pub(crate) mod presence;
+mod questions;
 pub(crate) mod rebalance;
 mod receipt;
 mod shedding;

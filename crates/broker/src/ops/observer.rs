@@ -4,15 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use cluster::{
-    ConnectionSummary, DropReason, DropReceiver, EndReason, Epoch, Kicked, KickedBy, NodeId, Observer,
-    RefusalPage, RetainedDone, ShardId, StreamPolicy, proto,
+    DropReason, DropReceiver, EndReason, Epoch, Kicked, KickedBy, NodeId, Observer, RetainedDone, ShardId,
+    StreamPolicy, proto,
 };
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tracing::warn;
 
-use crate::auth::author;
-use crate::net::certificates::now_s;
 use crate::node::Node;
 use crate::observe::drops::Loss;
 use crate::observe::expired_sessions::ExpiredSessions;
@@ -20,6 +18,7 @@ use crate::observe::metrics::Metrics;
 use crate::observe::stories::Ended;
 use crate::ops::groups;
 use crate::ops::operator;
+use crate::ops::questions;
 use crate::ops::rebalance;
 use crate::routing::incoming;
 use crate::routing::mailbox::{Close, Event, OperatorChange, Successor};
@@ -197,7 +196,7 @@ impl Observer for NodeObserver {
         self.metrics.fences.increment(1);
         self.registry.close_all(Close::Fenced);
         // A node that is down would miss an operator's request to clear the cached login answers.
-        self.forget_answers();
+        self.answer(&proto::inspect::Question::ForgetAnswers(proto::ForgetAnswers {}));
     }
 
     fn resumed(&self) {
@@ -226,72 +225,11 @@ impl Observer for NodeObserver {
         node.map_or_else(Default::default, |node| operator::connection(&node, client))
     }
 
-    fn refusals(&self, query: &proto::RefusalQuery) -> RefusalPage {
-        let Some(node) = self.node.get().and_then(Weak::upgrade) else {
-            return RefusalPage::default();
-        };
-        let streams = node.cluster.streams().all();
-        let name_of = |id: u64| match streams.iter().find(|stream| stream.id == id) {
-            Some(stream) => Some(stream.name.clone()),
-            None => node.cluster.streams().name_after_drop(id),
-        };
-        let stream_name = |id: u64| match name_of(id) {
-            // The backlog of a group has the name of its subscription.
-            Some(name) if name.starts_with('$') => name,
-            Some(name) => format!("$stream/{name}"),
-            None => format!("$stream/{id} (deleted)"),
-        };
-        let drops = self.metrics.drops.refusals(node.clock.now_ms(), stream_name);
-        let mut page = node.audit.refusals.newest(query);
-        page.search(query, &drops);
-        let now_ms = node.clock.now_ms();
-        page.search(query, &self.expired.refusals(now_ms));
-        page.search(query, &node.audit.ending_certificates.refusals(now_ms, now_s()));
-        page.keep_newest(query);
-        page
-    }
-
-    fn story(&self, client: &str) -> proto::Story {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Default::default, |node| node.audit.stories.of(client))
-    }
-
-    fn top(&self, minutes: u32) -> proto::Top {
+    fn answer(&self, question: &proto::inspect::Question) -> proto::Inspected {
         let node = self.node.get().and_then(Weak::upgrade);
         node.map_or_else(Default::default, |node| {
-            self.metrics.top.of_last(minutes, node.steady_ms())
+            questions::answer(&node, &self.expired, question)
         })
-    }
-
-    fn tenants(&self, query: &proto::TenantQuery) -> Vec<proto::TenantUsage> {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Vec::new, |node| {
-            if query.forgets_clients {
-                node.audit.stories.forget_prefix(&format!("{}/", query.first));
-                node.audit.refusals.forget_tenant(&query.first);
-            }
-            operator::tenant_traffic(&node, &query.first, query.limit as usize)
-        })
-    }
-
-    fn slowest(&self, limit: usize) -> Vec<proto::SlowSubscriber> {
-        self.registry.slowest(limit)
-    }
-
-    fn summary(&self, client: &str) -> Option<ConnectionSummary> {
-        let facts = self.registry.get(client)?.facts;
-        Some(ConnectionSummary {
-            address: facts.peer.to_string(),
-            subscriptions: facts.subscriptions.load(Ordering::Relaxed),
-        })
-    }
-
-    fn clients_at(&self, query: &proto::ClientsAt) -> Vec<String> {
-        self.registry.clients_at(query)
-    }
-
-    fn poll_trace(&self, poll: &proto::PollTrace) -> Option<proto::TracedEvents> {
-        self.node.get()?.upgrade()?.audit.traces.poll(poll)
     }
 
     fn change_subscription(&self, change: &proto::ChangeSubscription) -> Option<oneshot::Receiver<u32>> {
@@ -302,30 +240,5 @@ impl Observer for NodeObserver {
             done,
         })));
         Some(answer)
-    }
-
-    fn forget_answers(&self) {
-        if let Some(node) = self.node.get().and_then(Weak::upgrade) {
-            node.authenticator.forget_answers();
-            self.registry.recheck_all();
-        }
-    }
-
-    fn author(&self, client: &str) -> Option<proto::Author> {
-        let facts = self.registry.get(client)?.facts;
-        match &facts.principal {
-            Some(principal) => author::of(principal),
-            // The client's session has the names.
-            None => Some(proto::Author {
-                address: facts.peer.ip().to_string(),
-                listener: Some(facts.listener.to_string()),
-                ..proto::Author::default()
-            }),
-        }
-    }
-
-    fn subscriptions(&self, query: &proto::SubscriptionQuery) -> Vec<proto::ClientSubscription> {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Vec::new, |node| operator::subscriptions(&node, query))
     }
 }

@@ -4,17 +4,15 @@
 //! An *epoch* numbers the connections of a session. A shard's *outbox* has messages that its leader
 //! has to publish, such as wills. A *group* is a shared subscription.
 
+use cluster_proto::inspect::Question;
 use cluster_proto::{
-    Author, ChangeSubscription, ClientSubscription, ClientsAt, ConnectionFacts, Epoch, ForwardMessage,
-    NodeId, NodeNumbers, PastConnection, PollTrace, RefusalQuery, RetainedAnswer, RetainedMessage, ShardId,
-    ShareMember, SlowSubscriber, Story, SubscriptionQuery, TenantQuery, TenantUsage, Top, TracedEvents,
+    ChangeSubscription, ConnectionFacts, Epoch, ForwardMessage, Inspected, NodeId, NodeNumbers,
+    PastConnection, RetainedAnswer, RetainedMessage, ShardId, ShareMember,
 };
 use cluster_state::{DropReason, DropReceiver, EndReason};
 use tokio::sync::oneshot;
 
 use super::ending::Ended;
-use super::refusal_page::RefusalPage;
-use super::view::ConnectionSummary;
 
 /// The reason for closing a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -151,63 +149,16 @@ pub trait Observer: Send + Sync + 'static {
         let _ = client;
         ConnectionFacts::default()
     }
-    /// Clients and messages that this node has refused recently.
-    fn refusals(&self, query: &RefusalQuery) -> RefusalPage {
-        let _ = query;
-        RefusalPage::default()
-    }
-    /// The ended connections of a client that this node remembers.
-    fn story(&self, client: &str) -> Story {
-        let _ = client;
-        Story::default()
-    }
-    /// The clients and topics with the most traffic in the last minutes.
-    fn top(&self, minutes: u32) -> Top {
-        let _ = minutes;
-        Top::default()
-    }
-    /// The connections and traffic of the first tenants.
-    fn tenants(&self, query: &TenantQuery) -> Vec<TenantUsage> {
-        let _ = query;
-        Vec::new()
-    }
-    /// The connections for which the most bytes wait, the slowest first.
-    fn slowest(&self, limit: usize) -> Vec<SlowSubscriber> {
-        let _ = limit;
-        Vec::new()
-    }
-    /// Summary of a client's connection. Returns `None` if the client is not connected to this
-    /// node.
-    fn summary(&self, client: &str) -> Option<ConnectionSummary> {
-        let _ = client;
-        None
-    }
-    /// A page of the clients that are connected from a range of IP addresses.
-    fn clients_at(&self, query: &ClientsAt) -> Vec<String> {
-        let _ = query;
-        Vec::new()
-    }
-    /// Continues the trace of another node. Returns `None` if too many traces are running.
-    fn poll_trace(&self, poll: &PollTrace) -> Option<TracedEvents> {
-        let _ = poll;
-        None
+    /// Answers an operator's question about this node's clients. Questions that search all
+    /// connections are asked on a thread that may block.
+    fn answer(&self, question: &Question) -> Inspected {
+        let _ = question;
+        Inspected::default()
     }
     /// Begins to change a subscription of a connected client. The result is a reason code.
     fn change_subscription(&self, change: &ChangeSubscription) -> Option<oneshot::Receiver<u32>> {
         let _ = change;
         None
-    }
-    /// Clears the cached decisions of the HTTP login service.
-    fn forget_answers(&self) {}
-    /// The identity of a client that is connected to this node.
-    fn author(&self, client: &str) -> Option<Author> {
-        let _ = client;
-        None
-    }
-    /// A page of the subscriptions of clients whose sessions are not persistent.
-    fn subscriptions(&self, query: &SubscriptionQuery) -> Vec<ClientSubscription> {
-        let _ = query;
-        Vec::new()
     }
 }
 

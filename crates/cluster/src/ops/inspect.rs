@@ -202,7 +202,7 @@ impl Ops {
 
     /// Asks this node's replica of a shard, then those of other nodes, until one answers.
     async fn ask_shard(&self, shard: ShardId, question: Question) -> Option<Inspected> {
-        if let Some(found) = self.inspect(shard, &question).await {
+        if let Some(found) = self.answer(shard, &question).await {
             return Some(found);
         }
         for node in self.replica_nodes(shard) {
@@ -257,7 +257,7 @@ impl Ops {
     /// Asks a node for state that only it has.
     pub(super) async fn ask_node(&self, node: NodeId, question: &Question) -> Option<Inspected> {
         if node == self.local.id {
-            return self.inspect_node(question).await;
+            return self.answer(ShardId(0), question).await;
         }
         self.inspect_peer(node, 0, question).await
     }

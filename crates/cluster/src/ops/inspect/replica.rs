@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{
-    ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, RefusalCount,
-    SessionFacts, SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason,
+    ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, SessionFacts,
+    SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason,
 };
 use cluster_state::SessionView;
 use futures_util::future::BoxFuture;
@@ -60,110 +60,68 @@ impl Ops {
                 detail: "this node runs a version that does not know the question".to_owned(),
             });
         };
-        if let Some(known) = self.inspect_node(&question).await {
-            return call_response::Body::Inspected(known);
-        }
-        let shard = u16::try_from(request.shard).unwrap_or(u16::MAX);
-        match self.inspect(ShardId(shard), &question).await {
+        let shard = ShardId(u16::try_from(request.shard).unwrap_or(u16::MAX));
+        match self.answer(shard, &question).await {
             Some(found) => call_response::Body::Inspected(found),
             None => failed(Reason::NoReplica, None),
         }
     }
 
-    /// Answers a question to this node as a whole. Returns `None` if the question is about one
-    /// shard.
-    pub(super) fn inspect_node<'a>(&'a self, question: &'a Question) -> BoxFuture<'a, Option<Inspected>> {
+    /// Answers an operator's question on this node. Returns `None` if it is about a shard that has
+    /// no complete replica here. Questions about the whole node ignore `shard`.
+    pub(super) fn answer<'a>(
+        &'a self,
+        shard: ShardId,
+        question: &'a Question,
+    ) -> BoxFuture<'a, Option<Inspected>> {
         Box::pin(async move {
-            let known = Inspected {
-                detailed: true,
-                ..Inspected::default()
+            let slot = async || {
+                self.shards.complete_replica(shard)?;
+                let slot = self.shards.slot(shard)?;
+                self.shards.catch_up(slot).await;
+                Some(slot)
             };
-            Some(match question {
-                Question::Connected(query) => {
-                    let query = query.clone();
-                    Inspected {
-                        subscriptions: self
-                            .observed(move |observer| observer.subscriptions(&query))
-                            .await,
-                        ..known
-                    }
+            let mut found = Inspected::default();
+            match question {
+                Question::Sessions(query) => return sessions(slot().await?, query).await,
+                Question::Session(of) => {
+                    return session(slot().await?, of, self.local.observer.clone()).await;
                 }
-                Question::Addresses(of) => {
-                    let found = of
-                        .clients
-                        .iter()
-                        .map(|client| self.local.observer.summary(client).unwrap_or_default());
-                    let (addresses, subscription_counts) =
-                        found.map(|one| (one.address, one.subscriptions)).unzip();
-                    Inspected {
-                        addresses,
-                        subscription_counts,
-                        ..known
-                    }
+                Question::Subscriptions(query) => return subscriptions(slot().await?, query).await,
+                Question::Keepers(of) => return keepers(slot().await?, of),
+                Question::Timers(query) => return self.timers_here(slot().await?, query.clone()).await,
+                Question::Command(query) => return self.command_here(slot().await?, query.clone()).await,
+                Question::LongestQueues(ranking) => {
+                    return longest_queues(slot().await?, ranking.limit).await;
                 }
-                Question::Authors(of) => {
-                    let author = |client: &String| self.local.observer.author(client).unwrap_or_default();
-                    Inspected {
-                        authors: of.clients.iter().map(author).collect(),
-                        ..known
-                    }
-                }
-                Question::Slowest(ranking) => {
-                    let limit = clamp_items(ranking.limit);
-                    Inspected {
-                        slowest: self.observed(move |observer| observer.slowest(limit)).await,
-                        ..known
-                    }
-                }
-                Question::ClientsAt(query) => {
-                    let query = query.clone();
-                    let clients = self.observed(move |observer| observer.clients_at(&query)).await;
-                    Inspected { clients, ..known }
-                }
-                Question::ChangeSubscription(change) => Inspected {
-                    reason_code: self.change_subscription_here(change).await,
-                    ..known
-                },
-                Question::ForgetAnswers(_) => {
-                    self.local.observer.forget_answers();
-                    known
-                }
-                Question::Trace(poll) => Inspected {
-                    trace: self.local.observer.poll_trace(poll),
-                    ..known
-                },
-                Question::Counts(of) => Inspected {
-                    counts: Some(self.shards.count_here(of)),
-                    ..known
-                },
-                _ => return self.inspect_memory(question, known).await,
-            })
-        })
-    }
+                Question::Level(query) => return super::tree::level(slot().await?, query).await,
+                Question::TenantsStored(query) => return self.tenants_here(slot().await?, query).await,
+                // No supported version asks this.
+                Question::Totals(_) => return None,
 
-    /// Answers the questions about this node's recent past and its settings.
-    async fn inspect_memory(&self, question: &Question, mut answer: Inspected) -> Option<Inspected> {
-        match question {
-            Question::Refusals(query) => {
-                let query = query.clone();
-                let page = self.observed(move |observer| observer.refusals(&query)).await;
-                let counts = page.counts.into_iter();
-                answer.refusals = page.items;
-                answer.refusal_counts = counts.map(|(kind, count)| RefusalCount { kind, count }).collect();
+                Question::Counts(of) => found.counts = Some(self.shards.count_here(of)),
+                Question::Settings(_) => found.settings = Some(Box::new(self.shared_settings())),
+                Question::ChangeSubscription(change) => {
+                    found.reason_code = self.change_subscription_here(change).await;
+                }
+                Question::Addresses(_)
+                | Question::Authors(_)
+                | Question::ForgetAnswers(_)
+                | Question::Story(_)
+                | Question::Trace(_) => found = self.local.observer.answer(question),
+                Question::ClientsAt(_)
+                | Question::Connected(_)
+                | Question::Refusals(_)
+                | Question::Slowest(_)
+                | Question::TenantsTraffic(_)
+                | Question::Top(_) => {
+                    let question = question.clone();
+                    found = self.observed(move |observer| observer.answer(&question)).await;
+                }
             }
-            Question::Story(of) => answer.story = Some(Box::new(self.local.observer.story(&of.client))),
-            &Question::Top(query) => {
-                let top = self.observed(move |observer| observer.top(query.minutes)).await;
-                answer.top = Some(Box::new(top));
-            }
-            Question::TenantsTraffic(query) => {
-                let query = query.clone();
-                answer.tenants = self.observed(move |observer| observer.tenants(&query)).await;
-            }
-            Question::Settings(_) => answer.settings = Some(Box::new(self.shared_settings())),
-            _ => return None,
-        }
-        Some(answer)
+            found.detailed = true;
+            Some(found)
+        })
     }
 
     /// Facts about a client that is connected to this node.
@@ -180,46 +138,6 @@ impl Ops {
         let observer = self.local.observer.clone();
         let looked = simulation_env::blocking(move || look(observer.as_ref())).await;
         looked.unwrap_or_default()
-    }
-
-    /// Answers from this node's replica of a shard. Returns `None` if there is no complete replica
-    /// here.
-    pub(super) fn inspect<'a>(
-        &'a self,
-        shard: ShardId,
-        question: &'a Question,
-    ) -> BoxFuture<'a, Option<Inspected>> {
-        Box::pin(async move {
-            self.shards.complete_replica(shard)?;
-            let slot = self.shards.slot(shard)?;
-            self.shards.catch_up(slot).await;
-            match question {
-                Question::Sessions(query) => sessions(slot, query).await,
-                Question::Session(of) => session(slot, of, self.local.observer.clone()).await,
-                Question::Subscriptions(query) => subscriptions(slot, query).await,
-                Question::Keepers(of) => keepers(slot, of),
-                Question::Timers(query) => self.timers_here(slot, query.clone()).await,
-                Question::Command(query) => self.command_here(slot, query.clone()).await,
-                Question::LongestQueues(ranking) => longest_queues(slot, clamp_items(ranking.limit)).await,
-                Question::Level(query) => super::tree::level(slot, query).await,
-                Question::TenantsStored(query) => self.tenants_here(slot, query).await,
-                Question::Connected(_)
-                | Question::Totals(_)
-                | Question::TenantsTraffic(_)
-                | Question::Story(_)
-                | Question::Top(_)
-                | Question::Settings(_)
-                | Question::Addresses(_)
-                | Question::Authors(_)
-                | Question::Counts(_)
-                | Question::ChangeSubscription(_)
-                | Question::ForgetAnswers(_)
-                | Question::ClientsAt(_)
-                | Question::Trace(_)
-                | Question::Refusals(_)
-                | Question::Slowest(_) => None,
-            }
-        })
     }
 }
 
@@ -271,7 +189,8 @@ async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
     Some(found)
 }
 
-async fn longest_queues(slot: &Slot, limit: usize) -> Option<Inspected> {
+async fn longest_queues(slot: &Slot, limit: u64) -> Option<Inspected> {
+    let limit = clamp_items(limit);
     let mut sessions: Vec<SessionFacts> = Vec::new();
     let rank = |client: &str, view: SessionView| {
         let place = sessions.partition_point(|longer| longer.queued_messages >= view.queued_messages);

@@ -3,20 +3,20 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use cluster_proto::{Refusal, RefusalQuery};
+use cluster::proto::{Refusal, RefusalQuery};
 
 /// The refusals of one node that match a query.
 #[derive(Debug, Default)]
-pub struct RefusalPage {
+pub(crate) struct RefusalPage {
     /// The refusals, newest first.
-    pub items: Vec<Refusal>,
+    pub(crate) items: Vec<Refusal>,
     /// Occurrences by kind, regardless of the query's kind and limit.
-    pub counts: BTreeMap<String, u64>,
+    pub(crate) counts: BTreeMap<String, u64>,
 }
 
 impl RefusalPage {
     /// Adds the matches from a list that has its newest entry first.
-    pub fn search<'a>(&mut self, query: &RefusalQuery, list: impl IntoIterator<Item = &'a Refusal>) {
+    pub(crate) fn search<'a>(&mut self, query: &RefusalQuery, list: impl IntoIterator<Item = &'a Refusal>) {
         let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
         let matches = list.into_iter().filter(|one| {
             is(&query.client, &one.client)
@@ -38,7 +38,7 @@ impl RefusalPage {
     }
 
     /// Sorts the matches of several lists, and applies the query's limit.
-    pub fn keep_newest(&mut self, query: &RefusalQuery) {
+    pub(crate) fn keep_newest(&mut self, query: &RefusalQuery) {
         self.items.sort_by_key(|one| Reverse(one.at_ms));
         self.items
             .truncate(usize::try_from(query.limit).unwrap_or(usize::MAX));

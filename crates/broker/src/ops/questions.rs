@@ -1,0 +1,113 @@
+//! Answers operators' questions about this node's clients, for this node or for another one.
+
+use std::sync::atomic::Ordering;
+
+use cluster::proto::inspect::Question;
+use cluster::proto::{Author, Inspected, RefusalCount, RefusalQuery};
+
+use crate::auth::author;
+use crate::net::certificates::now_s;
+use crate::node::Node;
+use crate::observe::expired_sessions::ExpiredSessions;
+use crate::observe::refusal_page::RefusalPage;
+use crate::ops::operator;
+use crate::routing::registry::Registry;
+
+/// The most connections in a ranking.
+const RANKED_MAX: u64 = 10_000;
+
+pub(super) fn answer(node: &Node, expired: &ExpiredSessions, question: &Question) -> Inspected {
+    let registry = &node.registry;
+    let mut found = Inspected::default();
+    match question {
+        Question::Addresses(of) => {
+            let summary = |client: &String| {
+                let facts = registry.get(client)?.facts;
+                Some((
+                    facts.peer.to_string(),
+                    facts.subscriptions.load(Ordering::Relaxed),
+                ))
+            };
+            let summaries = of
+                .clients
+                .iter()
+                .map(|client| summary(client).unwrap_or_default());
+            (found.addresses, found.subscription_counts) = summaries.unzip();
+        }
+        Question::Authors(of) => {
+            let author = |client: &String| author_of(registry, client).unwrap_or_default();
+            found.authors = of.clients.iter().map(author).collect();
+        }
+        Question::ClientsAt(query) => found.clients = registry.clients_at(query),
+        Question::Connected(query) => found.subscriptions = operator::subscriptions(node, query),
+        Question::ForgetAnswers(_) => {
+            node.authenticator.forget_answers();
+            registry.recheck_all();
+        }
+        Question::Refusals(query) => {
+            let page = refusals(node, expired, query);
+            let counts = page.counts.into_iter();
+            found.refusals = page.items;
+            found.refusal_counts = counts.map(|(kind, count)| RefusalCount { kind, count }).collect();
+        }
+        Question::Slowest(ranking) => {
+            found.slowest = registry.slowest(ranking.limit.min(RANKED_MAX) as usize)
+        }
+        Question::Story(of) => found.story = Some(Box::new(node.audit.stories.of(&of.client))),
+        Question::TenantsTraffic(query) => {
+            if query.forgets_clients {
+                node.audit.stories.forget_prefix(&format!("{}/", query.first));
+                node.audit.refusals.forget_tenant(&query.first);
+            }
+            found.tenants = operator::tenant_traffic(node, &query.first, query.limit as usize);
+        }
+        Question::Top(query) => {
+            found.top = Some(Box::new(
+                node.metrics.top.of_last(query.minutes, node.steady_ms()),
+            ));
+        }
+        Question::Trace(poll) => found.trace = node.audit.traces.poll(poll),
+        // The cluster answers these itself.
+        Question::ChangeSubscription(_) | Question::Counts(_) | Question::Settings(_) => {}
+        Question::Sessions(_) | Question::Session(_) | Question::Subscriptions(_) | Question::Keepers(_) => {}
+        Question::Timers(_) | Question::Command(_) | Question::LongestQueues(_) | Question::Level(_) => {}
+        Question::TenantsStored(_) | Question::Totals(_) => {}
+    }
+    found
+}
+
+/// The identity of a client that is connected to this node.
+fn author_of(registry: &Registry, client: &str) -> Option<Author> {
+    let facts = registry.get(client)?.facts;
+    match &facts.principal {
+        Some(principal) => author::of(principal),
+        // The client's session has the names.
+        None => Some(Author {
+            address: facts.peer.ip().to_string(),
+            listener: Some(facts.listener.to_string()),
+            ..Author::default()
+        }),
+    }
+}
+
+/// The clients and messages that this node has recently refused or dropped.
+fn refusals(node: &Node, expired: &ExpiredSessions, query: &RefusalQuery) -> RefusalPage {
+    let streams = node.cluster.streams().all();
+    let name_of = |id: u64| match streams.iter().find(|stream| stream.id == id) {
+        Some(stream) => Some(stream.name.clone()),
+        None => node.cluster.streams().name_after_drop(id),
+    };
+    let stream_name = |id: u64| match name_of(id) {
+        // The backlog of a group has the name of its subscription.
+        Some(name) if name.starts_with('$') => name,
+        Some(name) => format!("$stream/{name}"),
+        None => format!("$stream/{id} (deleted)"),
+    };
+    let now_ms = node.clock.now_ms();
+    let mut page = node.audit.refusals.newest(query);
+    page.search(query, &node.metrics.drops.refusals(now_ms, stream_name));
+    page.search(query, &expired.refusals(now_ms));
+    page.search(query, &node.audit.ending_certificates.refusals(now_ms, now_s()));
+    page.keep_newest(query);
+    page
+}
