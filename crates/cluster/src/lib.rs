@@ -59,8 +59,8 @@ pub use health::symptom_name;
 pub use membership::{Hold, is_surplus_pod};
 pub use node::Cluster;
 pub use ops::{
-    Census, ChosenCopy, ClusterRefusals, Comparison, DiskAge, KeyDifference, LeaveState, LeaveTerms,
-    MemberRefusal, MemberStatus, Ops, RecoverError, Recovery, RouteView, ScaleIn, ScaleInState,
+    Census, ChosenCopy, ClusterRefusals, Comparison, DiskAge, Gathered, KeyDifference, LeaveState,
+    LeaveTerms, MemberRefusal, MemberStatus, Ops, RecoverError, Recovery, RouteView, ScaleIn, ScaleInState,
     SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status, SurvivingDisk, SurvivingTimer,
 };
 pub use raft::{BatchDone, DELIVERIES_MAX, JOINED_BYTES_MAX};

@@ -418,6 +418,23 @@ async fn adding_and_removing_a_fourth_node_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_down_is_missing_only_from_questions_about_the_past() {
+    let mut nodes = Fleet::new(3).form().await;
+    let dead = nodes.pop().unwrap();
+    dead.cluster.shutdown().await;
+    let down = || destinations_know_it_is_down(&nodes[0].cluster, &dead.cluster);
+    wait_for("it is declared down", down).await;
+
+    let ops = nodes[0].cluster.ops();
+    let gone = [dead.cluster.node_id()];
+    assert_eq!(ops.refusals(&Default::default()).await.missing, gone);
+    assert_eq!(ops.stories("client").await.missing, gone);
+    assert_eq!(ops.tops(1).await.missing, gone);
+    assert_eq!(ops.slowest(1).await.missing, []);
+    assert_eq!(ops.forget_answers().await, []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_node_that_is_down_can_be_forgotten() {
     let fleet = Fleet::new(3);
     let mut nodes = fleet.form().await;

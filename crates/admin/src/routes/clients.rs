@@ -69,13 +69,16 @@ async fn clients(scope: Scope, this: ThisNode, Query(query): Query<ClientQuery>)
     scope.cut(&mut found, |facts| &facts.client);
     // A search by address may have passed clients that it does not list.
     found.next.take_if(|client| !scope.has_client(client));
-    let (mut summaries, silent) = operator.cluster().ops().summaries(&found.items).await;
+    let mut summaries = operator.cluster().ops().summaries(&found.items).await;
     let blind = Blind::of(&operator);
     let items = found.items.into_iter().map(|facts| {
-        let summary = summaries.remove(&facts.client);
+        let summary = summaries.found.remove(&facts.client);
         client_view(&operator, &names, &blind, facts, summary)
     });
-    let notes = names.silence_notes(silent, "its addresses and non-persistent subscriptions");
+    let notes = names.silence_notes(
+        summaries.missing,
+        "its addresses and non-persistent subscriptions",
+    );
     found.notes.extend(notes);
     Ok(Json(Page {
         items: items.collect(),
@@ -117,7 +120,8 @@ async fn sessions_at(
         behind: query.behind.clone(),
         limit: query.limit,
     };
-    let (mut clients, silent) = ops.clients_at(search).await;
+    let gathered = ops.clients_at(search).await;
+    let mut clients = gathered.found;
     let next = (clients.len() > limit).then(|| clients[limit - 1].clone());
     clients.truncate(limit);
     let mut items = Vec::new();
@@ -133,7 +137,7 @@ async fn sessions_at(
     });
     let names = MemberNames::of(&operator);
     Ok(Page {
-        notes: names.silence_notes(silent, "its clients"),
+        notes: names.silence_notes(gathered.missing, "its clients"),
         ..this.page(&operator, items, next)
     })
 }
@@ -149,21 +153,21 @@ async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behin
     let names = MemberNames::of(&operator);
     let ops = operator.cluster().ops();
     let limit = limit_of(query.limit);
-    let (queues, (slowest, silent)) = tokio::join!(ops.longest_queues(limit), ops.slowest(limit));
-    let (mut summaries, _) = ops.summaries(&queues.items).await;
+    let (queues, slowest) = tokio::join!(ops.longest_queues(limit), ops.slowest(limit));
+    let mut summaries = ops.summaries(&queues.items).await.found;
     let blind = Blind::of(&operator);
     let views = queues.items.into_iter().map(|facts| {
         let summary = summaries.remove(&facts.client);
         client_view(&operator, &names, &blind, facts, summary)
     });
-    let subscribers = slowest.into_iter().map(|(node, one)| SlowSubscriber {
+    let subscribers = slowest.found.into_iter().map(|(node, one)| SlowSubscriber {
         client_id: one.client,
         node: names.get(node),
         address: one.address,
         waiting_bytes: one.waiting_bytes,
         in_flight: one.in_flight,
     });
-    let notes = names.silence_notes(silent, "its slow subscribers");
+    let notes = names.silence_notes(slowest.missing, "its slow subscribers");
     Ok(Json(Behind {
         covers: this.covers(&operator, queues.shards),
         queues: views.collect(),

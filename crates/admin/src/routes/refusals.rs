@@ -41,7 +41,7 @@ async fn refusals(scope: Scope, this: ThisNode, Query(query): Query<RefusalQuery
         // One more than requested shows whether there are more.
         limit: limit as u64 + 1,
     };
-    let mut found = operator.cluster().ops().refusals(&asked).await;
+    let cluster::Gathered { mut found, missing } = operator.cluster().ops().refusals(&asked).await;
     if scope.tenant().is_some() {
         found
             .items
@@ -63,7 +63,7 @@ async fn refusals(scope: Scope, this: ThisNode, Query(query): Query<RefusalQuery
             .collect(),
         more,
         kinds: kinds.into(),
-        notes: names.silence_notes(found.silent, "its refusals"),
+        notes: names.silence_notes(missing, "its refusals"),
     }))
 }
 

@@ -33,10 +33,11 @@ async fn client_story(scope: Scope, this: ThisNode, Path(client): Path<String>) 
     scope.check_client(&client)?;
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
-    let ((parts, silent), (dead_letters, is_complete)) = tokio::join!(
+    let (stories, (dead_letters, is_complete)) = tokio::join!(
         operator.cluster().ops().stories(&client),
         dead_letters_of(&operator, &scope, &client)
     );
+    let parts = stories.found;
     let since_ms = parts.iter().map(|(_, part)| part.since_ms).max().unwrap_or(0);
     let mut connections: Vec<_> = parts.into_iter().flat_map(|(_, part)| part.connections).collect();
     // Each replica reports a connection whose node was down. That node knows better, if it still
@@ -51,7 +52,7 @@ async fn client_story(scope: Scope, this: ThisNode, Path(client): Path<String>) 
         is_same
     });
     connections.truncate(STORY_CONNECTIONS);
-    let mut notes = names.silence_notes(silent, "the connections that ended there");
+    let mut notes = names.silence_notes(stories.missing, "the connections that ended there");
     if !is_complete {
         notes.push("There may be more dead letters: search those of each group by publisher.".to_owned());
     }

@@ -132,7 +132,8 @@ async fn listed(this: &ThisNode, operator: &Operator, first: String, limit: usiz
         ..TenantQuery::default()
     };
     let ops = operator.cluster().ops();
-    let ((found, silent), streams) = tokio::join!(ops.tenants(&query), stream_amounts(operator));
+    let (tenants, streams) = tokio::join!(ops.tenants(&query), stream_amounts(operator));
+    let cluster::Gathered { found, missing } = tenants;
     let mut by_name: BTreeMap<_, _> = found
         .items
         .into_iter()
@@ -151,7 +152,7 @@ async fn listed(this: &ThisNode, operator: &Operator, first: String, limit: usiz
         items: views.collect(),
         covers: this.covers(operator, found.shards),
         next: None,
-        notes: MemberNames::of(operator).silence_notes(silent, "its connections and traffic"),
+        notes: MemberNames::of(operator).silence_notes(missing, "its connections and traffic"),
     }
 }
 

@@ -30,14 +30,15 @@ async fn top(this: ThisNode, Query(query): Query<TopQuery>) -> Reply<Top> {
         return Err(AdminError::Invalid(reason));
     }
     let operator = this.operator()?;
-    let (tops, silent) = operator.cluster().ops().tops(minutes).await;
+    let gathered = operator.cluster().ops().tops(minutes).await;
+    let tops = gathered.found;
     let rank = |part: fn(&proto::Top) -> &Option<Shares>| {
         ranking(tops.iter().flat_map(|(_, top)| part(top)), &query)
     };
     let seconds = |top: &proto::Top| top.period_ms.div_ceil(1000);
     let period_s = tops.iter().map(|(_, top)| seconds(top)).max().unwrap_or(0);
     let names = MemberNames::of(&operator);
-    let mut notes = names.silence_notes(silent, "its messages");
+    let mut notes = names.silence_notes(gathered.missing, "its messages");
     for (node, top) in &tops {
         if seconds(top) + SAME_START_S < period_s.min(u64::from(minutes) * 60) {
             let name = names.get(*node);

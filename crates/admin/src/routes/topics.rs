@@ -55,7 +55,7 @@ async fn subscriptions(
     };
     let cluster = operator.cluster();
     // Shards store those of persistent sessions. The others are known only to their nodes.
-    let (kept, (connected, silent)) = tokio::join!(
+    let (kept, connected) = tokio::join!(
         cluster.ops().subscriptions(&asked),
         cluster.ops().connected_subscriptions(&asked)
     );
@@ -66,7 +66,11 @@ async fn subscriptions(
     };
     let covers = this.covers(&operator, kept.shards);
     let kept = kept.items.into_iter().map(|one| shown(one, None));
-    let connected = connected.into_iter().map(|(node, one)| shown(one, Some(node)));
+    let missing = connected.missing;
+    let connected = connected
+        .found
+        .into_iter()
+        .map(|(node, one)| shown(one, Some(node)));
     let mut items: Vec<SubscriptionView> = kept.chain(connected).collect();
     items.retain(|item| scope.has_client(&item.client_id));
     items.sort_by(|a, b| (&a.client_id, &a.filter).cmp(&(&b.client_id, &b.filter)));
@@ -80,7 +84,7 @@ async fn subscriptions(
         items,
         covers,
         next,
-        notes: names.silence_notes(silent, "subscriptions of its non-persistent connections"),
+        notes: names.silence_notes(missing, "subscriptions of its non-persistent connections"),
     }))
 }
 

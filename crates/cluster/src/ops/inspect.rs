@@ -42,6 +42,24 @@ pub struct ShardItems<T> {
     pub shards: usize,
 }
 
+/// The combined answers of several nodes.
+#[derive(Clone, Debug)]
+pub struct Gathered<T> {
+    /// The data of the nodes that answered.
+    pub found: T,
+    /// The nodes whose data is missing.
+    pub missing: Vec<NodeId>,
+}
+
+impl<T> Gathered<T> {
+    fn map<U>(self, convert: impl FnOnce(T) -> U) -> Gathered<U> {
+        Gathered {
+            found: convert(self.found),
+            missing: self.missing,
+        }
+    }
+}
+
 /// A session with its subscriptions and queue.
 #[derive(Clone, Debug)]
 pub struct SessionDetails {
@@ -235,23 +253,37 @@ impl Ops {
         nodes
     }
 
-    /// Asks all live members, including this node. Also returns the nodes that did not answer.
-    async fn ask_nodes(&self, question: &Question) -> (Vec<(NodeId, Inspected)>, Vec<NodeId>) {
+    /// Asks all live members, including this node, and collects a part of each answer. A member
+    /// that is down has no connections, so it is missing only from questions about the past.
+    async fn ask_nodes<P: IntoIterator>(
+        &self,
+        question: Question,
+        part: impl Fn(Inspected) -> P,
+    ) -> Gathered<Vec<(NodeId, P::Item)>> {
+        let is_about_past = matches!(
+            question,
+            Question::Refusals(_) | Question::Story(_) | Question::Top(_) | Question::TenantsTraffic(_)
+        );
         // This node is not among the members before it has joined, and after it has left.
-        let members = self.members().into_iter();
-        let others = members.filter_map(|(node, down)| (!down && node != self.local.id).then_some(node));
-        let asked = others
-            .chain([self.local.id])
-            .map(async |node| (node, self.ask_node(node, question).await));
-        let mut answers = Vec::new();
-        let mut silent = Vec::new();
+        let others = self
+            .members()
+            .into_iter()
+            .filter(|(node, _)| *node != self.local.id);
+        let (down, live): (Vec<_>, Vec<_>) = others.partition(|(_, is_down)| *is_down);
+        let live = live.into_iter().map(|(node, _)| node).chain([self.local.id]);
+        let asked = live.map(async |node| (node, self.ask_node(node, &question).await));
+        let mut found = Vec::new();
+        let mut missing = Vec::new();
         for (node, answer) in join_all(asked).await {
             match answer {
-                Some(answer) => answers.push((node, answer)),
-                None => silent.push(node),
+                Some(answer) => found.extend(part(answer).into_iter().map(|item| (node, item))),
+                None => missing.push(node),
             }
         }
-        (answers, silent)
+        if is_about_past {
+            missing.extend(down.into_iter().map(|(node, _)| node));
+        }
+        Gathered { found, missing }
     }
 
     /// Asks a node for state that only it has.

@@ -113,14 +113,17 @@ impl Sessions {
                     let found = ops.subscriptions(&query).await;
                     (found.items, found.shards == shards)
                 } else {
-                    let (found, silent) = ops.connected_subscriptions(&query).await;
-                    (found.into_iter().map(|(_, one)| one).collect(), silent.is_empty())
+                    let all = ops.connected_subscriptions(&query).await;
+                    (
+                        all.found.into_iter().map(|(_, one)| one).collect(),
+                        all.missing.is_empty(),
+                    )
                 };
                 page.is_complete &= is_complete;
                 next = page.add_subscriptions(found, query);
             }
         }
-        for (client, summary) in ops.summaries(&page.facts).await.0 {
+        for (client, summary) in ops.summaries(&page.facts).await.found {
             let listed = page.subscriptions.get(&client).map_or(0, Vec::len);
             page.unlisted += (summary.subscriptions as usize).saturating_sub(listed);
         }

@@ -103,8 +103,9 @@ async fn subscriptions_of_connections_are_paged() {
             limit: 3,
             ..SubscriptionQuery::default()
         };
-        let (found, silent) = operator.cluster().ops().connected_subscriptions(&query).await;
-        assert!(silent.is_empty());
+        let cluster::Gathered { found, missing } =
+            operator.cluster().ops().connected_subscriptions(&query).await;
+        assert!(missing.is_empty());
         found
             .into_iter()
             .map(|(_, one)| format!("{} {}", one.client, one.subscription.unwrap().filter))

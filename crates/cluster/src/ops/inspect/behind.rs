@@ -7,7 +7,7 @@ use cluster_proto::{NodeId, Ranking, SessionFacts, SlowSubscriber};
 use futures_util::future::join_all;
 
 use super::super::Ops;
-use super::ShardItems;
+use super::{Gathered, ShardItems};
 
 impl Ops {
     /// The sessions with the most queued messages, the longest queue first. Covers only the shards
@@ -28,16 +28,11 @@ impl Ops {
     }
 
     /// The connections for which the most outgoing bytes wait in memory, the largest backlog first.
-    /// Also returns the nodes that did not answer.
-    pub async fn slowest(&self, limit: usize) -> (Vec<(NodeId, SlowSubscriber)>, Vec<NodeId>) {
+    pub async fn slowest(&self, limit: usize) -> Gathered<Vec<(NodeId, SlowSubscriber)>> {
         let question = Question::Slowest(Ranking { limit: limit as u64 });
-        let (answers, silent) = self.ask_nodes(&question).await;
-        let mut found = Vec::new();
-        for (node, answer) in answers {
-            found.extend(answer.slowest.into_iter().map(|one| (node, one)));
-        }
-        found.sort_by_key(|(_, one)| Reverse(one.waiting_bytes));
-        found.truncate(limit);
-        (found, silent)
+        let mut all = self.ask_nodes(question, |answer| answer.slowest).await;
+        all.found.sort_by_key(|(_, one)| Reverse(one.waiting_bytes));
+        all.found.truncate(limit);
+        all
     }
 }

@@ -12,38 +12,36 @@ use cluster_proto::{
 use futures_util::future::join_all;
 
 use super::super::Ops;
-use super::{SLOW_REQUEST_TIMEOUT, by_client_and_filter, filter_of};
+use super::{Gathered, SLOW_REQUEST_TIMEOUT, by_client_and_filter, filter_of};
 use crate::base::ConnectionSummary;
 
 impl Ops {
     /// A page of the subscriptions of clients whose sessions are not persistent, with their
-    /// nodes. Also returns the nodes that did not answer.
+    /// nodes.
     pub async fn connected_subscriptions(
         &self,
         query: &SubscriptionQuery,
-    ) -> (Vec<(NodeId, ClientSubscription)>, Vec<NodeId>) {
-        let (answers, silent) = self.ask_nodes(&Question::Connected(query.clone())).await;
-        let mut found = Vec::new();
-        for (node, answer) in answers {
-            found.extend(answer.subscriptions.into_iter().map(|one| (node, one)));
-        }
+    ) -> Gathered<Vec<(NodeId, ClientSubscription)>> {
+        let question = Question::Connected(query.clone());
+        let mut all = self.ask_nodes(question, |answer| answer.subscriptions).await;
+        let found = &mut all.found;
         found.sort_by(|(_, a), (_, b)| by_client_and_filter(a, b));
         // During a takeover, two nodes may report the same client.
         found.dedup_by(|(_, a), (_, b)| a.client == b.client && filter_of(a) == filter_of(b));
         found.truncate(query.limit as usize);
-        (found, silent)
+        all
     }
 
-    /// A page of the clients that are connected from a range of IP addresses. Also returns the
-    /// nodes that did not answer.
-    pub async fn clients_at(&self, query: ClientsAt) -> (Vec<String>, Vec<NodeId>) {
+    /// A page of the clients that are connected from a range of IP addresses.
+    pub async fn clients_at(&self, query: ClientsAt) -> Gathered<Vec<String>> {
         let limit = query.limit as usize;
-        let (answers, silent) = self.ask_nodes(&Question::ClientsAt(query)).await;
-        let clients: BTreeSet<String> = answers
-            .into_iter()
-            .flat_map(|(_, answer)| answer.clients)
-            .collect();
-        (clients.into_iter().take(limit).collect(), silent)
+        let all = self
+            .ask_nodes(Question::ClientsAt(query), |answer| answer.clients)
+            .await;
+        all.map(|found| {
+            let clients: BTreeSet<String> = found.into_iter().map(|(_, client)| client).collect();
+            clients.into_iter().take(limit).collect()
+        })
     }
 
     /// Fetches the new events of a trace (an operator's live capture) from all other live members.
@@ -73,8 +71,8 @@ impl Ops {
     /// Clears the cached decisions of the HTTP login service on all nodes. Returns the nodes that
     /// did not answer.
     pub async fn forget_answers(&self) -> Vec<NodeId> {
-        let (_, silent) = self.ask_nodes(&Question::ForgetAnswers(ForgetAnswers {})).await;
-        silent
+        let question = Question::ForgetAnswers(ForgetAnswers {});
+        self.ask_nodes(question, Some).await.missing
     }
 
     /// Details of a client's connection. Returns `None` if the node did not answer, or the client
@@ -93,23 +91,20 @@ impl Ops {
         Some(facts)
     }
 
-    /// The connections of these sessions, by client id. Also returns the nodes that did not answer.
-    pub async fn summaries(
-        &self,
-        sessions: &[SessionFacts],
-    ) -> (HashMap<String, ConnectionSummary>, Vec<NodeId>) {
+    /// The connections of these sessions, by client id.
+    pub async fn summaries(&self, sessions: &[SessionFacts]) -> Gathered<HashMap<String, ConnectionSummary>> {
         let asked = clients_by_node(sessions)
             .into_iter()
             .map(async |(node, clients)| self.summaries_at(node, clients).await.ok_or(node));
         let mut found = HashMap::new();
-        let mut silent = Vec::new();
+        let mut missing = Vec::new();
         for answer in join_all(asked).await {
             match answer {
                 Ok(summaries) => found.extend(summaries),
-                Err(node) => silent.push(node),
+                Err(node) => missing.push(node),
             }
         }
-        (found, silent)
+        Gathered { found, missing }
     }
 
     async fn summaries_at(

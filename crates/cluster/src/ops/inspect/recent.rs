@@ -2,44 +2,24 @@
 //! traffic. None of it is replicated.
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{Inspected, NodeId, Story, StoryOf, Top, TopQuery};
+use cluster_proto::{NodeId, Story, StoryOf, Top, TopQuery};
 
 use super::super::Ops;
+use super::Gathered;
 
 impl Ops {
-    /// Each node's part of a client's story. Also returns the members without an answer.
-    pub async fn stories(&self, client: &str) -> (Vec<(NodeId, Story)>, Vec<NodeId>) {
+    /// Each node's part of a client's story.
+    pub async fn stories(&self, client: &str) -> Gathered<Vec<(NodeId, Story)>> {
         let client = client.to_owned();
-        self.collect_recent(Question::Story(StoryOf { client }), |answer| answer.story)
+        let question = Question::Story(StoryOf { client });
+        self.ask_nodes(question, |answer| answer.story.map(|story| *story))
             .await
     }
 
-    /// Each node's largest traffic. Also returns the members without an answer.
-    pub async fn tops(&self, minutes: u32) -> (Vec<(NodeId, Top)>, Vec<NodeId>) {
-        self.collect_recent(Question::Top(TopQuery { minutes }), |answer| answer.top)
+    /// Each node's largest traffic.
+    pub async fn tops(&self, minutes: u32) -> Gathered<Vec<(NodeId, Top)>> {
+        let question = Question::Top(TopQuery { minutes });
+        self.ask_nodes(question, |answer| answer.top.map(|top| *top))
             .await
-    }
-
-    /// Like `ask_nodes`, but the members that are down also count as missing.
-    pub(super) async fn ask_all_members(
-        &self,
-        question: &Question,
-    ) -> (Vec<(NodeId, Inspected)>, Vec<NodeId>) {
-        let (answers, mut missing) = self.ask_nodes(question).await;
-        let down = self.members().into_iter().filter(|(_, is_down)| *is_down);
-        missing.extend(down.map(|(node, _)| node).filter(|node| *node != self.local.id));
-        (answers, missing)
-    }
-
-    async fn collect_recent<T>(
-        &self,
-        question: Question,
-        part: impl Fn(Inspected) -> Option<Box<T>>,
-    ) -> (Vec<(NodeId, T)>, Vec<NodeId>) {
-        let (answers, missing) = self.ask_all_members(&question).await;
-        let parts = answers
-            .into_iter()
-            .filter_map(|(node, answer)| Some((node, *part(answer)?)));
-        (parts.collect(), missing)
     }
 }

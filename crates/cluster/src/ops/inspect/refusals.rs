@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::super::Ops;
+use super::Gathered;
 use crate::base::times::PROMPT_CALL;
 
 /// Maximum number of groups whose drops are listed with one client.
@@ -21,14 +22,12 @@ pub struct ClusterRefusals {
     pub items: Vec<(NodeId, Refusal)>,
     /// Occurrences by kind, regardless of the query's kind and limit.
     pub counts: BTreeMap<String, u64>,
-    /// Nodes that did not answer.
-    pub silent: Vec<NodeId>,
 }
 
 impl Ops {
     /// Searches the recent refusals of all nodes. A search for one client includes the messages
     /// that its shared subscriptions (groups) have dropped.
-    pub async fn refusals(&self, query: &RefusalQuery) -> ClusterRefusals {
+    pub async fn refusals(&self, query: &RefusalQuery) -> Gathered<ClusterRefusals> {
         let mut questions = vec![Question::Refusals(query.clone())];
         if let Some(client) = &query.client {
             // The client's own refusals are needed even if its shard is unavailable.
@@ -41,17 +40,14 @@ impl Ops {
             }
         }
         let mut answers = Vec::new();
-        let mut silent = Vec::new();
-        for (answered, unanswered) in join_all(questions.iter().map(|one| self.ask_nodes(one))).await {
-            answers.extend(answered);
-            silent.extend(unanswered);
+        let mut missing = Vec::new();
+        for gathered in join_all(questions.into_iter().map(|one| self.ask_nodes(one, Some))).await {
+            answers.extend(gathered.found);
+            missing.extend(gathered.missing);
         }
-        silent.sort_unstable();
-        silent.dedup();
-        let mut found = ClusterRefusals {
-            silent,
-            ..ClusterRefusals::default()
-        };
+        missing.sort_unstable();
+        missing.dedup();
+        let mut found = ClusterRefusals::default();
         for (node, answer) in answers {
             found
                 .items
@@ -62,7 +58,7 @@ impl Ops {
         }
         found.items.sort_by_key(|(_, one)| Reverse(one.at_ms));
         found.items.truncate(query.limit as usize);
-        found
+        Gathered { found, missing }
     }
 
     /// The shared subscriptions of a client's session and connection.

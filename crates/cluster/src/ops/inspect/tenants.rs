@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{Amount, Inspected, NodeId, TenantQuery, TenantUsage};
+use cluster_proto::{Amount, Inspected, TenantQuery, TenantUsage};
 use cluster_state::{SessionView, ShardState};
 
 use super::super::Ops;
-use super::ShardItems;
 use super::replica::visit_sessions;
+use super::{Gathered, ShardItems};
 use crate::shard::{OutboxProgress, READ_TIMEOUT, Slot};
 
 /// The most tenants in one answer.
@@ -28,16 +28,15 @@ impl Ops {
         }
     }
 
-    /// The first tenants that store anything or have had clients. Also returns the members without
-    /// an answer.
-    pub async fn tenants(&self, query: &TenantQuery) -> (ShardItems<TenantUsage>, Vec<NodeId>) {
-        let question = Question::TenantsTraffic(query.clone());
-        let (mut found, (answers, silent)) =
-            tokio::join!(self.tenants_stored(query), self.ask_all_members(&question));
-        let traffic = answers.into_iter().flat_map(|(_, answer)| answer.tenants);
-        found.items.extend(traffic);
-        found.items = summed(found.items, query.limit as usize);
-        (found, silent)
+    /// The first tenants that store anything or have had clients.
+    pub async fn tenants(&self, query: &TenantQuery) -> Gathered<ShardItems<TenantUsage>> {
+        let traffic = self.ask_nodes(Question::TenantsTraffic(query.clone()), |answer| answer.tenants);
+        let (mut all, traffic) = tokio::join!(self.tenants_stored(query), traffic);
+        traffic.map(|found| {
+            all.items.extend(found.into_iter().map(|(_, usage)| usage));
+            all.items = summed(all.items, query.limit as usize);
+            all
+        })
     }
 
     pub(super) async fn tenants_here(&self, slot: &Arc<Slot>, query: &TenantQuery) -> Option<Inspected> {
