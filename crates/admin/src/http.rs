@@ -27,6 +27,8 @@ const STREAM_KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// The result of a handler that answers with JSON.
 pub(crate) type Reply<T> = Result<Json<T>, AdminError>;
+/// The result of a handler that answers for each item, with a `batch_status`.
+pub(crate) type BatchReply<T> = Result<(StatusCode, Json<api::Items<T>>), AdminError>;
 /// The result of a handler that answers without a body.
 pub(crate) type Done = Result<NoContent, AdminError>;
 

@@ -139,7 +139,7 @@ impl Admin {
         };
         let upkeep = tokio::spawn(run_upkeep(shared.clone()));
         let access = access::CurrentAccess::new(access);
-        let api = Router::from(routes::all())
+        let api = routes::all()
             .route("/api/{*path}", any(routes::unknown))
             .with_state(Arc::clone(&node))
             .layer(Extension(history.clone()))

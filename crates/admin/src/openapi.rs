@@ -86,6 +86,10 @@ fn values(object: &mut Value) -> impl Iterator<Item = &mut Value> {
 }
 
 fn complete_operation(operation: &mut Value) {
+    // utoipa adds an empty list.
+    if let Some(keys) = operation.as_object_mut() {
+        keys.remove("tags");
+    }
     let id = camel_case(operation["operationId"].as_str().unwrap_or_default());
     let summary = operation["summary"]
         .as_str()
@@ -99,7 +103,7 @@ fn complete_operation(operation: &mut Value) {
         let is_possible = match status {
             "400" => has_input,
             "413" => has_body,
-            // A handler names these itself.
+            // A route names these itself.
             "404" | "409" => responses.get(status).is_some(),
             _ => true,
         };
@@ -118,7 +122,7 @@ fn complete_operation(operation: &mut Value) {
     }
 }
 
-/// Turns the name of a handler into the id of its operation.
+/// Turns the name of a route into the id of its operation.
 fn camel_case(name: &str) -> String {
     let mut words = name.split('_');
     let first = words.next().unwrap_or_default().to_owned();

@@ -1,5 +1,5 @@
-//! The routes of `/api/v1`, with one module for each resource. The comment and the attribute of a
-//! handler are its entry in the OpenAPI document.
+//! The handlers of `/api/v1`, with one module for each resource. Each has the name of its row in
+//! `api::routes`, which describes it.
 
 mod access_lists;
 mod client_subscriptions;
@@ -15,6 +15,7 @@ pub(crate) mod overview;
 mod refusals;
 mod saved;
 mod sessions;
+mod signature;
 mod story;
 mod streams;
 mod tenant_metrics;
@@ -29,69 +30,62 @@ pub(crate) mod warned;
 use std::sync::LazyLock;
 
 use api::Caller;
-use axum::Extension;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, Path};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
+use axum::{Extension, Router, routing};
+use utoipa::OpenApi;
 
+use self::signature::Signature;
+use self::{
+    access_lists::*, client_subscriptions::*, clients::*, cluster::*, commands::*, comparison::*, history::*,
+    login_service::*, messages::*, node::*, overview::*, refusals::*, sessions::*, story::*, streams::*,
+    tenant_metrics::*, tenants::*, timers::*, top::*, topics::*, trace::*, tree::*,
+};
 use crate::access::Granted;
 use crate::error::refusal;
-use crate::http::Json;
+use crate::http::{Json, Query};
 use crate::node::NodeCell;
 
-type Routes = OpenApiRouter<NodeCell>;
-
-pub(crate) fn all() -> Routes {
-    let own = Routes::new().routes(routes!(access)).routes(routes!(openapi));
-    let resources = [
-        access_lists::routes(),
-        clients::routes(),
-        client_subscriptions::routes(),
-        login_service::routes(),
-        cluster::routes(),
-        commands::routes(),
-        comparison::routes(),
-        history::routes(),
-        messages::routes(),
-        node::routes(),
-        overview::routes(),
-        refusals::routes(),
-        sessions::routes(),
-        story::routes(),
-        streams::routes(),
-        tenant_metrics::routes(),
-        tenants::routes(),
-        timers::routes(),
-        top::routes(),
-        topics::routes(),
-        trace::routes(),
-        tree::routes(),
-    ];
-    resources.into_iter().fold(own, Routes::merge)
+/// Connects each row of `api::routes` to its handler. It does not compile if the handler is missing,
+/// or has other types than the row.
+macro_rules! router {
+    ($($route:ident: $method:ident $path:tt, [$($name:ty)?], [$($query:ty)?],
+        [$($body:ty $(, $bytes_max:ident)?)?] => [$($response:ty)?];)+) => {{
+        let mut router = Router::new();
+        $(
+            let _: Signature<list!($(Path<$name>,)? $(Query<$query>,)? $(Json<$body>,)?), $($response)?> =
+                signature::of(&self::$route);
+            // `access::guard` runs first, so a large body is read only from a caller with write access.
+            let handler = routing::$method(self::$route)$($(.layer(DefaultBodyLimit::max($bytes_max)))?)?;
+            router = router.route($path, handler);
+        )+
+        router
+    }};
 }
 
-/// Raises the body limit of routes that restore messages. `access::guard` runs first, so a body is
-/// read only from a caller with write access.
-fn with_restore_limit(routes: Routes) -> Routes {
-    routes.layer(DefaultBodyLimit::max(api::BACKUP_PART_BYTES_MAX))
+/// Nests types as `Signature` has them.
+macro_rules! list {
+    () => { () };
+    ($first:ty, $($rest:ty,)*) => { ($first, list!($($rest,)*)) };
+}
+
+pub(crate) fn all() -> Router<NodeCell> {
+    use api::*;
+    api::with_routes!(router)
 }
 
 /// The OpenAPI document, in JSON.
 pub fn document() -> &'static str {
-    static DOCUMENT: LazyLock<String> = LazyLock::new(|| crate::openapi::complete(all().into_openapi()));
+    static DOCUMENT: LazyLock<String> =
+        LazyLock::new(|| crate::openapi::complete(api::routes::Document::openapi()));
     &DOCUMENT
 }
 
-/// This document.
-#[utoipa::path(get, path = "/api/v1/openapi.json", responses((status = 200, body = Object)))]
-async fn openapi() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/json")], document())
+async fn openapi() -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], document()).into_response()
 }
 
-/// The caller's role, name and tenant.
-#[utoipa::path(get, path = "/api/v1/access", responses((status = 200, body = Caller)))]
 async fn access(Extension(granted): Extension<Granted>) -> Json<Caller> {
     Json(Caller {
         role: granted.role,

@@ -1,8 +1,8 @@
 //! Confines a role that is bound to a tenant.
 //!
-//! All routes are closed to such a role, except those in `SCOPED_ROUTES`. Their handlers take a
-//! `Scope`, and check each name with it. A name outside of the tenant is refused before anything is
-//! looked up, so the answer does not tell whether it exists.
+//! All routes are closed to such a role, except those that `api::routes` opens to tenants. Their
+//! handlers take a `Scope`, and check each name with it. A name outside of the tenant is refused
+//! before anything is looked up, so the answer does not tell whether it exists.
 
 use std::convert::Infallible;
 
@@ -21,40 +21,6 @@ use crate::access::Granted;
 use crate::error::AdminError;
 use crate::http::BODY_BYTES_MAX;
 use crate::node::NodeCell;
-
-/// The paths below `/api/v1` that are open to a tenant, with their methods.
-const SCOPED_ROUTES: [(&str, &str); 30] = [
-    ("access", "GET"),
-    ("clients", "GET"),
-    ("clients/{client}", "GET"),
-    ("clients/{client}/disconnect", "POST"),
-    ("clients/{client}/retire", "POST"),
-    ("clients/{client}/story", "GET"),
-    ("clients/{client}/subscriptions", "POST DELETE"),
-    ("commands/cancel", "POST"),
-    ("openapi.json", "GET"),
-    ("publish", "POST"),
-    ("refusals", "GET"),
-    ("retained", "GET POST"),
-    ("retained/message", "GET DELETE"),
-    ("retained/tree", "GET"),
-    ("sessions/delete", "POST"),
-    ("streams", "GET POST DELETE"),
-    ("streams/dead-letters", "GET"),
-    ("streams/dead-letters/discard", "POST"),
-    ("streams/dead-letters/message", "GET"),
-    ("streams/dead-letters/requeue", "POST"),
-    ("streams/messages", "GET"),
-    ("streams/rewind", "POST"),
-    ("subscriptions", "GET"),
-    ("tenants", "GET"),
-    ("tenants/{tenant}", "GET"),
-    ("timers", "GET"),
-    ("timers/cancel", "POST"),
-    ("users", "GET POST"),
-    ("users/{name}", "GET PUT DELETE"),
-    ("watch", "GET"),
-];
 
 /// Middleware behind `access::guard`.
 pub(crate) async fn guard(
@@ -85,10 +51,7 @@ fn permit(node: &NodeCell, tenant: &str, method: &Method, route: &str) -> Result
     } else {
         method.as_str()
     };
-    let is_it = |(path, methods): &(&str, &str)| {
-        route.strip_prefix("/api/v1/") == Some(path) && methods.split(' ').any(|open| open == method)
-    };
-    if !SCOPED_ROUTES.iter().any(is_it) {
+    if !api::routes::is_open_to_tenants(method, route) {
         return Err(AdminError::Forbidden(format!(
             "this is only for operators of the cluster, and your role is bound to the tenant {tenant:?}"
         )));

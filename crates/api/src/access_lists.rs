@@ -298,7 +298,7 @@ pub struct BanView {
 }
 
 /// A ban to add or to lift.
-#[derive(Debug, Serialize, Deserialize, ToSchema, IntoParams)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct BanRequest {

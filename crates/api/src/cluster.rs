@@ -182,7 +182,7 @@ pub struct LeaveTerms {
 }
 
 /// Query parameters for shrinking a cluster.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct TargetSize {

@@ -1,5 +1,6 @@
 //! Requests and responses of the HTTP API, with one module for each resource. The node, `flotilla
 //! ctl` and the OpenAPI document all use these types, and the comments are that document's text.
+//! [`routes`] names the types of each route.
 //!
 //! Keys are part of the public interface: they are never renamed, and keep their meaning. A new key
 //! of a response needs `#[serde(default)]`, since `ctl` may ask an older node.
@@ -23,6 +24,7 @@ macro_rules! names {
 
 mod access;
 mod access_lists;
+mod calls;
 mod clients;
 mod cluster;
 mod commands;
@@ -37,6 +39,7 @@ mod messages;
 mod node;
 mod overview;
 mod refusals;
+pub mod routes;
 mod sessions;
 mod story;
 mod stream_backups;
@@ -49,6 +52,7 @@ mod trace;
 
 pub use access::*;
 pub use access_lists::*;
+pub use calls::{Body, Call, Untyped, Verbatim, escaped};
 pub use clients::*;
 pub use cluster::*;
 pub use commands::*;

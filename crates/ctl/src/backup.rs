@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use api::List;
+use api::{Call, List, SavedStreamsQuery, routes};
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -162,7 +162,7 @@ fn write_section(
 
 /// Whether the node takes an empty filter for `#`. The same versions lack this path.
 fn is_old_node(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
-    match ctl.get::<Value>("/api/v1/streams/backup") {
+    match ctl.send(routes::save_streams(&SavedStreamsQuery::default())) {
         Err(error) if status_of(&error) == Some(404) => Ok(true),
         answer => answer.map(|_| false),
     }
@@ -248,7 +248,7 @@ fn await_readiness(ctl: &Ctl<'_>, within: Option<Duration>) -> anyhow::Result<()
     };
     let begun = Instant::now();
     let mut is_reported = false;
-    while let Err(error) = ctl.ask("GET", "/readyz") {
+    while let Err(error) = ctl.send(<Call>::new("GET", "/readyz")) {
         if begun.elapsed() >= within {
             return Err(error.context("nothing was restored: the node did not become ready"));
         }

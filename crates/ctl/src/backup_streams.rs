@@ -1,7 +1,7 @@
 //! The streams and groups in a backup of sessions: a line with each definition, followed by the
 //! lines of its messages.
 
-use api::{RestoreStream, SavedStream, SavedStreamMessage, StreamMessages, StreamRestored};
+use api::{RestoreStream, SavedStream, SavedStreamMessage, StreamMessages, StreamRestored, escaped, routes};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use terminal::plain;
@@ -9,7 +9,6 @@ use terminal::plain;
 use super::backup_lines::BackupLine;
 use super::backup_output::BackupOutput;
 use super::backup_pace::Pace;
-use super::http::escaped;
 use super::progress::Progress;
 use super::{Ctl, Refused, parse};
 
@@ -228,7 +227,7 @@ impl<'a> StreamRestore<'a> {
 /// Sends one request. Returns the state of its stream, and the number of newly stored messages.
 fn post(ctl: &Ctl<'_>, request: &RestoreStream) -> anyhow::Result<(State, u64)> {
     let name = plain(&request.stream.name);
-    let body = match ctl.send("POST", "/api/v1/streams/backup", request) {
+    let body = match ctl.send(routes::restore_stream(request)) {
         // These concern one stream, so the restore goes on with the next one.
         Err(error) if status_of(&error).is_some_and(|status| !matches!(status, 401 | 403)) => {
             eprintln!(

@@ -2,13 +2,12 @@
 
 use std::process::ExitCode;
 
-use api::{BanRequest, BanView, List, ListQuery};
+use api::{BanQuery, BanRequest, BanView, List, ListQuery, routes};
 use clap::{Args, Subcommand};
 use config::TimeSpan;
 
 use super::Ctl;
 use super::arguments::{Noun, Paging};
-use super::http::escaped;
 use super::list::fetch_all;
 use super::transfer::{self, ExportFlags, ImportFlags};
 use terminal::{cell, span};
@@ -95,7 +94,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
                 reason: reason.clone().unwrap_or_default(),
                 duration_s: duration.map(|duration| duration.get().as_secs()),
             };
-            ctl.send("POST", &format!("/api/v1/bans?replace={replace}"), &ban)?;
+            ctl.send(routes::ban(&BanQuery { replace: *replace }, &ban))?;
             if let Some(name) = target.client.as_deref().or(target.user.as_deref()) {
                 warn_of_unlikely_name(name);
             }
@@ -103,10 +102,11 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
         }
         Some(BansCommand::Remove(target)) => {
             let (kind, value) = target.kind_and_value();
-            ctl.change(
-                "DELETE",
-                &format!("/api/v1/bans?kind={kind}&value={}", escaped(value)),
-            )
+            ctl.change(routes::lift_ban(&BanRequest {
+                kind: kind.to_owned(),
+                value: value.to_owned(),
+                ..BanRequest::default()
+            }))
         }
         Some(BansCommand::Import(flags)) => transfer::import_bans(ctl, flags),
         Some(BansCommand::Export(flags)) => transfer::export(ctl, List::Bans, flags),
@@ -136,14 +136,10 @@ fn list(ctl: &Ctl<'_>, flags: &BanFlags) -> anyhow::Result<ExitCode> {
             cell(&ban.reason),
         ]
     };
-    let listed = fetch_all(
-        ctl,
-        "bans",
-        &ListQuery {
-            filter: flags.filter.clone().unwrap_or_default(),
-            ..ListQuery::default()
-        },
-        flags.paging.limit,
-    )?;
+    let query = ListQuery {
+        filter: flags.filter.clone().unwrap_or_default(),
+        ..ListQuery::default()
+    };
+    let listed = fetch_all(ctl, routes::bans(&query), flags.paging.limit)?;
     listed.print(ctl, ["KIND", "BANNED", "ENDS IN", "REASON"], row)
 }

@@ -2,13 +2,13 @@
 
 use std::process::ExitCode;
 
-use api::{CancelCommand, CancelledCommand};
+use api::{CancelCommand, routes};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::json;
 use terminal::{EXIT_NOT_FOUND, plain};
 
-use super::{Ctl, exit_code, parse};
+use super::{Ctl, exit_code};
 
 #[derive(Debug, Args)]
 pub(crate) struct CancelCommandFlags {
@@ -24,7 +24,7 @@ pub(super) fn run(ctl: &Ctl<'_>, flags: &CancelCommandFlags) -> anyhow::Result<E
         id: flags.id.clone(),
         client_id: flags.client.clone(),
     };
-    let answer: CancelledCommand = parse(&ctl.send("POST", "/api/v1/commands/cancel", &request)?)?;
+    let answer = ctl.ask(routes::cancel_command(&request))?;
     let mut text = format!(
         "{} cancelled, {} may have been sent\n",
         answer.cancelled, answer.may_have_been_sent

@@ -2,13 +2,15 @@
 
 use std::process::ExitCode;
 
-use api::{Behind, ClientCertificate, Covers, LastDisconnect, NewSubscription, Retire, Retired, WillView};
-use api::{ClientDetail, ClientQuery, ClientView, ConnectionView, QueuedView, RefusalQuery};
+use api::{
+    Behind, BehindQuery, ClientCertificate, ClientDetail, ClientQuery, ClientView, ConnectionView, Covers,
+    DisconnectQuery, LastDisconnect, NewSubscription, OneSubscription, QueuedView, RefusalQuery, Retire,
+    SessionAction, WillView, routes,
+};
 use serde_json::Value;
 use terminal::{cell, facts, span, table};
 
 use super::arguments::{ClientFlags, ClientsCommand, Noun};
-use super::http::escaped;
 use super::list::{fetch_all, print_notes};
 use super::{Ctl, parse, refusals, story, success_body, typed};
 
@@ -16,28 +18,30 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
     let Some(command) = noun.command() else {
         return list(ctl, &noun.flags);
     };
-    let subscriptions = |client: &str| format!("/api/v1/clients/{}/subscriptions", escaped(client));
+
     match command {
         ClientsCommand::List(flags) => list(ctl, flags),
         ClientsCommand::Show { client } => show(ctl, client),
         ClientsCommand::Story { client } => story::show(ctl, client),
         ClientsCommand::Disconnect { client, end_session } => {
-            let session = if *end_session { "end" } else { "keep" };
-            let path = format!("/api/v1/clients/{}/disconnect?session={session}", escaped(client));
-            ctl.change("POST", &path)
+            let session = if *end_session {
+                SessionAction::End
+            } else {
+                SessionAction::Keep
+            };
+            ctl.change(routes::disconnect(client, &DisconnectQuery { session }))
         }
         ClientsCommand::Subscribe { client, filter, qos } => {
             let request = NewSubscription {
                 filter: filter.clone(),
                 qos: Some(*qos),
             };
-            ctl.send("POST", &subscriptions(client), &request)?;
-            ctl.done()
+            ctl.change(routes::subscribe_client(client, &request))
         }
-        ClientsCommand::Unsubscribe { client, filter } => ctl.change(
-            "DELETE",
-            &format!("{}?filter={}", subscriptions(client), escaped(filter)),
-        ),
+        ClientsCommand::Unsubscribe { client, filter } => {
+            let filter = filter.clone();
+            ctl.change(routes::unsubscribe_client(client, &OneSubscription { filter }))
+        }
         ClientsCommand::Behind { limit } => behind(ctl, *limit),
         ClientsCommand::Retire {
             client,
@@ -56,8 +60,8 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
 }
 
 fn behind(ctl: &Ctl<'_>, limit: u16) -> anyhow::Result<ExitCode> {
-    let path = format!("/api/v1/behind?limit={limit}");
-    let behind = ctl.show("GET", &path, |behind: &Behind| {
+    let limit = Some(limit.into());
+    let behind = ctl.show(routes::behind(&BehindQuery { limit }), |behind: &Behind| {
         let queues = behind.queues.iter().map(|one| {
             [
                 cell(&one.client_id),
@@ -99,12 +103,11 @@ fn behind(ctl: &Ctl<'_>, limit: u16) -> anyhow::Result<ExitCode> {
 }
 
 fn retire(ctl: &Ctl<'_>, client: &str, parts: &Retire) -> anyhow::Result<ExitCode> {
-    let path = format!("/api/v1/clients/{}/retire", escaped(client));
-    let json: Value = parse(&ctl.send("POST", &path, parts)?)?;
+    let reply = ctl.ask_json(routes::retire(client, parts))?;
     if ctl.is_json() {
-        return ctl.write_json(&json);
+        return ctl.write_json(&reply.json);
     }
-    let retired: Retired = typed(&json)?;
+    let retired = reply.typed()?;
     ctl.write(&facts(&[
         ("user removed", cell(&retired.user)),
         ("session deleted", cell(&retired.session)),
@@ -149,7 +152,7 @@ pub(super) fn list(ctl: &Ctl<'_>, flags: &ClientFlags) -> anyhow::Result<ExitCod
         address: flags.address.clone(),
         ..ClientQuery::default()
     };
-    let mut listed = fetch_all(ctl, "clients", &query, flags.paging.limit)?;
+    let mut listed = fetch_all(ctl, routes::clients(&query), flags.paging.limit)?;
     if flags.filter.is_some() || flags.user.is_some() || flags.address.is_some() {
         let search = RefusalQuery {
             filter: query.filter,
@@ -186,8 +189,7 @@ pub(super) fn list(ctl: &Ctl<'_>, flags: &ClientFlags) -> anyhow::Result<ExitCod
 }
 
 fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
-    let path = format!("/api/v1/clients/{}", escaped(client));
-    let mut answer = ctl.answer(&ctl.request("GET", &path))?;
+    let mut answer = ctl.answer(routes::client(client))?;
     let search = RefusalQuery {
         client: Some(client.to_owned()),
         ..RefusalQuery::default()

@@ -3,11 +3,10 @@
 
 use std::process::ExitCode;
 
-use api::{CanStop, ClusterStatus, Leave, LeaveState, MemberState};
+use api::{CanStop, ClusterStatus, LeaveState, MemberState, routes};
 use terminal::table;
 
 use super::arguments::ClusterCommand;
-use super::http::escaped;
 use super::{Ctl, exit_code, leave, scale_in};
 
 pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<ExitCode> {
@@ -38,16 +37,14 @@ pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<Exi
                 scale_in::run(ctl, *to, *fewer_copies, *within)
             }
         }
-        ClusterCommand::Forget { node } => {
-            ctl.change("POST", &format!("/api/v1/cluster/forget/{}", escaped(node)))
-        }
+        ClusterCommand::Forget { node } => ctl.change(routes::forget(node)),
     }
 }
 
 fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
-    let status: ClusterStatus = ctl.get("/api/v1/cluster")?;
+    let status = ctl.ask(routes::cluster())?;
     ctl.print(&status, &shown(&status))?;
-    let leave = ctl.get::<Leave>("/api/v1/cluster/leave");
+    let leave = ctl.ask(routes::leaving());
     let has_left = leave.is_ok_and(|leave| leave.state == LeaveState::Left);
     if has_left {
         eprintln!(
@@ -63,8 +60,7 @@ fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
 }
 
 fn can_stop(ctl: &Ctl<'_>, node: &str) -> anyhow::Result<ExitCode> {
-    let path = format!("/api/v1/cluster/can-stop/{}", escaped(node));
-    let found = ctl.show("GET", &path, |found: &CanStop| {
+    let found = ctl.show(routes::can_stop(node), |found: &CanStop| {
         if found.can_stop {
             format!("{} can be stopped\n", found.node)
         } else {

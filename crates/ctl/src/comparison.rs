@@ -2,27 +2,23 @@
 
 use std::process::ExitCode;
 
-use api::ConfigComparison;
+use api::{ConfigComparison, routes};
 use terminal::{cell, exit_code, plain, table};
 
 use super::Ctl;
 use super::list::print_notes;
 
 pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
-    let comparison = ctl.show(
-        "GET",
-        "/api/v1/config/compare",
-        |comparison: &ConfigComparison| {
-            let pending = comparison.needs_restart.iter().map(|pending| {
-                plain(&format!(
-                    "{} needs a restart for: {}",
-                    pending.node,
-                    pending.keys.join(", ")
-                )) + "\n"
-            });
-            differences(comparison) + &pending.collect::<String>()
-        },
-    )?;
+    let comparison = ctl.show(routes::compare_config(), |comparison: &ConfigComparison| {
+        let pending = comparison.needs_restart.iter().map(|pending| {
+            plain(&format!(
+                "{} needs a restart for: {}",
+                pending.node,
+                pending.keys.join(", ")
+            )) + "\n"
+        });
+        differences(comparison) + &pending.collect::<String>()
+    })?;
     print_notes(&comparison.notes);
     Ok(exit_code(comparison.differences.iter().all(|one| one.is_exempt)))
 }

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use api::{
-    DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView, DeadLettersQuery, Encoding,
+    Call, DeadLetterCount, DeadLetterDetail, DeadLetterPartQuery, DeadLetterSelection, DeadLetterView,
+    DeadLettersQuery, Encoding, OneDeadLetter, routes,
 };
 use clap::{Args, Subcommand};
 use serde_json::json;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain, span};
 
-use super::http::escaped;
+use super::Ctl;
 use super::list::fetch_all;
 use super::search::SearchFlags;
 use super::streams::{GroupName, timestamp};
-use super::{Ctl, parse};
 
 /// The argument that names the owner of dead letters.
 pub(crate) trait DeadLetterOwner: Args {
@@ -70,16 +70,19 @@ pub(super) fn run(
     match command {
         DeadLettersCommand::List { group, search } => list(ctl, &group.group(), search),
         DeadLettersCommand::Show { group, id } => {
-            let query = format!("name={}&id={}", escaped(&group.group()), escaped(id));
-            ctl.show(
-                "GET",
-                &format!("/api/v1/streams/dead-letters/message?{query}"),
-                details,
-            )?;
+            let query = OneDeadLetter {
+                name: group.group(),
+                id: id.clone(),
+            };
+            ctl.show(routes::dead_letter(&query), details)?;
             Ok(ExitCode::SUCCESS)
         }
-        DeadLettersCommand::Requeue(selection) => take_out(ctl, selection, "requeue", "requeued"),
-        DeadLettersCommand::Discard(selection) => take_out(ctl, selection, "discard", "discarded"),
+        DeadLettersCommand::Requeue(selection) => take_out(ctl, selection, "requeued", |part, all| {
+            routes::requeue_dead_letters(part, all)
+        }),
+        DeadLettersCommand::Discard(selection) => take_out(ctl, selection, "discarded", |part, all| {
+            routes::discard_dead_letters(part, all)
+        }),
     }
 }
 
@@ -92,7 +95,7 @@ fn list(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow::Result<ExitCo
         until: flags.until.clone(),
         ..DeadLettersQuery::default()
     };
-    let all = fetch_all(ctl, "streams/dead-letters", &query, flags.paging.limit)?;
+    let all = fetch_all(ctl, routes::dead_letters(&query), flags.paging.limit)?;
     if name.starts_with("$integration/") {
         let head = [
             "ID",
@@ -172,8 +175,8 @@ fn details(detail: &DeadLetterDetail) -> String {
 fn take_out(
     ctl: &Ctl<'_>,
     selection: &Selection<impl DeadLetterOwner>,
-    action: &str,
     done: &str,
+    route: fn(&DeadLetterPartQuery, &DeadLetterSelection) -> Call<DeadLetterCount>,
 ) -> anyhow::Result<ExitCode> {
     let request = DeadLetterSelection {
         name: selection.group.group(),
@@ -183,9 +186,11 @@ fn take_out(
     let mut count = 0;
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let query = format!("in_parts=true&after={}", escaped(&after));
-        let path = format!("/api/v1/streams/dead-letters/{action}?{query}");
-        let part: DeadLetterCount = parse(&ctl.send("POST", &path, &request)?)?;
+        let query = DeadLetterPartQuery {
+            in_parts: true,
+            after,
+        };
+        let part = ctl.ask(route(&query, &request))?;
         count += part.count;
         next = part.next;
     }

@@ -4,22 +4,30 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-use api::{ClientView, DeletedSessions, LIMIT_MAX, Page, RetainedView, SessionIds};
+use api::{
+    Call, ClientQuery, ClientView, LIMIT_MAX, Page, RetainedQuery, RetainedView, SessionIds, Verbatim, routes,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use terminal::{exit_code, plain};
 
-use super::http::escaped;
 use super::list::print_notes;
 use super::publish::send;
-use super::{Ctl, items, parse};
+use super::{Ctl, items};
 
 /// Deletes the retained messages that match a filter. Subscribers are not told.
 pub(super) fn retained(ctl: &Ctl<'_>, filter: &str, dry_run: bool) -> anyhow::Result<ExitCode> {
     let mut matched = 0;
     let mut deleted = 0;
-    let list = format!("retained?filter={}", escaped(filter));
-    let is_complete = for_each_page(ctl, &list, |page: Vec<RetainedView>| {
+    let list = |after| {
+        routes::retained(&RetainedQuery {
+            filter: filter.to_owned(),
+            after,
+            limit: Some(LIMIT_MAX),
+            full: false,
+        })
+    };
+    let is_complete = for_each_page(ctl, list, |page: Vec<RetainedView>| {
         let topics: Vec<String> = page.into_iter().map(|one| one.topic).collect();
         matched += topics.len();
         if dry_run {
@@ -43,7 +51,7 @@ fn delete_retained(ctl: &Ctl<'_>, topics: &[String]) -> anyhow::Result<usize> {
         .iter()
         .map(|topic| json!({"topic": topic, "payload": ""}))
         .collect();
-    let outcomes = send(ctl, "/api/v1/retained", &json!({ "messages": empty }))?;
+    let outcomes = send(ctl, routes::retain(Verbatim(json!({ "messages": empty }))))?.json;
     let mut deleted = 0;
     for outcome in items(&outcomes) {
         if outcome["done"] == true {
@@ -68,8 +76,16 @@ pub(super) fn sessions(
     let mut queued = 0;
     let mut unknown_age = 0;
     let mut similar = None;
-    let list = format!("clients?connected=false&filter={}", escaped(prefix));
-    let is_complete = for_each_page(ctl, &list, |mut page: Vec<ClientView>| {
+    let list = |after| {
+        routes::clients(&ClientQuery {
+            filter: prefix.to_owned(),
+            connected: Some(false),
+            after,
+            limit: Some(LIMIT_MAX),
+            ..ClientQuery::default()
+        })
+    };
+    let is_complete = for_each_page(ctl, list, |mut page: Vec<ClientView>| {
         // The list's filter matches any part of a client id.
         let other = page.iter().find(|one| !one.client_id.starts_with(prefix));
         similar = similar.take().or(other.map(|one| one.client_id.clone()));
@@ -122,23 +138,20 @@ fn delete_sessions(ctl: &Ctl<'_>, client_ids: Vec<String>) -> anyhow::Result<usi
     if client_ids.is_empty() {
         return Ok(0);
     }
-    let answer = ctl
-        .send("POST", "/api/v1/sessions/delete", &SessionIds { client_ids })
-        .context("not all sessions were deleted")?;
-    Ok(parse::<DeletedSessions>(&answer)?.deleted)
+    let answer = ctl.ask(routes::delete_sessions(&SessionIds { client_ids }));
+    Ok(answer.context("not all sessions were deleted")?.deleted)
 }
 
 /// Passes each page that has items to `handle`. Returns whether all pages included all shards.
 fn for_each_page<T: DeserializeOwned>(
     ctl: &Ctl<'_>,
-    list: &str,
+    list: impl Fn(String) -> Call<Page<T>>,
     mut handle: impl FnMut(Vec<T>) -> anyhow::Result<()>,
 ) -> anyhow::Result<bool> {
     let mut is_complete = true;
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let path = format!("/api/v1/{list}&limit={LIMIT_MAX}&after={}", escaped(&after));
-        let page: Page<T> = ctl.get(&path)?;
+        let page = ctl.ask(list(after))?;
         is_complete &= page.covers.shards >= page.covers.of;
         print_notes(&page.notes);
         if !page.items.is_empty() {

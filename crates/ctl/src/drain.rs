@@ -3,13 +3,11 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use api::{DrainView, Items, LeaveState, NodeNumbers, NodeView, Overview, RateQuery, ShareView};
-use serde_json::Value;
+use api::{DrainView, Items, LeaveState, NodeNumbers, NodeView, RateQuery, ShareView, routes};
 use terminal::{cell, table};
 
-use super::http::query_string;
 use super::progress::Progress;
-use super::{Ctl, exit_code, one_node, typed};
+use super::{Ctl, exit_code, one_node};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A rebalancing counts as finished after this time without progress.
@@ -18,10 +16,7 @@ const NO_PROGRESS_LIMIT: Duration = Duration::from_secs(10);
 /// Starts a drain. With `wait`, watches it for this time at the most.
 pub(super) fn run(ctl: &Ctl<'_>, rate: Option<u32>, wait: Option<Duration>) -> anyhow::Result<ExitCode> {
     let node = one_node::identify(ctl)?;
-    ctl.ask(
-        "POST",
-        &format!("/api/v1/node/drain?{}", query_string(&RateQuery { rate })),
-    )?;
+    ctl.send(routes::drain(&RateQuery { rate }))?;
     if !ctl.is_json() {
         let name = &node.name;
         if node.membership == LeaveState::Left {
@@ -39,7 +34,7 @@ pub(super) fn run(ctl: &Ctl<'_>, rate: Option<u32>, wait: Option<Duration>) -> a
 /// Ends a drain.
 pub(super) fn undo(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     let node = one_node::identify(ctl)?;
-    ctl.ask("POST", "/api/v1/node/undrain")?;
+    ctl.send(routes::undrain())?;
     if !ctl.is_json() {
         if node.drain.is_some() {
             eprintln!("the drain has ended on {}", node.name);
@@ -57,8 +52,8 @@ pub(super) fn rebalance(
     rate: Option<u32>,
     mut progress: Progress,
 ) -> anyhow::Result<ExitCode> {
-    let path = format!("/api/v1/rebalance?{}", query_string(&RateQuery { rate }));
-    let shares = ctl.show("POST", &path, |shares: &Items<ShareView>| {
+    let call = routes::rebalance(&RateQuery { rate });
+    let shares = ctl.show(call, |shares: &Items<ShareView>| {
         let row = |one: &ShareView| [cell(&one.name), cell(&one.connections), cell(&one.moving)];
         table(
             ["NODE", "CONNECTIONS", "MOVING"],
@@ -81,7 +76,7 @@ fn show_moving_connections(
     let mut left = u64::MAX;
     let mut moved = Instant::now();
     while left > 0 && moved.elapsed() < NO_PROGRESS_LIMIT {
-        let overview: Overview = ctl.get("/api/v1/overview")?;
+        let overview = ctl.ask(routes::overview())?;
         let now = connections_to_move(shares, &overview.nodes);
         if now != left {
             (left, moved) = (now, Instant::now());
@@ -108,14 +103,14 @@ fn watch_drain(ctl: &Ctl<'_>, target: &NodeView, within: Duration) -> anyhow::Re
     let deadline = Instant::now() + within;
     let mut shown = None;
     loop {
-        let node: Value = ctl.get("/api/v1/node")?;
-        let view: NodeView = typed(&node)?;
+        let node = ctl.ask_json(routes::node())?;
+        let view = node.typed()?;
         one_node::check_same(target, &view)?;
         let drain = view.drain;
         let is_drained = drain.as_ref().is_some_and(|drain| drain.phase == "drained");
         let is_over = is_drained || drain.is_none() || Instant::now() >= deadline;
         if ctl.is_json() && is_over {
-            ctl.write_json(&node)?;
+            ctl.write_json(&node.json)?;
         } else if !ctl.is_json() && (drain != shown || drain.is_none()) {
             ctl.write(&line(drain.as_ref()))?;
         }

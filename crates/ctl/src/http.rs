@@ -5,9 +5,6 @@ use std::io::{BufRead, BufReader, ErrorKind};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Serialize;
-use serde_json::{Value, json};
 use terminal::plain;
 use ureq::Body;
 use ureq::http::Response;
@@ -19,12 +16,6 @@ const USE_PRINTED: &str =
     "set --admin or FLOTILLA_ADMIN to the dashboard address that `flotilla start` printed";
 /// The largest responses of a node are the parts of a backup.
 const RESPONSE_BYTES_MAX: u64 = api::BACKUP_PART_BYTES_MAX as u64;
-/// The characters to escape: all but the unreserved ones of RFC 3986 section 2.3.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
 
 /// The warnings that this command has printed.
 static WARNINGS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -198,24 +189,6 @@ pub(crate) fn read_body(mut response: Response<Body>) -> anyhow::Result<Answer> 
     })
 }
 
-/// Formats the parameters that differ from their defaults as the query of a URL. An older node
-/// rejects parameters that it does not know.
-pub(crate) fn query_string<Q: Serialize + Default>(query: &Q) -> String {
-    let (given, defaults) = (json!(query), json!(Q::default()));
-    let parameters = given.as_object().into_iter().flatten();
-    let changed = parameters.filter(|(name, value)| defaults[name] != **value);
-    let pairs = changed.map(|(name, value)| match value {
-        Value::String(text) => format!("{name}={}", escaped(text)),
-        other => format!("{name}={other}"),
-    });
-    pairs.collect::<Vec<_>>().join("&")
-}
-
-/// Percent-encodes a part of a path or query (RFC 3986 section 2.1).
-pub(crate) fn escaped(part: &str) -> String {
-    utf8_percent_encode(part, RESERVED).to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{self, Read, Write};
@@ -297,12 +270,6 @@ mod tests {
             let error = read(Some(kind)).unwrap_err().to_string();
             assert!(error.contains("incomplete"), "{kind}: {error}");
         }
-    }
-
-    #[test]
-    fn path_parts_are_escaped() {
-        assert_eq!(escaped("node-1.a"), "node-1.a");
-        assert_eq!(escaped("../a b?%"), "..%2Fa%20b%3F%25");
     }
 
     #[test]

@@ -4,18 +4,16 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use api::{
-    Encoding, IntegrationList, IntegrationView, OneIntegration, RetriedMessage, SkipRequest, TrialMessage,
-    TrialResult,
+    Encoding, IntegrationList, IntegrationView, IntegrationsQuery, OneIntegration, RetriedMessage,
+    SkipRequest, TrialMessage, routes,
 };
 use clap::{Args, Subcommand};
-use serde_json::Value;
 use terminal::{cell, facts, span, table};
 
 use super::dead_letters::{self, DeadLettersCommand};
-use super::http::escaped;
 use super::search::{self, SearchFlags};
 use super::streams::{self, rate, report_incomplete, storage_facts, timestamp, total};
-use super::{Ctl, parse, shares, typed};
+use super::{Ctl, shares, typed};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IntegrationsCommand {
@@ -91,6 +89,14 @@ pub(crate) struct IntegrationName {
     name: String,
 }
 
+impl IntegrationName {
+    fn request(&self) -> OneIntegration {
+        OneIntegration {
+            name: self.name.clone(),
+        }
+    }
+}
+
 impl dead_letters::DeadLetterOwner for IntegrationName {
     fn group(&self) -> String {
         format!("$integration/{}", self.name)
@@ -101,15 +107,15 @@ pub(super) fn run(ctl: &Ctl<'_>, command: Option<&IntegrationsCommand>) -> anyho
     use dead_letters::DeadLetterOwner;
     match command.unwrap_or(&IntegrationsCommand::List) {
         IntegrationsCommand::List => {
-            ctl.show("GET", "/api/v1/integrations", list)?;
+            ctl.show(routes::integrations(&IntegrationsQuery::default()), list)?;
             Ok(ExitCode::SUCCESS)
         }
         IntegrationsCommand::Show(one) => show(ctl, &one.name),
         IntegrationsCommand::Messages { integration, search } => {
             search::messages(ctl, &integration.group(), search)
         }
-        IntegrationsCommand::Pause(one) => switch(ctl, "pause", &one.name),
-        IntegrationsCommand::Resume(one) => switch(ctl, "resume", &one.name),
+        IntegrationsCommand::Pause(one) => ctl.change(routes::pause_integration(&one.request())),
+        IntegrationsCommand::Resume(one) => ctl.change(routes::resume_integration(&one.request())),
         IntegrationsCommand::Rewind { integration, to } => shares::rewind(ctl, &integration.group(), to),
         IntegrationsCommand::Skip { integration, id } => skip(ctl, &integration.name, id.clone()),
         IntegrationsCommand::Try {
@@ -169,8 +175,9 @@ fn last_error(one: &IntegrationView) -> String {
 }
 
 fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
-    let list: Value = ctl.get(&format!("/api/v1/integrations?name={}", escaped(name)))?;
-    let json = list["integrations"]
+    let name = Some(name.to_owned());
+    let list = ctl.ask_json(routes::integrations(&IntegrationsQuery { name }))?;
+    let json = list.json["integrations"]
         .get(0)
         .context("the node's response has no integration")?;
     if ctl.is_json() {
@@ -238,24 +245,16 @@ fn skip(ctl: &Ctl<'_>, name: &str, id: Option<String>) -> anyhow::Result<ExitCod
         name: name.to_owned(),
         id,
     };
-    let body = ctl.send("POST", "/api/v1/integrations/skip", &request)?;
+    let reply = ctl.ask_json(routes::skip_message(&request))?;
     if ctl.is_json() {
-        return ctl.write_json(&parse::<Value>(&body)?);
+        return ctl.write_json(&reply.json);
     }
-    ctl.write(&facts(&message_facts("skipped message", &parse(&body)?)))
-}
-
-fn switch(ctl: &Ctl<'_>, action: &str, name: &str) -> anyhow::Result<ExitCode> {
-    let request = OneIntegration {
-        name: name.to_owned(),
-    };
-    ctl.send("POST", &format!("/api/v1/integrations/{action}"), &request)?;
-    ctl.done()
+    ctl.write(&facts(&message_facts("skipped message", &reply.typed()?)))
 }
 
 fn try_message(ctl: &Ctl<'_>, message: &TrialMessage) -> anyhow::Result<ExitCode> {
-    let body = ctl.send("POST", "/api/v1/integrations/try", message)?;
-    let result: TrialResult = parse(&body)?;
+    let reply = ctl.ask_json(routes::try_integration(message))?;
+    let result = reply.typed()?;
     let hints = result
         .hints
         .iter()
@@ -267,7 +266,7 @@ fn try_message(ctl: &Ctl<'_>, message: &TrialMessage) -> anyhow::Result<ExitCode
         .chain(hints)
         .collect();
     match &result.error {
-        _ if ctl.is_json() => ctl.write_json(&parse::<Value>(&body)?)?,
+        _ if ctl.is_json() => ctl.write_json(&reply.json)?,
         None => ctl.write(&format!("delivered with the id {}\n{sent}", cell(&result.id)))?,
         Some(error) => {
             ctl.write(&sent)?;

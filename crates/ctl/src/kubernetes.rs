@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use api::escaped;
 use flotilla_client::net::TlsOptions;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Value, json};
 
 use super::connection;
-use super::http::{Answer, escaped, read_body};
+use super::http::{Answer, read_body};
 
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -4,12 +4,11 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use api::{Leave, LeaveState};
+use api::{Leave, LeaveState, LeaveTerms, routes};
 
-use super::{Ctl, exit_code, one_node, parse};
+use super::{Ctl, exit_code, one_node};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const PATH: &str = "/api/v1/cluster/leave";
 
 /// Limits for watching the node leave.
 pub(super) struct WatchLimits {
@@ -30,8 +29,10 @@ pub(super) fn run(
     let begun = Instant::now();
     let mut moved = begun;
     let mut before: Option<Leave> = None;
-    let request = format!("{PATH}?fewer_copies={fewer_copies}&beside_down={beside_down}");
-    let mut found = ask(ctl, "POST", &request)?;
+    let mut found = ctl.ask(routes::leave(&LeaveTerms {
+        fewer_copies,
+        beside_down,
+    }))?;
     loop {
         let has_left = found.state == LeaveState::Left;
         if before.as_ref() != Some(&found) {
@@ -60,12 +61,8 @@ pub(super) fn run(
         }
         before = Some(found);
         std::thread::sleep(POLL_INTERVAL);
-        found = ask(ctl, "GET", PATH)?;
+        found = ctl.ask(routes::leaving())?;
     }
-}
-
-fn ask(ctl: &Ctl<'_>, method: &str, path: &str) -> anyhow::Result<Leave> {
-    parse(&ctl.ask(method, path)?)
 }
 
 fn line(found: &Leave) -> String {

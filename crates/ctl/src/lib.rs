@@ -52,11 +52,13 @@ mod users;
 
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::marker::PhantomData;
 use std::path::Path;
 use std::process::ExitCode;
 
 use access::secret_text::{secret_mistake, split_name};
 use anyhow::{Context, bail};
+use api::{Call, routes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -113,7 +115,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Rebalance { rate, progress } => {
             drain::rebalance(&ctl, *rate, Progress::new(progress.progress))
         }
-        CtlAbout::ClearAuthCache => ctl.change("DELETE", "/api/v1/auth/cache"),
+        CtlAbout::ClearAuthCache => ctl.change(routes::clear_auth_cache()),
         CtlAbout::Undrain => drain::undo(&ctl),
         CtlAbout::Clients(noun) => clients::run(&ctl, noun),
         CtlAbout::Sessions(noun) => sessions::run(&ctl, noun),
@@ -136,7 +138,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             qos,
             client,
             user,
-        } => topics::explain(&ctl, topic, *qos, &[("client", client), ("user", user)]),
+        } => topics::explain(&ctl, topic, *qos, client.clone(), user.clone()),
         CtlAbout::Retained(noun) => retained::run(&ctl, noun),
         CtlAbout::Cancel(flags) => cancel::run(&ctl, flags),
         CtlAbout::Timers(noun) => timers::run(&ctl, noun),
@@ -156,7 +158,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             Some(ConfigCommand::Reload) => node::reload(&ctl),
         },
         CtlAbout::Certificates(_) => node::certificates(&ctl),
-        CtlAbout::Api => ctl.write_json(&ctl.get::<Value>("/api/v1/openapi.json")?),
+        CtlAbout::Api => ctl.write_json(&ctl.ask_json(routes::openapi())?.json),
     }
 }
 
@@ -192,24 +194,24 @@ impl<'a> Ctl<'a> {
         self.arguments.output == Output::Json
     }
 
-    fn request<'r>(&'r self, method: &'r str, path: &'r str) -> Request<'r> {
+    fn request<'r, R>(&'r self, call: &'r mut Call<R>) -> Request<'r> {
         Request {
             endpoint: &self.endpoint,
-            method,
-            path,
+            method: &call.method,
+            path: &call.target,
             token: self.token.as_deref(),
-            body: None,
+            body: call.body.take(),
         }
     }
 
     /// Sends a request. Returns the response with any status.
-    fn answer(&self, request: &Request<'_>) -> anyhow::Result<http::Answer> {
-        http::ask(request).map(|answer| self.explain_token(answer))
+    fn answer<R>(&self, mut call: Call<R>) -> anyhow::Result<http::Answer> {
+        http::ask(&self.request(&mut call)).map(|answer| self.explain_token(answer))
     }
 
-    /// Sends a GET request, and passes each line of the response to `show` as it arrives.
-    fn follow(&self, path: &str, show: impl FnMut(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let answer = http::follow(&self.request("GET", path), show)?;
+    /// Sends a request, and passes each line of the response to `show` as it arrives.
+    fn follow(&self, mut call: Call, show: impl FnMut(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let answer = http::follow(&self.request(&mut call), show)?;
         success_body(self.explain_token(answer)).map(drop)
     }
 
@@ -232,38 +234,32 @@ impl<'a> Ctl<'a> {
         http::Answer { body, ..answer }
     }
 
-    /// Sends a request without a body. Returns the response body, or the node's message as an
-    /// error.
-    fn ask(&self, method: &str, path: &str) -> anyhow::Result<String> {
-        success_body(self.answer(&self.request(method, path))?)
+    /// Sends a request. Returns the response body, or the node's message as an error.
+    fn send<R>(&self, call: Call<R>) -> anyhow::Result<String> {
+        success_body(self.answer(call)?)
     }
 
-    /// Like `ask`, with a JSON body.
-    fn send(&self, method: &str, path: &str, body: &impl Serialize) -> anyhow::Result<String> {
-        let request = Request {
-            body: Some(serde_json::to_string(body)?),
-            ..self.request(method, path)
-        };
-        success_body(self.answer(&request)?)
+    /// Sends a request, and reads the response.
+    fn ask<R: DeserializeOwned>(&self, call: Call<R>) -> anyhow::Result<R> {
+        parse(&self.send(call)?)
     }
 
-    /// Sends a GET request, and reads the response.
-    fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        parse(&self.ask("GET", path)?)
+    /// Like `ask`, for a response that is passed on as JSON.
+    fn ask_json<R>(&self, call: Call<R>) -> anyhow::Result<Reply<R>> {
+        Reply::parse(&self.send(call)?)
     }
 
-    /// Sends a request without a body, and prints the response as JSON, or as `text` formats it.
-    /// JSON is passed on unchanged, since a newer node may send more keys.
-    fn show<T: DeserializeOwned>(
-        &self,
-        method: &str,
-        path: &str,
-        text: impl FnOnce(&T) -> String,
-    ) -> anyhow::Result<T> {
-        let body = self.ask(method, path)?;
-        let response = parse(&body)?;
+    /// Like `ask`, for a path with its query.
+    fn get<R: DeserializeOwned>(&self, target: &str) -> anyhow::Result<R> {
+        self.ask(Call::new("GET", target))
+    }
+
+    /// Sends a request, and prints the response as JSON, or as `text` formats it.
+    fn show<R: DeserializeOwned>(&self, call: Call<R>, text: impl FnOnce(&R) -> String) -> anyhow::Result<R> {
+        let reply = self.ask_json(call)?;
+        let response = reply.typed()?;
         if self.is_json() {
-            self.write_json(&parse::<Value>(&body)?)?;
+            self.write_json(&reply.json)?;
         } else {
             self.write(&text(&response))?;
         }
@@ -271,8 +267,8 @@ impl<'a> Ctl<'a> {
     }
 
     /// Sends a request whose response has no content.
-    fn change(&self, method: &str, path: &str) -> anyhow::Result<ExitCode> {
-        self.ask(method, path)?;
+    fn change(&self, call: Call) -> anyhow::Result<ExitCode> {
+        self.send(call)?;
         self.done()
     }
 
@@ -306,6 +302,27 @@ impl<'a> Ctl<'a> {
         };
         io::stdout().write_all(text.as_bytes())?;
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// A response of the type `R`. Its JSON is passed on unchanged, since a newer node may send more keys.
+struct Reply<R> {
+    json: Value,
+    response: PhantomData<R>,
+}
+
+impl<R> Reply<R> {
+    fn parse(body: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            json: parse(body)?,
+            response: PhantomData,
+        })
+    }
+}
+
+impl<R: DeserializeOwned> Reply<R> {
+    fn typed(&self) -> anyhow::Result<R> {
+        typed(&self.json)
     }
 }
 

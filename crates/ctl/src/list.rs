@@ -1,18 +1,35 @@
 //! Lists that come in pages. They are printed in parts, so that their length takes no memory.
 
+use std::marker::PhantomData;
 use std::process::ExitCode;
 
-use api::{Covers, LIMIT_MAX};
+use api::{Call, Covers, LIMIT_MAX, ListPage, Page, UserPage, UserView};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use terminal::{plain, table};
 
-use super::http::{escaped, query_string};
 use super::{Ctl, refusals, typed};
 
 /// Items that are printed together. Their columns are aligned.
 const PART_ITEMS: usize = 10_000;
+
+/// A response that is one page of a list.
+pub(super) trait Paged {
+    type Item: DeserializeOwned;
+}
+
+impl<T: DeserializeOwned> Paged for Page<T> {
+    type Item = T;
+}
+
+impl<T: DeserializeOwned> Paged for ListPage<T> {
+    type Item = T;
+}
+
+impl Paged for UserPage {
+    type Item = UserView;
+}
 
 /// The keys that all kinds of pages have. Items stay JSON, which `--output json` prints unchanged.
 #[derive(Deserialize)]
@@ -25,8 +42,8 @@ struct AnyPage {
 }
 
 /// The items of one part, with the information on the whole list.
-#[derive(Default, Serialize)]
-pub(super) struct Listed {
+#[derive(Serialize)]
+pub(super) struct Listed<T> {
     items: Vec<Value>,
     /// Whether the list has more items than the limit.
     more: bool,
@@ -37,52 +54,50 @@ pub(super) struct Listed {
     pub(super) refusals: Vec<Value>,
     #[serde(skip)]
     cursor: Cursor,
+    #[serde(skip)]
+    item: PhantomData<T>,
 }
 
 /// The request for the next page.
-#[derive(Default)]
 struct Cursor {
-    path: String,
-    query: String,
+    target: String,
     after: String,
     /// The number of items that may still follow.
     left: usize,
 }
 
-/// Begins to fetch up to `limit` items, or all if it is 0. `query` leaves `after` and `limit` unset.
-pub(super) fn fetch_all<Q: Serialize + Default>(
+/// Begins to fetch up to `limit` items, or all if it is 0. `call` leaves `after` and `limit` unset.
+pub(super) fn fetch_all<P: Paged>(
     ctl: &Ctl<'_>,
-    path: &str,
-    query: &Q,
+    call: Call<P>,
     limit: usize,
-) -> anyhow::Result<Listed> {
+) -> anyhow::Result<Listed<P::Item>> {
     let cursor = Cursor {
-        path: path.to_owned(),
-        query: query_string(query),
+        target: call.target,
         after: String::new(),
         left: if limit == 0 { usize::MAX } else { limit },
     };
     let mut listed = Listed {
+        items: Vec::new(),
+        more: false,
+        covers: None,
+        notes: Vec::new(),
+        refusals: Vec::new(),
         cursor,
-        ..Listed::default()
+        item: PhantomData,
     };
     listed.fetch_part(ctl)?;
     Ok(listed)
 }
 
-impl Listed {
+impl<T: DeserializeOwned> Listed<T> {
     /// Replaces the items by the next ones. There are none at the end of the list.
     fn fetch_part(&mut self, ctl: &Ctl<'_>) -> anyhow::Result<()> {
         self.items.clear();
-        let Cursor {
-            path,
-            query,
-            after,
-            left,
-        } = &mut self.cursor;
+        let Cursor { target, after, left } = &mut self.cursor;
         while *left > 0 && self.items.len() < PART_ITEMS {
-            let paging = format!("limit={}&after={}", LIMIT_MAX.min(*left), escaped(after));
-            let page: AnyPage = ctl.get(&format!("/api/v1/{path}?{paging}&{query}"))?;
+            let call = Call::new("GET", target).with_parameter("limit", LIMIT_MAX.min(*left));
+            let page: AnyPage = ctl.ask(call.with_parameter("after", &after))?;
             *left = left.saturating_sub(page.items.len());
             self.items.extend(page.items);
             let covers = self.covers.take().into_iter().chain(page.covers);
@@ -102,7 +117,7 @@ impl Listed {
     }
 
     /// Reads the items, for a command that shows them in its own way. Prints the notes.
-    pub(super) fn typed<T: DeserializeOwned>(mut self, ctl: &Ctl<'_>) -> anyhow::Result<Vec<T>> {
+    pub(super) fn typed(mut self, ctl: &Ctl<'_>) -> anyhow::Result<Vec<T>> {
         let mut all = Vec::new();
         while !self.items.is_empty() {
             for item in &self.items {
@@ -133,7 +148,7 @@ impl Listed {
         Ok(ExitCode::SUCCESS)
     }
 
-    pub(super) fn print<T: DeserializeOwned, const COLUMNS: usize>(
+    pub(super) fn print<const COLUMNS: usize>(
         mut self,
         ctl: &Ctl<'_>,
         head: [&str; COLUMNS],

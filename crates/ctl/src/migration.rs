@@ -1,7 +1,7 @@
 //! Stores the users and rules of another broker in a cluster, for an import with `--to-cluster`.
 
 use anyhow::{Context, ensure};
-use api::{NewRules, RulesView};
+use api::{ImportQuery, List, NewRules, routes};
 use clap::{Args, Command, FromArgMatches};
 use serde_json::{Value, json};
 
@@ -26,8 +26,9 @@ pub fn store_access(admin: &str, users: &[(&str, &str)], rules: Option<&str>) ->
     }
     for (index, batch) in users.chunks(BATCH).enumerate() {
         let row = |(name, hash): &(&str, &str)| json!({"name": name, "password_hash": hash});
-        let rows: Value = batch.iter().map(row).collect();
-        ctl.send("POST", "/api/v1/import/users", &rows).with_context(|| {
+        let rows: Vec<Value> = batch.iter().map(row).collect();
+        let call = routes::import_list(List::Users, &ImportQuery::default(), &rows);
+        ctl.send(call).with_context(|| {
             let (stored, count) = (index * BATCH, users.len());
             format!("the import stopped after {stored} of {count} users, and can be repeated")
         })?;
@@ -37,7 +38,7 @@ pub fn store_access(admin: &str, users: &[(&str, &str)], rules: Option<&str>) ->
 
 fn store_rules(ctl: &Ctl<'_>, text: &str) -> anyhow::Result<()> {
     let items: Vec<String> = text.lines().map(str::to_owned).collect();
-    let before: RulesView = ctl.get("/api/v1/rules")?;
+    let before = ctl.ask(routes::rules())?;
     if before.enabled && before.items == items {
         return Ok(());
     }
@@ -48,7 +49,7 @@ fn store_rules(ctl: &Ctl<'_>, text: &str) -> anyhow::Result<()> {
          with `flotilla ctl rules export`"
     );
     let revision = Some(before.revision);
-    ctl.send("PUT", "/api/v1/rules", &NewRules { items, revision })?;
+    ctl.send(routes::set_rules(&NewRules { items, revision }))?;
     super::transfer::warn_of_first_rules(&before);
     if let Some(file) = before.file {
         eprintln!("the imported rules are checked before those in {file}, and can allow what it denies");

@@ -2,14 +2,14 @@
 
 use std::process::ExitCode;
 
-use api::{CertificateView, Items, LeaveState, LogLevel, NodeView, ReloadView, Setting};
+use api::{CertificateView, Items, LeaveState, LogLevel, NodeView, ReloadView, routes};
 use serde_json::json;
 use terminal::{cell, facts, plain, span, table};
 
 use super::{Ctl, exit_code};
 
 pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
-    ctl.show("GET", "/api/v1/node", |node: &NodeView| {
+    ctl.show(routes::node(), |node: &NodeView| {
         let facts = facts(&[
             ("name", cell(&node.name)),
             ("id", cell(&node.node_id)),
@@ -57,15 +57,14 @@ fn state(node: &NodeView) -> String {
 
 pub(super) fn log(ctl: &Ctl<'_>, level: Option<&str>) -> anyhow::Result<ExitCode> {
     let Some(level) = level.map(str::to_owned) else {
-        ctl.show("GET", "/api/v1/log", |log: &LogLevel| cell(&log.level) + "\n")?;
+        ctl.show(routes::log_level(), |log: &LogLevel| cell(&log.level) + "\n")?;
         return Ok(ExitCode::SUCCESS);
     };
-    ctl.send("PUT", "/api/v1/log", &LogLevel { level })?;
-    ctl.done()
+    ctl.change(routes::set_log_level(&LogLevel { level }))
 }
 
 pub(super) fn config(ctl: &Ctl<'_>, set: bool) -> anyhow::Result<ExitCode> {
-    let mut settings: Items<Setting> = ctl.get("/api/v1/config")?;
+    let mut settings = ctl.ask(routes::config())?;
     settings.items.retain(|one| !set || one.origin != "default");
     let rows = settings.items.iter().map(|one| {
         let key = format!("{}.{}", cell(&one.section), cell(&one.key));
@@ -83,7 +82,7 @@ pub(super) fn reload(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
             .map(|name| format!("{words}: {}\n", plain(name)))
             .collect()
     };
-    ctl.show("POST", "/api/v1/config/reload", |reloaded: &ReloadView| {
+    ctl.show(routes::reload(), |reloaded: &ReloadView| {
         let text =
             lines(&reloaded.changed, "applied") + &lines(&reloaded.needs_restart, "requires a restart");
         if text.is_empty() {
@@ -103,7 +102,7 @@ pub(super) fn certificates(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
             .map_or_else(|| span(Some(one.expires_in_s)), plain);
         [cell(&one.used_by), cell(&one.subject), ends, cell(&one.file)]
     };
-    let known = ctl.show("GET", "/api/v1/certificates", |known: &Items<CertificateView>| {
+    let known = ctl.show(routes::certificates(), |known: &Items<CertificateView>| {
         table(
             ["USED BY", "SUBJECT", "EXPIRES IN", "FILE"],
             known.items.iter().map(row).collect(),

@@ -1,7 +1,7 @@
 //! Detects a load balancer in front of commands that take one node out of service, or bring it back.
 
 use anyhow::ensure;
-use api::NodeView;
+use api::{NodeView, routes};
 
 use super::Ctl;
 
@@ -10,7 +10,7 @@ const PROBES: usize = 6;
 
 /// The node at `--admin`. Fails if several nodes answer there.
 pub(super) fn identify(ctl: &Ctl<'_>) -> anyhow::Result<NodeView> {
-    probe(|| ctl.get("/api/v1/node"))
+    probe(|| ctl.ask(routes::node()))
 }
 
 fn probe(mut ask: impl FnMut() -> anyhow::Result<NodeView>) -> anyhow::Result<NodeView> {

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api::{Alarm, LeaveState, NodeNumbers, Overview, Severity};
+use api::{Alarm, LeaveState, NodeNumbers, Overview, Severity, routes};
 use terminal::{cell, plain, span, table};
 
 use super::node::state_name;
@@ -12,7 +12,7 @@ use super::{Ctl, Endpoint, exit_code};
 const USES_SHOWN: usize = 5;
 
 pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
-    let overview = ctl.show("GET", "/api/v1/overview", |overview: &Overview| {
+    let overview = ctl.show(routes::overview(), |overview: &Overview| {
         let summary = (overview.node.membership != LeaveState::Left).then(|| summary(overview));
         let alarms = overview
             .alarms

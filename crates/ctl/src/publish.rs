@@ -4,14 +4,11 @@ use std::io::Read as _;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use api::{Message, Outcome, Receipts, WAIT_MS_MAX, WatchQuery, Watched, encoding};
+use api::{Call, Message, Messages, Outcome, Receipts, WAIT_MS_MAX, WatchQuery, Watched, encoding, routes};
 use clap::Args;
 use config::TimeSpan;
-use serde::Serialize;
-use serde_json::Value;
 
-use super::http::query_string;
-use super::{Ctl, exit_code, parse, success_body, typed};
+use super::{Ctl, Reply, exit_code, parse, success_body, typed};
 use terminal::{cell, plain};
 
 #[derive(Debug, Args)]
@@ -80,7 +77,7 @@ pub(super) fn run(ctl: &Ctl<'_>, flags: &PublishFlags) -> anyhow::Result<ExitCod
         wait_for: flags.wait_for.clone(),
         ..Message::default()
     };
-    let outcomes = send(ctl, "/api/v1/publish", &message)?;
+    let outcomes = send(ctl, routes::publish(&Messages::One(message.into())))?.json;
     let json = &outcomes["items"][0];
     let outcome: Outcome = typed(json)?;
     let has_waited = flags.wait_ms.is_some();
@@ -139,14 +136,12 @@ fn describe_receipts(receipts: &Receipts, wait_for: Option<&str>) -> String {
 }
 
 /// Sends messages to the API. Returns the result of each one, also if some of them failed.
-pub(super) fn send(ctl: &Ctl<'_>, path: &str, messages: &impl Serialize) -> anyhow::Result<Value> {
-    let mut request = ctl.request("POST", path);
-    request.body = Some(serde_json::to_string(messages)?);
-    let answer = ctl.answer(&request)?;
+pub(super) fn send<R>(ctl: &Ctl<'_>, call: Call<R>) -> anyhow::Result<Reply<R>> {
+    let answer = ctl.answer(call)?;
     // A partial failure has the same body as a success, but another status.
-    match serde_json::from_str::<Value>(&answer.body) {
-        Ok(outcomes) if outcomes["items"].is_array() => Ok(outcomes),
-        _ => parse(&success_body(answer)?),
+    match Reply::parse(&answer.body) {
+        Ok(outcomes) if outcomes.json["items"].is_array() => Ok(outcomes),
+        _ => Reply::parse(&success_body(answer)?),
     }
 }
 
@@ -155,8 +150,7 @@ pub(super) fn watch(ctl: &Ctl<'_>, filter: &str, client: Option<&str>) -> anyhow
         filter: filter.to_owned(),
         client: client.map(str::to_owned),
     };
-    let path = format!("/api/v1/watch?{}", query_string(&query));
-    ctl.follow(&path, |line| {
+    ctl.follow(routes::watch(&query), |line| {
         let Some(json) = line.strip_prefix("data: ") else {
             return Ok(());
         };

@@ -2,12 +2,11 @@
 
 use std::process::ExitCode;
 
-use api::{LIMIT_MAX, RefusalQuery, RefusalView, Refusals};
+use api::{LIMIT_MAX, RefusalQuery, RefusalView, Refusals, routes};
 use serde_json::Value;
 use terminal::{cell, span, table};
 
 use super::arguments::RefusalFlags;
-use super::http::query_string;
 use super::list::print_notes;
 use super::{Ctl, items, typed};
 
@@ -26,7 +25,7 @@ pub(super) fn list(ctl: &Ctl<'_>, flags: &RefusalFlags) -> anyhow::Result<ExitCo
             limit => limit,
         }),
     };
-    let found = ctl.show("GET", &path(&query), |found: &Refusals| {
+    let found = ctl.show(routes::refusals(&query), |found: &Refusals| {
         refusal_table(&found.items)
     })?;
     if ctl.is_json() {
@@ -51,16 +50,12 @@ pub(super) fn list(ctl: &Ctl<'_>, flags: &RefusalFlags) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-fn path(query: &RefusalQuery) -> String {
-    format!("/api/v1/refusals?{}", query_string(query))
-}
-
 /// The latest refusals that match a query. They only add to another answer, so a failure gives
 /// none: nodes of older versions reject `filter`.
 pub(super) fn recent(ctl: &Ctl<'_>, query: RefusalQuery) -> Vec<Value> {
     let limit = Some(RECENT);
-    let found = ctl.get(&path(&RefusalQuery { limit, ..query }));
-    items(&found.unwrap_or_default()).to_vec()
+    let found = ctl.ask_json(routes::refusals(&RefusalQuery { limit, ..query }));
+    found.map_or(Vec::new(), |found| items(&found.json).to_vec())
 }
 
 /// Formats refusals as a section below other output. Empty if there are none.

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use api::{Encoding, RetainedQuery, RetainedView, TreeEntry, TreeQuery};
+use api::{Encoding, OneTopic, RetainedQuery, RetainedView, TreeEntry, TreeQuery, routes};
 use terminal::{cell, span};
 
 use super::arguments::{Noun, RetainedCommand, RetainedFlags};
-use super::http::{escaped, has_warned};
+use super::http::has_warned;
 use super::list::fetch_all;
 use super::progress::Progress;
 use super::search::preview;
@@ -59,7 +59,7 @@ fn list(ctl: &Ctl<'_>, flags: &RetainedFlags) -> anyhow::Result<ExitCode> {
         filter: flags.filter.clone().unwrap_or_default(),
         ..RetainedQuery::default()
     };
-    fetch_all(ctl, "retained", &query, flags.paging.limit)?.print(ctl, head, |one: &RetainedView| {
+    fetch_all(ctl, routes::retained(&query), flags.paging.limit)?.print(ctl, head, |one: &RetainedView| {
         [
             cell(&one.topic),
             cell(&one.qos),
@@ -77,7 +77,7 @@ fn tree(ctl: &Ctl<'_>, branch: &str, limit: usize) -> anyhow::Result<ExitCode> {
         ..TreeQuery::default()
     };
     let head = ["TOPIC", "BELOW", "STORED AT", "PUBLISHER", "MESSAGE"];
-    fetch_all(ctl, "retained/tree", &query, limit)?.print(ctl, head, |one: &TreeEntry| {
+    fetch_all(ctl, routes::retained_tree(&query), limit)?.print(ctl, head, |one: &TreeEntry| {
         let message = one.message.as_ref();
         [
             cell(&one.topic),
@@ -90,10 +90,8 @@ fn tree(ctl: &Ctl<'_>, branch: &str, limit: usize) -> anyhow::Result<ExitCode> {
 }
 
 fn delete(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {
-    ctl.ask(
-        "DELETE",
-        &format!("/api/v1/retained/message?topic={}", escaped(topic)),
-    )?;
+    let topic = topic.to_owned();
+    ctl.send(routes::delete_retained(&OneTopic { topic }))?;
     if has_warned() && !ctl.is_json() {
         return ctl.write("nothing deleted\n");
     }
@@ -101,8 +99,9 @@ fn delete(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {
 }
 
 fn show(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {
-    let path = format!("/api/v1/retained/message?topic={}", escaped(topic));
-    ctl.show("GET", &path, |message: &RetainedView| {
+    let topic = topic.to_owned();
+    let call = routes::retained_message(&OneTopic { topic });
+    ctl.show(call, |message: &RetainedView| {
         if message.encoding != Encoding::Utf8 {
             eprintln!("binary payload, encoded as base64:");
         }

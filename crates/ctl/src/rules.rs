@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use access::rules::Rules;
 use anyhow::{Context, ensure};
-use api::{List, NewRules, RulesHistory, RulesRollback, RulesVersion, RulesView};
+use api::{List, NewRules, RulesHistory, RulesRollback, RulesVersion, RulesView, routes};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -16,8 +16,6 @@ use super::{Ctl, Refused};
 use access_lists::rules;
 use terminal::{cell, plain, span, table};
 
-const PATH: &str = "/api/v1/rules";
-const HISTORY_PATH: &str = "/api/v1/rules/history";
 /// Attempts to add a rule while others change the rules, too.
 const ATTEMPTS_MAX: usize = 20;
 
@@ -83,7 +81,7 @@ pub(super) fn run(ctl: &Ctl<'_>, command: Option<&RulesCommand>) -> anyhow::Resu
         }) => add(ctl, rules, *before, *dry_run),
         Some(RulesCommand::Remove { rule, dry_run }) => remove(ctl, rule, *dry_run),
         Some(RulesCommand::Disable(DryRun { is_set: true })) => preview::show(ctl, None),
-        Some(RulesCommand::Disable(_)) => ctl.change("DELETE", PATH),
+        Some(RulesCommand::Disable(_)) => ctl.change(routes::disable_rules()),
         Some(RulesCommand::History { revision: None }) => history(ctl),
         Some(RulesCommand::History { revision }) => show_version(ctl, *revision),
         Some(RulesCommand::Rollback { revision, dry_run }) => roll_back(ctl, *revision, *dry_run),
@@ -98,11 +96,7 @@ pub(super) fn print_warnings(warnings: &[String]) {
     }
 }
 
-fn fetch(ctl: &Ctl<'_>) -> anyhow::Result<RulesView> {
-    ctl.get(PATH)
-}
-
-/// Stores edited rules, unless somebody else has changed them since `fetch`.
+/// Stores edited rules, unless somebody else has changed them since they were read.
 fn store(ctl: &Ctl<'_>, rules: &RulesView, dry_run: DryRun) -> anyhow::Result<ExitCode> {
     if dry_run.is_set {
         return preview::show(ctl, Some(rules.items.clone()));
@@ -111,13 +105,13 @@ fn store(ctl: &Ctl<'_>, rules: &RulesView, dry_run: DryRun) -> anyhow::Result<Ex
         items: rules.items.clone(),
         revision: Some(rules.revision),
     };
-    ctl.send("PUT", PATH, &new)?;
+    ctl.send(routes::set_rules(&new))?;
     transfer::warn_of_first_rules(rules);
     ctl.done()
 }
 
 fn list(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
-    let rules = fetch(ctl)?;
+    let rules = ctl.ask(routes::rules())?;
     if ctl.is_json() {
         return ctl.write_json(&json!(rules));
     }
@@ -150,7 +144,7 @@ fn history(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
             format!("+{} -{}", version.restores, version.removes),
         ]
     };
-    ctl.show("GET", HISTORY_PATH, |history: &RulesHistory| {
+    ctl.show(routes::rules_history(), |history: &RulesHistory| {
         let head = ["REVISION", "REPLACED", "LINES", "ROLLBACK CHANGES"];
         table(head, history.items.iter().map(row).collect())
     })?;
@@ -159,7 +153,7 @@ fn history(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
 
 /// An earlier version, or the newest of them. Also returns the revision of the present rules.
 fn fetch_version(ctl: &Ctl<'_>, revision: Option<u64>) -> anyhow::Result<(RulesVersion, u64)> {
-    let history: RulesHistory = ctl.get(HISTORY_PATH)?;
+    let history = ctl.ask(routes::rules_history())?;
     let is_meant = |version: &RulesVersion| revision.is_none_or(|revision| revision == version.revision);
     let version = history.items.into_iter().find(is_meant).ok_or(Refused {
         status: 404,
@@ -185,7 +179,7 @@ fn roll_back(ctl: &Ctl<'_>, revision: Option<u64>, dry_run: DryRun) -> anyhow::R
         to: Some(version.revision),
         revision: Some(present),
     };
-    ctl.send("POST", "/api/v1/rules/rollback", &rollback)?;
+    ctl.send(routes::roll_back_rules(&rollback))?;
     eprintln!("the rules of revision {} are in force again", version.revision);
     ctl.done()
 }
@@ -196,7 +190,7 @@ fn add(ctl: &Ctl<'_>, new: &[String], before: Option<usize>, dry_run: DryRun) ->
             .with_context(|| format!("{rule:?} is not a rule (put each rule in single quotes)"))?;
     }
     let attempt = || {
-        let mut rules = fetch(ctl)?;
+        let mut rules = ctl.ask(routes::rules())?;
         let end = rules.items.len() + 1;
         let line = before.unwrap_or(end);
         ensure!((1..=end).contains(&line), "--before must be from 1 to {end}");
@@ -239,7 +233,7 @@ fn warn_of_shadowed(lines: &[String], new: &[String]) {
 }
 
 fn remove(ctl: &Ctl<'_>, rule: &str, dry_run: DryRun) -> anyhow::Result<ExitCode> {
-    let mut rules = fetch(ctl)?;
+    let mut rules = ctl.ask(routes::rules())?;
     let is_meant = |(known, line): (&String, usize)| {
         rule.parse() == Ok(line) || known.split_whitespace().eq(rule.split_whitespace())
     };

@@ -4,15 +4,15 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use api::{MemberStatus, ScaleIn, ScaleInState};
+use api::{MemberStatus, ScaleIn, ScaleInState, TargetSize, routes};
 
-use super::{Ctl, exit_code, parse};
+use super::{Ctl, exit_code};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Shows which nodes would be removed, without changing anything.
 pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Result<ExitCode> {
-    let found = ask(ctl, "GET", to, fewer_copies)?;
+    let found = ctl.ask(routes::scale_in(&TargetSize { to, fewer_copies }))?;
     let lines = found
         .going
         .iter()
@@ -26,11 +26,12 @@ pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Res
 /// only the final state.
 pub(super) fn run(ctl: &Ctl<'_>, to: u32, fewer_copies: bool, within: Duration) -> anyhow::Result<ExitCode> {
     let deadline = Instant::now() + within;
+    let size = TargetSize { to, fewer_copies };
     let mut before: Option<ScaleIn> = None;
     loop {
-        let mut found = ask(ctl, "GET", to, fewer_copies)?;
+        let mut found = ctl.ask(routes::scale_in(&size))?;
         if found.state == ScaleInState::Ready {
-            found = ask(ctl, "POST", to, fewer_copies)?;
+            found = ctl.ask(routes::scale_in_step(&size))?;
         }
         let is_done = found.state == ScaleInState::Done;
         let is_over = is_done || Instant::now() >= deadline;
@@ -47,11 +48,6 @@ pub(super) fn run(ctl: &Ctl<'_>, to: u32, fewer_copies: bool, within: Duration) 
         before = Some(found);
         std::thread::sleep(POLL_INTERVAL);
     }
-}
-
-fn ask(ctl: &Ctl<'_>, method: &str, to: u32, fewer_copies: bool) -> anyhow::Result<ScaleIn> {
-    let path = format!("/api/v1/cluster/scale-in?to={to}&fewer_copies={fewer_copies}");
-    parse(&ctl.ask(method, &path)?)
 }
 
 /// The lines to print for the changes between two states.

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api::{Encoding, StoredMessage, StoredMessagesQuery};
+use api::{Encoding, StoredMessage, StoredMessagesQuery, routes};
 use clap::Args;
 use terminal::cell;
 
@@ -51,7 +51,7 @@ pub(super) fn messages(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow
         "TOPIC",
         "MESSAGE",
     ];
-    let found = fetch_all(ctl, "streams/messages", &query, flags.paging.limit)?;
+    let found = fetch_all(ctl, routes::stored_messages(&query), flags.paging.limit)?;
     found.print(ctl, head, |one: &StoredMessage| {
         [
             cell(&one.id),

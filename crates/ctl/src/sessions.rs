@@ -7,7 +7,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use api::SessionLine;
+use api::{SessionLine, SessionsQuery, Verbatim, routes};
 use config::TimeSpan;
 use serde_json::{Value, json};
 
@@ -20,7 +20,6 @@ use super::backup_output::BackupOutput;
 use super::backup_pace::Pace;
 use super::backup_payloads::{Earlier, Written};
 use super::backup_streams::{self, StreamCount, StreamRestore, is_stream_line};
-use super::http::escaped;
 use super::progress::Progress;
 use super::publish::send;
 use super::{clients, deletion, items};
@@ -156,7 +155,7 @@ pub(super) fn write_imported(
 
 /// The content of the first line.
 pub(super) fn head(ctl: &Ctl<'_>, version: u64) -> anyhow::Result<Value> {
-    let status: Value = ctl.get("/api/v1/cluster")?;
+    let status = ctl.ask_json(routes::cluster())?.json;
     head_for(&status["cluster_id"], version)
 }
 
@@ -183,10 +182,10 @@ fn write_sessions(
     progress: &mut Progress,
 ) -> anyhow::Result<Count> {
     let mut count = Count::default();
-    let mut after = String::new();
+    let mut query = SessionsQuery::default();
     let mut written = Written::default();
     loop {
-        let part: Value = ctl.get(&format!("/api/v1/sessions?after={}", escaped(&after)))?;
+        let part = ctl.ask_json(routes::save_sessions(&query))?.json;
         let is_wanted =
             |line: &&Value| scope.has(&line.get("session").unwrap_or(&line["message"])["client_id"]);
         for line in items(&part).iter().filter(is_wanted) {
@@ -197,7 +196,7 @@ fn write_sessions(
         }
         progress.update(|| format!("writing {}", count.summary()));
         match part["next"].as_str() {
-            Some(next) => next.clone_into(&mut after),
+            Some(next) => next.clone_into(&mut query.after),
             None => return Ok(count),
         }
     }
@@ -324,7 +323,7 @@ impl<'a> Restoring<'a> {
         self.batch_bytes = 0;
         self.pace.wait(batch.len());
         let body = json!({"backup": self.backup, "items": batch});
-        let outcomes = send(self.ctl, "/api/v1/sessions", &body)?;
+        let outcomes = send(self.ctl, routes::restore_sessions(Verbatim(body)))?.json;
         for outcome in items(&outcomes) {
             if let Some(line) = self.count(outcome) {
                 eprintln!("flotilla: {line}");

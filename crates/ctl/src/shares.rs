@@ -3,18 +3,17 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use api::{Rewind, Rewound, StreamDeclaration, StreamKind, StreamView, SubscriptionView, TopicQuery};
+use api::{Rewind, StreamDeclaration, StreamKind, StreamView, TopicQuery, routes};
 use clap::Subcommand;
-use serde_json::Value;
 use terminal::{cell, facts, span, table};
 
+use super::Ctl;
 use super::arguments::Noun;
 use super::dead_letters::{self, DeadLettersCommand};
 use super::list::fetch_all;
 use super::search::{self, SearchFlags};
 use super::streams::{self, GroupName, StorageFlags, StreamFlags};
 use super::streams::{rate, storage_facts, timestamp, total, whole_seconds};
-use super::{Ctl, parse};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SharesCommand {
@@ -160,7 +159,7 @@ fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
         filter: group.name.clone(),
         ..TopicQuery::default()
     };
-    let subscriptions: Vec<SubscriptionView> = fetch_all(ctl, "subscriptions", &query, 0)?.typed(ctl)?;
+    let subscriptions = fetch_all(ctl, routes::subscriptions(&query), 0)?.typed(ctl)?;
     let subscribed = subscriptions.iter().filter(|one| one.filter == group.name);
     let mut members: BTreeMap<_, _> = subscribed.map(|one| (&one.client_id, None)).collect();
     members.extend(group.members.iter().map(|one| (&one.client_id, Some(one))));
@@ -178,11 +177,11 @@ fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
 
 pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<ExitCode> {
     let (name, to) = (name.to_owned(), to.to_owned());
-    let body = ctl.send("POST", "/api/v1/streams/rewind", &Rewind { name, to })?;
+    let reply = ctl.ask_json(routes::rewind_group(&Rewind { name, to }))?;
     if ctl.is_json() {
-        return ctl.write_json(&parse::<Value>(&body)?);
+        return ctl.write_json(&reply.json);
     }
-    let rewound: Rewound = parse(&body)?;
+    let rewound = reply.typed()?;
     let time = timestamp(rewound.to_ms);
     let skipped = match rewound.skipped {
         Some(count) => format!("a backlog of {count} messages"),

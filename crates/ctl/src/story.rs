@@ -2,27 +2,23 @@
 
 use std::process::ExitCode;
 
-use api::Story;
+use api::{Story, routes};
 use serde_json::Value;
 use terminal::{cell, plain, span, table};
 
 use super::clients::disconnect_text;
-use super::http::escaped;
 use super::streams::timestamp;
 use super::{Ctl, typed};
 
-fn path(client: &str) -> String {
-    format!("/api/v1/clients/{}/story", escaped(client))
-}
-
 pub(super) fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
-    ctl.show("GET", &path(client), text)?;
+    ctl.show(routes::client_story(client), text)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// The story as JSON, and as a section below other output. Older nodes have none.
 pub(super) fn section(ctl: &Ctl<'_>, client: &str) -> (Value, String) {
-    let json: Value = ctl.get(&path(client)).unwrap_or_default();
+    let reply = ctl.ask_json(routes::client_story(client));
+    let json = reply.map_or(Value::Null, |reply| reply.json);
     let section = typed(&json).map(|story| format!("\n{}", text(&story)));
     (json, section.unwrap_or_default())
 }

@@ -3,16 +3,16 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use api::{PartitionKey, StreamDeclaration, StreamKind, StreamList, StreamView, StreamsQuery};
+use api::{
+    OneStream, PartitionKey, StreamDeclaration, StreamKind, StreamList, StreamView, StreamsQuery, routes,
+};
 use clap::{Args, Subcommand};
 use config::{ByteSize, TimeSpan};
-use serde_json::Value;
 use terminal::{cell, facts, span, table};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::arguments::Noun;
-use super::http::{escaped, query_string};
 use super::search::{self, SearchFlags};
 use super::{Ctl, typed};
 
@@ -147,12 +147,12 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, StreamsCommand>) -> an
 }
 
 pub(super) fn declare(ctl: &Ctl<'_>, declaration: &StreamDeclaration) -> anyhow::Result<ExitCode> {
-    ctl.send("POST", "/api/v1/streams", declaration)?;
-    ctl.done()
+    ctl.change(routes::declare_stream(declaration))
 }
 
 pub(super) fn delete(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
-    ctl.change("DELETE", &format!("/api/v1/streams?name={}", escaped(name)))
+    let name = name.to_owned();
+    ctl.change(routes::delete_stream(&OneStream { name }))
 }
 
 pub(super) fn list<const COLUMNS: usize>(
@@ -167,9 +167,9 @@ pub(super) fn list<const COLUMNS: usize>(
         kind: Some(kind),
         name: None,
     };
-    let path = format!("/api/v1/streams?{}", query_string(&query));
+
     let rows = |list: &StreamList| table(head, list.streams.iter().map(row).collect());
-    report_incomplete(&ctl.show("GET", &path, rows)?.streams);
+    report_incomplete(&ctl.show(routes::streams(&query), rows)?.streams);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -179,7 +179,11 @@ pub(super) fn show(
     name: &str,
     text: impl FnOnce(&StreamView) -> anyhow::Result<String>,
 ) -> anyhow::Result<ExitCode> {
-    let list: Value = ctl.get(&format!("/api/v1/streams?name={}", escaped(name)))?;
+    let query = StreamsQuery {
+        name: Some(name.to_owned()),
+        ..StreamsQuery::default()
+    };
+    let list = ctl.ask_json(routes::streams(&query))?.json;
     let json = list["streams"]
         .get(0)
         .context("the node's response has no stream")?;

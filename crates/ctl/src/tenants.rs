@@ -3,15 +3,14 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use api::{Belongings, DeletionPreview, DeletionStep, Suspend, TenantView, TenantsQuery, Volume};
+use api::{Belongings, DeletionStep, Suspend, TenantView, TenantsQuery, Volume, routes};
 use clap::{Args, Subcommand};
 use terminal::{cell, plain, table};
 
+use super::Ctl;
 use super::arguments::{Noun, Paging};
-use super::http::escaped;
 use super::list::fetch_all;
 use super::streams::timestamp;
-use super::{Ctl, parse};
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct TenantFlags {
@@ -54,24 +53,19 @@ pub(crate) enum TenantsCommand {
     },
 }
 
-pub(super) fn path(tenant: &str) -> String {
-    format!("/api/v1/tenants/{}", escaped(tenant))
-}
-
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TenantFlags, TenantsCommand>) -> anyhow::Result<ExitCode> {
     match noun.command() {
         None => list(ctl, &noun.flags),
         Some(TenantsCommand::List(flags)) => list(ctl, flags),
         Some(TenantsCommand::Show { name }) => {
-            ctl.show("GET", &path(name), details).map(|_| ExitCode::SUCCESS)
+            ctl.show(routes::tenant(name), details).map(|_| ExitCode::SUCCESS)
         }
         Some(TenantsCommand::Suspend { name, reason }) => {
             warn_if_unknown(ctl, name);
             let reason = reason.clone().unwrap_or_default();
-            ctl.send("PUT", &format!("{}/suspension", path(name)), &Suspend { reason })?;
-            ctl.done()
+            ctl.change(routes::suspend_tenant(name, &Suspend { reason }))
         }
-        Some(TenantsCommand::Resume { name }) => ctl.change("DELETE", &format!("{}/suspension", path(name))),
+        Some(TenantsCommand::Resume { name }) => ctl.change(routes::resume_tenant(name)),
         Some(TenantsCommand::Delete { name, yes }) => delete(ctl, name, *yes),
     }
 }
@@ -79,7 +73,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TenantFlags, TenantsCommand>) -> an
 /// Prints the node's warnings about a tenant, such as that a mistyped one has had no client. A
 /// failure is left to the request that follows.
 fn warn_if_unknown(ctl: &Ctl<'_>, tenant: &str) {
-    drop(ctl.ask("GET", &path(tenant)));
+    drop(ctl.send(routes::tenant(tenant)));
 }
 
 fn list(ctl: &Ctl<'_>, flags: &TenantFlags) -> anyhow::Result<ExitCode> {
@@ -97,7 +91,7 @@ fn list(ctl: &Ctl<'_>, flags: &TenantFlags) -> anyhow::Result<ExitCode> {
         "SENT",
         "REFUSALS",
     ];
-    fetch_all(ctl, "tenants", &query, flags.paging.limit)?.print(ctl, head, |one: &TenantView| {
+    fetch_all(ctl, routes::tenants(&query), flags.paging.limit)?.print(ctl, head, |one: &TenantView| {
         let beside = |used: u64, max: u64| match max {
             0 => cell(&used),
             max => format!("{used} of {max}"),
@@ -176,8 +170,7 @@ fn details(tenant: &TenantView) -> String {
 
 fn delete(ctl: &Ctl<'_>, tenant: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
     warn_if_unknown(ctl, tenant);
-    let path = format!("{}/deletion", path(tenant));
-    let preview: DeletionPreview = ctl.get(&path)?;
+    let preview = ctl.ask(routes::preview_tenant_deletion(tenant))?;
     let lines = preview.leaves.iter().map(|place| format!("  {}\n", plain(place)));
     let leaves = format!(
         "These are the operator's, and stay:\n{}",
@@ -192,10 +185,9 @@ fn delete(ctl: &Ctl<'_>, tenant: &str, is_confirmed: bool) -> anyhow::Result<Exi
     }
     let mut all = Belongings::default();
     loop {
-        let answer = ctl
-            .ask("POST", &path)
-            .context("the deletion is not complete, and can be repeated")?;
-        let DeletionStep { removed, is_done } = parse(&answer)?;
+        let step = ctl.ask(routes::delete_tenant(tenant));
+        let DeletionStep { removed, is_done } =
+            step.context("the deletion is not complete, and can be repeated")?;
         all.users += removed.users;
         all.sessions += removed.sessions;
         all.retained += removed.retained;

@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use api::{CancelledTimers, LIMIT_MAX, Page, TimerIds, TimerView, TimersQuery};
+use api::{CancelledTimers, LIMIT_MAX, TimerIds, TimerView, TimersQuery, routes};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use terminal::{EXIT_NOT_FOUND, cell, span};
 
+use super::Ctl;
 use super::arguments::{Noun, Paging};
-use super::http::query_string;
 use super::list::fetch_all;
-use super::{Ctl, parse};
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct TimerFlags {
@@ -69,7 +68,7 @@ fn list(ctl: &Ctl<'_>, flags: &TimerFlags) -> anyhow::Result<ExitCode> {
         user: flags.user.clone().unwrap_or_default(),
         ..TimersQuery::default()
     };
-    fetch_all(ctl, "timers", &query, flags.paging.limit)?.print(ctl, head, |one: &TimerView| {
+    fetch_all(ctl, routes::timers(&query), flags.paging.limit)?.print(ctl, head, |one: &TimerView| {
         [
             cell(&one.id),
             span(Some(one.due_in_s)),
@@ -110,7 +109,7 @@ fn cancel_matching(ctl: &Ctl<'_>, filter: &str, flags: &CancelFlags) -> anyhow::
     let mut cancelled = 0;
     let mut is_complete = true;
     loop {
-        let mut page: Page<TimerView> = ctl.get(&format!("/api/v1/timers?{}", query_string(&query)))?;
+        let mut page = ctl.ask(routes::timers(&query))?;
         is_complete &= page.covers.shards >= page.covers.of;
         page.items.retain(|timer| key.is_none_or(|key| key == timer.key));
         let ids: Vec<_> = page.items.into_iter().map(|timer| timer.id).collect();
@@ -129,8 +128,8 @@ fn cancel_matching(ctl: &Ctl<'_>, filter: &str, flags: &CancelFlags) -> anyhow::
 fn cancel_ids(ctl: &Ctl<'_>, ids: &[String]) -> anyhow::Result<usize> {
     let mut cancelled = 0;
     for ids in ids.chunks(LIMIT_MAX) {
-        let answer = ctl.send("POST", "/api/v1/timers/cancel", &TimerIds { ids: ids.to_vec() })?;
-        cancelled += parse::<CancelledTimers>(&answer)?.cancelled;
+        let ids = ids.to_vec();
+        cancelled += ctl.ask(routes::cancel_timers(&TimerIds { ids }))?.cancelled;
     }
     Ok(cancelled)
 }

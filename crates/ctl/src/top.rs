@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api::{Ranking, Top};
+use api::{Ranking, Top, TopOrder, TopQuery, routes};
 use clap::Args;
 use terminal::{cell, span, table};
 
@@ -26,9 +26,16 @@ pub(crate) struct TopFlags {
 }
 
 pub(super) fn show(ctl: &Ctl<'_>, flags: &TopFlags) -> anyhow::Result<ExitCode> {
-    let TopFlags { by, minutes, limit } = flags;
-    let path = format!("/api/v1/top?by={by}&minutes={minutes}&limit={limit}");
-    let top = ctl.show("GET", &path, |top: &Top| {
+    let query = TopQuery {
+        minutes: Some(flags.minutes),
+        by: if flags.by == "bytes" {
+            TopOrder::Bytes
+        } else {
+            TopOrder::Messages
+        },
+        limit: Some(flags.limit.into()),
+    };
+    let top = ctl.show(routes::top(&query), |top: &Top| {
         format!(
             "in the last {}: {} messages with {} bytes were published, and {} with {} bytes sent\n\
              The rankings of a busy cluster are estimates.\n\n{}\n{}\n{}",

@@ -2,14 +2,14 @@
 
 use std::process::ExitCode;
 
-use api::{AccessView, Explanation, RouteNode, RouteView, SubscriptionView, TopicQuery};
-use serde_json::Value;
+use api::{
+    AccessView, ExplainQuery, Explanation, RouteNode, RouteView, SubscriptionView, TopicQuery, routes,
+};
 use terminal::{cell, plain};
 
+use super::Ctl;
 use super::arguments::{RouteFlags, SubscriptionFlags};
-use super::http::escaped;
 use super::list::fetch_all;
-use super::{Ctl, typed};
 
 pub(super) fn subscriptions(ctl: &Ctl<'_>, flags: &SubscriptionFlags) -> anyhow::Result<ExitCode> {
     let query = TopicQuery {
@@ -18,15 +18,19 @@ pub(super) fn subscriptions(ctl: &Ctl<'_>, flags: &SubscriptionFlags) -> anyhow:
         ..TopicQuery::default()
     };
     let head = ["CLIENT", "FILTER", "QOS", "PERSISTENT", "NODE"];
-    fetch_all(ctl, "subscriptions", &query, flags.paging.limit)?.print(ctl, head, |one: &SubscriptionView| {
-        [
-            cell(&one.client_id),
-            cell(&one.filter),
-            cell(&one.qos),
-            cell(&one.kept),
-            cell(&one.node),
-        ]
-    })
+    fetch_all(ctl, routes::subscriptions(&query), flags.paging.limit)?.print(
+        ctl,
+        head,
+        |one: &SubscriptionView| {
+            [
+                cell(&one.client_id),
+                cell(&one.filter),
+                cell(&one.qos),
+                cell(&one.kept),
+                cell(&one.node),
+            ]
+        },
+    )
 }
 
 pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCode> {
@@ -35,7 +39,7 @@ pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCo
         ..TopicQuery::default()
     };
     let head = ["FILTER", "NODES", "SHARDS", "LOCAL", "MEMBERS", "PATTERN"];
-    fetch_all(ctl, "routes", &query, flags.paging.limit)?.print(ctl, head, |one: &RouteView| {
+    fetch_all(ctl, routes::routes(&query), flags.paging.limit)?.print(ctl, head, |one: &RouteView| {
         let node = |node: &RouteNode| cell(&node.name) + if node.qos_0_only { "(QoS 0)" } else { "" };
         let nodes: Vec<String> = one.nodes.iter().map(node).collect();
         let shards: Vec<String> = one.shards.iter().map(u32::to_string).collect();
@@ -54,19 +58,20 @@ pub(super) fn explain(
     ctl: &Ctl<'_>,
     topic: &str,
     qos: u8,
-    who: &[(&str, &Option<String>)],
+    client: Option<String>,
+    user: Option<String>,
 ) -> anyhow::Result<ExitCode> {
-    let mut path = format!("/api/v1/explain?topic={}&qos={qos}", escaped(topic));
-    for (name, value) in who {
-        if let Some(value) = value {
-            path += &format!("&{name}={}", escaped(value));
-        }
-    }
-    let json: Value = ctl.get(&path)?;
+    let topic = topic.to_owned();
+    let reply = ctl.ask_json(routes::explain(&ExplainQuery {
+        topic,
+        qos,
+        client,
+        user,
+    }))?;
     if ctl.is_json() {
-        return ctl.write_json(&json);
+        return ctl.write_json(&reply.json);
     }
-    let explained: Explanation = typed(&json)?;
+    let explained = reply.typed()?;
     if let Some(problem) = &explained.problem {
         anyhow::bail!("{problem}");
     }

@@ -4,10 +4,9 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
-use api::{Encoding, TraceLine, TraceQuery};
+use api::{Encoding, TraceLine, TraceQuery, routes};
 use config::TimeSpan;
 
-use super::http::query_string;
 use super::{Ctl, parse};
 use terminal::{Cell, plain};
 
@@ -24,9 +23,9 @@ pub(super) fn run(
         payloads,
         seconds: Some(u32::try_from(within.get().as_millis().div_ceil(1000)).unwrap_or(u32::MAX)),
     };
-    let path = format!("/api/v1/trace?{}", query_string(&query));
+
     let mut is_over = false;
-    ctl.follow(&path, |line| {
+    ctl.follow(routes::trace(&query), |line| {
         let Some(json) = line.strip_prefix("data: ") else {
             return Ok(());
         };

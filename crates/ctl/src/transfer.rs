@@ -7,18 +7,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use api::{Format, Imported, List, RulesView, UserRequest};
+use api::{Format, ImportQuery, List, ListQuery, RulesView, UserRequest, routes};
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::Ctl;
 use super::arguments::ProgressFlag;
 use super::backup::named;
 use super::backup_output::BackupOutput;
-use super::http::escaped;
 use super::login_time;
 use super::progress::Progress;
 use super::rules::{preview, print_warnings};
-use super::{Ctl, parse};
 use access_lists::export::Export;
 use access_lists::{bans, rule_warnings, rules, users};
 
@@ -130,7 +129,7 @@ pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result
     let before: Option<RulesView> = if lines.is_empty() {
         None
     } else {
-        Some(ctl.get("/api/v1/rules")?)
+        Some(ctl.ask(routes::rules())?)
     };
     let code = send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])?;
     if let Some(before) = &before {
@@ -193,18 +192,18 @@ fn send(
     list: List,
     flags: &ImportFlags,
     count: usize,
-    batches: impl IntoIterator<Item = anyhow::Result<Value>>,
+    batches: impl IntoIterator<Item = anyhow::Result<Vec<Value>>>,
 ) -> anyhow::Result<ExitCode> {
     let name = list.as_str();
     let mut imported = 0;
     if !flags.dry_run {
         let mut progress = Progress::new(flags.progress.progress);
         for batch in batches {
-            let sent = ctl.send("POST", &format!("/api/v1/import/{name}"), &batch?);
+            let sent = ctl.ask(routes::import_list(list, &ImportQuery::default(), &batch?));
             let answer = sent.with_context(|| {
                 format!("the import stopped after {imported} of {count} {name}, and can be repeated")
             })?;
-            imported += parse::<Imported>(&answer)?.imported;
+            imported += answer.imported;
             progress.update(|| format!("importing {name}: {imported} of {count}"));
         }
     }
@@ -233,18 +232,12 @@ pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::
     let name = list.as_str();
     let file = named(flags.file.as_deref());
     let mut export = start_export(list, flags.format.as_deref(), file, ctl.is_json());
-    let hashes = if list == List::Users { "&hashes=true" } else { "" };
-    let page = |after: &str| {
-        ctl.get(&format!(
-            "/api/v1/{name}?limit={BATCH}&after={}{hashes}",
-            escaped(after)
-        ))
-    };
+
     // Written at the end, so that a failed export prints nothing to standard output.
     let mut text = Vec::new();
     let mut progress = Progress::new(flags.progress.progress);
     while let Some(after) = export.wanted() {
-        text.extend(export.piece(&page(after)?)?);
+        text.extend(export.piece(&fetch_page(ctl, list, after)?)?);
         progress.update(|| format!("exporting {name}: {}", export.count));
     }
     drop(progress);
@@ -253,6 +246,21 @@ pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::
     output.commit()?;
     eprintln!("{name}: {} exported", export.count);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fetches a page of a list, for an export. Users come with their hashes.
+pub(super) fn fetch_page(ctl: &Ctl<'_>, list: List, after: &str) -> anyhow::Result<Value> {
+    let query = ListQuery {
+        hashes: list == List::Users,
+        after: after.to_owned(),
+        limit: Some(BATCH),
+        ..ListQuery::default()
+    };
+    Ok(match list {
+        List::Users => ctl.ask_json(routes::users(&query))?.json,
+        List::Rules => ctl.ask_json(routes::rules())?.json,
+        List::Bans => ctl.ask_json(routes::bans(&query))?.json,
+    })
 }
 
 #[cfg(test)]

@@ -4,12 +4,11 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use api::{Caller, GroupView, List, ListQuery, UserRequest, UserView};
+use api::{GroupView, List, ListQuery, RemovalQuery, UserRequest, UserView, routes};
 use clap::{Args, Subcommand};
 
 use super::Ctl;
 use super::arguments::{Noun, Paging};
-use super::http::escaped;
 use super::list::fetch_all;
 use super::transfer::{self, ExportFlags, ImportFlags};
 use access_lists::users;
@@ -131,22 +130,23 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
                 groups: Some(group.clone()),
                 ..password.unwrap_or_default()
             };
-            ctl.send("POST", "/api/v1/users", &user)?;
-            ctl.done()
+            ctl.change(routes::add_user(&user))
         }
         Some(UsersCommand::Passwd { name, scram }) => {
-            let change = ask_for_password(ctl, ctl.get::<UserView>(&path(name))?.scram || *scram)?;
-            ctl.send("PUT", &path(name), &change)?;
-            ctl.done()
+            let change = ask_for_password(ctl, ctl.ask(routes::user(name))?.scram || *scram)?;
+            ctl.change(routes::change_user(name, &change))
         }
         Some(UsersCommand::Remove {
             name,
             force,
             cancel_timers,
         }) => {
+            let query = RemovalQuery {
+                force: *force,
+                cancel_timers: *cancel_timers,
+            };
             for name in name {
-                let query = format!("force={force}&cancel_timers={cancel_timers}");
-                ctl.ask("DELETE", &format!("{}?{query}", path(name)))?;
+                ctl.send(routes::remove_user(name, &query))?;
             }
             ctl.done()
         }
@@ -168,10 +168,6 @@ pub(super) fn run_groups(ctl: &Ctl<'_>, noun: &Noun<Paging, GroupsCommand>) -> a
     }
 }
 
-fn path(name: &str) -> String {
-    format!("/api/v1/users/{}", escaped(name))
-}
-
 /// Reads a password, and hashes it unless the caller is a tenant. A node takes no hash from those.
 fn ask_for_password(ctl: &Ctl<'_>, scram: bool) -> anyhow::Result<UserRequest> {
     let mut user = UserRequest {
@@ -179,7 +175,7 @@ fn ask_for_password(ctl: &Ctl<'_>, scram: bool) -> anyhow::Result<UserRequest> {
         scram: Some(scram),
         ..UserRequest::default()
     };
-    if ctl.get::<Caller>("/api/v1/access")?.tenant.is_some() {
+    if ctl.ask(routes::access())?.tenant.is_some() {
         return Ok(user);
     }
     users::hash_password(&mut user, false)?;
@@ -205,11 +201,11 @@ fn list(ctl: &Ctl<'_>, flags: &UserFlags) -> anyhow::Result<ExitCode> {
         ..ListQuery::default()
     };
     let head = ["USER", "PASSWORD", "SCRAM", "GROUPS"];
-    fetch_all(ctl, "users", &query, flags.paging.limit)?.print(ctl, head, cells)
+    fetch_all(ctl, routes::users(&query), flags.paging.limit)?.print(ctl, head, cells)
 }
 
 fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
-    ctl.show("GET", &path(name), |user: &UserView| {
+    ctl.show(routes::user(name), |user: &UserView| {
         let names = ["user", "password", "scram", "groups"];
         facts(&names.into_iter().zip(cells(user)).collect::<Vec<_>>())
     })?;
@@ -218,7 +214,7 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
 
 fn list_groups(ctl: &Ctl<'_>, paging: &Paging) -> anyhow::Result<ExitCode> {
     let row = |group: &GroupView| [cell(&group.name), cell(&group.members)];
-    fetch_all(ctl, "groups", &ListQuery::default(), paging.limit)?.print(ctl, ["GROUP", "MEMBERS"], row)
+    fetch_all(ctl, routes::groups(&ListQuery::default()), paging.limit)?.print(ctl, ["GROUP", "MEMBERS"], row)
 }
 
 fn add_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> {
@@ -227,7 +223,7 @@ fn add_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> {
         ..UserRequest::default()
     };
     for name in &members.users {
-        ctl.send("PUT", &path(name), &change)
+        ctl.send(routes::change_user(name, &change))
             .with_context(|| format!("user {name:?}"))?;
     }
     ctl.done()
@@ -243,9 +239,10 @@ fn remove_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> 
     let mut were_members = true;
     for name in &members.users {
         let context = || format!("user {name:?}");
-        let UserView { groups, .. } = ctl.get(&path(name)).with_context(context)?;
+        let UserView { groups, .. } = ctl.ask(routes::user(name)).with_context(context)?;
         // The node's copy may lag, so the removal does not depend on it.
-        ctl.send("PUT", &path(name), &change).with_context(context)?;
+        ctl.send(routes::change_user(name, &change))
+            .with_context(context)?;
         if !groups.contains(group) {
             were_members = false;
             let known = if groups.is_empty() {

@@ -24,11 +24,12 @@ use tracing::{info, warn};
 
 pub(super) use bans::ban_view;
 
-use super::Routes;
 use super::warned::Warned;
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::node::{NodeCell, ThisNode, not_ready};
+
+pub(super) use self::{bans::*, retire::*, rules::*, tenant_deletion::*, tenants::*, transfer::*, users::*};
 
 /// Entries that one page searches while the state is locked.
 const SEARCHED_MAX: usize = 20_000;
@@ -39,18 +40,9 @@ static WORKERS: Semaphore = Semaphore::const_new(2);
 /// The result of a handler that changes a list.
 type Changed = Result<Warned<NoContent>, AdminError>;
 
-pub(super) fn routes() -> Routes {
-    let lists = users::routes().merge(rules::routes()).merge(bans::routes());
-    let tenants = tenants::routes().merge(tenant_deletion::routes());
-    lists
-        .merge(tenants)
-        .merge(transfer::routes())
-        .merge(retire::routes())
-}
-
 /// Extractor for the stored lists.
 #[derive(Clone)]
-struct Lists {
+pub(crate) struct Lists {
     cluster: Cluster,
     /// Path of this node's rules file.
     rules_file: Option<String>,

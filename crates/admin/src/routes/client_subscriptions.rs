@@ -7,27 +7,14 @@ use broker::operator::ChangeError;
 use cluster::proto::ChangeSubscription;
 use mqtt_topic::expand_queue;
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::Routes;
 use super::warned::Warned;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query};
 use crate::node::{Node, ThisNode};
 use crate::scope::Scope;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(subscribe_client, unsubscribe_client))
-}
-
-/// Subscribes a connected client, or an offline one with a session. Its access rules apply.
-#[utoipa::path(
-    post, path = "/api/v1/clients/{client}/subscriptions",
-    params(("client" = String, Path, description = "Client id.")),
-    request_body = NewSubscription,
-    responses((status = 204, description = "All nodes route by the subscription."), (status = 404)),
-)]
-async fn subscribe_client(
+pub(crate) async fn subscribe_client(
     scope: Scope,
     this: ThisNode,
     Path(client): Path<String>,
@@ -46,13 +33,7 @@ async fn subscribe_client(
     ))
 }
 
-/// Removes a subscription of a client. Messages that are queued for it stay.
-#[utoipa::path(
-    delete, path = "/api/v1/clients/{client}/subscriptions",
-    params(("client" = String, Path, description = "Client id."), OneSubscription),
-    responses((status = 204, description = "Removed."), (status = 404)),
-)]
-async fn unsubscribe_client(
+pub(crate) async fn unsubscribe_client(
     scope: Scope,
     this: ThisNode,
     Path(client): Path<String>,

@@ -13,9 +13,7 @@ use cluster::proto::{ClientsAt, ConnectionFacts, QueuedFacts, SessionFacts, Sess
 use cluster::{ConnectionSummary, NodeId, ShardUnavailable};
 use futures_util::future::join_all;
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply, check_count};
 use crate::last_known::Blind;
@@ -29,22 +27,11 @@ const DOUBTS_SHOWN: usize = 5;
 /// Sessions that one request reads or deletes at the same time.
 const LOOKUPS_AT_ONCE: usize = 64;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(clients))
-        .routes(routes!(behind))
-        .routes(routes!(client))
-        .routes(routes!(disconnect))
-        .routes(routes!(delete_sessions))
-}
-
-/// Clients with a connection or a session, sorted by client id.
-#[utoipa::path(
-    get, path = "/api/v1/clients",
-    params(ClientQuery),
-    responses((status = 200, body = Page<ClientView>), (status = 404)),
-)]
-async fn clients(scope: Scope, this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page<ClientView>> {
+pub(crate) async fn clients(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<ClientQuery>,
+) -> Reply<Page<ClientView>> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let limit = limit_of(query.limit);
@@ -142,13 +129,7 @@ async fn sessions_at(
     })
 }
 
-/// The clients that are furthest behind: the longest queues, and the slowest subscribers.
-#[utoipa::path(
-    get, path = "/api/v1/behind",
-    params(BehindQuery),
-    responses((status = 200, body = Behind)),
-)]
-async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behind> {
+pub(crate) async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behind> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let ops = operator.cluster().ops();
@@ -176,13 +157,7 @@ async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behin
     }))
 }
 
-/// Details of one client: session, connection, will, certificate, subscriptions and queue.
-#[utoipa::path(
-    get, path = "/api/v1/clients/{client}",
-    params(("client" = String, Path, description = "Client id.")),
-    responses((status = 200, body = ClientDetail), (status = 404)),
-)]
-async fn client(scope: Scope, this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetail> {
+pub(crate) async fn client(scope: Scope, this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetail> {
     scope.check_client(&client)?;
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
@@ -244,17 +219,7 @@ async fn client(scope: Scope, this: ThisNode, Path(client): Path<String>) -> Rep
     }))
 }
 
-/// Disconnects a client from any node of the cluster.
-#[utoipa::path(
-    post, path = "/api/v1/clients/{client}/disconnect",
-    params(("client" = String, Path, description = "Client id."), DisconnectQuery),
-    responses(
-        (status = 204, description = "The client is being disconnected."),
-        (status = 404),
-        (status = 409),
-    ),
-)]
-async fn disconnect(
+pub(crate) async fn disconnect(
     scope: Scope,
     this: ThisNode,
     Path(client): Path<String>,
@@ -276,15 +241,7 @@ async fn disconnect(
     }
 }
 
-/// Deletes offline sessions with their queued messages, and publishes their pending wills.
-///
-/// Connected and unknown clients are skipped, so a failed request can be repeated.
-#[utoipa::path(
-    post, path = "/api/v1/sessions/delete",
-    request_body = SessionIds,
-    responses((status = 200, body = DeletedSessions)),
-)]
-async fn delete_sessions(
+pub(crate) async fn delete_sessions(
     scope: Scope,
     this: ThisNode,
     Json(request): Json<SessionIds>,

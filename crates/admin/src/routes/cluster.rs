@@ -7,9 +7,7 @@ use api::{
 use axum::extract::Path;
 use axum::response::NoContent;
 use broker::Broker;
-use utoipa_axum::routes;
 
-use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
 use crate::node::{Node, ThisNode};
@@ -20,21 +18,7 @@ impl From<cluster::MemberRefusal> for AdminError {
     }
 }
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(members))
-        .routes(routes!(leaving, leave))
-        .routes(routes!(forget))
-        .routes(routes!(can_stop))
-        .routes(routes!(scale_in, scale_in_step))
-}
-
-/// Members of the cluster.
-#[utoipa::path(
-    get, path = "/api/v1/cluster", operation_id = "cluster",
-    responses((status = 200, body = ClusterStatus)),
-)]
-async fn members(this: ThisNode) -> Json<ClusterStatus> {
+pub(crate) async fn cluster(this: ThisNode) -> Json<ClusterStatus> {
     // The census tells the leaders of the shards that this node has no replica of.
     if let Ok(operator) = this.ready()
         && !operator.cluster().shards().are_all_here()
@@ -80,11 +64,7 @@ pub(super) fn status(this: &Node) -> ClusterStatus {
     }
 }
 
-/// Progress of this node's leave from the cluster.
-///
-/// Changes nothing.
-#[utoipa::path(get, path = "/api/v1/cluster/leave", responses((status = 200, body = Leave)))]
-async fn leaving(this: ThisNode) -> Reply<Leave> {
+pub(crate) async fn leaving(this: ThisNode) -> Reply<Leave> {
     leave_status(&this).map(Json)
 }
 
@@ -103,16 +83,7 @@ fn leave_status(this: &Node) -> Result<Leave, AdminError> {
     })
 }
 
-/// Starts this node's leave from the cluster: it disconnects its clients and hands its data to
-/// other nodes.
-///
-/// This cannot be undone. A GET returns the progress.
-#[utoipa::path(
-    post, path = "/api/v1/cluster/leave",
-    params(LeaveTerms),
-    responses((status = 200, body = Leave), (status = 409)),
-)]
-async fn leave(this: ThisNode, Query(terms): Query<LeaveTerms>) -> Reply<Leave> {
+pub(crate) async fn leave(this: ThisNode, Query(terms): Query<LeaveTerms>) -> Reply<Leave> {
     let found = leave_status(&this)?;
     if found.state == LeaveState::Left {
         return Ok(Json(found));
@@ -126,26 +97,14 @@ async fn leave(this: ThisNode, Query(terms): Query<LeaveTerms>) -> Reply<Leave> 
     leave_status(&this).map(Json)
 }
 
-/// Removes a member that is down and will never come back.
-#[utoipa::path(
-    post, path = "/api/v1/cluster/forget/{node}",
-    params(("node" = String, Path, description = "Name or id of the node.")),
-    responses((status = 204), (status = 404), (status = 409)),
-)]
-async fn forget(this: ThisNode, Path(wanted): Path<String>) -> Done {
+pub(crate) async fn forget(this: ThisNode, Path(wanted): Path<String>) -> Done {
     let cluster = this.with_broker(Broker::cluster)?;
     let member = find_member(cluster.ops().status(), &wanted)?;
     cluster.ops().forget(member.node).await?;
     Ok(NoContent)
 }
 
-/// Whether a member can be stopped now without stopping the service.
-#[utoipa::path(
-    get, path = "/api/v1/cluster/can-stop/{node}",
-    params(("node" = String, Path, description = "Name or id of the node.")),
-    responses((status = 200, body = CanStop), (status = 404), (status = 409)),
-)]
-async fn can_stop(this: ThisNode, Path(wanted): Path<String>) -> Reply<CanStop> {
+pub(crate) async fn can_stop(this: ThisNode, Path(wanted): Path<String>) -> Reply<CanStop> {
     let cluster = this.with_broker(Broker::cluster)?;
     let member = find_member(cluster.ops().status(), &wanted)?;
     let obstacle = cluster.ops().can_stop(member.node).await.err();
@@ -156,29 +115,13 @@ async fn can_stop(this: ThisNode, Path(wanted): Path<String>) -> Reply<CanStop> 
     }))
 }
 
-/// Shows which nodes would leave to shrink the cluster to this size, and the progress.
-///
-/// Changes nothing.
-#[utoipa::path(
-    get, path = "/api/v1/cluster/scale-in",
-    params(TargetSize),
-    responses((status = 200, body = ScaleIn), (status = 409)),
-)]
-async fn scale_in(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
+pub(crate) async fn scale_in(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
     let cluster = this.with_broker(Broker::cluster)?;
     let found = cluster.ops().scale_in(target.to as usize, target.fewer_copies)?;
     Ok(Json(scale_in_view(target.to, found, &cluster.ops().status())))
 }
 
-/// Makes the next node leave, if `state` is `ready`.
-///
-/// Repeat the request until `state` is `done`.
-#[utoipa::path(
-    post, path = "/api/v1/cluster/scale-in",
-    params(TargetSize),
-    responses((status = 200, body = ScaleIn), (status = 409)),
-)]
-async fn scale_in_step(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
+pub(crate) async fn scale_in_step(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
     let cluster = this.with_broker(Broker::cluster)?;
     let found = cluster
         .ops()

@@ -5,9 +5,7 @@ use cluster::ShardUnavailable;
 use cluster::proto::{Cancellation, CommandQuery};
 use parking_lot::Mutex;
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
@@ -16,20 +14,7 @@ use crate::scope::Scope;
 /// Longer than any id that the broker makes.
 const ID_BYTES_MAX: usize = 100;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(cancel_command))
-}
-
-/// Takes a command that has receipts out of the queues of absent devices.
-///
-/// The answer is committed. Each cancelled delivery gets the receipt `dropped`, with the reason
-/// `cancelled`. After a 503 some may be cancelled: repeat the request for the rest.
-#[utoipa::path(
-    post, path = "/api/v1/commands/cancel",
-    request_body = CancelCommand,
-    responses((status = 200, body = CancelledCommand), (status = 409)),
-)]
-async fn cancel_command(
+pub(crate) async fn cancel_command(
     scope: Scope,
     this: ThisNode,
     Json(request): Json<CancelCommand>,

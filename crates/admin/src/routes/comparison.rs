@@ -2,22 +2,11 @@
 
 use api::{ConfigComparison, KeyDifference, PendingKeys, ValueOnNodes};
 use cluster::{Comparison, NodeId};
-use utoipa_axum::routes;
 
-use super::Routes;
 use crate::http::{Json, Reply};
 use crate::node::{MemberNames, ThisNode};
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(compare_config))
-}
-
-/// The settings and access files that differ between nodes, and those that wait for a restart.
-#[utoipa::path(
-    get, path = "/api/v1/config/compare",
-    responses((status = 200, body = ConfigComparison)),
-)]
-async fn compare_config(this: ThisNode) -> Reply<ConfigComparison> {
+pub(crate) async fn compare_config(this: ThisNode) -> Reply<ConfigComparison> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let ops = operator.cluster().ops();

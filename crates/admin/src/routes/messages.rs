@@ -6,19 +6,18 @@ use api::encoding::encode;
 use api::{Message, Outcome, Page, Receipts, ReceiverReceipt, RetainedView, WAIT_MS_MAX, Watched};
 use api::{Messages, OneTopic, Outcomes, RetainedQuery, WatchQuery, limit_of};
 use axum::Extension;
-use axum::response::{IntoResponse, NoContent, Response};
+use axum::http::StatusCode;
+use axum::response::{ErrorResponse, NoContent, Response};
 use broker::operator::{self, NewMessage, Operator, ReceiptTally, WaitingPlace, WatchError, beginning};
 use cluster::proto::Publication;
 use mqtt_codec::MessageProperties;
 use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::mpsc;
 use tracing::info;
-use utoipa_axum::routes;
 
 use super::saved::{decode_content, properties_text};
 use super::tree::nothing_matches;
 use super::warned::Warned;
-use super::{Routes, with_restore_limit};
 use crate::access::{AccessWatch, Granted};
 use crate::audit::Published;
 use crate::connection::CONNECTIONS_MAX;
@@ -37,22 +36,7 @@ const WATCHED_MAX: usize = 1;
 /// Requests that may wait for receipts. They look idle, so a full listener would close them.
 const WAITING_MAX: usize = CONNECTIONS_MAX / 2;
 
-pub(super) fn routes() -> Routes {
-    with_restore_limit(Routes::new().routes(routes!(retained, retain)))
-        .routes(routes!(retained_message, delete_retained))
-        .routes(routes!(publish))
-        .routes(routes!(watch))
-}
-
-/// Retained messages, sorted by topic.
-///
-/// The result includes every message acknowledged before the request (linearizable read).
-#[utoipa::path(
-    get, path = "/api/v1/retained",
-    params(RetainedQuery),
-    responses((status = 200, body = Page<RetainedView>)),
-)]
-async fn retained(
+pub(crate) async fn retained(
     scope: Scope,
     this: ThisNode,
     Query(query): Query<RetainedQuery>,
@@ -102,13 +86,7 @@ async fn retained(
     Ok(Json(page))
 }
 
-/// One retained message with its complete payload.
-#[utoipa::path(
-    get, path = "/api/v1/retained/message",
-    params(OneTopic),
-    responses((status = 200, body = RetainedView), (status = 404)),
-)]
-async fn retained_message(
+pub(crate) async fn retained_message(
     scope: Scope,
     this: ThisNode,
     Query(OneTopic { topic }): Query<OneTopic>,
@@ -126,13 +104,7 @@ async fn retained_message(
     }
 }
 
-/// Deletes a retained message. A warning says if there was none.
-#[utoipa::path(
-    delete, path = "/api/v1/retained/message",
-    params(OneTopic),
-    responses((status = 204, description = "The topic has no retained message any more.")),
-)]
-async fn delete_retained(
+pub(crate) async fn delete_retained(
     scope: Scope,
     this: ThisNode,
     Query(OneTopic { topic }): Query<OneTopic>,
@@ -158,35 +130,18 @@ async fn delete_retained(
     }
 }
 
-/// Publishes one or more messages.
-///
-/// Responds when every destination has them: committed by a majority for persistent sessions, and
-/// received by each node with other matching connections. For QoS 0, delivery is not guaranteed.
-/// With `wait_ms`, it also waits for receipts, which do not change the status.
-#[utoipa::path(
-    post, path = "/api/v1/publish",
-    request_body = Messages,
-    responses(
-        (status = 200, body = Outcomes, description = "All messages are published."),
-        (
-            status = 422, body = Outcomes,
-            description = "At least one message is invalid. The others were accepted.",
-        ),
-        (status = 429, description = "The token's tenant has used up its publish rate: see `Retry-After`."),
-    ),
-)]
-async fn publish(
+pub(crate) async fn publish(
     scope: Scope,
     this: ThisNode,
     Extension(granted): Extension<Granted>,
     Json(messages): Json<Messages>,
-) -> Result<Response, AdminError> {
+) -> Result<OutcomeResponse, ErrorResponse> {
     let messages = checked(messages)?;
     let operator = this.ready()?;
     for message in &messages {
         if let Err(refused) = permit(&granted, &scope, operator.final_topic(&message.topic), message) {
             let published = Published::to(std::iter::once(&message.topic));
-            return Ok((Extension(published), refused).into_response());
+            return Err((Extension(published), refused).into());
         }
     }
     let place = waiting_place(&operator, &messages)?;
@@ -199,7 +154,7 @@ async fn publish(
     if let Some(tenant) = scope.tenant() {
         if operator.exceed_tenant_rate(tenant, &messages) {
             let reason = "these messages exceed what the tenant may publish in a second: split the request";
-            return Err(AdminError::TooLarge(reason.to_owned()));
+            return Err(AdminError::TooLarge(reason.to_owned()).into());
         }
         operator
             .pace_tenant(tenant, &messages)
@@ -266,26 +221,11 @@ fn receipts_of(tally: ReceiptTally, scope: &Scope) -> Receipts {
     }
 }
 
-/// Sets retained messages, and deletes those with an empty payload.
-///
-/// Current subscribers do not receive them. Use it to restore a backup or to clean up; use
-/// `/api/v1/publish` to publish.
-#[utoipa::path(
-    post, path = "/api/v1/retained",
-    request_body = Messages,
-    responses(
-        (status = 200, body = Outcomes, description = "All messages are committed."),
-        (
-            status = 422, body = Outcomes,
-            description = "At least one message is invalid. The others were accepted.",
-        ),
-    ),
-)]
-async fn retain(
+pub(crate) async fn retain(
     scope: Scope,
     this: ThisNode,
     Json(messages): Json<Messages>,
-) -> Result<Response, AdminError> {
+) -> Result<OutcomeResponse, AdminError> {
     let messages = checked(messages)?;
     for message in &messages {
         scope.check_topic(&message.topic)?;
@@ -330,16 +270,7 @@ async fn retain_and_audit(
     Ok(outcomes)
 }
 
-/// Streams messages as they are published: server-sent events, each with a `Watched` in JSON. If
-/// the reader is too slow, messages are dropped and counted.
-#[utoipa::path(
-    get, path = "/api/v1/watch",
-    params(WatchQuery),
-    responses(
-        (status = 200, content((String = "text/event-stream")), description = "Server-sent events."),
-    ),
-)]
-async fn watch(
+pub(crate) async fn watch(
     scope: Scope,
     this: ThisNode,
     Extension(access): Extension<AccessWatch>,
@@ -470,11 +401,13 @@ fn outcome_of(topic: String, outcome: operator::Outcome) -> Outcome {
     }
 }
 
-fn outcome_response(items: Vec<Outcome>) -> Response {
+type OutcomeResponse = (StatusCode, Extension<Published>, Json<Outcomes>);
+
+fn outcome_response(items: Vec<Outcome>) -> OutcomeResponse {
     let has_failed = items.iter().any(|outcome| !outcome.done && !outcome.refused);
     let status = batch_status(has_failed, items.iter().any(|outcome| outcome.refused));
     let published = Published::to(items.iter().map(|outcome| &outcome.topic));
-    (status, Extension(published), Json(Outcomes { items })).into_response()
+    (status, Extension(published), Json(Outcomes { items }))
 }
 
 pub(super) fn retained_view(operator: &Operator, message: &Publication, full: bool) -> RetainedView {

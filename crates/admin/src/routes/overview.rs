@@ -5,9 +5,7 @@ use std::net::SocketAddr;
 use api::{NodeNumbers, NodeResources, Overview, RoomState, RoomUse, RoomView, ShardView, Totals};
 use cluster::proto::{RoomOutlook, room_outlook::State};
 use cluster::{Census, NodeId};
-use utoipa_axum::routes;
 
-use super::Routes;
 use super::comparison::pending_keys;
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
@@ -15,13 +13,7 @@ use crate::last_known::Blind;
 use crate::node::{MemberNames, Node, ThisNode};
 use crate::{alarms, suggestions};
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(overview))
-}
-
-/// Overview of the cluster: members, shards, totals, counters of each node, and alarms.
-#[utoipa::path(get, path = "/api/v1/overview", responses((status = 200, body = Overview)))]
-async fn overview(this: ThisNode) -> Reply<Overview> {
+pub(crate) async fn overview(this: ThisNode) -> Reply<Overview> {
     let census = this.operator()?.cluster().ops().census().await;
     of_census(&this, &census).map(Json)
 }

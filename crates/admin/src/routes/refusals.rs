@@ -4,26 +4,17 @@ use api::{RefusalKindView, RefusalView, Refusals};
 use api::{RefusalQuery, limit_of};
 use cluster::RefusalKind;
 use cluster::proto::{self, Refusal};
-use utoipa_axum::routes;
 
-use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::{MemberNames, ThisNode};
 use crate::scope::Scope;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(refusals))
-}
-
-/// Recent refusals of all nodes: refused connections and packets, connections that a node closed,
-/// and dropped messages.
-#[utoipa::path(
-    get, path = "/api/v1/refusals",
-    params(RefusalQuery),
-    responses((status = 200, body = Refusals)),
-)]
-async fn refusals(scope: Scope, this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Refusals> {
+pub(crate) async fn refusals(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<RefusalQuery>,
+) -> Reply<Refusals> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let limit = limit_of(query.limit);

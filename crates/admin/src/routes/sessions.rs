@@ -8,33 +8,20 @@ use api::{
     SessionLines,
 };
 use axum::Extension;
-use axum::response::{IntoResponse, Response};
 use broker::operator::Restored;
 use cluster::proto::{
     Publication, RestoreMessage, RestoreSession, SessionPart, SessionPlace, StreamPosition, Subscription,
     session_part::Part,
 };
 use cluster::{Date, ShardId};
-use utoipa_axum::routes;
 
 use super::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
-use super::{Routes, with_restore_limit};
 use crate::access::Granted;
 use crate::error::AdminError;
-use crate::http::{Json, Query, Reply, batch_status, check_count};
+use crate::http::{BatchReply, Json, Query, Reply, batch_status, check_count};
 use crate::node::{Node, ThisNode};
 
-pub(super) fn routes() -> Routes {
-    with_restore_limit(Routes::new().routes(routes!(save_sessions, restore_sessions)))
-}
-
-/// One part of a backup of all persistent sessions, with their subscriptions and queued messages.
-#[utoipa::path(
-    get, path = "/api/v1/sessions",
-    params(SessionsQuery),
-    responses((status = 200, body = SessionLines)),
-)]
-async fn save_sessions(
+pub(crate) async fn save_sessions(
     this: ThisNode,
     Extension(granted): Extension<Granted>,
     Query(query): Query<SessionsQuery>,
@@ -77,32 +64,16 @@ async fn save_sessions(
     }))
 }
 
-/// Restores one part of a backup.
-///
-/// Responds when it is committed and all nodes route by its subscriptions. Existing sessions are
-/// left unchanged.
-#[utoipa::path(
-    post, path = "/api/v1/sessions",
-    request_body = Restore,
-    responses(
-        (
-            status = 200, body = Items<RestoreOutcome>,
-            description = "The result of every line is `restored`, `known`, `full` or `newer`.",
-        ),
-        (status = 422, body = Items<RestoreOutcome>, description = "At least one line is invalid."),
-        (
-            status = 503, body = Items<RestoreOutcome>,
-            description = "At least one line may not have been restored, or the node is not ready.",
-        ),
-    ),
-)]
-async fn restore_sessions(this: ThisNode, Json(restore): Json<Restore>) -> Result<Response, AdminError> {
+pub(crate) async fn restore_sessions(
+    this: ThisNode,
+    Json(restore): Json<Restore>,
+) -> BatchReply<RestoreOutcome> {
     check_count(restore.items.len(), "lines")?;
     let items = restore_lines(&this, restore).await?;
     // Sessions that are newer than the backup do not count as failures.
     let any = |wanted| items.iter().any(|item| item.outcome == wanted);
     let status = batch_status(any(RestoreResult::Failed), any(RestoreResult::Refused));
-    Ok((status, Json(Items { items })).into_response())
+    Ok((status, Json(Items { items })))
 }
 
 async fn restore_lines(this: &Node, restore: Restore) -> Result<Vec<RestoreOutcome>, AdminError> {

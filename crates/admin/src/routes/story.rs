@@ -6,9 +6,7 @@ use api::{PastConnection, Story};
 use axum::extract::Path;
 use broker::operator::{Operator, STORY_CONNECTIONS};
 use cluster::{NodeId, proto};
-use utoipa_axum::routes;
 
-use super::Routes;
 use super::clients::disconnect_view;
 use super::streams::dead_letters_of;
 use super::tree::tenant_advice;
@@ -16,20 +14,7 @@ use crate::http::{Json, Reply};
 use crate::node::{MemberNames, ThisNode};
 use crate::scope::Scope;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(client_story))
-}
-
-/// The last connections of a client and how they ended, also without a session, and its dead
-/// letters.
-///
-/// Nodes keep the connections in memory. An unknown client has an empty story.
-#[utoipa::path(
-    get, path = "/api/v1/clients/{client}/story",
-    params(("client" = String, Path, description = "Client id.")),
-    responses((status = 200, body = Story)),
-)]
-async fn client_story(scope: Scope, this: ThisNode, Path(client): Path<String>) -> Reply<Story> {
+pub(crate) async fn client_story(scope: Scope, this: ThisNode, Path(client): Path<String>) -> Reply<Story> {
     scope.check_client(&client)?;
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);

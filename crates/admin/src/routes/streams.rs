@@ -19,9 +19,7 @@ use cluster::{StreamError, StreamStatus};
 use mqtt_topic::expand_queue;
 use tokio::sync::Mutex;
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::Routes;
 use super::warned::Warned;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
@@ -29,28 +27,18 @@ use crate::last_known::stream_status;
 use crate::node::ThisNode;
 use crate::scope::Scope;
 
+pub(super) use self::{backup::*, dead_letters::*, integrations::*, messages::*, rewind::*};
+
 pub(super) use dead_letters::dead_letters_of;
 
 /// Tenants declare one at a time, so that parallel requests cannot exceed their shares.
 static TENANTS_DECLARING: Mutex<()> = Mutex::const_new(());
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(streams, declare_stream, delete_stream))
-        .merge(backup::routes())
-        .merge(dead_letters::routes())
-        .merge(integrations::routes())
-        .merge(messages::routes())
-        .merge(rewind::routes())
-}
-
-/// Streams and the groups of shared subscriptions, with their backlogs, rates and members.
-#[utoipa::path(
-    get, path = "/api/v1/streams",
-    params(StreamsQuery),
-    responses((status = 200, body = StreamList), (status = 404)),
-)]
-async fn streams(scope: Scope, this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<StreamList> {
+pub(crate) async fn streams(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<StreamsQuery>,
+) -> Reply<StreamList> {
     let operator = this.operator()?;
     let name = query.name.as_deref().map(expand_queue);
     name.iter()
@@ -78,16 +66,7 @@ async fn streams(scope: Scope, this: ThisNode, Query(query): Query<StreamsQuery>
     }
 }
 
-/// Creates a stream or group, or changes its settings.
-///
-/// It collects messages without any client, and stays until it is deleted. A group that its members
-/// have created keeps its backlog.
-#[utoipa::path(
-    post, path = "/api/v1/streams",
-    request_body = StreamDeclaration,
-    responses((status = 204, description = "All nodes store its messages."), (status = 409)),
-)]
-async fn declare_stream(
+pub(crate) async fn declare_stream(
     scope: Scope,
     this: ThisNode,
     Json(request): Json<StreamDeclaration>,
@@ -183,16 +162,7 @@ async fn without_tenant(operator: &Operator, filters: &[String]) -> Vec<String> 
     warnings
 }
 
-/// Deletes a stream or group with its messages and dead letters.
-///
-/// A group that has persistent members starts again, empty and undeclared. The group of an
-/// integration can be deleted once no node has its entry.
-#[utoipa::path(
-    delete, path = "/api/v1/streams",
-    params(OneStream),
-    responses((status = 204, description = "Deleted."), (status = 404), (status = 409)),
-)]
-async fn delete_stream(scope: Scope, this: ThisNode, Query(query): Query<OneStream>) -> Done {
+pub(crate) async fn delete_stream(scope: Scope, this: ThisNode, Query(query): Query<OneStream>) -> Done {
     let operator = this.ready()?;
     let name = expand_queue(&query.name);
     scope.check_stream(&operator, &name)?;

@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use axum::http::header;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use broker::operator::{COUNTED_TENANTS_MAX, Operator};
 use cluster::proto::{Amount, TenantQuery, TenantUsage};
-use utoipa_axum::routes;
 
-use super::Routes;
 use super::tenants::stream_amounts;
 use crate::METRICS_CONTENT_TYPE;
 use crate::error::AdminError;
@@ -50,16 +48,7 @@ const STORED: [Metric; 4] = [
     ("timer_bytes", "Messages of timers", |one| bytes(one.timers)),
 ];
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(tenant_metrics))
-}
-
-/// Usage by tenant in the text format of Prometheus. Scrape every node, and add up.
-#[utoipa::path(
-    get, path = "/api/v1/metrics/tenants",
-    responses((status = 200, body = String, content_type = "text/plain")),
-)]
-async fn tenant_metrics(this: ThisNode) -> Result<impl IntoResponse, AdminError> {
+pub(crate) async fn tenant_metrics(this: ThisNode) -> Result<Response, AdminError> {
     let operator = this.operator()?;
     let counting = operator.clone();
     let traffic = tokio::task::spawn_blocking(move || counting.own_tenant_traffic());
@@ -83,7 +72,7 @@ async fn tenant_metrics(this: ThisNode) -> Result<impl IntoResponse, AdminError>
             streams,
         );
     }
-    Ok(([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], text))
+    Ok(([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], text).into_response())
 }
 
 /// Returns `None` if a shard does not respond: a gap is better than amounts that are too low.

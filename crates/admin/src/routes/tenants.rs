@@ -8,9 +8,7 @@ use broker::config;
 use broker::operator::Operator;
 use cluster::proto::{Amount, BanKind, TenantQuery, TenantUsage};
 use mqtt_topic::TopicSpace;
-use utoipa_axum::routes;
 
-use super::Routes;
 use super::access_lists::ban_view;
 use super::warned::Warned;
 use crate::error::AdminError;
@@ -19,17 +17,11 @@ use crate::last_known::stream_status;
 use crate::node::{MemberNames, ThisNode};
 use crate::scope::Scope;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(tenants)).routes(routes!(tenant))
-}
-
-/// The tenants that store anything, have had clients, or are suspended, sorted by name.
-#[utoipa::path(
-    get, path = "/api/v1/tenants",
-    params(TenantsQuery),
-    responses((status = 200, body = Page<TenantView>)),
-)]
-async fn tenants(scope: Scope, this: ThisNode, Query(query): Query<TenantsQuery>) -> Reply<Page<TenantView>> {
+pub(crate) async fn tenants(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<TenantsQuery>,
+) -> Reply<Page<TenantView>> {
     let operator = this.operator()?;
     if !operator.cluster().has_tenants() {
         let mut page = this.page(&operator, Vec::new(), None);
@@ -52,13 +44,7 @@ async fn tenants(scope: Scope, this: ThisNode, Query(query): Query<TenantsQuery>
     Ok(Json(page))
 }
 
-/// The usage and quotas of a tenant. Any valid name is a tenant, which may use nothing.
-#[utoipa::path(
-    get, path = "/api/v1/tenants/{tenant}",
-    params(("tenant" = String, Path, description = "Name of the tenant.")),
-    responses((status = 200, body = TenantView), (status = 409)),
-)]
-async fn tenant(
+pub(crate) async fn tenant(
     scope: Scope,
     this: ThisNode,
     Path(name): Path<String>,

@@ -6,44 +6,30 @@ use api::encoding::{Encoding, encode, to_base64};
 use api::{CancelledTimers, RestoredTimer, SavedTimer, TimerIds, TimerView, TimersQuery};
 use api::{Items, LIMIT_MAX, Page, RestoreResult, SessionsQuery, limit_of};
 use axum::Extension;
-use axum::response::{IntoResponse, Response};
 use broker::operator::{Operator, beginning};
 use bytes::Bytes;
 use cluster::proto::{Publication, Timer, TimerQuery};
 use cluster::{ShardId, ShardUnavailable};
 use hex::FromHex;
 use tracing::info;
-use utoipa_axum::routes;
 
 use super::messages::{SHOWN_BYTES, check_filter};
 use super::saved::{decode_content, properties_text};
 use super::sessions::result_of;
-use super::{Routes, with_restore_limit};
 use crate::access::Granted;
 use crate::error::AdminError;
-use crate::http::{Json, Query, Reply, batch_status, check_count};
+use crate::http::{BatchReply, Json, Query, Reply, batch_status, check_count};
 use crate::node::ThisNode;
 use crate::scope::Scope;
 
 /// Time after which a search returns an empty page.
 const SEARCH_LIMIT: Duration = Duration::from_secs(1);
 
-pub(super) fn routes() -> Routes {
-    with_restore_limit(Routes::new().routes(routes!(save_timers, restore_timers)))
-        .routes(routes!(timers))
-        .routes(routes!(cancel_timers))
-}
-
-/// Pending timers, the earliest first.
-///
-/// A page may be short or empty although more follow: continue until `next` is null. Shards without
-/// a majority are left out, as `covers` says.
-#[utoipa::path(
-    get, path = "/api/v1/timers",
-    params(TimersQuery),
-    responses((status = 200, body = Page<TimerView>)),
-)]
-async fn timers(scope: Scope, this: ThisNode, Query(query): Query<TimersQuery>) -> Reply<Page<TimerView>> {
+pub(crate) async fn timers(
+    scope: Scope,
+    this: ThisNode,
+    Query(query): Query<TimersQuery>,
+) -> Reply<Page<TimerView>> {
     let operator = this.operator()?;
     if query.filter.starts_with("$delayed/") {
         return Err(AdminError::invalid(
@@ -84,13 +70,7 @@ async fn timers(scope: Scope, this: ThisNode, Query(query): Query<TimersQuery>) 
     }))
 }
 
-/// Cancels timers. Ids without a pending timer are ignored.
-#[utoipa::path(
-    post, path = "/api/v1/timers/cancel",
-    request_body = TimerIds,
-    responses((status = 200, body = CancelledTimers)),
-)]
-async fn cancel_timers(
+pub(crate) async fn cancel_timers(
     scope: Scope,
     this: ThisNode,
     Json(TimerIds { ids }): Json<TimerIds>,
@@ -133,13 +113,7 @@ async fn own_timers(
     Ok(own)
 }
 
-/// One part of a backup of all timers. Continue until `next` is null, even after an empty part.
-#[utoipa::path(
-    get, path = "/api/v1/timers/backup",
-    params(SessionsQuery),
-    responses((status = 200, body = Page<SavedTimer>)),
-)]
-async fn save_timers(
+pub(crate) async fn save_timers(
     this: ThisNode,
     Extension(granted): Extension<Granted>,
     Query(query): Query<SessionsQuery>,
@@ -169,22 +143,10 @@ async fn save_timers(
     Ok(Json(this.page(&operator, items, next)))
 }
 
-/// Restores timers.
-///
-/// Overdue timers are published at once, so restore their subscribers first.
-#[utoipa::path(
-    post, path = "/api/v1/timers/backup",
-    request_body = Items<SavedTimer>,
-    responses(
-        (status = 200, body = Items<RestoredTimer>, description = "Every result is `restored` or `known`."),
-        (status = 422, body = Items<RestoredTimer>, description = "At least one timer is invalid."),
-        (
-            status = 503, body = Items<RestoredTimer>,
-            description = "At least one timer may not have been restored, or the node is not ready.",
-        ),
-    ),
-)]
-async fn restore_timers(this: ThisNode, Json(part): Json<Items<SavedTimer>>) -> Result<Response, AdminError> {
+pub(crate) async fn restore_timers(
+    this: ThisNode,
+    Json(part): Json<Items<SavedTimer>>,
+) -> BatchReply<RestoredTimer> {
     check_count(part.items.len(), "timers")?;
     let ids: Vec<_> = part.items.iter().map(|timer| timer.id.clone()).collect();
     let messages = part.items.into_iter().map(message_of).collect::<Result<_, _>>()?;
@@ -195,7 +157,7 @@ async fn restore_timers(this: ThisNode, Json(part): Json<Items<SavedTimer>>) -> 
         .collect();
     let any = |wanted| items.iter().any(|item| item.outcome == wanted);
     let status = batch_status(any(RestoreResult::Failed), any(RestoreResult::Refused));
-    Ok((status, Json(Items { items })).into_response())
+    Ok((status, Json(Items { items })))
 }
 
 pub(super) fn unavailable(ShardUnavailable(shard): ShardUnavailable) -> AdminError {

@@ -6,9 +6,7 @@ use std::collections::BTreeMap;
 use api::{RankedItem, Ranking, Top, TopOrder, TopQuery, limit_of};
 use broker::operator::TOP_MINUTES_MAX;
 use cluster::proto::{self, Amount, Shares};
-use utoipa_axum::routes;
 
-use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::{MemberNames, ThisNode};
@@ -17,13 +15,7 @@ const MINUTES: u32 = 5;
 /// Nodes that have started within so many seconds count as having started together.
 const SAME_START_S: u64 = 2;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(top))
-}
-
-/// The publishers, topics and receivers with the most traffic in the last minutes.
-#[utoipa::path(get, path = "/api/v1/top", params(TopQuery), responses((status = 200, body = Top)))]
-async fn top(this: ThisNode, Query(query): Query<TopQuery>) -> Reply<Top> {
+pub(crate) async fn top(this: ThisNode, Query(query): Query<TopQuery>) -> Reply<Top> {
     let minutes = query.minutes.unwrap_or(MINUTES);
     if !(1..=TOP_MINUTES_MAX).contains(&minutes) {
         let reason = format!("`minutes` must be from 1 to {TOP_MINUTES_MAX}");

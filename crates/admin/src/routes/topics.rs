@@ -10,28 +10,13 @@ use broker::operator::{MatchingGroup, MatchingShard, Member, Operator, Publisher
 use cluster::NodeId;
 use cluster::proto::{ClientSubscription, Subscription, SubscriptionQuery};
 use mqtt_topic::SubscriptionFilter;
-use utoipa_axum::routes;
 
-use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::{MemberNames, Node, ThisNode};
 use crate::scope::Scope;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(subscriptions))
-        .routes(routes!(route_table))
-        .routes(routes!(explain))
-}
-
-/// Subscriptions, sorted by client id and filter.
-#[utoipa::path(
-    get, path = "/api/v1/subscriptions",
-    params(TopicQuery),
-    responses((status = 200, body = Page<SubscriptionView>)),
-)]
-async fn subscriptions(
+pub(crate) async fn subscriptions(
     scope: Scope,
     this: ThisNode,
     Query(query): Query<TopicQuery>,
@@ -88,13 +73,7 @@ async fn subscriptions(
     }))
 }
 
-/// Routing table: the nodes and shards that receive the messages of each topic filter.
-#[utoipa::path(
-    get, path = "/api/v1/routes", operation_id = "routes",
-    params(TopicQuery),
-    responses((status = 200, body = Page<RouteView>)),
-)]
-async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<Page<RouteView>> {
+pub(crate) async fn routes(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<Page<RouteView>> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let limit = limit_of(query.limit);
@@ -131,14 +110,7 @@ async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<P
     }))
 }
 
-/// Shows where a message would be delivered if it were published on this node, and optionally
-/// whether a client or user may publish it.
-#[utoipa::path(
-    get, path = "/api/v1/explain",
-    params(ExplainQuery),
-    responses((status = 200, body = Explanation), (status = 404)),
-)]
-async fn explain(this: ThisNode, Query(query): Query<ExplainQuery>) -> Reply<Explanation> {
+pub(crate) async fn explain(this: ThisNode, Query(query): Query<ExplainQuery>) -> Reply<Explanation> {
     if query.qos > 2 {
         return Err(AdminError::invalid("`qos` must be 0, 1 or 2"));
     }

@@ -14,9 +14,7 @@ use cluster::NodeId;
 use cluster::proto::TracedEvent;
 use tokio::sync::mpsc;
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::Routes;
 use crate::access::{AccessWatch, Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{Query, stream};
@@ -29,22 +27,7 @@ const LINES_MAX: usize = 1;
 const TRACE_S: u32 = 60;
 const TRACE_S_MAX: u32 = 3600;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(trace))
-}
-
-/// Streams the packets and events of one client or one topic filter on all nodes: server-sent
-/// events, each with a `TraceLine` in JSON. They never contain passwords or tokens.
-///
-/// If the reader is too slow, lines are dropped and counted. The last event is `end`.
-#[utoipa::path(
-    get, path = "/api/v1/trace",
-    params(TraceQuery),
-    responses(
-        (status = 200, content((String = "text/event-stream")), description = "Server-sent events."),
-    ),
-)]
-async fn trace(
+pub(crate) async fn trace(
     this: ThisNode,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Extension(granted): Extension<Granted>,

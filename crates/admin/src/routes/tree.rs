@@ -4,26 +4,14 @@ use api::{Page, TreeEntry, TreeQuery, limit_of};
 use broker::config::Config;
 use broker::operator::Operator;
 use cluster::proto::{LevelEntry, LevelQuery, Publication};
-use utoipa_axum::routes;
 
-use super::Routes;
 use super::messages::retained_view;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::ThisNode;
 use crate::scope::Scope;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(retained_tree))
-}
-
-/// One level of the retained topics: its messages, and its branches with their counts.
-#[utoipa::path(
-    get, path = "/api/v1/retained/tree",
-    params(TreeQuery),
-    responses((status = 200, body = Page<TreeEntry>)),
-)]
-async fn retained_tree(
+pub(crate) async fn retained_tree(
     scope: Scope,
     this: ThisNode,
     Query(query): Query<TreeQuery>,

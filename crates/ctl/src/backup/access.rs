@@ -3,17 +3,16 @@
 
 use access_lists::export::Export;
 use anyhow::Context;
-use api::{Format, List, RulesView, UserPage};
+use api::{Format, ImportQuery, List, ListQuery, NewRules, RemovalQuery, UserRequest, routes};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Outcome;
 use super::scope::Scope;
-use crate::Ctl;
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
-use crate::http::escaped;
 use crate::progress::Progress;
+use crate::{Ctl, transfer};
 
 /// Maximum number and size of the entries in one request.
 const BATCH: usize = 1000;
@@ -32,12 +31,16 @@ pub(super) struct SavedLogin {
 }
 
 fn rules(ctl: &Ctl<'_>) -> anyhow::Result<Option<Vec<String>>> {
-    let view: RulesView = ctl.get("/api/v1/rules")?;
+    let view = ctl.ask(routes::rules())?;
     Ok(view.enabled.then_some(view.items))
 }
 
 fn is_login_required(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
-    Ok(ctl.get::<UserPage>("/api/v1/users?limit=1")?.enabled)
+    let query = ListQuery {
+        limit: Some(1),
+        ..ListQuery::default()
+    };
+    Ok(ctl.ask(routes::users(&query))?.enabled)
 }
 
 fn describe(rules: Option<&Vec<String>>) -> String {
@@ -77,10 +80,7 @@ pub(super) fn write_list(
     let mut export = Export::new(list, Format::Json);
     export.is_json_lines = true;
     while let Some(after) = export.wanted() {
-        let mut page: Value = ctl.get(&format!(
-            "/api/v1/{name}?limit={BATCH}&hashes=true&after={}",
-            escaped(after)
-        ))?;
+        let mut page = transfer::fetch_page(ctl, list, after)?;
         if let Some(entries) = page["items"].as_array_mut() {
             entries.retain(|entry| scope.has_entry(entry));
         }
@@ -96,7 +96,10 @@ pub(super) fn restore_rules(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::R
     let text = match (&saved.rules, rules(ctl)?) {
         (None, Some(_)) => "the backup has no rules: those of the cluster stay\n".to_owned(),
         (Some(items), present) if present.as_ref() != Some(items) => {
-            ctl.send("PUT", "/api/v1/rules", &json!({"items": items}))?;
+            ctl.send(routes::set_rules(&NewRules {
+                items: items.clone(),
+                revision: None,
+            }))?;
             format!("restored: {}\n", describe(Some(items)))
         }
         (same, _) => format!("unchanged: {}\n", describe(same.as_ref())),
@@ -127,7 +130,7 @@ pub(super) fn restore_list(
                 text,
             });
         }
-        ctl.send("POST", &format!("/api/v1/import/{name}"), &batch)?;
+        ctl.send(routes::import_list(list, &ImportQuery::default(), &batch))?;
         count += batch.len();
         progress.update(|| format!("restoring {name}: {count}"));
     }
@@ -147,12 +150,13 @@ pub(super) fn restore_login(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::R
             .context("the system provides no random numbers")?;
         let name = format!("flotilla-restore-{}", std::process::id());
         let hash = format!("$sha256$${}", hex::encode(random));
-        ctl.send(
-            "POST",
-            "/api/v1/users",
-            &json!({"name": name, "password_hash": hash}),
-        )?;
-        ctl.ask("DELETE", &format!("/api/v1/users/{name}"))?;
+        let user = UserRequest {
+            name,
+            password_hash: Some(hash),
+            ..UserRequest::default()
+        };
+        ctl.send(routes::add_user(&user))?;
+        ctl.send(routes::remove_user(user.name, &RemovalQuery::default()))?;
     }
     let text = if saved.login_required {
         "restored: the end of anonymous access\n"

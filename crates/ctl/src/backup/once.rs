@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use api::routes;
 use aws_lc_rs::digest::{SHA256, digest};
-use serde_json::{Value, json};
+use serde_json::json;
 use text_file::{NewFileMode, StagedFile};
 
 use super::{Outcome, RestoreFlags, await_readiness, named, open_archive, restore_archive};
@@ -41,7 +42,7 @@ pub(super) fn restore(ctl: &Ctl<'_>, flags: &RestoreFlags, name: &str) -> anyhow
 }
 
 fn marker_path(ctl: &Ctl<'_>, backups: &Path, name: &str) -> anyhow::Result<PathBuf> {
-    let status: Value = ctl.get("/api/v1/cluster")?;
+    let status = ctl.ask_json(routes::cluster())?.json;
     let cluster = status["cluster_id"].as_str().unwrap_or_default();
     ensure!(
         !cluster.is_empty(),

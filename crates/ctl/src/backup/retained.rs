@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use api::Encoding;
+use api::{Encoding, RetainedQuery, Verbatim, routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -11,7 +11,6 @@ use super::Outcome;
 use crate::Ctl;
 use crate::backup_lines::{BackupLine, BackupLines};
 use crate::backup_output::BackupOutput;
-use crate::http::escaped;
 use crate::items;
 use crate::progress::Progress;
 use crate::publish::send;
@@ -53,12 +52,13 @@ pub(super) fn write(
     for filter in filters {
         let mut next = Some(String::new());
         while let Some(after) = next {
-            let query = format!(
-                "filter={}&after={}&limit={BATCH}&full=true",
-                escaped(filter),
-                escaped(&after)
-            );
-            let page: Value = ctl.get(&format!("/api/v1/retained?{query}"))?;
+            let query = RetainedQuery {
+                filter: filter.clone(),
+                after,
+                limit: Some(BATCH),
+                full: true,
+            };
+            let page = ctl.ask_json(routes::retained(&query))?.json;
             for message in items(&page) {
                 lines.write_line(message)?;
                 count += 1;
@@ -129,7 +129,7 @@ impl Tally {
         if batch.is_empty() {
             return Ok(());
         }
-        let outcomes = send(ctl, "/api/v1/retained", &json!({ "messages": batch }))?;
+        let outcomes = send(ctl, routes::retain(Verbatim(json!({ "messages": batch }))))?.json;
         for outcome in items(&outcomes) {
             if outcome["done"] == true {
                 self.done += 1;

@@ -1,10 +1,10 @@
 //! Selects what a backup has: all that the cluster stores, or what one tenant owns.
 
-use api::{SavedStream, TenantView};
+use api::{SavedStream, routes};
 use mqtt_topic::TopicSpace;
 use serde_json::Value;
 
-use crate::{Ctl, tenants};
+use crate::Ctl;
 
 pub(crate) enum Scope {
     Cluster,
@@ -19,7 +19,7 @@ impl Scope {
         let Some(name) = tenant else {
             return Ok(Self::Cluster);
         };
-        let tenant: TenantView = ctl.get(&tenants::path(name))?;
+        let tenant = ctl.ask(routes::tenant(name))?;
         Ok(Self::Tenant {
             space: TopicSpace::new(name)?,
             user_prefix: tenant.user_prefix,

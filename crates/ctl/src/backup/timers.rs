@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use api::{Items, Page, RestoreResult, RestoredTimer};
+use api::{Page, RestoreResult, SessionsQuery, TimersQuery, Verbatim, routes};
 use cluster_proto::lineage;
 use serde_json::{Value, json};
 
@@ -13,16 +13,18 @@ use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
 use crate::backup_pace::Pace;
 use crate::backup_streams::status_of;
-use crate::http::escaped;
 use crate::progress::Progress;
 use crate::publish::send;
-use crate::{Ctl, typed};
-
-const PATH: &str = "/api/v1/timers/backup";
+use crate::{Ctl, parse};
 
 /// Whether the cluster may have timers. It has none while a node's version lacks them.
 pub(super) fn exist(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
-    match ctl.get::<Page<Value>>("/api/v1/timers?limit=1") {
+    let query = TimersQuery {
+        limit: Some(1),
+        ..TimersQuery::default()
+    };
+    let body = ctl.send(routes::timers(&query));
+    match body.and_then(|body| parse::<Page<Value>>(&body)) {
         Err(error) if status_of(&error) == Some(404) => Ok(false),
         page => page.map(|page| {
             let may_lack_some = page.covers.shards < page.covers.of;
@@ -41,7 +43,7 @@ pub(super) fn write(
     let mut count = 0;
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let mut page: Page<Value> = ctl.get(&format!("{PATH}?after={}", escaped(&after)))?;
+        let mut page: Page<Value> = parse(&ctl.send(routes::save_timers(&SessionsQuery { after }))?)?;
         page.items.retain(|timer| scope.has(&timer["topic"]));
         page.items.iter().try_for_each(|timer| lines.write_line(timer))?;
         count += page.items.len();
@@ -77,7 +79,8 @@ pub(super) fn restore(
         if items.is_empty() {
             continue;
         }
-        let results: Items<RestoredTimer> = typed(&send(ctl, PATH, &Items { items })?)?;
+        let part = Verbatim(json!({ "items": items }));
+        let results = send(ctl, routes::restore_timers(part))?.typed()?;
         for timer in results.items {
             match timer.outcome {
                 RestoreResult::Restored => restored += 1,
@@ -107,7 +110,7 @@ pub(super) fn restore(
 
 /// Whether the backup is of this cluster. A recovered cluster still has its timers, too.
 fn is_origin(ctl: &Ctl<'_>, head: &Value) -> anyhow::Result<bool> {
-    let status: Value = ctl.get("/api/v1/cluster")?;
+    let status = ctl.ask_json(routes::cluster())?.json;
     let own = status["cluster_id"].as_str().unwrap_or_default();
     let saved = head["cluster_id"].as_str().unwrap_or_default();
     Ok(!own.is_empty() && lineage(own) == lineage(saved))

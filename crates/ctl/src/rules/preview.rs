@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
-use api::{PreviewCounts, ProposedRules, RightsChange, RulesPreview};
+use api::{PreviewCounts, ProposedRules, RightsChange, RulesPreview, routes};
 use serde_json::Value;
 use terminal::{cell, table};
 
 use crate::list::print_notes;
-use crate::{Ctl, Refused, parse, typed};
+use crate::{Ctl, Refused, typed};
 
 /// Prints the effect of these rules. `None`: the rules are switched off.
 pub(super) fn show(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<ExitCode> {
@@ -21,11 +21,11 @@ pub(super) fn show(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<
 }
 
 pub(crate) fn fetch(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<Value> {
-    match ctl.send("POST", "/api/v1/rules/preview", &ProposedRules { items }) {
+    match ctl.ask_json(routes::preview_rules(&ProposedRules { items })) {
         Err(error) if matches!(error.downcast_ref(), Some(Refused { status: 404, .. })) => {
             bail!("the node is too old to show the effect of rules: upgrade it")
         }
-        body => parse(&body?),
+        reply => Ok(reply?.json),
     }
 }
 

@@ -8,26 +8,15 @@ use api::{BanQuery, BanRequest, BanView, ListPage, ListQuery};
 use cluster::proto::{Ban, BanKind, ChangeAccess, SessionQuery};
 use cluster::{ClusterClock, DIGEST_PREFIX, shown_user};
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::{Changed, Lists, Routes, invalid, page};
+use super::{Changed, Lists, invalid, page};
 use crate::http::{Json, Query};
 use crate::node::ThisNode;
 
 /// The time for which a ban may wait for the search of its clients.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(bans, ban, lift_ban))
-}
-
-/// The bans in force.
-#[utoipa::path(
-    get, path = "/api/v1/bans",
-    params(ListQuery),
-    responses((status = 200, body = ListPage<BanView>)),
-)]
-async fn bans(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<BanView>> {
+pub(crate) async fn bans(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<BanView>> {
     Json(list(&lists, &query))
 }
 
@@ -44,17 +33,7 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     })
 }
 
-/// Adds a ban.
-///
-/// It replaces the ban of the same target, unless that ends later. A warning says if it matches no
-/// client or user.
-#[utoipa::path(
-    post, path = "/api/v1/bans",
-    params(BanQuery),
-    request_body = BanRequest,
-    responses((status = 204, description = "In force on all nodes."), (status = 409)),
-)]
-async fn ban(
+pub(crate) async fn ban(
     this: ThisNode,
     lists: Lists,
     Query(query): Query<BanQuery>,
@@ -121,13 +100,7 @@ async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
     }
 }
 
-/// Lifts a ban.
-#[utoipa::path(
-    delete, path = "/api/v1/bans",
-    params(BanRequest),
-    responses((status = 204, description = "In force on all nodes."), (status = 404)),
-)]
-async fn lift_ban(lists: Lists, Query(mut request): Query<BanRequest>) -> Changed {
+pub(crate) async fn lift_ban(lists: Lists, Query(mut request): Query<BanRequest>) -> Changed {
     if request.kind.eq_ignore_ascii_case("user") {
         request.value = shown_user(&request.value).into_owned();
     }

@@ -6,9 +6,8 @@ use broker::operator::{Disconnected, Operator};
 use cluster::proto::SessionQuery;
 use mqtt_topic::TopicFilter;
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::{Lists, Routes, timers, users};
+use super::{Lists, timers, users};
 use crate::error::AdminError;
 use crate::http::{Json, Reply, check_count};
 use crate::node::ThisNode;
@@ -17,21 +16,7 @@ use crate::scope::Scope;
 /// A device has few topics. A filter that matches more is most likely a mistake.
 const RETAINED_MAX: usize = 1000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(retire))
-}
-
-/// Retires a device: removes its user, cancels its timers, and deletes its session without
-/// publishing its will.
-///
-/// Nothing changes if the request is refused. After a 503, repeat it.
-#[utoipa::path(
-    post, path = "/api/v1/clients/{client}/retire",
-    params(("client" = String, Path, description = "Client id.")),
-    request_body = Retire,
-    responses((status = 200, body = Retired), (status = 404), (status = 409)),
-)]
-async fn retire(
+pub(crate) async fn retire(
     scope: Scope,
     this: ThisNode,
     lists: Lists,

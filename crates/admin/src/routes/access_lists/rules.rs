@@ -7,25 +7,14 @@ use access_lists::rule_warnings;
 use api::{NewRules, ProposedRules, RulesHistory, RulesPreview, RulesRollback, RulesVersion, RulesView};
 use broker::config::WideSubscriptions;
 use cluster::proto::{ChangeAccess, EarlierRules, RulesChange};
-use utoipa_axum::routes;
 
 use super::preview::{self, Comparison};
-use super::{Changed, Lists, Routes, invalid, on_worker};
+use super::{Changed, Lists, invalid, on_worker};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(rules, set_rules, disable_rules))
-        .routes(routes!(preview_rules))
-        .routes(routes!(rules_history))
-        .routes(routes!(roll_back_rules))
-}
-
-/// The access rules that are stored in the cluster.
-#[utoipa::path(get, path = "/api/v1/rules", responses((status = 200, body = RulesView)))]
-async fn rules(lists: Lists) -> Reply<RulesView> {
+pub(crate) async fn rules(lists: Lists) -> Reply<RulesView> {
     let mut view = list(&lists);
     let warned = tokio::task::spawn_blocking(move || {
         view.warnings = rule_warnings::of_text(&view.items.join("\n"), "", lists.around.hazards);
@@ -46,38 +35,21 @@ pub(super) fn list(lists: &Lists) -> RulesView {
     }
 }
 
-/// Replaces the rules.
-#[utoipa::path(
-    put, path = "/api/v1/rules",
-    request_body = NewRules,
-    responses((status = 204, description = "In force on all nodes."), (status = 409)),
-)]
-async fn set_rules(lists: Lists, Json(new): Json<NewRules>) -> Changed {
+pub(crate) async fn set_rules(lists: Lists, Json(new): Json<NewRules>) -> Changed {
     let change = on_worker(move || change(Some(&new.items), new.revision)).await?;
     lists.commit(change).await
 }
 
-/// Removes the list of rules.
-///
-/// Everything is allowed then, unless there is a rules file.
-#[utoipa::path(
-    delete, path = "/api/v1/rules",
-    responses((status = 204, description = "In force on all nodes.")),
-)]
-async fn disable_rules(lists: Lists) -> Changed {
+pub(crate) async fn disable_rules(lists: Lists) -> Changed {
     let change = change(None, None).map_err(invalid)?;
     lists.commit(change).await
 }
 
-/// Shows who would lose and gain what under other rules.
-///
-/// Changes nothing, and takes up to 15 seconds.
-#[utoipa::path(
-    post, path = "/api/v1/rules/preview",
-    request_body = ProposedRules,
-    responses((status = 200, body = RulesPreview)),
-)]
-async fn preview_rules(this: ThisNode, lists: Lists, Json(new): Json<ProposedRules>) -> Reply<RulesPreview> {
+pub(crate) async fn preview_rules(
+    this: ThisNode,
+    lists: Lists,
+    Json(new): Json<ProposedRules>,
+) -> Reply<RulesPreview> {
     preview(&this, &lists, new.items).await
 }
 
@@ -107,9 +79,7 @@ pub(super) async fn preview(
     }))
 }
 
-/// The earlier versions of the rules.
-#[utoipa::path(get, path = "/api/v1/rules/history", responses((status = 200, body = RulesHistory)))]
-async fn rules_history(lists: Lists) -> Reply<RulesHistory> {
+pub(crate) async fn rules_history(lists: Lists) -> Reply<RulesHistory> {
     let (present, earlier): (_, Vec<EarlierRules>) = lists
         .cluster
         .read_access(|state| (state.rules().clone(), state.earlier_rules().cloned().collect()));
@@ -135,15 +105,7 @@ async fn rules_history(lists: Lists) -> Reply<RulesHistory> {
     history.await.map(Json)
 }
 
-/// Goes back to an earlier version of the rules.
-///
-/// This is a change like any other, so the present rules become an earlier version.
-#[utoipa::path(
-    post, path = "/api/v1/rules/rollback",
-    request_body = RulesRollback,
-    responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
-)]
-async fn roll_back_rules(lists: Lists, Json(rollback): Json<RulesRollback>) -> Changed {
+pub(crate) async fn roll_back_rules(lists: Lists, Json(rollback): Json<RulesRollback>) -> Changed {
     let rules = lists.cluster.read_access(|state| {
         let is_meant = |rules: &&EarlierRules| rollback.to.is_none_or(|revision| revision == rules.revision);
         Some(RulesChange {

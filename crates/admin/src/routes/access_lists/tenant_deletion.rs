@@ -6,27 +6,19 @@ use broker::config::Config;
 use broker::operator::{self, Operator};
 use mqtt_topic::TopicSpace;
 use tracing::info;
-use utoipa_axum::routes;
 
+use super::Lists;
 use super::tenants::{suspend, suspension};
-use super::{Lists, Routes};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
 use crate::routes::tenants::space_of;
 use crate::routes::topics::may_overlap;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(preview_tenant_deletion, delete_tenant))
-}
-
-/// What the deletion of a tenant would remove, and where else its data may be.
-#[utoipa::path(
-    get, path = "/api/v1/tenants/{tenant}/deletion",
-    params(("tenant" = String, Path, description = "Name of the tenant.")),
-    responses((status = 200, body = DeletionPreview), (status = 409)),
-)]
-async fn preview_tenant_deletion(this: ThisNode, Path(name): Path<String>) -> Reply<DeletionPreview> {
+pub(crate) async fn preview_tenant_deletion(
+    this: ThisNode,
+    Path(name): Path<String>,
+) -> Reply<DeletionPreview> {
     let operator = this.ready()?;
     let space = space_of(&operator, &name)?;
     let removes = view(
@@ -39,16 +31,11 @@ async fn preview_tenant_deletion(this: ThisNode, Path(name): Path<String>) -> Re
     Ok(Json(DeletionPreview { removes, leaves }))
 }
 
-/// Suspends a tenant, and removes a part of what it owns. Repeat it until `is_done`, also after a
-/// failure.
-///
-/// No will is published. The tenant stays suspended.
-#[utoipa::path(
-    post, path = "/api/v1/tenants/{tenant}/deletion",
-    params(("tenant" = String, Path, description = "Name of the tenant.")),
-    responses((status = 200, body = DeletionStep), (status = 409)),
-)]
-async fn delete_tenant(this: ThisNode, lists: Lists, Path(name): Path<String>) -> Reply<DeletionStep> {
+pub(crate) async fn delete_tenant(
+    this: ThisNode,
+    lists: Lists,
+    Path(name): Path<String>,
+) -> Reply<DeletionStep> {
     let operator = this.ready()?;
     let space = space_of(&operator, &name)?;
     if suspension(&lists, &name).is_none_or(|ban| ban.until_ms.is_some()) {

@@ -5,26 +5,14 @@ use api::{BanRequest, Suspend};
 use axum::extract::Path;
 use cluster::proto::{Ban, BanKind, ChangeAccess};
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::{Changed, Lists, Routes, invalid};
+use super::{Changed, Lists, invalid};
 use crate::error::AdminError;
 use crate::http::Json;
 use crate::node::ThisNode;
 use crate::routes::tenants::space_of;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(suspend_tenant, resume_tenant))
-}
-
-/// Disconnects a tenant's clients on all nodes, and refuses them. Its data stays.
-#[utoipa::path(
-    put, path = "/api/v1/tenants/{tenant}/suspension",
-    params(("tenant" = String, Path, description = "Name of the tenant.")),
-    request_body = Suspend,
-    responses((status = 204, description = "In force on all nodes."), (status = 409)),
-)]
-async fn suspend_tenant(
+pub(crate) async fn suspend_tenant(
     this: ThisNode,
     lists: Lists,
     Path(name): Path<String>,
@@ -50,13 +38,7 @@ pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String) -> Chan
     Ok(changed)
 }
 
-/// Lets a suspended tenant's clients connect again.
-#[utoipa::path(
-    delete, path = "/api/v1/tenants/{tenant}/suspension",
-    params(("tenant" = String, Path, description = "Name of the tenant.")),
-    responses((status = 204, description = "In force on all nodes."), (status = 404)),
-)]
-async fn resume_tenant(lists: Lists, Path(tenant): Path<String>) -> Changed {
+pub(crate) async fn resume_tenant(lists: Lists, Path(tenant): Path<String>) -> Changed {
     let Some(suspension) = suspension(&lists, &tenant) else {
         return Err(AdminError::NotFound(format!(
             "the tenant {tenant:?} is not suspended"

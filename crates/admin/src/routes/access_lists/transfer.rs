@@ -9,15 +9,14 @@ use axum::body::Body;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{ConnectInfo, Path};
 use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use cluster::proto::ChangeAccess;
 use cluster::{ClusterClock, Date};
 use futures_util::StreamExt;
 use serde_json::json;
-use utoipa_axum::routes;
 
-use super::{Lists, Routes, Warned, on_worker, permit_hashes};
+use super::{Lists, Warned, on_worker, permit_hashes};
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{BODY_BYTES_MAX, Json, Query, Reply};
@@ -28,23 +27,7 @@ const ENTRIES_PER_BATCH: usize = 1000;
 /// Plain passwords in one import. Hashing them takes up to half a minute.
 const PASSWORDS_MAX: usize = 1000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(import_list))
-        .routes(routes!(preview_rules_import))
-        .routes(routes!(export_list))
-}
-
-/// Checks a file, then adds its users or bans, or replaces the rules.
-///
-/// After 409 or 503, a part may be stored.
-#[utoipa::path(
-    post, path = "/api/v1/import/{list}",
-    params(("list" = inline(List), Path, description = "The list."), ImportQuery),
-    request_body(content((Vec<Object> = "application/json"), (String = "text/csv"))),
-    responses((status = 200, body = Imported), (status = 409)),
-)]
-async fn import_list(
+pub(crate) async fn import_list(
     lists: Lists,
     Path(list): Path<List>,
     Query(query): Query<ImportQuery>,
@@ -69,14 +52,7 @@ async fn import_list(
     Ok(Warned(warnings.clone(), Json(Imported { imported, warnings })))
 }
 
-/// Shows who would lose and gain what by an import of rules.
-#[utoipa::path(
-    post, path = "/api/v1/import/rules/preview",
-    params(ImportQuery),
-    request_body(content((Vec<Object> = "application/json"), (String = "text/csv"))),
-    responses((status = 200, body = RulesPreview)),
-)]
-async fn preview_rules_import(
+pub(crate) async fn preview_rules_import(
     this: ThisNode,
     lists: Lists,
     Query(query): Query<ImportQuery>,
@@ -154,21 +130,13 @@ fn import_bans(text: &str, skipped: &[String], clock: &ClusterClock, replace: bo
     Ok((all.len(), changes.collect()))
 }
 
-/// A list as a file.
-///
-/// Users come with their hashes, and need a write token.
-#[utoipa::path(
-    get, path = "/api/v1/export/{list}",
-    params(("list" = inline(List), Path, description = "The list."), ExportQuery),
-    responses((status = 200, content((Vec<Object> = "application/json"), (String = "text/csv")))),
-)]
-async fn export_list(
+pub(crate) async fn export_list(
     lists: Lists,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Extension(granted): Extension<Granted>,
     Path(list): Path<List>,
     Query(query): Query<ExportQuery>,
-) -> Result<impl IntoResponse, AdminError> {
+) -> Result<Response, AdminError> {
     if list == List::Users {
         permit_hashes(&granted, peer)?;
     }
@@ -184,7 +152,7 @@ async fn export_list(
         (header::CONTENT_TYPE, content_type),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    Ok((head, Body::from_stream(pieces)))
+    Ok((head, Body::from_stream(pieces)).into_response())
 }
 
 /// The pieces of an exported file.

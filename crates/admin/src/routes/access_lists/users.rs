@@ -11,10 +11,9 @@ use cluster::access::{AccessState, User, refusal};
 use cluster::proto::ChangeAccess;
 use cluster::shown_user;
 use tracing::info;
-use utoipa_axum::routes;
 
 use super::super::warned::Warned;
-use super::{Changed, Lists, Routes, on_worker, page, permit_hashes, refuse_objections, timers};
+use super::{Changed, Lists, on_worker, page, permit_hashes, refuse_objections, timers};
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
@@ -24,16 +23,7 @@ use crate::scope::Scope;
 /// A tenant adds no more users itself, since all tenants share the cluster's limit.
 const TENANT_USERS_MAX: usize = 20_000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(users, add_user))
-        .routes(routes!(user, change_user, remove_user))
-        .routes(routes!(groups))
-}
-
-/// The users that are stored in the cluster.
-#[utoipa::path(get, path = "/api/v1/users", params(ListQuery), responses((status = 200, body = UserPage)))]
-async fn users(
+pub(crate) async fn users(
     scope: Scope,
     this: ThisNode,
     lists: Lists,
@@ -82,13 +72,12 @@ fn users_after<'a>(
     later.take_while(move |(name, _)| name.starts_with(prefix))
 }
 
-/// One user.
-#[utoipa::path(
-    get, path = "/api/v1/users/{name}",
-    params(("name" = String, Path, description = "User name.")),
-    responses((status = 200, body = UserView), (status = 404)),
-)]
-async fn user(scope: Scope, this: ThisNode, lists: Lists, Path(name): Path<String>) -> Reply<UserView> {
+pub(crate) async fn user(
+    scope: Scope,
+    this: ThisNode,
+    lists: Lists,
+    Path(name): Path<String>,
+) -> Reply<UserView> {
     scope.check_user(&this.operator()?, &name)?;
     find(&lists, &name).map(Json)
 }
@@ -100,15 +89,12 @@ fn find(lists: &Lists, name: &str) -> Result<UserView, AdminError> {
     user.ok_or_else(|| AdminError::NotFound(refusal::NO_USER.to_owned()))
 }
 
-/// Adds a user.
-///
-/// The first password ends anonymous access.
-#[utoipa::path(
-    post, path = "/api/v1/users",
-    request_body = UserRequest,
-    responses((status = 204, description = "In force on all nodes."), (status = 409)),
-)]
-async fn add_user(scope: Scope, this: ThisNode, lists: Lists, Json(user): Json<UserRequest>) -> Changed {
+pub(crate) async fn add_user(
+    scope: Scope,
+    this: ThisNode,
+    lists: Lists,
+    Json(user): Json<UserRequest>,
+) -> Changed {
     check_tenants_user(&this, &scope, &user.name, &user)?;
     let prefix = scope.user_prefix(&this.operator()?)?;
     let count = || {
@@ -124,14 +110,7 @@ async fn add_user(scope: Scope, this: ThisNode, lists: Lists, Json(user): Json<U
     store(&lists, user, false).await
 }
 
-/// Changes the given parts of a user.
-#[utoipa::path(
-    put, path = "/api/v1/users/{name}",
-    params(("name" = String, Path, description = "User name.")),
-    request_body = UserRequest,
-    responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
-)]
-async fn change_user(
+pub(crate) async fn change_user(
     scope: Scope,
     this: ThisNode,
     lists: Lists,
@@ -191,16 +170,7 @@ async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Changed {
     Ok(changed)
 }
 
-/// Removes a user, and disconnects the clients that used its password.
-///
-/// The user's timers stay, with a warning, unless `cancel_timers` is set. 409: the user could do
-/// more afterwards, for example with its password in a file.
-#[utoipa::path(
-    delete, path = "/api/v1/users/{name}",
-    params(("name" = String, Path, description = "User name."), RemovalQuery),
-    responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
-)]
-async fn remove_user(
+pub(crate) async fn remove_user(
     scope: Scope,
     this: ThisNode,
     lists: Lists,
@@ -259,13 +229,7 @@ pub(super) async fn remove(lists: &Lists, name: &str, force: bool) -> Changed {
     Ok(changed)
 }
 
-/// The groups of the stored users.
-#[utoipa::path(
-    get, path = "/api/v1/groups",
-    params(ListQuery),
-    responses((status = 200, body = ListPage<GroupView>)),
-)]
-async fn groups(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<GroupView>> {
+pub(crate) async fn groups(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<GroupView>> {
     Json(lists.cluster.read_access(|state| {
         let groups = state.users().groups_after(&query.after);
         let total = state.users().group_count();

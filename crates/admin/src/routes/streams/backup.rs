@@ -10,14 +10,12 @@ use broker::operator::Operator;
 use cluster::Date;
 use cluster::proto::{Arrival, ReadDeadLetters, ReadRecords, RestoreRecord, Stream};
 use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication, StreamRecord};
-use utoipa_axum::routes;
 
-use super::{Routes, failure, find, key_of, message_of, not_found, settings_of_kind};
+use super::{failure, find, key_of, message_of, not_found, settings_of_kind};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
 use crate::node::ThisNode;
 use crate::routes::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
-use crate::routes::with_restore_limit;
 use crate::scope::Scope;
 
 /// Maximum number of messages in one part of a backup.
@@ -28,18 +26,10 @@ const DEAD_LETTER_SERIES: u32 = 1000;
 /// give it the id of the message with that offset.
 const UNUSED_OFFSETS: u64 = 1 << 37;
 
-pub(super) fn routes() -> Routes {
-    with_restore_limit(Routes::new().routes(routes!(save_streams, restore_stream)))
-        .routes(routes!(save_stream_messages))
-}
-
-/// The definitions of all streams and groups, for a backup.
-#[utoipa::path(
-    get, path = "/api/v1/streams/backup",
-    params(SavedStreamsQuery),
-    responses((status = 200, body = Items<SavedStream>)),
-)]
-async fn save_streams(this: ThisNode, Query(query): Query<SavedStreamsQuery>) -> Reply<Items<SavedStream>> {
+pub(crate) async fn save_streams(
+    this: ThisNode,
+    Query(query): Query<SavedStreamsQuery>,
+) -> Reply<Items<SavedStream>> {
     let operator = this.ready()?;
     let cluster_id = operator.cluster().cluster_id();
     let saved = |stream: Arc<Stream>| {
@@ -69,16 +59,7 @@ async fn save_streams(this: ThisNode, Query(query): Query<SavedStreamsQuery>) ->
     Ok(Json(Items { items }))
 }
 
-/// One part of the messages and dead letters of a stream or group, for a backup.
-///
-/// Together, the parts contain every message that was stored before the first request and is still
-/// kept.
-#[utoipa::path(
-    get, path = "/api/v1/streams/backup/messages",
-    params(StreamMessagesQuery),
-    responses((status = 200, body = StreamMessages), (status = 404)),
-)]
-async fn save_stream_messages(
+pub(crate) async fn save_stream_messages(
     scope: Scope,
     this: ThisNode,
     Query(query): Query<StreamMessagesQuery>,
@@ -114,16 +95,10 @@ async fn save_stream_messages(
     }))
 }
 
-/// Restores a stream or group, and appends a part of its messages.
-///
-/// Restore the sessions first: an undeclared group needs its members. After an error, repeat the
-/// request before any later part, since earlier messages count as restored once a later one is.
-#[utoipa::path(
-    post, path = "/api/v1/streams/backup",
-    request_body = RestoreStream,
-    responses((status = 200, body = StreamRestored), (status = 404), (status = 409)),
-)]
-async fn restore_stream(this: ThisNode, Json(request): Json<RestoreStream>) -> Reply<StreamRestored> {
+pub(crate) async fn restore_stream(
+    this: ThisNode,
+    Json(request): Json<RestoreStream>,
+) -> Reply<StreamRestored> {
     check_count(request.items.len(), "messages")?;
     let operator = this.ready()?;
     let saved = &request.stream;

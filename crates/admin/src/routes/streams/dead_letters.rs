@@ -12,10 +12,9 @@ use cluster::DeadLetterRemoval;
 use cluster::proto::{OffsetRecord, Publication, ReadDeadLetters, Stream};
 use tokio::time::Instant;
 use tracing::info;
-use utoipa_axum::routes;
 
 use super::search::{PAGE_DURATION, Search, is_lost};
-use super::{Routes, failure, find_group, message_of};
+use super::{failure, find_group, message_of};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
 use crate::last_known::stream_status;
@@ -32,23 +31,7 @@ const STORY_LETTERS: usize = 20;
 /// The dead letters among which a story chooses the latest.
 const STORY_CANDIDATES: usize = 1000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(dead_letters))
-        .routes(routes!(dead_letter))
-        .routes(routes!(requeue_dead_letters))
-        .routes(routes!(discard_dead_letters))
-}
-
-/// The dead letters of a group, sorted by the two numbers of their ids.
-///
-/// A page of a search may be short or empty although more follow: continue until `next` is null.
-#[utoipa::path(
-    get, path = "/api/v1/streams/dead-letters",
-    params(DeadLettersQuery),
-    responses((status = 200, body = Page<DeadLetterView>), (status = 404)),
-)]
-async fn dead_letters(
+pub(crate) async fn dead_letters(
     scope: Scope,
     this: ThisNode,
     Query(query): Query<DeadLettersQuery>,
@@ -158,13 +141,7 @@ async fn find_letters(
     Ok((items, None))
 }
 
-/// One dead letter with its payload and properties.
-#[utoipa::path(
-    get, path = "/api/v1/streams/dead-letters/message",
-    params(OneDeadLetter),
-    responses((status = 200, body = DeadLetterDetail), (status = 404)),
-)]
-async fn dead_letter(
+pub(crate) async fn dead_letter(
     scope: Scope,
     this: ThisNode,
     Query(query): Query<OneDeadLetter>,
@@ -186,14 +163,7 @@ async fn dead_letter(
     }))
 }
 
-/// Appends dead letters to the group's backlog again, each with a new count of deliveries.
-#[utoipa::path(
-    post, path = "/api/v1/streams/dead-letters/requeue",
-    params(DeadLetterPartQuery),
-    request_body = DeadLetterSelection,
-    responses((status = 200, body = DeadLetterCount), (status = 404), (status = 409)),
-)]
-async fn requeue_dead_letters(
+pub(crate) async fn requeue_dead_letters(
     scope: Scope,
     this: ThisNode,
     Query(part): Query<DeadLetterPartQuery>,
@@ -202,14 +172,7 @@ async fn requeue_dead_letters(
     take_out(&this, &scope, &selection, &part, false).await
 }
 
-/// Deletes dead letters.
-#[utoipa::path(
-    post, path = "/api/v1/streams/dead-letters/discard",
-    params(DeadLetterPartQuery),
-    request_body = DeadLetterSelection,
-    responses((status = 200, body = DeadLetterCount), (status = 404), (status = 409)),
-)]
-async fn discard_dead_letters(
+pub(crate) async fn discard_dead_letters(
     scope: Scope,
     this: ThisNode,
     Query(part): Query<DeadLetterPartQuery>,

@@ -10,9 +10,8 @@ use broker::operator::Operator;
 use cluster::proto::{self, DeadLetter, Election, Publication, Stream, change_integration::Field};
 use cluster::{NodeId, StreamStatus};
 use tracing::info;
-use utoipa_axum::routes;
 
-use super::{Routes, failure, not_found, stream_view};
+use super::{failure, not_found, stream_view};
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
 use crate::last_known::stream_status;
@@ -20,22 +19,10 @@ use crate::node::{MemberNames, Node, ThisNode};
 use crate::routes::comparison::sorted_names;
 use crate::stream_metrics::integration_state;
 
-pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(integrations))
-        .routes(routes!(pause_integration))
-        .routes(routes!(resume_integration))
-        .routes(routes!(skip_message))
-        .routes(routes!(try_integration))
-}
-
-/// Integrations with their states, backlogs, rates and last errors.
-#[utoipa::path(
-    get, path = "/api/v1/integrations",
-    params(IntegrationsQuery),
-    responses((status = 200, body = IntegrationList), (status = 404)),
-)]
-async fn integrations(this: ThisNode, Query(query): Query<IntegrationsQuery>) -> Reply<IntegrationList> {
+pub(crate) async fn integrations(
+    this: ThisNode,
+    Query(query): Query<IntegrationsQuery>,
+) -> Reply<IntegrationList> {
     let operator = this.operator()?;
     let all = stream_status(&operator).await;
     let names = MemberNames::of(&operator);
@@ -48,37 +35,19 @@ async fn integrations(this: ThisNode, Query(query): Query<IntegrationsQuery>) ->
     }
 }
 
-/// Stops the delivery of an integration, which goes on collecting messages. A bridge disconnects.
-#[utoipa::path(
-    post, path = "/api/v1/integrations/pause",
-    request_body = OneIntegration,
-    responses((status = 204, description = "Paused, also across restarts."), (status = 404)),
-)]
-async fn pause_integration(this: ThisNode, Json(request): Json<OneIntegration>) -> Done {
+pub(crate) async fn pause_integration(this: ThisNode, Json(request): Json<OneIntegration>) -> Done {
     set_paused(&this, &request.name, true).await?;
     info!(target: "audit", event = "integration paused", name = ?request.name);
     Ok(NoContent)
 }
 
-/// Continues the delivery of a paused integration.
-#[utoipa::path(
-    post, path = "/api/v1/integrations/resume",
-    request_body = OneIntegration,
-    responses((status = 204, description = "Resumed."), (status = 404)),
-)]
-async fn resume_integration(this: ThisNode, Json(request): Json<OneIntegration>) -> Done {
+pub(crate) async fn resume_integration(this: ThisNode, Json(request): Json<OneIntegration>) -> Done {
     set_paused(&this, &request.name, false).await?;
     info!(target: "audit", event = "integration resumed", name = ?request.name);
     Ok(NoContent)
 }
 
-/// Makes a dead letter of the message that an integration repeats, and returns that message.
-#[utoipa::path(
-    post, path = "/api/v1/integrations/skip",
-    request_body = SkipRequest,
-    responses((status = 200, body = RetriedMessage), (status = 404), (status = 409)),
-)]
-async fn skip_message(this: ThisNode, Json(request): Json<SkipRequest>) -> Reply<RetriedMessage> {
+pub(crate) async fn skip_message(this: ThisNode, Json(request): Json<SkipRequest>) -> Reply<RetriedMessage> {
     let operator = this.ready()?;
     let name = stream_name(&request.name);
     let status = status_of(&operator, &name).await?;
@@ -108,15 +77,7 @@ async fn skip_message(this: ThisNode, Json(request): Json<SkipRequest>) -> Reply
     Ok(Json(retried_view(message)))
 }
 
-/// Sends one message straight to the target, with this node's configuration.
-///
-/// The message really arrives there. It is not published, and passes neither filters nor backlog.
-#[utoipa::path(
-    post, path = "/api/v1/integrations/try",
-    request_body = TrialMessage,
-    responses((status = 200, body = TrialResult), (status = 404)),
-)]
-async fn try_integration(this: ThisNode, Json(request): Json<TrialMessage>) -> Reply<TrialResult> {
+pub(crate) async fn try_integration(this: ThisNode, Json(request): Json<TrialMessage>) -> Reply<TrialResult> {
     let payload = decode(&request.payload, request.encoding);
     let payload = payload.ok_or_else(|| AdminError::invalid("`payload` is not base64"))?;
     let message = this.operator()?.checked_message(Publication {

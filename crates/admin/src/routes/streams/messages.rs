@@ -10,10 +10,9 @@ use cluster::Date;
 use cluster::proto::{OffsetRecord, Publication, ReadRecords, Records, Stream};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
-use utoipa_axum::routes;
 
 use super::search::{PAGE_DURATION, Search, is_lost};
-use super::{Routes, failure, find, message_of};
+use super::{failure, find, message_of};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::ThisNode;
@@ -30,19 +29,7 @@ const FIRST_STEP_BYTES: u64 = 256 << 10;
 /// newer.
 const DISORDER_MS: u64 = 30_000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(stored_messages))
-}
-
-/// The messages that a stream or group stores, newest first. Reading them changes nothing.
-///
-/// A page of a search may be short or empty although more follow: continue until `next` is null.
-#[utoipa::path(
-    get, path = "/api/v1/streams/messages",
-    params(StoredMessagesQuery),
-    responses((status = 200, body = Page<StoredMessage>), (status = 404)),
-)]
-async fn stored_messages(
+pub(crate) async fn stored_messages(
     scope: Scope,
     this: ThisNode,
     Query(query): Query<StoredMessagesQuery>,

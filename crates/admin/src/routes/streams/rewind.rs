@@ -4,10 +4,9 @@ use api::{Rewind, Rewound};
 use broker::operator::Operator;
 use cluster::Date;
 use tracing::info;
-use utoipa_axum::routes;
 
 use super::search::parse_time;
-use super::{Routes, failure, find_group};
+use super::{failure, find_group};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
@@ -16,20 +15,11 @@ use crate::scope::Scope;
 /// A time up to this far ahead counts as now, since the caller's clock may differ from the node's.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(rewind_group))
-}
-
-/// Moves a group's position to a time.
-///
-/// The group gets all stored messages from that time on again, and skips all earlier ones, also
-/// unfinished ones. Going back needs `keep_for_seconds`. `now` skips the backlog of any group.
-#[utoipa::path(
-    post, path = "/api/v1/streams/rewind",
-    request_body = Rewind,
-    responses((status = 200, body = Rewound), (status = 404), (status = 409)),
-)]
-async fn rewind_group(scope: Scope, this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewound> {
+pub(crate) async fn rewind_group(
+    scope: Scope,
+    this: ThisNode,
+    Json(request): Json<Rewind>,
+) -> Reply<Rewound> {
     let operator = this.ready()?;
     let wall_ms = operator.date().unix_ms();
     let ago_ms = millis_ago(&request.to, wall_ms).map_err(AdminError::Invalid)?;
