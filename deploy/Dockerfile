@@ -17,6 +17,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
         --locked --bin flotilla --features flotilla/kafka-static --target "$target" \
     && mkdir -p /image/usr/bin /image/var/lib/flotilla \
     && cp --parents /etc/ssl/certs/ca-certificates.crt /usr/share/doc/ca-certificates/copyright /image \
+    && cp --parents /usr/share/doc/libc6/copyright /usr/share/common-licenses/LGPL-2.1 /image \
     && cp "target/$target/release/flotilla" /image/usr/bin/
 
 FROM scratch

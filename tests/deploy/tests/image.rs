@@ -128,6 +128,13 @@ fn check_oci_layout(release: &Release) -> Result<()> {
         authorities.contains("BEGIN CERTIFICATE"),
         "the image trusts no authority"
     );
+    let notices =
+        "./usr/share/doc/libc6/ORIGIN ./usr/share/doc/libc6/copyright ./usr/share/common-licenses/LGPL-2.1";
+    let notices = release.shell(&format!("tar -xzOf {layer} {notices}"))?;
+    ensure!(
+        notices.contains("source package glibc") && notices.contains("GNU LESSER GENERAL PUBLIC LICENSE"),
+        "the image lacks the notices of glibc"
+    );
     Ok(())
 }
 

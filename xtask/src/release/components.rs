@@ -13,8 +13,9 @@ use crate::step::{self, cargo};
 const LICENSE_FILES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
 
 const NOTICES_HEADER: &str = "\
-Flotilla is built from the Rust standard library (MIT OR Apache-2.0) and the crates below. Static
-binaries also contain the GNU C Library (LGPL-2.1-or-later) of the system that built them.
+Flotilla is built from the Rust standard library (MIT OR Apache-2.0) and the crates below. The
+image also contains the GNU C Library (LGPL-2.1-or-later) as separate files. Its notices and the
+version of its Debian package are in /usr/share/doc/libc6 there.
 ";
 
 /// Direct dependencies of each crate. Crates are named `NAME@VERSION`.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::binary::Binary;
 use super::contents::Contents;
 use super::files::{self, Packer};
+use crate::step;
 
 /// User and group of the process.
 const USER: u32 = 65532;
@@ -16,6 +17,11 @@ const MEDIA_TYPE: &str = "application/vnd.oci.image";
 /// Debian's public certificate authorities. The machine's own bundle may also have private ones.
 const AUTHORITIES: &str = "/usr/share/ca-certificates/mozilla";
 const AUTHORITIES_LICENSE: &str = "usr/share/doc/ca-certificates/copyright";
+/// The notices of glibc, and the text of the licence that they refer to.
+const GLIBC_NOTICES: [&str; 2] = [
+    "usr/share/doc/libc6/copyright",
+    "usr/share/common-licenses/LGPL-2.1",
+];
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Writes the image. Returns its path.
@@ -71,8 +77,25 @@ pub(super) fn write_root(binary: &Binary, root: &Path) -> Result<()> {
     for (library, path) in &binary.libraries {
         files::copy_program(library, &root.join(path))?;
     }
+    write_glibc_notices(binary, root).context("the image needs the notices of Debian's glibc")?;
     write_authorities(root).context("the image needs certificate authorities: install ca-certificates")?;
     Ok(std::fs::create_dir_all(root.join("var/lib/flotilla"))?)
+}
+
+/// Writes the licence of the libraries in the image, and names their source package.
+fn write_glibc_notices(binary: &Binary, root: &Path) -> Result<()> {
+    for path in GLIBC_NOTICES {
+        files::copy(&Path::new("/").join(path), &root.join(path))?;
+    }
+    let package = if binary.emulator().is_empty() {
+        format!("libc6:{}", binary.architecture)
+    } else {
+        format!("libc6-{}-cross", binary.architecture)
+    };
+    let format =
+        "--showformat=${Package} ${Version}, from the source package ${source:Package} ${source:Version}";
+    let origin = step::output("dpkg-query", &["--show", format, &package])?;
+    files::write(&root.join("usr/share/doc/libc6/ORIGIN"), origin + "\n")
 }
 
 /// Writes the bundle with which a node verifies the targets of integrations.
