@@ -146,13 +146,15 @@ impl Build<'_> {
             "releases are built on Linux with glibc, not on {host}"
         );
         let merge_tool = profile::merge_tool()?;
-        // Zig cannot link the profiler. Symbols, and so the profile, do not depend on the linker.
-        let mut plain = cargo();
-        plain.args(["build", "--package", "flotilla", "--target", &host]);
-        let instrumented = self.compile(plain, &host, "instrumented", &["-Cprofile-generate"])?;
+        // The names of symbols depend on the settings that cargo-zigbuild gives Cargo, so both
+        // builds use it. Zig cannot link the profiler, so the first one has the system's linker.
+        let flags = ["-Cprofile-generate", "-Clinker=cc"];
+        let instrumented = self.compile(zigbuild(&host)?, &host, "instrumented", &flags)?;
         let profile = profile::record(&instrumented, &merge_tool)?;
         let flag = format!("-Cprofile-use={}", profile.display());
-        self.for_publication(&host, &[&flag])
+        let built = self.for_publication(&host, &[&flag])?;
+        profile::check_match(&profile, &built, &merge_tool)?;
+        Ok(built)
     }
 
     /// Builds without a profile: the binary cannot run here, and the host's symbols differ.
