@@ -47,8 +47,8 @@ use crate::error::refusal;
 use crate::http::{Json, Query};
 use crate::node::NodeCell;
 
-/// Connects each row of `api::routes` to its handler. It does not compile if the handler is missing,
-/// or has other types than the row.
+/// Connects each row of `api::routes` to its handler. It does not compile if the handler is
+/// missing, or has other types than the row.
 macro_rules! router {
     ($($route:ident: $method:ident $path:tt, [$($name:ty)?], [$($query:ty)?],
         [$($body:ty $(, $bytes_max:ident)?)?] => [$($response:ty)?];)+) => {{
@@ -56,7 +56,8 @@ macro_rules! router {
         $(
             let _: Signature<list!($(Path<$name>,)? $(Query<$query>,)? $(Json<$body>,)?), $($response)?> =
                 signature::of(&self::$route);
-            // `access::guard` runs first, so a large body is read only from a caller with write access.
+            // `access::guard` runs first, so a large body is read only from a caller with write
+            // access.
             let handler = routing::$method(self::$route)$($(.layer(DefaultBodyLimit::max($bytes_max)))?)?;
             router = router.route($path, handler);
         )+

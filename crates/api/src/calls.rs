@@ -68,8 +68,8 @@ macro_rules! routes {
         const AUDIENCES: &[(&str, &str, Audience)] =
             &[$((stringify!($method), $path, Audience::$audience)),+];
 
-        /// Calls a macro with `route: method path, name, query, body and its limit => response;` for
-        /// each route. Each part after the path is in brackets, which may be empty.
+        /// Calls a macro with `route: method path, name, query, body and its limit => response;`
+        /// for each route. Each part after the path is in brackets, which may be empty.
         #[macro_export]
         macro_rules! with_routes {
             ($then:ident) => {

@@ -1,8 +1,8 @@
 //! The routes of the API. The node's router, the access of tenants, the requests of `flotilla ctl`
 //! and the OpenAPI document all follow from this table.
 //!
-//! A row begins with the name of the handler, the method, the path, and the callers that may use the
-//! route. Its comment is the summary in the document. These parts follow, in this order:
+//! A row begins with the name of the handler, the method, the path, and the callers that may use
+//! the route. Its comment is the summary in the document. These parts follow, in this order:
 //!
 //! | part | meaning |
 //! |---|---|
@@ -76,7 +76,8 @@ calls::routes! {
     config: get "/api/v1/config", Operators => 200 Items<Setting>;
 
     /// Reloads users, keys, access rules, tokens and certificates, and the reloadable configuration
-    /// keys: most of `limits` and `queues`, `overload`, tokens, the rate of a drain, and `log.level`.
+    /// keys: most of `limits` and `queues`, `overload`, tokens, the rate of a drain, and
+    /// `log.level`.
     ///
     /// If anything is invalid, nothing changes.
     reload: post "/api/v1/config/reload", Operators => 200 ReloadView, 409;
@@ -169,8 +170,8 @@ calls::routes! {
     retire: post "/api/v1/clients/{client}/retire", Tenants, name("client": String, "Client id."),
         body(Retire) => 200 Retired, 404, 409;
 
-    /// Recent refusals of all nodes: refused connections and packets, connections that a node closed,
-    /// and dropped messages.
+    /// Recent refusals of all nodes: refused connections and packets, connections that a node
+    /// closed, and dropped messages.
     refusals: get "/api/v1/refusals", Tenants, query(RefusalQuery) => 200 Refusals;
 
     /// The publishers, topics and receivers with the most traffic in the last minutes.
@@ -183,13 +184,14 @@ calls::routes! {
     trace: get "/api/v1/trace", Operators, query(TraceQuery)
         => 200 [content((String = "text/event-stream"))]: "Server-sent events.";
 
-    /// One part of a backup of all persistent sessions, with their subscriptions and queued messages.
+    /// One part of a backup of all persistent sessions, with their subscriptions and queued
+    /// messages.
     save_sessions: get "/api/v1/sessions", Operators, query(SessionsQuery) => 200 SessionLines;
 
     /// Restores one part of a backup.
     ///
-    /// Responds when it is committed and all nodes route by its subscriptions. Existing sessions are
-    /// left unchanged.
+    /// Responds when it is committed and all nodes route by its subscriptions. Existing sessions
+    /// are left unchanged.
     restore_sessions: post "/api/v1/sessions", Operators, body(Restore, BACKUP_PART_BYTES_MAX)
         => 200 Items<RestoreOutcome>: "The result of every line is `restored`, `known`, `full` or `newer`.",
         422 Items<RestoreOutcome>: "At least one line is invalid.",
@@ -211,9 +213,9 @@ calls::routes! {
 
     /// Publishes one or more messages.
     ///
-    /// Responds when every destination has them: committed by a majority for persistent sessions, and
-    /// received by each node with other matching connections. For QoS 0, delivery is not guaranteed.
-    /// With `wait_ms`, it also waits for receipts, which do not change the status.
+    /// Responds when every destination has them: committed by a majority for persistent sessions,
+    /// and received by each node with other matching connections. For QoS 0, delivery is not
+    /// guaranteed. With `wait_ms`, it also waits for receipts, which do not change the status.
     publish: post "/api/v1/publish", Tenants, body(Messages) => 200 Outcomes: "All messages are published.",
         422 Outcomes: "At least one message is invalid. The others were accepted.",
         429: "The token's tenant has used up its publish rate: see `Retry-After`.";
@@ -226,8 +228,8 @@ calls::routes! {
         => 200 Outcomes: "All messages are committed.",
         422 Outcomes: "At least one message is invalid. The others were accepted.";
 
-    /// Streams messages as they are published: server-sent events, each with a `Watched` in JSON. If
-    /// the reader is too slow, messages are dropped and counted.
+    /// Streams messages as they are published: server-sent events, each with a `Watched` in JSON.
+    /// If the reader is too slow, messages are dropped and counted.
     watch: get "/api/v1/watch", Tenants, query(WatchQuery)
         => 200 [content((String = "text/event-stream"))]: "Server-sent events.";
 
@@ -252,8 +254,8 @@ calls::routes! {
 
     /// Pending timers, the earliest first.
     ///
-    /// A page may be short or empty although more follow: continue until `next` is null. Shards without
-    /// a majority are left out, as `covers` says.
+    /// A page may be short or empty although more follow: continue until `next` is null. Shards
+    /// without a majority are left out, as `covers` says.
     timers: get "/api/v1/timers", Tenants, query(TimersQuery) => 200 Page<TimerView>;
 
     /// Cancels timers. Ids without a pending timer are ignored.
@@ -277,8 +279,8 @@ calls::routes! {
 
     /// Creates a stream or group, or changes its settings.
     ///
-    /// It collects messages without any client, and stays until it is deleted. A group that its members
-    /// have created keeps its backlog.
+    /// It collects messages without any client, and stays until it is deleted. A group that its
+    /// members have created keeps its backlog.
     declare_stream: post "/api/v1/streams", Tenants, body(StreamDeclaration)
         => 204: "All nodes store its messages.", 409;
 
@@ -290,7 +292,8 @@ calls::routes! {
 
     /// The messages that a stream or group stores, newest first. Reading them changes nothing.
     ///
-    /// A page of a search may be short or empty although more follow: continue until `next` is null.
+    /// A page of a search may be short or empty although more follow: continue until `next` is
+    /// null.
     stored_messages: get "/api/v1/streams/messages", Tenants, query(StoredMessagesQuery)
         => 200 Page<StoredMessage>, 404;
 
@@ -302,7 +305,8 @@ calls::routes! {
 
     /// The dead letters of a group, sorted by the two numbers of their ids.
     ///
-    /// A page of a search may be short or empty although more follow: continue until `next` is null.
+    /// A page of a search may be short or empty although more follow: continue until `next` is
+    /// null.
     dead_letters: get "/api/v1/streams/dead-letters", Tenants, query(DeadLettersQuery)
         => 200 Page<DeadLetterView>, 404;
 
@@ -323,22 +327,24 @@ calls::routes! {
 
     /// One part of the messages and dead letters of a stream or group, for a backup.
     ///
-    /// Together, the parts contain every message that was stored before the first request and is still
-    /// kept.
+    /// Together, the parts contain every message that was stored before the first request and is
+    /// still kept.
     save_stream_messages: get "/api/v1/streams/backup/messages", Operators, query(StreamMessagesQuery)
         => 200 StreamMessages, 404;
 
     /// Restores a stream or group, and appends a part of its messages.
     ///
-    /// Restore the sessions first: an undeclared group needs its members. After an error, repeat the
-    /// request before any later part, since earlier messages count as restored once a later one is.
+    /// Restore the sessions first: an undeclared group needs its members. After an error, repeat
+    /// the request before any later part, since earlier messages count as restored once a later one
+    /// is.
     restore_stream: post "/api/v1/streams/backup", Operators, body(RestoreStream, BACKUP_PART_BYTES_MAX)
         => 200 StreamRestored, 404, 409;
 
     /// Integrations with their states, backlogs, rates and last errors.
     integrations: get "/api/v1/integrations", Operators, query(IntegrationsQuery) => 200 IntegrationList, 404;
 
-    /// Stops the delivery of an integration, which goes on collecting messages. A bridge disconnects.
+    /// Stops the delivery of an integration, which goes on collecting messages. A bridge
+    /// disconnects.
     pause_integration: post "/api/v1/integrations/pause", Operators, body(OneIntegration)
         => 204: "Paused, also across restarts.", 404;
 
@@ -352,7 +358,8 @@ calls::routes! {
 
     /// Sends one message straight to the target, with this node's configuration.
     ///
-    /// The message really arrives there. It is not published, and passes neither filters nor backlog.
+    /// The message really arrives there. It is not published, and passes neither filters nor
+    /// backlog.
     try_integration: post "/api/v1/integrations/try", Operators, body(TrialMessage) => 200 TrialResult, 404;
 
     // Users, rules and bans
@@ -374,8 +381,8 @@ calls::routes! {
 
     /// Removes a user, and disconnects the clients that used its password.
     ///
-    /// The user's timers stay, with a warning, unless `cancel_timers` is set. 409: the user could do
-    /// more afterwards, for example with its password in a file.
+    /// The user's timers stay, with a warning, unless `cancel_timers` is set. 409: the user could
+    /// do more afterwards, for example with its password in a file.
     remove_user: delete "/api/v1/users/{name}", Tenants, name("name": String, "User name."),
         query(RemovalQuery) => 204: "In force on all nodes.", 404, 409;
 
@@ -412,8 +419,8 @@ calls::routes! {
 
     /// Adds a ban.
     ///
-    /// It replaces the ban of the same target, unless that ends later. A warning says if it matches no
-    /// client or user.
+    /// It replaces the ban of the same target, unless that ends later. A warning says if it matches
+    /// no client or user.
     ban: post "/api/v1/bans", Operators, query(BanQuery), body(BanRequest) => 204: "In force on all nodes.",
         409;
 
@@ -460,8 +467,8 @@ calls::routes! {
     preview_tenant_deletion: get "/api/v1/tenants/{tenant}/deletion", Operators,
         name("tenant": String, "Name of the tenant.") => 200 DeletionPreview, 409;
 
-    /// Suspends a tenant, and removes a part of what it owns. Repeat it until `is_done`, also after a
-    /// failure.
+    /// Suspends a tenant, and removes a part of what it owns. Repeat it until `is_done`, also after
+    /// a failure.
     ///
     /// No will is published. The tenant stays suspended.
     delete_tenant: post "/api/v1/tenants/{tenant}/deletion", Operators,

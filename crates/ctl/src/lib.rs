@@ -305,7 +305,8 @@ impl<'a> Ctl<'a> {
     }
 }
 
-/// A response of the type `R`. Its JSON is passed on unchanged, since a newer node may send more keys.
+/// A response of the type `R`. Its JSON is passed on unchanged, since a newer node may send more
+/// keys.
 struct Reply<R> {
     json: Value,
     response: PhantomData<R>,

@@ -58,8 +58,8 @@ pub(crate) struct Launcher {
 }
 
 impl Launcher {
-    /// Must be called on the thread of the test. In the child of this launcher, it runs the seed and
-    /// exits. In the child of a later one, it returns `None`.
+    /// Must be called on the thread of the test. In the child of this launcher, it runs the seed
+    /// and exits. In the child of a later one, it returns `None`.
     pub(crate) fn new(run: &(dyn Fn(u64) -> Result<()> + Sync)) -> Option<Self> {
         let own_number = LAUNCHERS.replace(LAUNCHERS.get() + 1);
         if let Some(seed) = number(CHILD_SEED) {
@@ -154,7 +154,8 @@ fn run_as_child(seed: u64, run: &(dyn Fn(u64) -> Result<()> + Sync)) -> ! {
         let outcome = serde_json::json!([causes, SIMULATED_MS.get(), digest::value()]);
         println!("\n{OUTCOME}{outcome}");
     };
-    // A new thread has drawn no random numbers yet. How many this one has drawn depends on RUST_LOG.
+    // A new thread has drawn no random numbers yet. How many this one has drawn depends on
+    // RUST_LOG.
     let joined = thread::scope(|scope| scope.spawn(report).join());
     exit(i32::from(joined.is_err()))
 }

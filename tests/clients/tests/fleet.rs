@@ -203,7 +203,8 @@ mod libraries {
             ],
         )?;
         fleet.reconfigure("'allow'", "'refuse'")?;
-        // The reading thread of Paho for Java has died. Only its keep alive notices that, within minutes.
+        // The reading thread of Paho for Java has died. Only its keep alive notices that, within
+        // minutes.
         fleet
             .expect_all_messages_within("the reload", Duration::from_secs(300))
             .await

@@ -1,4 +1,5 @@
-//! A cluster with data of a version before 0.6.0 serves once all its members have run a later version.
+//! A cluster with data of a version before 0.6.0 serves once all its members have run a later
+//! version.
 
 use std::path::Path;
 use std::time::Duration;

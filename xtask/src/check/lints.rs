@@ -1,4 +1,5 @@
-//! The checks of the source code: format, dependencies, clippy, documentation and the dashboard's scripts.
+//! The checks of the source code: format, dependencies, clippy, documentation and the dashboard's
+//! scripts.
 
 use std::time::Duration;
 

@@ -55,7 +55,8 @@ pub(super) fn record(instrumented: &Path, merge_tool: &Path) -> Result<PathBuf> 
     Ok(profile)
 }
 
-/// Fails unless the profile knows the program's functions. The compiler silently ignores the others.
+/// Fails unless the profile knows the program's functions. The compiler silently ignores the
+/// others.
 pub(super) fn check_match(profile: &Path, program: &Path, merge_tool: &Path) -> Result<()> {
     let mut show = Command::new(merge_tool);
     let listed = step::output_of(show.args(["show", "--all-functions"]).arg(profile))?;

@@ -1,4 +1,5 @@
-//! The two ways in which a client's request can end: with a decision, or with a fault that will pass.
+//! The two ways in which a client's request can end: with a decision, or with a fault that will
+//! pass.
 //!
 //! Most libraries forget a request at any answer, even at an error code. So only a [`Decision`] is
 //! sent. A [`Fault`] ends the connection, and the client repeats its request on the next one.

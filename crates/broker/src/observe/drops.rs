@@ -33,8 +33,8 @@ words! {
         TooLarge = "too_large",
         RateLimited = "rate_limited",
         Congested = "qos0_congested",
-        /// The publisher of a delayed message was banned, or the tenant of a will suspended. This loss
-        /// is recorded for the publisher.
+        /// The publisher of a delayed message was banned, or the tenant of a will suspended. This
+        /// loss is recorded for the publisher.
         Banned = "banned",
         /// Room was tight, and the absent receiver held more than its fair share.
         NoRoom = "no_room",

@@ -189,8 +189,8 @@ impl Queue {
     ///
     /// The ends of connections are proposed again in the new series, and so are the cursors of
     /// retained messages that they leave. No client repeats them. Without them, wills are not
-    /// published, sessions do not expire, and a subscription misses its retained messages. The shard
-    /// ignores an end that it has applied. Returns the callbacks, in order.
+    /// published, sessions do not expire, and a subscription misses its retained messages. The
+    /// shard ignores an end that it has applied. Returns the callbacks, in order.
     fn begin_next_series(&mut self, faults: FaultInjection) -> Vec<BatchDone> {
         let mut commands = Vec::new();
         let mut callbacks = Vec::new();

@@ -6,7 +6,8 @@
 //! refuses, the claim is released at all of them. `topic_turns` is the leader's side.
 //!
 //! Without a claim, messages with several leaders stay in order only by going to one leader after
-//! the other, with a commit each. So a refused claim is tried again for about as long as that takes.
+//! the other, with a commit each. So a refused claim is tried again for about as long as that
+//! takes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

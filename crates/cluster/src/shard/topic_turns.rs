@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - All claims on a topic have the same owner.
-//! - A claim never waits here. It is refused if another owner has claimed one of its topics, or if a
-//!   turn exists for one. So claims can neither block each other nor starve the leader.
+//! - A claim never waits here. It is refused if another owner has claimed one of its topics, or if
+//!   a turn exists for one. So claims can neither block each other nor starve the leader.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;

@@ -83,7 +83,8 @@ impl Fleet {
         self.expect_all_messages("the kill").await
     }
 
-    /// Stalls the disks of all nodes. Afterwards all devices must be back with every accepted message.
+    /// Stalls the disks of all nodes. Afterwards all devices must be back with every accepted
+    /// message.
     pub(crate) async fn stall_disks(&mut self) -> Result<()> {
         self.disks.stall(FAULT_LENGTH).await?;
         self.expect_all_messages("the stall").await
@@ -134,7 +135,8 @@ impl Fleet {
         self.expect_all_messages_within(step, STEP_LIMIT).await
     }
 
-    /// Waits until each device has a new message from each of its group, and all accepted ones before.
+    /// Waits until each device has a new message from each of its group, and all accepted ones
+    /// before.
     pub(crate) async fn expect_all_messages_within(&mut self, step: &str, limit: Duration) -> Result<()> {
         self.mark();
         let offers_aliases = self.offers_aliases;

@@ -87,7 +87,8 @@ pub(super) struct RouteLookup {
 }
 
 impl HeldPublish {
-    /// The node that stores and routes this retained message without a claim, unless it is this one.
+    /// The node that stores and routes this retained message without a claim, unless it is this
+    /// one.
     pub(super) fn leader(&self, shards: &Shards) -> Option<NodeId> {
         shards.leader_elsewhere(self.message.publication.topic().as_str())
     }

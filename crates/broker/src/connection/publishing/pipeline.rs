@@ -104,7 +104,8 @@ impl Publishing {
     }
 
     /// Begins to claim the topics of the first held messages. Returns false if one leader can take
-    /// the retained ones at once, if the last claim was refused, or if QoS 2 messages are under way.
+    /// the retained ones at once, if the last claim was refused, or if QoS 2 messages are under
+    /// way.
     pub(super) fn begin_claim(&mut self, client: &Client) -> bool {
         if self.work.is_contested || self.has_released() || self.order.has_unreleased() {
             return false;

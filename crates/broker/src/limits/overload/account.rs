@@ -20,8 +20,8 @@ words! {
     pub(crate) enum MemoryKind {
         /// Resident memory of this process.
         Resident = "resident",
-        /// All memory that a control group is charged for: resident memory, socket buffers and other
-        /// kernel memory.
+        /// All memory that a control group is charged for: resident memory, socket buffers and
+        /// other kernel memory.
         ControlGroup = "control_group",
     }
 }

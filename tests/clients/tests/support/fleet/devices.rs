@@ -1,9 +1,10 @@
 //! Runs the programs in the folder `devices`, and checks what they have published and received.
 //!
-//! A program takes the arguments `PORT VERSION INTERVAL_MS GROUP CLIENT_ID...`, where the version is
-//! `3.1.1` or `5`. Each client has a persistent session and automatic reconnection, and otherwise its
-//! library's defaults or the manual's remedy. It subscribes to `GROUP/+` after each CONNACK. At each
-//! interval it publishes `CLIENT_ID NUMBER` to `GROUP/CLIENT_ID`. All of this has QoS 1. It prints:
+//! A program takes the arguments `PORT VERSION INTERVAL_MS GROUP CLIENT_ID...`, where the version
+//! is `3.1.1` or `5`. Each client has a persistent session and automatic reconnection, and
+//! otherwise its library's defaults or the manual's remedy. It subscribes to `GROUP/+` after each
+//! CONNACK. At each interval it publishes `CLIENT_ID NUMBER` to `GROUP/CLIENT_ID`. All of this has
+//! QoS 1. It prints:
 //!
 //! - `CLIENT_ID accepted NUMBER` if the library's `publish()` has returned without an error;
 //! - `CLIENT_ID rejected NUMBER REASON` if that call has failed;
@@ -35,7 +36,8 @@ pub(super) struct Devices {
 }
 
 impl Devices {
-    /// Starts a group of `count` devices. `batch` tells groups of the same library and version apart.
+    /// Starts a group of `count` devices. `batch` tells groups of the same library and version
+    /// apart.
     pub(super) fn start(
         library: Library,
         version: Version,

@@ -82,7 +82,8 @@ impl Library {
         let mut command = match self {
             Self::Mosquitto => {
                 let mut program = Command::new(directory.join("mosquitto-device"));
-                // Debian 12 has libmosquitto 2.0.11, which never reconnects after a server's DISCONNECT.
+                // Debian 12 has libmosquitto 2.0.11, which never reconnects after a server's
+                // DISCONNECT.
                 if version == Version::Mqtt5 {
                     program.env("LD_LIBRARY_PATH", recent_mosquitto("lib"));
                 }
@@ -111,7 +112,8 @@ impl Library {
     }
 }
 
-/// Checks the programs in Go, Python and JavaScript. The lints of C and Java are part of their builds.
+/// Checks the programs in Go, Python and JavaScript. The lints of C and Java are part of their
+/// builds.
 pub(crate) fn lint_device_programs() -> Result<()> {
     run(go("vet").arg(source("device.go")))?;
     let gofmt = tool("go").canonicalize()?.with_file_name("gofmt");

@@ -74,7 +74,8 @@ impl Tally {
         }
     }
 
-    /// Makes all messages from now on due, unless they already are. All devices must have subscribed.
+    /// Makes all messages from now on due, unless they already are. All devices must have
+    /// subscribed.
     pub(super) fn start_counting(&mut self) {
         for sender in self.senders.values_mut() {
             // One call may have begun earlier, and not have returned yet.
@@ -109,7 +110,8 @@ impl Tally {
         lines
     }
 
-    /// A line for each device with messages before the mark that were accepted, but did not reach all.
+    /// A line for each device with messages before the mark that were accepted, but did not reach
+    /// all.
     pub(super) fn losses(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (client_id, sender) in &self.senders {
