@@ -350,12 +350,12 @@ mod tests {
             Ok(PublishStatus::Fresh),
             "one message always has room"
         );
+        inbound.complete(id(1), ReasonCode::Success, |_, _, _| {});
         assert_eq!(
             inbound.publish(id(2), QoS::ExactlyOnce, 1),
             Ok(PublishStatus::Full)
         );
         assert!(!inbound.is_unreleased(id(2)));
-        inbound.complete(id(1), ReasonCode::Success, |_, _, _| {});
         inbound.release(id(1));
         assert_eq!(
             inbound.publish(id(2), QoS::ExactlyOnce, 1),
