@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [long, variants, seeds, five-nodes, upgrade, kubernetes, kafka, libraries, packages, browser, hostile, year, field, fleet, fuzz]
+        part: [long, variants, seeds, five-nodes, upgrade, kubernetes, kafka, servers, libraries, packages, browser, hostile, year, field, fleet, fuzz]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:

@@ -76,9 +76,8 @@ static TEST: Part = Part {
 pub(crate) static CI: Part = Part {
     name: "ci",
     tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream stunnel \
-            mosquitto mosquitto_pub mosquitto-recent paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
-            helm kubernetes-validate readme-generator prometheus promtool actionlint eslint tsc \
-            kubernetes containerd cni-plugins iptables curl clickhouse-server influxd victoria-metrics",
+            mosquitto mosquitto_pub mosquitto-recent paho paho-1.6 node mqttjs postgresql pgbouncer \
+            helm kubernetes-validate readme-generator prometheus promtool actionlint eslint tsc iptables curl",
     tests: &[""],
     repeats: &[Repeat {
         title: "on five nodes",
@@ -92,7 +91,7 @@ pub(crate) static CI: Part = Part {
 };
 
 /// The parts of `cargo xtask full`.
-pub(crate) static FULL: [Part; 15] = [
+pub(crate) static FULL: [Part; 16] = [
     Part {
         name: "long",
         tests: &[
@@ -161,7 +160,10 @@ pub(crate) static FULL: [Part; 15] = [
     Part {
         name: "kubernetes",
         tools: "helm kubernetes containerd cni-plugins iptables ip openssl",
-        tests: &["tests/deploy::kubernetes::*::"],
+        tests: &[
+            "tests/deploy::kubernetes::*::",
+            "tests/deploy::kubernetes::the_chart_",
+        ],
         kind: PartKind::Upgrade,
         ..EMPTY
     },
@@ -174,6 +176,12 @@ pub(crate) static FULL: [Part; 15] = [
             "tests/clients::manual::kafka_",
             "crates/integrations::kafka::",
         ],
+        ..EMPTY
+    },
+    Part {
+        name: "servers",
+        tools: "mosquitto_pub node node-red curl clickhouse-server influxd victoria-metrics",
+        tests: &["tests/clients::node_red::", "tests/clients::manual::time_series_"],
         ..EMPTY
     },
     Part {
@@ -244,10 +252,10 @@ pub(crate) static FULL: [Part; 15] = [
 /// The features that give the broker and its tests the target `kafka`.
 pub(crate) const KAFKA: &[&str] = &["integration-tests/kafka", "clients/kafka"];
 
-/// How a test uses the machine. There are two slots for each core.
+/// How a test uses the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Load {
-    /// All tests of the executable share a process and its broker. It takes all slots.
+    /// All tests of the executable share a process and its broker. No cluster runs beside it.
     SharedBroker,
     /// It runs several nodes. If too many run at once, they declare each other down.
     Cluster,
@@ -257,8 +265,8 @@ pub(crate) enum Load {
     Background,
 }
 
-/// The load of all tests that are not light. The first pattern counts.
-const LOADS: [(&str, Load); 14] = [
+/// The load of tests. The first pattern counts, and all other tests are light.
+const LOADS: &[(&str, Load)] = &[
     ("tests/simulation::", Load::Background),
     ("tests/conformance::", Load::SharedBroker),
     ("tests/clients::fleet::", Load::Cluster),
@@ -268,7 +276,12 @@ const LOADS: [(&str, Load); 14] = [
     ("tests/deploy::machines::", Load::Cluster),
     ("tests/deploy::power_cuts::", Load::Cluster),
     ("tests/hostile::", Load::Cluster),
-    ("tests/integrations::", Load::Cluster),
+    ("tests/integrations::*_the_story", Load::Cluster),
+    ("tests/integrations::kafka::", Load::Cluster),
+    ("tests/integrations::operations::", Load::Cluster),
+    ("tests/integrations::years::", Load::Cluster),
+    // These wait for wills and timers most of the time.
+    ("tests/upgrade::data::", Load::Light),
     ("tests/upgrade::", Load::Cluster),
     ("tests/operator::dashboard::", Load::Cluster),
     ("tests/operator::*_nodes::", Load::Cluster),
@@ -282,13 +295,9 @@ impl Load {
         found.map_or(Self::Light, |(_, load)| *load)
     }
 
-    /// The number of slots that it takes.
+    /// The number of slots that it takes in its pool.
     pub(crate) fn slots(self, all: usize) -> usize {
-        match self {
-            Self::SharedBroker => all,
-            Self::Cluster | Self::Background => 2,
-            Self::Light => 1,
-        }
+        if self == Self::SharedBroker { all } else { 1 }
     }
 
     /// The command that runs a program with the priority of this load.

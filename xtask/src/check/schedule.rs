@@ -16,20 +16,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 struct Pool {
     waiting: VecDeque<Job>,
     running: Vec<RunningJob>,
+    slots: usize,
 }
 
-/// Runs all jobs, whether or not some fail. Jobs in the background have slots of their own.
+/// Runs all jobs, whether or not some fail. Clusters, light tests and jobs in the background have
+/// slots of their own.
 pub(crate) fn run(jobs: Vec<Job>, report: &mut Report) -> Result<()> {
-    let (background, foreground) = jobs.into_iter().partition(|job| job.load == Load::Background);
-    let mut pools = [foreground, background].map(|waiting| Pool {
-        waiting,
+    let (background, foreground): (Vec<_>, Vec<_>) =
+        jobs.into_iter().partition(|job| job.load == Load::Background);
+    let (light, clusters) = foreground.into_iter().partition(|job| job.load == Load::Light);
+    let cores = step::cores();
+    let pools = [(clusters, cores), (light, 2 * cores), (background, cores)];
+    let mut pools = pools.map(|(jobs, slots)| Pool {
+        waiting: jobs.into(),
         running: Vec::new(),
+        slots,
     });
-    let slots = 2 * step::cores();
     while !pools.iter().all(Pool::is_done) {
         for pool in &mut pools {
             pool.collect_ended(report)?;
-            pool.fill(slots)?;
+            pool.fill()?;
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -41,7 +47,8 @@ impl Pool {
         self.waiting.is_empty() && self.running.is_empty()
     }
 
-    fn fill(&mut self, slots: usize) -> Result<()> {
+    fn fill(&mut self) -> Result<()> {
+        let slots = self.slots;
         let mut used: usize = self
             .running
             .iter()

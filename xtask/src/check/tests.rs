@@ -108,17 +108,14 @@ fn build_options(targets: &[Target], features: &[&str]) -> Vec<String> {
 /// The options of Cargo that also optimize the large crates.
 pub(crate) fn optimized_options() -> Vec<String> {
     let mut options = vec!["--locked".to_owned()];
-    let mut settings = vec!["opt-level=1"];
-    // CI uses its build only once, so it needs no quick rebuilds.
     if std::env::var_os("CI").is_some() {
-        settings.extend(["codegen-units=1", "incremental=false"]);
-    }
-    for name in LARGE_CRATES {
-        options.extend(
-            settings
-                .iter()
-                .map(|setting| format!("--config=profile.dev.package.{name}.{setting}")),
-        );
+        options.push(format!(
+            "--config={}",
+            step::root().join(".ci/profile.toml").display()
+        ));
+    } else {
+        let optimized = |name| format!("--config=profile.dev.package.{name}.opt-level=1");
+        options.extend(LARGE_CRATES.map(optimized));
     }
     options
 }
