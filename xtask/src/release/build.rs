@@ -15,6 +15,8 @@ use crate::step::{self, cargo};
 use crate::tools;
 
 const CROSS_TARGET: &str = "aarch64-unknown-linux-gnu";
+/// Environment variable with a program for `CROSS_TARGET`, which tests run instead of a new build.
+const CROSS_PROGRAM: &str = "FLOTILLA_TEST_CROSS_PROGRAM";
 /// The tools that package and try a binary for `CROSS_TARGET`.
 const CROSS_TOOLS: [&str; 3] = ["aarch64-linux-gnu-strip", "aarch64-libc", "qemu-aarch64"];
 /// The oldest glibc that a release supports: that of RHEL 8.
@@ -67,9 +69,16 @@ fn has_cross_target() -> bool {
     libraries.is_ok_and(|path| Path::new(&path).exists())
 }
 
-/// Builds the working tree for aarch64, with these options of Cargo. Returns a script that runs it
-/// in an emulator.
+/// Returns a script that runs a program for aarch64 in an emulator: the one in `CROSS_PROGRAM`, or
+/// else the working tree, built with these options of Cargo.
 pub(crate) fn emulated_program(options: &[String]) -> Result<PathBuf> {
+    let folder = step::target_dir().join(CROSS_TARGET).join("debug");
+    if let Some(given) = std::env::var_os(CROSS_PROGRAM) {
+        std::fs::create_dir_all(&folder)?;
+        std::fs::copy(&given, folder.join("given"))
+            .with_context(|| format!("{CROSS_PROGRAM}={}", given.display()))?;
+        return emulating_script(&folder, "given");
+    }
     if !has_cross_target() {
         step::run(
             "rustup",
@@ -77,12 +86,15 @@ pub(crate) fn emulated_program(options: &[String]) -> Result<PathBuf> {
         )?;
     }
     step::run(CROSS_TARGET, zigbuild(CROSS_TARGET)?.args(options))?;
-    let folder = step::target_dir().join(CROSS_TARGET).join("debug");
+    emulating_script(&folder, "flotilla")
+}
+
+fn emulating_script(folder: &Path, program: &str) -> Result<PathBuf> {
     let emulator = binary::emulator("aarch64").join(" ");
     let script = folder.join("emulated.sh");
     files::write(
         &script,
-        format!("#!/bin/sh\nexec {emulator} \"${{0%/*}}/flotilla\" \"$@\"\n"),
+        format!("#!/bin/sh\nexec {emulator} \"${{0%/*}}/{program}\" \"$@\"\n"),
     )?;
     step::output_of(Command::new("chmod").arg("+x").arg(&script))?;
     Ok(script)
