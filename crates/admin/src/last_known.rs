@@ -1,12 +1,13 @@
 //! Marks the answers of a node that cannot know the present state of the cluster.
 
 use axum::extract::{Request, State};
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use broker::operator::Operator;
 use cluster::{LeaveState, NodeId, StreamStatus};
 
+use crate::error::AdminError;
 use crate::node::NodeCell;
 use crate::routes::warned::Warned;
 
@@ -70,15 +71,23 @@ pub(crate) async fn stream_status(operator: &Operator) -> Vec<StreamStatus> {
     all
 }
 
-/// Adds a warning to each successful read of the cluster's state that may be out of date.
+/// Adds a warning to each read of the cluster's state that may be out of date. A node that is out
+/// of touch cannot know that something does not exist.
 pub(crate) async fn warn(State(node): State<NodeCell>, request: Request, next: Next) -> Response {
     let path = request.uri().path().trim_start_matches("/api/v1/");
     let reads_cluster = request.method() == Method::GET && !OWN_PATHS.contains(&path);
     let response = next.run(request).await;
-    if !reads_cluster || !response.status().is_success() {
+    let is_missing = response.status() == StatusCode::NOT_FOUND;
+    if !reads_cluster || !(response.status().is_success() || is_missing) {
         return response;
     }
-    let operator = node.get().and_then(|node| node.operator().ok());
-    let reason = operator.and_then(|operator| Blind::of(&operator).reason());
-    Warned(Vec::from_iter(reason), response).into_response()
+    let Some(operator) = node.get().and_then(|node| node.operator().ok()) else {
+        return response;
+    };
+    let blind = Blind::of(&operator);
+    if is_missing && !blind.is_ready {
+        let reason = "this node does not know that name, but is not ready or cannot reach a majority: ask another node";
+        return AdminError::unavailable(reason).into_response();
+    }
+    Warned(Vec::from_iter(blind.reason()), response).into_response()
 }

@@ -129,6 +129,13 @@ async fn a_node_that_is_gone_raises_an_alarm_and_retained_messages_are_the_same_
     let shown = Member(&cluster, 0).ctl(&["overview"]).unwrap();
     assert_eq!(shown.status.code(), Some(3));
     assert!(printed(&shown).contains("critical"), "{}", printed(&shown));
+
+    let status = || api.ask("GET", "/api/v1/clients/unknown", None).unwrap().status;
+    assert_eq!(status(), 404);
+    cluster.kill9(1);
+    wait_for(async || status() == 503, Duration::from_secs(30))
+        .await
+        .unwrap();
 }
 
 const CLIENTS: usize = 24;
