@@ -160,6 +160,14 @@ impl Endpoint {
         let Err(error) = tls.complete_io(socket) else {
             return Ok(tls);
         };
+        if matches!(
+            error.kind(),
+            std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut
+        ) {
+            bail!(
+                "the node did not answer the TLS handshake in time: check that it runs, or ask another one"
+            );
+        }
         let advice = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(rustls::Error::InvalidCertificate(error)) => match error {
                 CertificateError::NotValidForNameContext { .. } => {
