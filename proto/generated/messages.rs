@@ -27,6 +27,18 @@ pub struct ChangeAccess {
     /// Rules that `rules` replaces by other ones become an `EarlierRules`. Since protocol 4.
     #[prost(bool, tag = "9")]
     pub keeps_earlier_rules: bool,
+    /// Replaces the record of an earlier deletion of that tenant. Since protocol 9.
+    #[prost(message, optional, tag = "10")]
+    pub deletion: ::core::option::Option<TenantDeletion>,
+}
+/// Key `d`, the tenant's name. Since protocol 9.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TenantDeletion {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// The date of its last deletion, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub date_ms: u64,
 }
 /// Adds a user, or changes the given parts of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -325,14 +337,18 @@ pub struct FairShare {
 pub struct RoomOutlook {
     #[prost(enumeration = "room_outlook::State", tag = "1")]
     pub state: i32,
-    /// The bytes that are left until the state is `TIGHT`, and from then on until it is `FULL`.
+    /// The bytes that are left until `limit`.
     #[prost(uint64, tag = "2")]
     pub left_bytes: u64,
-    /// The time until then, if the stored data keeps growing at its present rate.
+    /// The time until then, if the use keeps growing at its present rate.
     #[prost(uint64, optional, tag = "3")]
     pub left_s: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "4")]
     pub uses: ::prost::alloc::vec::Vec<RoomUse>,
+    /// The first limit at which something is refused or dropped: `tight`, `full`, `file_system`, or a
+    /// configuration key. Since protocol 9.
+    #[prost(string, tag = "5")]
+    pub limit: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `RoomOutlook`.
 pub mod room_outlook {
@@ -2759,6 +2775,9 @@ pub struct TenantUsage {
     pub sent: ::core::option::Option<Amount>,
     #[prost(uint64, tag = "9")]
     pub refusals: u64,
+    /// Wills, QoS 2 messages and receipts that are not published yet. Since protocol 9.
+    #[prost(message, optional, tag = "10")]
+    pub pending: ::core::option::Option<Amount>,
 }
 /// Lists one level of the tree of retained topics, in order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3162,8 +3181,8 @@ pub mod measure {
         /// The sessions that queue messages of `topic`. The bytes are 0 if all of them are above
         /// their fair share with a message of `message_bytes`. Since protocol 8.
         Receivers = 3,
-        /// The bytes of a tenant's queues, retained messages, timers, streams and groups. Since
-        /// protocol 8.
+        /// The bytes of all that a tenant stores. Since protocol 8. From protocol 9 on, the count is
+        /// that of the subscriptions of its absent sessions.
         Stored = 4,
     }
     impl Kind {
@@ -3801,6 +3820,10 @@ pub struct NodeStreams {
     pub bytes_max: u64,
     #[prost(message, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionFacts>,
+    /// Set if other files have made the default budget shrink to this. Above it, streams keep their
+    /// size, and backlogs refuse. Since protocol 9.
+    #[prost(uint64, optional, tag = "3")]
+    pub shrunk_bytes_max: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionFacts {

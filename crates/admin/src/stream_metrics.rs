@@ -337,6 +337,7 @@ mod tests {
     fn series(name: &str, stream: Stream, partitions: Vec<PartitionFacts>) -> Vec<String> {
         let local = NodeStreams {
             bytes_max: 1 << 20,
+            shrunk_bytes_max: None,
             partitions,
         };
         let mut text = String::new();

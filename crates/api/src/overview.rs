@@ -126,9 +126,13 @@ pub struct NodeResources {
 pub struct RoomView {
     /// The level of use.
     pub state: RoomState,
-    /// The bytes that are left until it is tight, and from then on until it is full.
+    /// The first limit at which something is refused or dropped: `tight`, `full`, `file_system` for
+    /// inodes and quotas, or a configuration key. Empty from a node of version 0.6.0.
+    #[serde(default)]
+    pub limit: String,
+    /// The bytes that are left until that limit.
     pub left_bytes: u64,
-    /// The time until then, at the rate of the last 15 minutes. `None` if data does not grow.
+    /// The time until then, at the present rate. `None` if the use does not grow.
     #[schema(required)]
     pub left_s: Option<u64>,
     /// The kinds of data that take it, the largest first.

@@ -248,10 +248,10 @@ impl Broker {
         &self.addresses
     }
 
-    /// Whether load balancers should send clients: every shard has a leader, and the node is not
-    /// draining.
+    /// Whether load balancers should send clients: every shard has a leader, and the node can write
+    /// and is not draining.
     pub fn is_ready(&self) -> bool {
-        self.node.cluster.is_ready() && !self.is_draining()
+        self.node.cluster.is_ready() && !self.node.cluster.waits_for_disk() && !self.is_draining()
     }
 
     /// Whether the cluster stores passwords, or has done so.

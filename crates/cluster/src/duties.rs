@@ -10,6 +10,7 @@ pub(crate) mod pulse;
 mod rejoin;
 mod replicas;
 mod room_metrics;
+mod room_report;
 mod room_watch;
 mod shard;
 mod wiping;

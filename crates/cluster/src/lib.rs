@@ -36,7 +36,8 @@ pub use base::times::{ANNOUNCE_TIMEOUT, BEAT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP
 pub use base::{
     AckLevel, Config, ConnectionSummary, DIGEST_PREFIX, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute,
     Observer, OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RetainedDone, SessionInfo,
-    SessionWaker, ShareStrategy, StartError, StreamPolicy, searched_user, shown_user, split_at_token,
+    SessionWaker, ShareStrategy, StartError, StoredLimits, StreamPolicy, searched_user, shown_user,
+    split_at_token,
 };
 #[doc(hidden)]
 pub use base::{
@@ -64,7 +65,7 @@ pub use ops::{
     SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status, SurvivingDisk, SurvivingTimer,
 };
 pub use raft::{BatchDone, DELIVERIES_MAX, JOINED_BYTES_MAX};
-pub use room::{MemoryUse, Resource, Room, Verdict};
+pub use room::{MemoryUse, Resource, Room, Verdict, memory_marks};
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{

@@ -6,30 +6,32 @@
 //!
 //! A report takes over a second to reach all nodes. `Pace` limits what a node accepts meanwhile.
 
+mod copies;
+mod exchange;
+pub mod memory_marks;
 mod outlook;
 mod pace;
 mod placement;
 mod space;
+mod stream_budget;
 mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
-use cluster_proto::{ClusterRoom, FairShare, NodeId, RoomOutlook, RoomReport, Size};
-use cluster_state::MetaState;
+use cluster_proto::{FairShare, NodeId, RoomOutlook, RoomReport, Size};
 use parking_lot::Mutex;
 
-use crate::base::fault;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use pace::Pace;
-use verdict::Layout;
 
-pub(crate) use outlook::Trend;
+pub(crate) use outlook::{Forecast, Headroom};
 pub(crate) use placement::{Ledger, Step};
 pub use space::MemoryUse;
-pub(crate) use space::{disk_space, memory_space};
+pub(crate) use space::{DiskChanges, disk_space, memory_space};
+pub(crate) use stream_budget::StreamBudget;
 pub use verdict::{Resource, Verdict};
 
 /// The last report of each node, by its id.
@@ -122,6 +124,7 @@ impl Room {
     /// The resource that is lacking.
     pub async fn admit(&self, size: Size) -> Result<(), Resource> {
         self.verdict().refuses_state.map_or(Ok(()), Err)?;
+        #[expect(clippy::disallowed_methods, reason = "it is a part of this method")]
         self.wait_for_turn(size).await?;
         self.verdict().refuses_state.map_or(Ok(()), Err)
     }
@@ -149,34 +152,6 @@ impl Room {
         verdict.is_exhausted || verdict.refuses_messages.is_some() && !self.is_rotating(stream)
     }
 
-    /// The room that the nodes lack for the copies that shards are missing.
-    pub fn missing_for_copies(&self) -> Size {
-        self.known.lock().missing
-    }
-
-    /// The most room that the other nodes would lack for the copies of any one node.
-    pub fn missing_after_a_loss(&self) -> Size {
-        let ledger = self.ledger();
-        let members = self.meta.members().into_iter().filter(|member| !member.down);
-        let missing = members.map(|member| self.missing_in(ledger.clone(), &[member.node]));
-        missing.fold(Size::default(), Size::larger)
-    }
-
-    /// The room that the other nodes lack for the copies of these.
-    pub(crate) fn missing_without(&self, going: &[NodeId]) -> Size {
-        self.missing_in(self.ledger(), &NodeId::encode_all(going))
-    }
-
-    fn missing_in(&self, ledger: Ledger, going: &[u64]) -> Size {
-        let members = self.meta.members();
-        let staying = members
-            .iter()
-            .filter(|member| !member.leaving && !going.contains(&member.node));
-        let (down, up): (Vec<_>, Vec<_>) = staying.partition(|member| member.down);
-        let [down, up] = [down, up].map(|members| Vec::from_iter(members.iter().map(|member| member.node)));
-        ledger.missing_among(&up, &down, self.meta.agreed().replication_factor)
-    }
-
     /// The nodes whose last report had a full disk, with the bytes of other programs' files on it.
     pub fn full_disks(&self) -> Vec<(NodeId, u64)> {
         let known = self.known.lock();
@@ -186,12 +161,6 @@ impl Room {
             .filter_map(|(node, report)| Some((NodeId(*node), report.disk?)));
         let full = disks.filter(|(_, disk)| disk.used >= disk.full);
         full.map(|(node, disk)| (node, disk.foreign)).collect()
-    }
-
-    /// The sizes of the shards, and the room of the nodes once all placed copies have arrived.
-    pub(crate) fn ledger(&self) -> Ledger {
-        let layout = self.meta.read(|state| self.layout(state));
-        Ledger::new(&self.known.lock().reports, layout.placed, &layout.down)
     }
 
     /// The outlook for this node's disk, and for its memory.
@@ -219,96 +188,36 @@ impl Room {
         self.known.lock().memory_use
     }
 
-    pub(crate) fn set_outlooks(&self, disk: RoomOutlook, memory: Option<RoomOutlook>) {
-        self.known.lock().outlooks = (Some(disk), memory);
+    pub(crate) fn set_outlooks(&self, disk: Option<RoomOutlook>, memory: Option<RoomOutlook>) {
+        self.known.lock().outlooks = (disk, memory);
+    }
+
+    /// The disk space for all streams on this node. If it alone is short, that does not lower it.
+    pub(crate) fn stream_budget(&self) -> StreamBudget {
+        let configured = self.local.observer.stream_policy().bytes_max;
+        let disk = *self.local.disk.space.lock();
+        match disk {
+            Some(disk) if configured == 0 => {
+                let usable_bytes = disk.usable_bytes.max(self.verdict().usable_disk_bytes);
+                StreamBudget::default_for(disk.total_bytes, usable_bytes)
+            }
+            _ => StreamBudget::fixed(configured),
+        }
     }
 
     pub(crate) fn set_rotating(&self, streams: Vec<u64>) {
         self.known.lock().rotating_streams = streams;
     }
 
-    pub(crate) fn set_missing(&self, missing: Size) {
-        self.known.lock().missing = missing;
-    }
-
     pub(crate) fn own_report(&self) -> Option<RoomReport> {
         self.known.lock().reports.get(&self.local.id.0).cloned()
     }
 
-    /// Whether this node's disk is tight or full.
-    pub(crate) fn is_own_disk_tight(&self) -> bool {
+    /// Whether this node should remove deleted data now: its disk is tight, or has less room until
+    /// then than that data takes.
+    pub(crate) fn needs_cleanup(&self) -> bool {
         let known = self.known.lock();
         let disk = known.reports.get(&self.local.id.0).and_then(|report| report.disk);
-        disk.is_some_and(|disk| disk.used >= disk.tight)
-    }
-
-    pub(crate) fn set_own_report(&self, report: RoomReport) {
-        self.known.lock().reports.insert(report.node, report);
-        self.judge();
-    }
-
-    /// Takes a node's report as the meta group's leader, and returns the answer for its lease.
-    pub(crate) fn exchange(&self, node: NodeId, report: Option<&RoomReport>) -> ClusterRoom {
-        let members: Vec<u64> = self
-            .meta
-            .read(|state| state.members().map(|one| one.node).collect());
-        let mut known = self.known.lock();
-        known
-            .reports
-            .retain(|id, _| *id == self.local.id.0 || members.contains(id));
-        match report {
-            _ if node == self.local.id => {}
-            Some(report) => drop(known.reports.insert(node.0, report.clone())),
-            None => drop(known.reports.remove(&node.0)),
-        }
-        let room = ClusterRoom {
-            reports: known.reports.values().cloned().collect(),
-            rotating_streams: known.rotating_streams.clone(),
-            missing: Some(known.missing),
-        };
-        drop(known);
-        if node == self.local.id {
-            self.judge();
-        }
-        room
-    }
-
-    /// Takes what came with this node's lease.
-    pub(crate) fn learn(&self, room: ClusterRoom) {
-        let mut known = self.known.lock();
-        known.reports.retain(|node, _| *node == self.local.id.0);
-        for report in room.reports {
-            known.reports.entry(report.node).or_insert(report);
-        }
-        known.rotating_streams = room.rotating_streams;
-        known.missing = room.missing.unwrap_or_default();
-        drop(known);
-        self.judge();
-    }
-
-    /// Renews the verdict and the pace.
-    fn judge(&self) {
-        fault!(self.local.config.faults, ignores_room => return);
-        let layout = self.meta.read(|state| self.layout(state));
-        // The lock also keeps an older verdict from replacing a newer one.
-        let known = self.known.lock();
-        let verdict = Verdict::of(&known.reports, &layout);
-        self.pace.renew(&verdict);
-        if **self.verdict() != verdict {
-            self.verdict.store(Arc::new(verdict));
-        }
-    }
-
-    fn layout(&self, state: &MetaState) -> Layout {
-        let is_up = |member: &&cluster_proto::Member| !member.down || member.node == self.local.id.0;
-        let (up, down): (Vec<_>, Vec<_>) = state.members().partition(is_up);
-        Layout {
-            placed: (0..state.shards())
-                .map(|shard| state.replicas(shard).to_vec())
-                .collect(),
-            up: up.iter().map(|member| member.node).collect(),
-            down: down.iter().map(|member| member.node).collect(),
-            has_tenants: state.has_tenants(),
-        }
+        disk.is_some_and(|disk| disk.used + self.local.disk.garbage_bytes() >= disk.tight)
     }
 }

@@ -75,6 +75,7 @@ fn room_table(nodes: &[NodeNumbers]) -> String {
                 resource.to_owned(),
                 room.state.as_str().to_owned(),
                 format!("{} MiB", room.left_bytes >> 20),
+                cell(&room.limit),
                 span(room.left_s),
                 plain(&room.largest_uses(USES_SHOWN)),
             ]);
@@ -85,7 +86,10 @@ fn room_table(nodes: &[NodeNumbers]) -> String {
     }
     format!(
         "\n{}",
-        table(["NODE", "ROOM", "STATE", "LEFT", "LASTS FOR", "TAKEN BY"], rows)
+        table(
+            ["NODE", "ROOM", "STATE", "LEFT", "UNTIL", "LASTS FOR", "TAKEN BY"],
+            rows
+        )
     )
 }
 

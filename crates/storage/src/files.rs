@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::statvfs;
+use rustix::fs::{StatVfs, statvfs};
 use tracing::info;
 
 use crate::simulated::{Mounted, SimulatedDisk, SimulatedLock};
@@ -19,6 +19,8 @@ const DIRECTORY_MODE: u32 = 0o700;
 pub(crate) const FILE_MODE: u32 = 0o600;
 /// Permission bits of users other than the owner and the group.
 const OTHERS: u32 = 0o007;
+/// A file system with fewer free inodes is full: a round of checkpoints may need that many files.
+const FREE_INODES_MIN: u64 = 64;
 
 /// The kind of disk that a node uses.
 #[derive(Clone, Default)]
@@ -115,18 +117,15 @@ impl Mount {
         })
     }
 
-    /// The space of the file system that a directory is on.
+    /// The space that the file system of a directory shows. `DiskMeter` knows how much is usable.
     pub(crate) fn space(&self, directory: &Path) -> Result<DiskSpace, StorageError> {
-        let Self::Simulated(disk) = self else {
-            let found = statvfs(directory)
-                .map_err(io::Error::from)
-                .map_err(failed(directory))?;
-            return Ok(DiskSpace {
-                free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-                total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
-            });
-        };
-        Ok(disk.space())
+        match self {
+            Self::Real => match statvfs(directory) {
+                Ok(found) => Ok(space_of(&found, || refuses_files(directory))),
+                Err(error) => Err(failed(directory)(error.into())),
+            },
+            Self::Simulated(disk) => Ok(disk.space()),
+        }
     }
 
     /// The disk space that a file, or all files below a directory, take. Missing files take none.
@@ -223,6 +222,42 @@ impl Mount {
     }
 }
 
+/// Some file systems report no size. Some always report that no inode is free, so `refuses_files`
+/// has to confirm that.
+fn space_of(found: &StatVfs, refuses_files: impl FnOnce() -> bool) -> DiskSpace {
+    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+    let mut space = match bytes(found.f_blocks) {
+        0 => DiskSpace::dedicated(DiskSpace::UNKNOWN_BYTES, DiskSpace::UNKNOWN_BYTES),
+        total_bytes => DiskSpace::dedicated(bytes(found.f_bavail), total_bytes),
+    };
+    let lacks_inodes = match found.f_favail {
+        0 => found.f_files > 0 && refuses_files(),
+        free => free < FREE_INODES_MIN,
+    };
+    if space.is_known() && lacks_inodes {
+        space.free_bytes = 0;
+        space.is_restricted = true;
+    }
+    space
+}
+
+/// Whether a file without a name cannot be created for lack of space.
+#[cfg(target_os = "linux")]
+fn refuses_files(directory: &Path) -> bool {
+    use rustix::fs::{Mode, OFlags, open};
+    let opened = open(
+        directory,
+        OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC,
+        Mode::RUSR,
+    );
+    opened.is_err_and(|error| crate::error::is_full(&error.into()))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn refuses_files(_: &Path) -> bool {
+    false
+}
+
 fn write_real(path: &Path, contents: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.create(true).write(true).truncate(true).mode(FILE_MODE);
@@ -298,6 +333,24 @@ mod tests {
 
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).unwrap().permissions().mode() & 0o7777
+    }
+
+    #[test]
+    fn a_file_system_without_a_size_is_not_full_but_one_without_free_inodes_is() {
+        let space = |blocks, inodes, free_inodes| {
+            let mut found = statvfs("/").unwrap();
+            (found.f_frsize, found.f_blocks, found.f_bavail) = (4096, blocks, blocks / 2);
+            (found.f_files, found.f_favail) = (inodes, free_inodes);
+            space_of(&found, || inodes == 500)
+        };
+        let unknown = space(0, 0, 0);
+        assert!(!unknown.is_known() && unknown.free_bytes > 1 << 40);
+        assert_eq!(space(1000, 0, 0).free_bytes, 500 * 4096);
+        assert_eq!(space(1000, 700, 0).free_bytes, 500 * 4096, "it still takes files");
+        assert_eq!(space(1000, 500, 400).free_bytes, 500 * 4096);
+        for without_inodes in [space(1000, 500, 3), space(1000, 500, 0)] {
+            assert!(without_inodes.free_bytes == 0 && without_inodes.is_restricted);
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 pub use transfer::{RecoveryDir, export};
 
 use crate::files::{Lock, Mount, failed};
-use crate::{Files, StorageError};
+use crate::{DiskMeter, Files, StorageError};
 
 /// The later layouts of the data directory, named after what they add.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +36,7 @@ const PARTS: [&str; 3] = ["log", "state", "segments"];
 pub struct DataDir {
     path: PathBuf,
     files: Mount,
+    meter: DiskMeter,
     _lock: Lock,
     /// Held while the identity is changed.
     changing: Mutex<()>,
@@ -70,6 +71,7 @@ impl DataDir {
         let lock = files.lock(&path.join("LOCK"))?;
         let data_dir = Self {
             path: path.to_path_buf(),
+            meter: DiskMeter::on(files.clone(), path),
             files,
             _lock: lock,
             changing: Mutex::default(),
@@ -81,6 +83,11 @@ impl DataDir {
     /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The meter of the directory's disk.
+    pub fn meter(&self) -> &DiskMeter {
+        &self.meter
     }
 
     pub(crate) fn mount(&self) -> &Mount {

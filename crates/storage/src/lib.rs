@@ -7,6 +7,7 @@ mod files;
 mod identity;
 mod kv;
 mod log;
+mod meter;
 mod reserve;
 mod segments;
 mod simulated;
@@ -21,7 +22,8 @@ pub use log::{
     FileVerification, Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, SyncTime, Turn,
     Writing, finish_removals,
 };
-pub use reserve::{DiskReserve, OwnFiles};
+pub use meter::DiskMeter;
+pub use reserve::DiskReserve;
 pub use segments::{SegmentDir, SegmentKey, SegmentWriter, Segments};
 pub use simulated::SimulatedDisk;
 pub use state::{Change, StateStore, VisitRecord};

@@ -8,6 +8,7 @@ mod measure;
 mod options;
 mod payload;
 mod removal;
+mod size;
 mod truncation;
 mod watermark;
 mod wipe;
@@ -245,16 +246,6 @@ impl RaftLog {
         let in_the_way = in_the_way.inspect_err(|error| self.note_damage(error))?;
         self.synced.record(self.writer.synced());
         Ok(in_the_way)
-    }
-
-    /// The size on disk, in bytes.
-    pub fn size_on_disk(&self) -> u64 {
-        self.engine.get_used_size() as u64
-    }
-
-    /// The size that the files reach even if all entries are purged in time.
-    pub fn steady_bytes(&self) -> u64 {
-        self.options.collect_bytes + self.options.file_bytes
     }
 
     /// Writes all queued operations and stops the writer. Later operations fail.

@@ -1,10 +1,9 @@
-//! Free space on the disk of the data directory, and a reserve of it. The reserve allows a
-//! node to keep running, and to start again, on a full disk.
+//! A reserve of disk space. It allows a node to keep running, and to start again, on a full disk.
 
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::sleep;
@@ -14,9 +13,9 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::error::is_full;
 use crate::files::{FILE_MODE, Mount, failed};
-use crate::{DiskSpace, Files, StorageError};
+use crate::{DiskMeter, DiskSpace, StorageError};
 
-const RESERVE_FILE: &str = "RESERVE";
+pub(crate) const RESERVE_FILE: &str = "RESERVE";
 /// The log takes the reserve in parts of this size.
 const PART_BYTES: u64 = 1 << 20;
 /// The pause between two attempts to write on a full disk.
@@ -27,18 +26,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub struct DiskReserve(Arc<Reserve>);
 
-/// The disk space that a node's files take.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct OwnFiles {
-    /// The files of the Raft log.
-    pub log_bytes: u64,
-    /// The log, the state store, the segments and the reserve.
-    pub all_bytes: u64,
-}
-
 #[derive(Debug)]
 struct Reserve {
-    mount: Mount,
+    meter: DiskMeter,
     path: PathBuf,
     /// The part of the reserve that is left for the next start, and that the log may not take.
     for_start_bytes: AtomicU64,
@@ -53,10 +43,10 @@ struct Reserve {
 
 impl DiskReserve {
     /// The reserve of a data directory. The file may not exist yet.
-    pub fn new(files: &Files, data_dir: &Path) -> Self {
+    pub fn new(meter: DiskMeter) -> Self {
         Self(Arc::new(Reserve {
-            mount: files.mount(),
-            path: data_dir.join(RESERVE_FILE),
+            path: meter.data_dir().join(RESERVE_FILE),
+            meter,
             for_start_bytes: AtomicU64::new(0),
             released_bytes: AtomicU64::new(0),
             waits: AtomicBool::new(false),
@@ -68,21 +58,12 @@ impl DiskReserve {
 
     /// Returns the free space of the disk, without the reserve.
     pub fn space(&self) -> Result<DiskSpace, StorageError> {
-        self.0.mount.space(self.data_dir())
+        self.0.meter.space()
     }
 
-    fn data_dir(&self) -> &Path {
-        self.0.path.parent().unwrap_or(Path::new("."))
-    }
-
-    /// Measures the node's own files. Blocks.
-    pub fn own_files(&self) -> OwnFiles {
-        let bytes = |name| self.0.mount.allocated_bytes(&self.data_dir().join(name));
-        let log_bytes = bytes("log");
-        OwnFiles {
-            log_bytes,
-            all_bytes: log_bytes + bytes("state") + bytes("segments") + bytes(RESERVE_FILE),
-        }
+    /// The meter of its disk.
+    pub fn meter(&self) -> &DiskMeter {
+        &self.0.meter
     }
 
     /// The largest size that the reserve has had since the start, or just before it.
@@ -93,7 +74,9 @@ impl DiskReserve {
 
     /// Reserves this many bytes, or as many as are free.
     pub fn keep(&self, bytes: u64) -> Result<(), StorageError> {
-        let Mount::Real = self.0.mount else { return Ok(()) };
+        let Mount::Real = self.0.meter.mount() else {
+            return Ok(());
+        };
         self.take(bytes).map_err(failed(&self.0.path))
     }
 
@@ -101,7 +84,10 @@ impl DiskReserve {
         let mut options = OpenOptions::new();
         options.create(true).write(true).truncate(false).mode(FILE_MODE);
         let file = match options.open(&self.0.path) {
-            Err(error) if is_full(&error) => return Ok(()),
+            Err(error) if is_full(&error) => {
+                self.0.meter.note_refusal(0);
+                return Ok(());
+            }
             opened => opened?,
         };
         let had = file.metadata()?.len();
@@ -111,6 +97,7 @@ impl DiskReserve {
                 Ok(()) => break,
                 Err(error) if is_full(&error) => {
                     file.set_len(had)?;
+                    self.0.meter.note_refusal(wanted - had);
                     wanted = wanted.saturating_sub(PART_BYTES);
                 }
                 // The file system does not support reserving space.
@@ -128,8 +115,10 @@ impl DiskReserve {
 
     /// Releases the reserve, for a start.
     pub fn release(&self) -> Result<(), StorageError> {
-        let Mount::Real = self.0.mount else { return Ok(()) };
-        let bytes = self.0.mount.allocated_bytes(&self.0.path);
+        let Mount::Real = self.0.meter.mount() else {
+            return Ok(());
+        };
+        let bytes = self.0.meter.mount().allocated_bytes(&self.0.path);
         self.0.released_bytes.store(bytes, Ordering::Relaxed);
         match fs::remove_file(&self.0.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(&self.0.path)(error)),
@@ -185,6 +174,7 @@ impl DiskReserve {
                 self.0.gave_up.store(true, Ordering::Relaxed);
                 return done;
             }
+            self.0.meter.note_refusal(0);
             if !self.release_part() {
                 self.0.is_waited_for.store(true, Ordering::Relaxed);
                 sleep(PAUSE);
@@ -194,7 +184,9 @@ impl DiskReserve {
 
     /// Releases a part of the reserve. Returns false if the rest is needed for the next start.
     fn release_part(&self) -> bool {
-        let Mount::Real = self.0.mount else { return false };
+        let Mount::Real = self.0.meter.mount() else {
+            return false;
+        };
         let give = || -> io::Result<bool> {
             let file = OpenOptions::new().write(true).open(&self.0.path)?;
             let left = file.metadata()?.len().saturating_sub(PART_BYTES);

@@ -75,6 +75,16 @@ impl SimulatedDisk {
         self.0.lock().capacity = Some(bytes);
     }
 
+    /// Lets another program's file take all of the capacity but `left_bytes` of free space. `None`
+    /// removes that file.
+    pub fn leave_free(&self, left_bytes: Option<u64>) {
+        let mut disk = self.0.lock();
+        disk.foreign_bytes = match left_bytes {
+            Some(left_bytes) => disk.foreign_bytes + disk.space().free_bytes.saturating_sub(left_bytes),
+            None => 0,
+        };
+    }
+
     /// The number of writes that failed because the disk was full.
     pub fn refused(&self) -> u64 {
         self.0.lock().refused

@@ -26,4 +26,34 @@ pub struct DiskSpace {
     pub free_bytes: u64,
     /// The size of the file system in bytes.
     pub total_bytes: u64,
+    /// The free bytes and those of the node's own files. All that is sized for the disk follows
+    /// this.
+    pub usable_bytes: u64,
+    /// Whether less is free than the file system shows, because of its inodes or a quota.
+    pub is_restricted: bool,
+}
+
+impl DiskSpace {
+    /// The size of a file system that reports none. Only a failed write shows its end.
+    pub(crate) const UNKNOWN_BYTES: u64 = 1 << 50;
+
+    /// A file system that the node has to itself.
+    pub const fn dedicated(free_bytes: u64, total_bytes: u64) -> Self {
+        Self {
+            free_bytes,
+            total_bytes,
+            usable_bytes: total_bytes,
+            is_restricted: false,
+        }
+    }
+
+    /// Whether the file system reports its size.
+    pub const fn is_known(self) -> bool {
+        self.total_bytes != Self::UNKNOWN_BYTES
+    }
+
+    /// The space that the node's own files take.
+    pub const fn own_bytes(self) -> u64 {
+        self.usable_bytes.saturating_sub(self.free_bytes)
+    }
 }

@@ -436,7 +436,10 @@ fn a_full_disk_postpones_the_rewrite_of_large_entries() {
     let options = LogOptions {
         file_bytes: 256 << 10,
         collect_bytes: 512 << 10,
-        reserve: Some(storage::DiskReserve::new(&files, Path::new("data"))),
+        reserve: Some(storage::DiskReserve::new(storage::DiskMeter::new(
+            &files,
+            Path::new("data"),
+        ))),
         ..LogOptions::default()
     };
     let log = RaftLog::open_on(&files, Path::new("data/log"), options).unwrap();

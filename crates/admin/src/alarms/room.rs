@@ -97,13 +97,22 @@ fn refusal_alarm(verdict: &Verdict) -> Option<Alarm> {
 
 fn filling_alarm(node: &str, resource: &str, view: &RoomView) -> Option<Alarm> {
     let left_mib = view.left_bytes >> 20;
+    let until = match view.limit.as_str() {
+        "" => String::new(),
+        mark @ ("tight" | "full") => format!(" until it is {mark}"),
+        "file_system" => " until a quota of the file system".to_owned(),
+        key => format!(" until {key}"),
+    };
     let left = match (view.state, view.left_s) {
         (RoomState::Fine, _) => return None,
+        (RoomState::Full, _) if view.limit == "file_system" => {
+            "The file system takes less than it shows: check its inodes and quotas. ".to_owned()
+        }
         (RoomState::Full, _) => String::new(),
-        (_, None) => format!("{left_mib} MiB are left. "),
+        (_, None) => format!("{left_mib} MiB are left{until}. "),
         (_, Some(left_s)) => {
             format!(
-                "{left_mib} MiB are left: about {} at the present rate. ",
+                "{left_mib} MiB are left{until}: about {} at the present rate. ",
                 in_words(left_s)
             )
         }
@@ -144,6 +153,7 @@ mod tests {
         };
         let mut view = RoomView {
             state: RoomState::Filling,
+            limit: "queues.disk_bytes_max".to_owned(),
             left_bytes: 900 << 20,
             left_s: Some(3 * 3600),
             uses: [("queues", 700), ("log", 64), ("timers", 0)].map(used).into(),
@@ -152,7 +162,8 @@ mod tests {
         assert_eq!(alarm.title, "The disk of n-1 is filling");
         assert_eq!(
             alarm.text,
-            "900 MiB are left: about 3 hours at the present rate. The largest uses: queues 700 MiB, log 64 MiB."
+            "900 MiB are left until queues.disk_bytes_max: about 3 hours at the present rate. \
+             The largest uses: queues 700 MiB, log 64 MiB."
         );
         view.state = RoomState::Fine;
         assert!(filling_alarm("n-1", "disk", &view).is_none());

@@ -329,7 +329,7 @@ pub(super) const RULES: &[Rule] = &[
         metric: "flotilla_stream_disk_used_bytes",
         test: Test::NearLimit("flotilla_stream_disk_limit_bytes"),
         title: "Streams and backlogs use {value} % of their space on {subject}",
-        text: "At `queues.disk_bytes_max`, the largest ones lose messages.",
+        text: "At `queues.disk_bytes_max`, the largest ones lose or refuse messages.",
         page: "streams",
         ..POSITIVE
     },

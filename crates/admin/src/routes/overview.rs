@@ -137,6 +137,7 @@ fn room_view(mut outlook: RoomOutlook) -> RoomView {
             State::Tight => RoomState::Tight,
             State::Full => RoomState::Full,
         },
+        limit: outlook.limit,
         left_bytes: outlook.left_bytes,
         left_s: outlook.left_s,
         uses: Vec::from_iter(outlook.uses.into_iter().map(|used| RoomUse {

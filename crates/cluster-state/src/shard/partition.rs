@@ -177,7 +177,7 @@ impl Partition {
     }
 
     /// The size of the backlog, by the average size of the stored messages.
-    fn backlog_bytes(&self) -> u64 {
+    pub fn backlog_bytes(&self) -> u64 {
         self.backlog() * (self.blocks.bytes / self.blocks.messages.max(1))
     }
 

@@ -42,6 +42,8 @@ macro_rules! flags {
 flags! {
     /// Nothing is refused or slowed down for lack of room.
     ignores_room,
+    /// The log keeps the size for the whole disk, whatever other files leave of it.
+    keeps_log_surplus,
     /// SUBACK does not wait until the other nodes have applied the subscription's route.
     no_route_wait,
     /// A new holder of keyed routes answers without reading the existing ones.

@@ -65,10 +65,21 @@ impl ShareStrategy {
 pub struct StreamPolicy {
     /// The strategy of all groups.
     pub strategy: ShareStrategy,
-    /// Disk space for all streams. 0: half of the volume.
+    /// Disk space for all streams. 0: half of the usable space.
     pub bytes_max: u64,
     /// Whether a full group refuses new messages, instead of dropping the oldest.
     pub refuses: bool,
+}
+
+/// The limits on the data of the whole cluster. 0: no limit.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct StoredLimits {
+    /// Sessions.
+    pub sessions: u64,
+    /// Retained messages.
+    pub retained: cluster_proto::Amount,
+    /// Timers.
+    pub timers: cluster_proto::Amount,
 }
 
 /// Called once, with one answer for each message.
@@ -123,6 +134,11 @@ pub trait Observer: Send + Sync + 'static {
     /// The present settings for streams.
     fn stream_policy(&self) -> StreamPolicy {
         StreamPolicy::default()
+    }
+
+    /// The present limits on stored data, for the forecast of room.
+    fn stored_limits(&self) -> StoredLimits {
+        StoredLimits::default()
     }
 
     /// The node has lost its lease. Close all connections.

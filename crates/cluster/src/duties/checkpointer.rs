@@ -19,8 +19,9 @@ use crate::raft::{LogStore, RaftGroup};
 use crate::shard::{Shard, Shards};
 use crate::time::Ticks;
 
-/// All groups are checkpointed when the entries in no checkpoint yet exceed the disk's size divided
-/// by this number. A checkpoint copies messages out of the log, so it needs as much space again.
+/// All groups are checkpointed when the entries in no checkpoint yet exceed the usable disk space
+/// divided by this number. A checkpoint copies messages out of the log, so it needs as much space
+/// again.
 const UNWRITTEN_PART_OF_DISK: u64 = 16;
 /// The same holds when they exceed this part of the space that is left until the disk is full.
 const UNWRITTEN_PART_OF_ROOM: u64 = 8;
@@ -107,6 +108,9 @@ impl Checkpointer<'_> {
                 self.wipe(&mut wiping, progress).await;
                 last_full_pass = Instant::now();
             }
+            if are_all_due && self.local.disk.has_log_surplus() {
+                self.shrink_log().await;
+            }
             if has_borrowed {
                 self.local.disk.return_reserve().await;
             }
@@ -116,8 +120,8 @@ impl Checkpointer<'_> {
             if purged {
                 pinning_groups = collect_garbage(self.shards.log.clone()).await;
             }
-            if are_all_due && self.shards.room.is_own_disk_tight() {
-                shrink_log(self.shards.log.clone()).await;
+            if are_all_due && self.shards.room.needs_cleanup() {
+                self.shrink_log().await;
             }
         }
     }
@@ -138,15 +142,16 @@ impl Checkpointer<'_> {
             return false;
         };
         let room = space.free_bytes.saturating_sub(kept_free(space));
-        let unwritten_max = (space.total_bytes / UNWRITTEN_PART_OF_DISK).min(room / UNWRITTEN_PART_OF_ROOM);
+        let unwritten_max = (space.usable_bytes / UNWRITTEN_PART_OF_DISK).min(room / UNWRITTEN_PART_OF_ROOM);
         let logged: u64 = self
             .shards
             .replicas()
             .map(|replica| replica.machine.log_bytes())
             .sum();
         self.local.disk.is_short()
+            || self.local.disk.has_log_surplus()
             || self.shards.unwritten_bytes().max(logged) > unwritten_max
-            || since_last >= TIGHT_INTERVAL && self.shards.room.is_own_disk_tight()
+            || since_last >= TIGHT_INTERVAL && self.shards.room.needs_cleanup()
     }
 
     /// Whether writing the new queue entries would take much of the memory that is left. No memory
@@ -222,6 +227,15 @@ impl Checkpointer<'_> {
         }
     }
 
+    /// Gives back the disk space that the log keeps beyond its steady size.
+    async fn shrink_log(&self) {
+        fault!(self.local.config.faults, keeps_log_surplus => return);
+        let (log, meter) = (self.shards.log.clone(), self.local.disk.reserve.meter().clone());
+        if let Ok(Err(error)) = simulation_env::blocking(move || log.shrink(meter.space()?)).await {
+            tracing::warn!(%error, "removing old files of the Raft log failed");
+        }
+    }
+
     /// Gives back the disk space of records that were removed from the checkpoints.
     async fn shrink_state_store(&self) {
         let Some(_room) = self.local.disk.room_for_checkpoint(0).await else {
@@ -254,10 +268,4 @@ async fn collect_garbage(log: Arc<RaftLog>) -> Vec<GroupId> {
         Err(error) => tracing::error!(%error, "removing old files of the Raft log panicked"),
     }
     Vec::new()
-}
-
-async fn shrink_log(log: Arc<RaftLog>) {
-    if let Ok(Err(error)) = simulation_env::blocking(move || log.shrink()).await {
-        tracing::warn!(%error, "removing spare files of the Raft log failed");
-    }
 }

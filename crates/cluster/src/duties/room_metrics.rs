@@ -2,6 +2,7 @@
 
 use cluster_proto::{RoomOutlook, Size};
 use metrics::{Gauge, describe_gauge, gauge};
+use storage::DiskSpace;
 use tracing::{info, warn};
 
 use crate::room::{Resource, Room};
@@ -25,8 +26,8 @@ impl RoomMetrics {
         }
     }
 
-    pub(super) fn set_disk(&self, free_bytes: u64, is_short: bool) {
-        self.free.set(free_bytes as f64);
+    pub(super) fn set_disk(&self, space: DiskSpace, is_short: bool) {
+        self.free.set(space.free_bytes as f64);
         self.is_short.set(f64::from(u8::from(is_short)));
     }
 
@@ -101,11 +102,11 @@ fn describe() {
     );
     describe_gauge!(
         "flotilla_room_left_bytes",
-        "Bytes that are left until this node's disk or memory is tight, and from then on until it is full"
+        "Bytes of this node's disk or memory that are left until the first limit that refuses or drops data"
     );
     describe_gauge!(
         "flotilla_room_left_seconds",
-        "Time until this node's disk or memory is tight at the present rate. -1 if stored data does not grow"
+        "Time until this node's disk or memory reaches its first limit at the present rate. -1 if the use does not grow"
     );
     describe_gauge!(
         "flotilla_room_refusing",

@@ -62,7 +62,7 @@ impl Checkpointer<'_> {
                 self.run_wipe(move || log.wipe()).await;
                 *wiping = Wiping::new(self.local.config.wipe_after.1);
             }
-        } else if self.shards.room.is_own_disk_tight() && began >= not_before && progress != last_progress {
+        } else if self.shards.room.needs_cleanup() && began >= not_before && progress != last_progress {
             self.wipe_shards(false).await;
             // The pass may have made room for checkpoints that store further deletions.
             let is_stored = self

@@ -3,9 +3,9 @@
 //! The *reserve* is space that the node occupies in advance, so that it can still start and write
 //! checkpoints when the disk is full.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use storage::{DiskReserve, DiskSpace, OwnFiles};
+use storage::{DiskReserve, DiskSpace};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::base::simulation_env;
@@ -17,21 +17,23 @@ pub(crate) const RESERVE_BYTES: u64 = 16 << 20;
 /// Free space that must remain after a checkpoint. A small disk gets a smaller margin, because the
 /// checkpoints that free its space have to fit into `kept_free`.
 pub(crate) fn checkpoint_margin(space: DiskSpace) -> u64 {
-    (space.total_bytes / 64).clamp(2 << 20, 4 << 20)
+    (space.usable_bytes / 64).clamp(2 << 20, 4 << 20)
 }
 
 /// The disk is nearly full if less than these bytes are free. Checkpoints must still be possible
 /// then, since nothing else frees the space of deleted data.
 pub(crate) fn kept_free(space: DiskSpace) -> u64 {
-    let wanted = (space.total_bytes / 20).clamp(2 * checkpoint_margin(space), 256 << 20);
+    let wanted = (space.usable_bytes / 20).clamp(2 * checkpoint_margin(space), 256 << 20);
     wanted.min(space.total_bytes)
 }
 
 pub(crate) struct Disk {
     pub(crate) reserve: DiskReserve,
     is_short: AtomicBool,
-    /// Whether the files have much deleted data, which checkpoints would remove.
-    has_garbage: AtomicBool,
+    /// The deleted data in the files, which checkpoints would remove.
+    garbage_bytes: AtomicU64,
+    /// Whether the log is too large for the usable space.
+    has_log_surplus: AtomicBool,
     /// The result of the last check.
     pub(crate) space: parking_lot::Mutex<Option<DiskSpace>>,
     /// Held while a checkpoint is written or the reserve is extended.
@@ -43,7 +45,8 @@ impl Disk {
         Self {
             reserve,
             is_short: AtomicBool::new(false),
-            has_garbage: AtomicBool::new(false),
+            garbage_bytes: AtomicU64::new(0),
+            has_log_surplus: AtomicBool::new(false),
             space: parking_lot::Mutex::default(),
             room: Mutex::default(),
         }
@@ -58,10 +61,21 @@ impl Disk {
         self.is_short.store(is_short, Ordering::Relaxed);
     }
 
-    /// Compares the files beside the log with the size of the stored data.
-    pub(crate) fn note_files(&self, own: OwnFiles, stored_bytes: u64) {
-        let has_garbage = own.all_bytes > own.log_bytes + stored_bytes + 2 * RESERVE_BYTES;
-        self.has_garbage.store(has_garbage, Ordering::Relaxed);
+    pub(crate) fn garbage_bytes(&self) -> u64 {
+        self.garbage_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_log_surplus(&self) -> bool {
+        self.has_log_surplus.load(Ordering::Relaxed)
+    }
+
+    /// Records what the files have beyond the stored data: beside the log, and in it.
+    pub(crate) fn note_garbage(&self, beside_log_bytes: u64, log_surplus_bytes: u64) {
+        // The reserve is no garbage, and the sizes of stored data are estimates.
+        let garbage_bytes = (beside_log_bytes + log_surplus_bytes).saturating_sub(2 * RESERVE_BYTES);
+        self.garbage_bytes.store(garbage_bytes, Ordering::Relaxed);
+        self.has_log_surplus
+            .store(log_surplus_bytes > 0, Ordering::Relaxed);
     }
 
     /// Permission to extend the reserve. Returns `None` while a checkpoint is being written.
@@ -74,11 +88,7 @@ impl Disk {
     /// take the loan: that risk is taken only if much can be freed. Returns false if nothing was
     /// borrowed.
     pub(crate) async fn borrow_reserve(&self) -> bool {
-        let free_min = if self.has_garbage.load(Ordering::Relaxed) {
-            0
-        } else {
-            64 << 10
-        };
+        let free_min = if self.garbage_bytes() > 0 { 0 } else { 64 << 10 };
         let lacks_room =
             |space: DiskSpace| (free_min..checkpoint_margin(space) * 3 / 2).contains(&space.free_bytes);
         if !self.space.lock().is_some_and(lacks_room) {

@@ -87,6 +87,11 @@ impl Cluster {
         self.0.membership.hold()
     }
 
+    /// Whether the log waits for disk space. Meanwhile the node can admit no client.
+    pub fn waits_for_disk(&self) -> bool {
+        self.0.local.disk.reserve.is_waited_for()
+    }
+
     /// Whether this node has found damage in its files.
     pub fn is_damaged(&self) -> bool {
         self.0.shards.log.damage().is_some()
@@ -141,7 +146,7 @@ impl Cluster {
 
     /// Free and total bytes of the data directory's volume, as of the last check.
     pub fn disk_space(&self) -> Option<(u64, u64)> {
-        let space = (*self.0.local.disk.space.lock())?;
+        let space = self.0.local.disk.space.lock().filter(|space| space.is_known())?;
         Some((space.free_bytes, space.total_bytes))
     }
 

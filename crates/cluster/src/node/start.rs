@@ -6,7 +6,7 @@ use cluster_proto::{Incarnation, Introduction, NodeId, ShardId, Size};
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use storage::{DataDir, DiskReserve, Identity, LogOptions, RaftLog, SegmentDir, SharedKv};
+use storage::{DataDir, DiskMeter, DiskReserve, Identity, LogOptions, RaftLog, SegmentDir, SharedKv};
 use tokio::sync::mpsc;
 use transport::{Incoming, PeerService, Peers};
 
@@ -115,9 +115,9 @@ impl Cluster {
 }
 
 fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartError> {
-    let reserve = DiskReserve::new(&config.files, data_dir.path());
+    let reserve = DiskReserve::new(data_dir.meter().clone());
     reserve.release().map_err(storage_failed)?;
-    let disk = reserve.space().map_err(storage_failed)?;
+    let disk = data_dir.meter().measure().map_err(storage_failed)?;
     if disk.free_bytes < kept_free(disk) {
         RaftLog::remove_spare_files(&config.files, &data_dir.path().join("log")).map_err(storage_failed)?;
     }
@@ -171,7 +171,7 @@ fn with_lack_of_disk(error: StartError, config: &Config) -> StartError {
     if !matches!(error, StartError::Storage(_) | StartError::Group { .. }) {
         return error;
     }
-    match DiskReserve::new(&config.files, &config.data_dir).space() {
+    match DiskMeter::new(&config.files, &config.data_dir).space() {
         Ok(disk) if disk.free_bytes < kept_free(disk).min(RESERVE_BYTES) => {
             let lacking = Size::new(kept_free(disk) + RESERVE_BYTES - disk.free_bytes, 0);
             StartError::Storage(format!("{error}. This node lacks {lacking}"))

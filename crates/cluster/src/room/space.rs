@@ -1,8 +1,9 @@
 //! The marks at which a node's disk and memory are tight, closed to absent sessions, and full.
 
 use cluster_proto::Space;
-use storage::{DiskSpace, OwnFiles};
+use storage::DiskSpace;
 
+use super::memory_marks::{EXHAUSTED, FULL, HYSTERESIS, TIGHT};
 use crate::local::kept_free;
 
 /// The distance between two marks of a disk is this part of the space for data, up to `STEP_MAX`.
@@ -11,11 +12,6 @@ const STEP_MAX: u64 = 1 << 30;
 /// The most room that is kept for the growth of the log, in distances between two marks.
 const LOG_STEPS_MAX: u64 = 3;
 
-/// The marks of the memory, in percent of its budget. New state is refused before the queues are
-/// closed, because a queued message takes little memory.
-const MEMORY_TIGHT: u64 = 75;
-const MEMORY_FULL: u64 = 80;
-const MEMORY_CLOSED: u64 = 85;
 /// Stored data takes at most this many times its estimate. Memory beyond that is foreign.
 const ESTIMATE_FACTOR_MAX: u64 = 4;
 
@@ -36,28 +32,36 @@ pub struct MemoryUse {
     pub connections: u64,
 }
 
-/// The report on a disk. `needed_bytes` are still free, but the next checkpoint or a deletion has
-/// to write them. `log_bytes_max` is the size that the log reaches before it reuses its files.
-pub(crate) fn disk_space(
-    disk: DiskSpace,
-    own: OwnFiles,
-    needed_bytes: u64,
-    log_bytes_max: u64,
-    was_full: bool,
-) -> Space {
+/// Pending changes of a disk's use, in bytes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct DiskChanges {
+    /// Free space that the next checkpoint or a deletion has to write.
+    pub(crate) needed: u64,
+    /// The growth of the log until it reuses its files.
+    pub(crate) log_growth: u64,
+    /// The part of the log that is being collected.
+    pub(crate) log_surplus: u64,
+}
+
+/// The report on a disk.
+pub(crate) fn disk_space(disk: DiskSpace, changes: DiskChanges, was_full: bool) -> Space {
     let capacity = disk.total_bytes;
     let taken = capacity.saturating_sub(disk.free_bytes);
-    let foreign = taken.saturating_sub(own.all_bytes);
+    let foreign = capacity.saturating_sub(disk.usable_bytes);
     let kept = kept_free(disk);
     let full = capacity - kept;
     let step = (full.saturating_sub(foreign) / STEP_PART).min(STEP_MAX);
-    let log_growth = log_bytes_max
-        .saturating_sub(own.log_bytes)
-        .min(LOG_STEPS_MAX * step);
+    let log_growth = changes.log_growth.min(LOG_STEPS_MAX * step);
+    // The collection needs some free space itself.
+    let freed = if disk.free_bytes > kept / 2 {
+        changes.log_surplus
+    } else {
+        0
+    };
     let closed = full - log_growth - step;
     Space {
         capacity,
-        used: taken + needed_bytes,
+        used: (taken + changes.needed).saturating_sub(freed),
         foreign,
         tight: closed - step,
         closed,
@@ -81,9 +85,10 @@ pub(crate) fn memory_space(
         capacity: memory.budget,
         used,
         foreign: memory.connections.max(unexplained).min(used),
-        tight: percent(MEMORY_TIGHT),
-        closed: percent(MEMORY_CLOSED),
-        full: percent(if was_full { MEMORY_TIGHT } else { MEMORY_FULL }),
+        tight: percent(TIGHT),
+        // Queues close after new state is refused, because a queued message takes little memory.
+        closed: percent(FULL.midpoint(EXHAUSTED)),
+        full: percent(if was_full { FULL - HYSTERESIS } else { FULL }),
         messages: message_bytes,
     }
 }
@@ -94,11 +99,12 @@ mod tests {
 
     /// The free MiB at the marks of a disk whose log has reached its size.
     fn free_at_marks(total_mib: u64, foreign_mib: u64, was_full: bool) -> [u64; 3] {
+        let free_bytes = (total_mib - foreign_mib) << 20;
         let disk = DiskSpace {
-            free_bytes: (total_mib - foreign_mib) << 20,
-            total_bytes: total_mib << 20,
+            usable_bytes: free_bytes,
+            ..DiskSpace::dedicated(free_bytes, total_mib << 20)
         };
-        let space = disk_space(disk, OwnFiles::default(), 0, 0, was_full);
+        let space = disk_space(disk, DiskChanges::default(), was_full);
         [space.tight, space.closed, space.full].map(|mark| (space.capacity - mark) >> 20)
     }
 
@@ -120,23 +126,37 @@ mod tests {
 
     #[test]
     fn the_margins_of_a_shared_disk_follow_the_part_that_is_left_for_data() {
-        assert_eq!(free_at_marks(32 << 10, (32 << 10) - 416, false), [276, 266, 256]);
+        for usable_mib in [40, 200, 700] {
+            let shared = free_at_marks(32 << 10, (32 << 10) - usable_mib, false);
+            assert_eq!(shared, free_at_marks(usable_mib, 0, false));
+        }
     }
 
     #[test]
     fn room_is_kept_for_the_next_checkpoint_and_for_the_growth_of_the_log() {
-        let disk = DiskSpace {
-            free_bytes: 900 << 20,
-            total_bytes: 1000 << 20,
+        let disk = DiskSpace::dedicated(900 << 20, 1000 << 20);
+        let changes = DiskChanges {
+            needed: 7 << 20,
+            log_growth: 100 << 20,
+            log_surplus: 0,
         };
-        let own = OwnFiles {
-            log_bytes: 20 << 20,
-            all_bytes: 100 << 20,
-        };
-        let grown = disk_space(disk, own, 0, 20 << 20, false);
-        let growing = disk_space(disk, own, 7 << 20, 120 << 20, false);
+        let grown = disk_space(disk, DiskChanges::default(), false);
+        let growing = disk_space(disk, changes, false);
         assert_eq!((grown.used >> 20, growing.used >> 20), (100, 107));
         assert_eq!((grown.closed - growing.closed) >> 20, 100);
+    }
+
+    #[test]
+    fn a_log_that_can_be_collected_refuses_nobody() {
+        let changes = DiskChanges {
+            log_surplus: 500 << 20,
+            ..DiskChanges::default()
+        };
+        let is_tight = |free_mib: u64| {
+            let space = disk_space(DiskSpace::dedicated(free_mib << 20, 1000 << 20), changes, false);
+            space.used >= space.tight
+        };
+        assert!(!is_tight(30) && is_tight(20));
     }
 
     #[test]

@@ -4,17 +4,17 @@
 //! because it has to store its copies. A node that is short for reasons of its own, such as a foreign
 //! file, counts only if a group has no majority without it.
 
+use std::collections::BTreeMap;
+
 use cluster_proto::{FairShare, RoomReport, Size, Space};
 use cluster_state::REFERENCE_BYTES;
 
-use super::Reports;
 use super::placement::{awaited_size, shard_sizes};
+use super::{Reports, memory_marks};
 
 /// Foreign use up to this part of the capacity is normal: a file system's own blocks, or some
 /// connections. It does not excuse a node.
 const NORMAL_FOREIGN_PART: i64 = 8;
-/// Messages are refused when stored data takes this many percent of the memory.
-const MEMORY_FOR_MESSAGES: i64 = 90;
 /// The entries of queues may take this part of the memory, also while it is tight.
 const QUEUE_PART_OF_MEMORY: i64 = 4;
 /// This part of the memory is left for passing messages, also while it is full.
@@ -84,6 +84,10 @@ pub struct Verdict {
     pub(super) allowance: Size,
     /// The most data that fits on the disks at once.
     pub(super) disk_bytes_max: u64,
+    /// The disk space that other programs leave to a majority of each group.
+    pub(super) usable_disk_bytes: u64,
+    /// The data that the cluster holds, in percent of that on its fullest node.
+    pub size_percent: u64,
 }
 
 impl Default for Verdict {
@@ -100,6 +104,17 @@ pub(super) struct Layout {
     pub(super) up: Vec<u64>,
     pub(super) down: Vec<u64>,
     pub(super) has_tenants: bool,
+}
+
+impl Layout {
+    fn size_percent(&self) -> u64 {
+        let mut copies = BTreeMap::<u64, u64>::new();
+        for node in self.placed.iter().flatten() {
+            *copies.entry(*node).or_default() += 1;
+        }
+        let most = copies.into_values().max();
+        most.map_or(100, |most| 100 * self.placed.len() as u64 / most)
+    }
 }
 
 /// A node's `Space`, in signed numbers.
@@ -154,7 +169,7 @@ impl Gauge {
     /// The memory that is left for messages. They keep a small part, whatever else has filled it.
     fn left_for_messages(self) -> i64 {
         let kept = self.capacity / PASSING_PART_OF_MEMORY - self.messages;
-        (self.capacity / 100 * MEMORY_FOR_MESSAGES - self.used).max(kept)
+        (self.capacity / 100 * memory_marks::EXHAUSTED as i64 - self.used).max(kept)
     }
 
     /// One shard's part of `whole`. It shrinks to nothing between the marks `tight` and `closed`.
@@ -237,6 +252,12 @@ impl<'a> Gauges<'a> {
 
     /// The value of the node that limits the cluster. A higher value means more room.
     fn lowest(&self, value: impl Fn(Gauge) -> i64) -> i64 {
+        self.lowest_for_data(&value)
+            .min(self.lowest_of_majorities(&value))
+    }
+
+    /// The lowest value that a majority of each group reaches.
+    fn lowest_of_majorities(&self, value: impl Fn(Gauge) -> i64) -> i64 {
         let of_majority = |nodes: &Vec<u64>| {
             let of_node = |node: &u64| {
                 let gauge = self.up.iter().find(|gauge| gauge.node == *node);
@@ -249,9 +270,7 @@ impl<'a> Gauges<'a> {
             values.last().copied()
         };
         let groups = self.layout.placed.iter().chain([&self.layout.up]);
-        groups
-            .filter_map(of_majority)
-            .fold(self.lowest_for_data(&value), i64::min)
+        groups.filter_map(of_majority).fold(i64::MAX, i64::min)
     }
 }
 
@@ -271,6 +290,7 @@ impl Verdict {
         let memory_bytes_max = memory.lowest(|gauge| {
             (gauge.full - gauge.used).max(0) / MEMORY_COPIES + gauge.capacity / PASSING_PART_OF_MEMORY
         });
+        let usable_disk = disk.lowest_of_majorities(|gauge| gauge.capacity - gauge.foreign);
         // Each node stores the data that about this many nodes accept.
         let copies = layout.placed.iter().map(Vec::len).max().unwrap_or(1).max(1) as u64;
         let allowance = |bytes: u64| (bytes / copies).max(ALLOWANCE_MIN);
@@ -282,6 +302,8 @@ impl Verdict {
             fair_share: fair_share(&disk, &memory, layout),
             allowance: Size::new(allowance(disk_bytes_max), allowance(memory_bytes_max as u64)),
             disk_bytes_max,
+            usable_disk_bytes: usable_disk.max(0) as u64,
+            size_percent: layout.size_percent(),
         }
     }
 }
@@ -368,6 +390,26 @@ mod tests {
 
     fn is_full(nodes: &[Node], down: &[u64]) -> bool {
         verdict(Resource::Disk, nodes, down).refuses_messages.is_some()
+    }
+
+    #[test]
+    fn one_node_with_other_files_leaves_the_usable_space_as_it_is() {
+        let usable_mib = |nodes| verdict(Resource::Disk, nodes, &[]).usable_disk_bytes / MIB;
+        assert_eq!(usable_mib(&[(1000, 0, 990), (1000, 0, 0), (1000, 0, 0)]), 1000);
+        assert_eq!(usable_mib(&[(1000, 0, 990), (1000, 0, 800), (1000, 0, 0)]), 200);
+    }
+
+    #[test]
+    fn a_cluster_holds_more_than_a_node_once_the_nodes_have_different_shards() {
+        let size_percent = |nodes: u64| {
+            let placed = (0..30).map(|shard| (0..3).map(|copy| (shard + copy) % nodes).collect());
+            let layout = Layout {
+                placed: placed.collect(),
+                ..Layout::default()
+            };
+            layout.size_percent()
+        };
+        assert_eq!([3, 6, 30].map(size_percent), [100, 200, 1000]);
     }
 
     #[test]

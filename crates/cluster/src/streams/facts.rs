@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use cluster_proto::{AskStreams, NodeStreams, PartitionFacts, Stream, TrimOrder};
 use cluster_state::{Partition, ShardState};
@@ -12,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Streams;
-use crate::base::{Ask, simulation_env};
+use crate::base::Ask;
 
 /// Rates are averaged over the time since the oldest of this many samples.
 const SAMPLES: usize = 6;
@@ -38,7 +37,6 @@ type Totals = BTreeMap<(u64, u32), (u64, u64)>;
 #[derive(Default)]
 pub(super) struct Samples {
     totals: Mutex<VecDeque<(Instant, Totals)>>,
-    volume_bytes: AtomicU64,
     /// The ids of the streams with a partition that reaches `BUSY_PER_SECOND`.
     busy: Mutex<Vec<u64>>,
 }
@@ -60,8 +58,8 @@ impl Streams {
     /// The facts of this node's replicas.
     pub fn local_facts(&self) -> NodeStreams {
         let streams = self.all();
-        let bytes_max = self.disk_budget();
-        let is_above_budget = self.stored_bytes() > bytes_max;
+        let budget = self.shards.room.stream_budget();
+        let is_above_budget = self.stored_bytes() > budget.present_bytes();
         let limited = streams.iter().filter(|stream| stream.bytes_max > 0);
         let limited: BTreeSet<u64> = limited.map(|stream| stream.id).collect();
         let facts_of = |partition: &Partition| {
@@ -107,16 +105,9 @@ impl Streams {
             }
         }
         NodeStreams {
-            bytes_max,
+            bytes_max: budget.bytes_max,
+            shrunk_bytes_max: budget.shrunk_bytes_max,
             partitions,
-        }
-    }
-
-    /// The space that all streams may use on this node. 0: the volume is not measured yet.
-    fn disk_budget(&self) -> u64 {
-        match self.local.observer.stream_policy().bytes_max {
-            0 => self.samples.volume_bytes.load(Relaxed) / 2,
-            bytes => bytes,
         }
     }
 
@@ -187,11 +178,12 @@ impl Streams {
             return;
         }
         let used: u64 = facts.partitions.iter().map(|facts| facts.bytes).sum();
-        let free = facts.bytes_max.saturating_sub(used);
-        let room = if self.shards.room.is_own_disk_tight() {
+        let budget = facts.shrunk_bytes_max.unwrap_or(facts.bytes_max);
+        let free = budget.saturating_sub(used);
+        let room = if self.shards.room.needs_cleanup() {
             0
         } else {
-            free.max(facts.bytes_max / DELETED_BYTES_DIVISOR)
+            free.max(budget / DELETED_BYTES_DIVISOR)
         };
         let replicas: Vec<_> = self.shards.replicas().collect();
         for replica in &replicas {
@@ -200,7 +192,7 @@ impl Streams {
     }
 
     /// Renews `Samples`, and the limit for deleted messages in files. It is called every second.
-    pub(super) async fn sample(&self) {
+    pub(super) fn sample(&self) {
         let facts = self.local_facts();
         self.limit_files(&facts);
         let partitions = facts.partitions;
@@ -208,13 +200,6 @@ impl Streams {
             .iter()
             .filter(|facts| facts.appended_per_second >= BUSY_PER_SECOND);
         *self.samples.busy.lock() = busy.map(|facts| facts.stream).collect();
-        // A volume can be enlarged while the node runs.
-        if !partitions.is_empty() || self.samples.volume_bytes.load(Relaxed) == 0 {
-            let segments = self.shards.context.segments.clone();
-            if let Ok(Ok(space)) = simulation_env::blocking(move || segments.space()).await {
-                self.samples.volume_bytes.store(space.total_bytes, Relaxed);
-            }
-        }
         let total = |facts: PartitionFacts| {
             let partition = (facts.stream, facts.shard);
             (partition, (facts.appended_total, facts.finished_total))

@@ -7,6 +7,9 @@
 //! may still grow to its share of 50 GB. At 125 GB, the node is at its ceiling. From then on, a
 //! group that falls behind may not grow beyond the backlog that it had at that moment.
 //!
+//! If other files make a node's default budget shrink, a stream above its new share keeps the size
+//! that it has: it drops an old message for each new one, or refuses if it is a group.
+//!
 //! A refusal lapses by itself, unless the next check renews it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +46,8 @@ type SizeOf<'a> = &'a dyn Fn(&PartitionFacts) -> u64;
 #[derive(Default)]
 pub(super) struct Ceiling {
     backlogs: BTreeMap<PartitionId, (u64, u64)>,
+    /// Each partition's size at the moment when it exceeded its share of a shrunk budget.
+    kept_bytes: BTreeMap<PartitionId, u64>,
 }
 
 /// The sizes of all partitions at one moment, and the settings that limit them.
@@ -63,7 +68,12 @@ impl Sizes<'_> {
         let above_own_limit = self.above_own_limit(&led, &|facts| facts.bytes, identity);
         let mut limits = vec![(SizeLimit::Stream, self.limits(&above_own_limit))];
         let mut at_ceiling = BTreeMap::new();
-        for node in self.measured_nodes() {
+        let shrunk = self.shrunk_limits(&mut ceiling.kept_bytes);
+        limits.push((SizeLimit::Disk, shrunk.clone()));
+        for node in self
+            .measured_nodes()
+            .filter(|node| node.shrunk_bytes_max.is_none())
+        {
             let full = self.divide(node.partitions.iter(), &|facts| facts.bytes, node.bytes_max);
             if self.refuses
                 && self.kept_bytes(node, &full) > node.bytes_max + node.bytes_max / CEILING_DIVISOR
@@ -90,7 +100,7 @@ impl Sizes<'_> {
             }
             if letters_grow && !self.drops_dead_letters(id) || !keeps_up && facts.backlog >= backlog_max {
                 // A trim without a size makes the group refuse messages, and deletes nothing.
-                trims.push((id, self.trim(id, None, SizeLimit::Ceiling)));
+                trims.push((id, self.trim(id, None, SizeLimit::Ceiling, true)));
                 // A lapsed refusal would replace this one.
                 if let Some((size, _)) = lowest.get_mut(&id) {
                     size.spares_unfinished = false;
@@ -98,7 +108,8 @@ impl Sizes<'_> {
             }
         }
         for (id, (size, limit)) in lowest {
-            trims.push((id, self.trim(id, Some(size), limit)));
+            let refuses = self.refuses || shrunk.contains_key(&id);
+            trims.push((id, self.trim(id, Some(size), limit, refuses)));
         }
         let drops = Trim {
             drops_dead_letters_until_ms: self.now_ms + REFUSAL_MS,
@@ -114,11 +125,10 @@ impl Sizes<'_> {
         let nearly = |limit: u64| limit.saturating_sub((limit / AT_LIMIT_DIVISOR).max(Block::BYTES));
         let mut full = self.above_own_limit(&self.led(), &|facts| facts.bytes, nearly);
         for node in self.measured_nodes() {
-            full.extend(self.divide(
-                node.partitions.iter(),
-                &|facts| facts.bytes,
-                nearly(node.bytes_max),
-            ));
+            let budget = node.shrunk_bytes_max.unwrap_or(node.bytes_max);
+            let mut on_node = self.divide(node.partitions.iter(), &|facts| facts.bytes, nearly(budget));
+            on_node.retain(|stream| node.shrunk_bytes_max.is_none() || !self.streams[&stream.id].is_group());
+            full.extend(on_node);
         }
         let partitions = full.iter().flat_map(|stream| &stream.partitions);
         let at_limit: BTreeSet<_> = partitions.map(|usage| id_of(usage.facts)).collect();
@@ -129,6 +139,32 @@ impl Sizes<'_> {
         let streams = self.streams.values();
         let rotating = streams.filter(|stream| !self.refuses_when_full(stream.id) && is_at_limit(stream));
         rotating.map(|stream| stream.id).collect()
+    }
+
+    /// The limits that stop the growth of streams above their share of a shrunk budget.
+    fn shrunk_limits(&self, kept_bytes: &mut BTreeMap<PartitionId, u64>) -> Limits {
+        let earlier = std::mem::take(kept_bytes);
+        let mut limits = Limits::new();
+        for node in self.nodes {
+            let Some(budget) = node.shrunk_bytes_max else {
+                continue;
+            };
+            for mut stream in self.divide(node.partitions.iter(), &|facts| facts.bytes, budget) {
+                let (mut present, mut kept) = (0, 0);
+                for usage in &stream.partitions {
+                    let id = id_of(usage.facts);
+                    present += usage.bytes;
+                    kept += *kept_bytes
+                        .entry(id)
+                        .or_insert(*earlier.get(&id).unwrap_or(&usage.bytes));
+                }
+                stream.share = stream.share.max(kept);
+                if present > stream.share {
+                    limits.extend(stream.limits(self.streams[&stream.id].is_group()));
+                }
+            }
+        }
+        limits
     }
 
     fn led(&self) -> LedPartitions<'_> {
@@ -265,7 +301,7 @@ impl Sizes<'_> {
         node.partitions.iter().filter(is_group).map(id_of).collect()
     }
 
-    fn trim(&self, id: PartitionId, size: Option<Limit>, limit: SizeLimit) -> Trim {
+    fn trim(&self, id: PartitionId, size: Option<Limit>, limit: SizeLimit, refuses: bool) -> Trim {
         let mut trim = Trim {
             bytes_max: size.map(|size| size.bytes_max),
             keeps_room_for_backlog: self.drops_dead_letters(id),
@@ -273,7 +309,7 @@ impl Sizes<'_> {
         };
         if size.is_some_and(|size| size.spares_unfinished) {
             trim.refuses_until_ms = LAPSED_REFUSAL_MS;
-        } else if self.refuses {
+        } else if refuses {
             trim.refuses_until_ms = self.now_ms + REFUSAL_MS;
         }
         trim.set_limit(limit);
@@ -335,6 +371,7 @@ mod tests {
         };
         NodeStreams {
             bytes_max,
+            shrunk_bytes_max: None,
             partitions: partitions.iter().map(facts).collect(),
         }
     }
@@ -368,6 +405,25 @@ mod tests {
                 assert_eq!(trim.refuses_until_ms, LAPSED_REFUSAL_MS);
             }
         }
+    }
+
+    #[test]
+    fn a_shrunk_budget_keeps_the_present_sizes_and_makes_backlogs_refuse() {
+        let streams = [stream(1, "log", 0), stream(2, "$share/g/#", 0)];
+        let mut ceiling = Ceiling::default();
+        let mut trims = |bytes| {
+            let nodes = [NodeStreams {
+                shrunk_bytes_max: Some(20),
+                ..node(
+                    1000,
+                    &[(1, 0), (2, 0)].map(|id| (id, TrimClass::Unfinished, bytes)),
+                )
+            }];
+            let trims = sizes(&streams, &nodes, false).trims(&mut ceiling).into_iter();
+            Vec::from_iter(trims.map(|(id, trim)| (id, trim.bytes_max, trim.refuses_until_ms > 10_000)))
+        };
+        assert_eq!(trims(300), []);
+        assert_eq!(trims(310), [((1, 0), Some(300), true), ((2, 0), Some(300), true)]);
     }
 
     #[test]
@@ -419,6 +475,7 @@ mod tests {
             };
             let nodes = [NodeStreams {
                 bytes_max: 1000 * SMALL_BACKLOGS_DIVISOR,
+                shrunk_bytes_max: None,
                 partitions: vec![facts],
             }];
             let trims = sizes(std::slice::from_ref(&group), &nodes, true).trims(&mut ceiling);

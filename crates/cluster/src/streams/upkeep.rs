@@ -36,7 +36,7 @@ impl Streams {
             tokio::select! {
                 biased;
                 () = ticks.tick() => {
-                    self.sample().await;
+                    self.sample();
                     self.limit_sizes(&mut ceiling).await;
                 }
                 () = self.changed(generation) => {}

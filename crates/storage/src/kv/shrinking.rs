@@ -451,10 +451,7 @@ mod tests {
     #[test]
     fn a_store_is_verified_on_a_large_disk_that_is_mostly_in_use() {
         let has_room = |free_mib: u64, total_mib: u64| {
-            let space = DiskSpace {
-                free_bytes: free_mib << 20,
-                total_bytes: total_mib << 20,
-            };
+            let space = DiskSpace::dedicated(free_mib << 20, total_mib << 20);
             has_room_to_verify(space, 10 << 20)
         };
         assert!(has_room(1_000, 1_000_000) && !has_room(500, 1_000_000));

@@ -50,12 +50,6 @@ impl RaftLog {
         self.erase_spare_files(0)
     }
 
-    /// Deletes the spare files that a burst has left behind, down to [`Self::steady_bytes`]. Do not
-    /// call it during [`Self::collect_garbage`]. Blocks.
-    pub fn shrink(&self) -> Result<(), StorageError> {
-        self.erase_spare_files(self.steady_bytes())
-    }
-
     fn copy_live_entries(&self) -> Result<(), StorageError> {
         let purger = self.engine.purge_manager();
         // This begins new files. It would overlook a write that is in the old one, but not indexed
@@ -81,7 +75,7 @@ impl RaftLog {
 
     /// Deletes the files that the engine keeps for reuse, the oldest first, while the log takes more
     /// than `kept_bytes`.
-    fn erase_spare_files(&self, kept_bytes: u64) -> Result<(), StorageError> {
+    pub(super) fn erase_spare_files(&self, kept_bytes: u64) -> Result<(), StorageError> {
         let (mount, directory) = (self.files.mount(), self.files.directory());
         let spare = self.writer.between_writes(|| {
             let (first, _) = self.engine.file_span(LogQueue::Append);

@@ -127,7 +127,7 @@ impl Segments {
 
     fn has_room_for(&self, bytes: u64) -> Result<bool, StorageError> {
         let space = self.directory.space()?;
-        Ok(space.free_bytes >= bytes + FREE_BYTES_MIN.min(space.total_bytes / FREE_PART))
+        Ok(space.free_bytes >= bytes + FREE_BYTES_MIN.min(space.usable_bytes / FREE_PART))
     }
 
     /// Replaces segments with a copy of their needed records. False: one of these is damaged.

@@ -11,7 +11,8 @@ use super::{Segment, Segments};
 use crate::files::{Mount, failed};
 use crate::{DataDir, DiskSpace, GroupId, Kv, Layout, StorageError};
 
-/// A segment takes at most this part of the disk, so that space comes back in small steps.
+/// A segment takes at most this part of the usable disk space, so that space comes back in small
+/// steps.
 const DISK_PARTS: u64 = 1024;
 const FILE_BYTES_MIN: u64 = 256 << 10;
 
@@ -37,10 +38,10 @@ impl SegmentDir {
         mount.create_directory(&path)?;
         let files = mount.list(&path).map_err(failed(&path))?;
         let last = files.iter().filter_map(|file| Some(parse(file)?.1)).max();
-        let for_disk = mount.space(&path)?.total_bytes / DISK_PARTS;
+        data_dir.meter().measure()?;
         let layout = data_dir.identity()?.map(|identity| identity.layout);
         Ok(Self(Arc::new(Directory {
-            file_bytes: file_bytes.min(for_disk.max(FILE_BYTES_MIN)),
+            file_bytes,
             next_number: AtomicU64::new(last.unwrap_or(0) + 1),
             layout: AtomicU64::new(layout.unwrap_or(0)),
             data_dir,
@@ -70,7 +71,7 @@ impl SegmentDir {
 
     /// The space of the disk. Blocks.
     pub fn space(&self) -> Result<DiskSpace, StorageError> {
-        self.0.data_dir.mount().space(&self.0.path)
+        self.0.data_dir.meter().space()
     }
 
     /// The size of all files on a real disk, in bytes. Blocks.
@@ -138,7 +139,8 @@ impl SegmentDir {
     }
 
     pub(super) fn file_bytes(&self) -> u64 {
-        self.0.file_bytes
+        let for_disk = self.0.data_dir.meter().usable_bytes() / DISK_PARTS;
+        self.0.file_bytes.min(for_disk.max(FILE_BYTES_MIN))
     }
 
     /// A file name that was not used before.

@@ -30,6 +30,8 @@ pub(super) struct Disk {
     pub(super) full: bool,
     /// The size of the disk. Without one, it is too large to be filled.
     pub(super) capacity: Option<u64>,
+    /// The part of the capacity that another program's file takes.
+    pub(super) foreign_bytes: u64,
     pub(super) refused: u64,
     pub(super) forgetful: bool,
     pub(super) before_sync: Option<Arc<dyn Fn() + Send + Sync>>,
@@ -52,6 +54,7 @@ impl Disk {
             fail_next_sync: false,
             full: false,
             capacity: None,
+            foreign_bytes: 0,
             refused: 0,
             forgetful: false,
             before_sync: None,
@@ -113,13 +116,10 @@ impl Disk {
         let total_bytes = self.capacity.unwrap_or(1 << 40);
         let used_bytes = match self.capacity {
             _ if self.full => total_bytes,
-            Some(_) => self.allocated_bytes(Path::new("")),
+            Some(_) => self.allocated_bytes(Path::new("")) + self.foreign_bytes,
             None => 0,
         };
-        DiskSpace {
-            free_bytes: total_bytes.saturating_sub(used_bytes),
-            total_bytes,
-        }
+        DiskSpace::dedicated(total_bytes.saturating_sub(used_bytes), total_bytes)
     }
 
     /// Whether the capacity has room for more bytes.

@@ -349,7 +349,7 @@ fn remove_group(log: &RaftLog, kv: &dyn Kv, segments: &SegmentDir) {
 fn log_on_a_full_disk() -> (SimulatedDisk, DiskReserve, RaftLog, Arc<AtomicBool>) {
     let disk = SimulatedDisk::new(1);
     let files = Files::Simulated(disk.clone());
-    let reserve = DiskReserve::new(&files, Path::new("node"));
+    let reserve = DiskReserve::new(storage::DiskMeter::new(&files, Path::new("node")));
     let failed = Arc::new(AtomicBool::new(false));
     let hook = failed.clone();
     let options = LogOptions {

@@ -87,7 +87,7 @@ impl Disk {
             return Ok(false);
         }
         let space = self.spilled.segments.directory().space()?;
-        Ok(space.free_bytes > space.total_bytes / FREE_PART_TO_MOVE + 2 * MOVED_BYTES_MAX as u64)
+        Ok(space.free_bytes > space.usable_bytes / FREE_PART_TO_MOVE + 2 * MOVED_BYTES_MAX as u64)
     }
 
     pub(super) fn require_intact(&self) -> Result<(), StorageError> {
