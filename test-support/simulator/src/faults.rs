@@ -50,6 +50,8 @@ pub enum Fault {
     Damage(usize, Damage),
     /// Each sync of the node's disk takes this long. `None` restores the normal time.
     SlowDisk(usize, Option<Duration>),
+    /// Another program's file leaves this many bytes of the node's disk free. `None` removes it.
+    ForeignFile(usize, Option<u64>),
     /// The node's wall clock jumps forward.
     ClockJump(usize, Duration),
     /// The node's wall clock jumps back.

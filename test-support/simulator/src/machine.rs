@@ -244,6 +244,10 @@ impl Machine {
         damaged.expect("the file was just read");
     }
 
+    pub(crate) fn leave_free(&self, left_bytes: Option<u64>) {
+        self.disk.lock().leave_free(left_bytes);
+    }
+
     pub(crate) fn slow_disk(&self, sync: Option<Duration>) {
         let sync = sync.unwrap_or(SYNC);
         self.sync_us.store(sync.as_micros() as u64, Ordering::Relaxed);

@@ -338,6 +338,7 @@ fn happen(sim: &mut Sim<'_>, links: &mut Links, world: &World, fault: Fault) {
             .for_each(|other| sim.release(name(node), name(other))),
         Fault::Damage(node, damage) => machine(node).damage(damage),
         Fault::SlowDisk(node, sync) => machine(node).slow_disk(sync),
+        Fault::ForeignFile(node, left_bytes) => machine(node).leave_free(left_bytes),
         Fault::ClockJump(node, ahead) => {
             let ahead = ahead.as_millis() as i64;
             machine(node).clock.ahead_ms.fetch_add(ahead, Ordering::Relaxed);

@@ -54,6 +54,7 @@ pub const TOOLS: &[Tool] = &[
     debian("iptables", "iptables"),
     debian("javac", "default-jdk-headless"),
     debian("kcat", "kcat"),
+    debian("mkfs.btrfs", "btrfs-progs"),
     debian("mmdebstrap", "mmdebstrap debian-archive-keyring e2fsprogs"),
     debian("mosquitto", "mosquitto"),
     debian("mosquitto_pub", "mosquitto-clients"),

@@ -205,11 +205,11 @@ async fn deleting_a_part_of_the_small_retained_messages_frees_a_full_disk() -> R
     for first in (0..30_000).step_by(200) {
         client.publish_pipelined((first..first + 200).map(state)).await?;
     }
-    // The ballast grows slowly enough for checkpoints to keep up, and ends below the 10 MiB at
-    // which this disk is short.
+    // The ballast grows slowly enough for checkpoints to keep up, until the disk is short.
     let mut ballast = File::create(disk.ballast())?;
     let free = || broker.metric("flotilla_storage_free_bytes").unwrap_or_default() as usize;
-    while let before @ 7_000_000.. = free() {
+    while broker.metric("flotilla_storage_is_short")? == 0.0 {
+        let before = free();
         ballast.write_all(&vec![1; before / 8])?;
         wait_for(async || free() != before, RECOVERY).await?;
     }

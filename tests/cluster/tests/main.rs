@@ -26,6 +26,7 @@ mod routing;
 mod rules;
 mod scale_in;
 mod shared;
+mod shared_disk;
 mod sick;
 mod small_disk;
 mod snapshots;

@@ -227,14 +227,25 @@ impl SmallCluster {
         Ok(())
     }
 
-    /// Waits until no node refuses anything, and stores some items.
+    /// Waits until no node refuses anything or is about to, and stores some items.
     async fn store_again(&self, kind: Kind) -> Result<()> {
         let cluster = &self.cluster;
-        let has_room = |node| cluster.metric(node, "flotilla_room_refusing").ok() == Some(0.0);
+        let has_room = |node| {
+            let left = cluster.metric(node, "flotilla_room_left_bytes{resource=\"disk\"}");
+            cluster.metric(node, "flotilla_room_refusing").ok() == Some(0.0)
+                && left.is_ok_and(|bytes| bytes > (100 * ITEM) as f64)
+        };
         let is_free = wait_for(async || cluster.all().into_iter().all(has_room), WITHIN).await;
         is_free.with_context(|| self.ctl("overview").unwrap_or_default())?;
         for number in 0..30 {
-            ensure!(kind.store(cluster, number).await?, "item {number} was refused");
+            let is_stored = kind.store(cluster, number).await?;
+            let overview = || cluster.admin_get(1, "/api/v1/overview").unwrap_or_default();
+            ensure!(
+                is_stored,
+                "item {number} was refused: {}{}",
+                self.ctl("refusals")?,
+                overview()
+            );
         }
         Ok(())
     }

@@ -22,6 +22,10 @@ const LARGE: MachineSize = MachineSize {
     disk_mib: 400,
     memory_mib: 1024,
 };
+const SHARED: MachineSize = MachineSize {
+    disk_mib: 32_000,
+    memory_mib: 1024,
+};
 const LITTLE_MEMORY: MachineSize = MachineSize {
     disk_mib: 400,
     memory_mib: 24,
@@ -126,6 +130,50 @@ fn a_cluster_that_fills_a_disk_is_caught() {
         let mut options = options(seed, 3, &[LARGE, LARGE, SMALL]);
         options.faults.ignores_room = true;
         run(&options, flood_the_smallest_disk)
+    });
+}
+
+/// Passes pictures to a recorder that acknowledges each, while other files take more and more of
+/// all disks. The cluster stores next to nothing, so it may refuse nothing.
+async fn pass_pictures_beside_a_growing_file(world: Arc<World>) -> Result<()> {
+    world.settled(START).await?;
+    let mut recorder = connect_at_last(1, ConnectOptions::v5("recorder").persistent()).await?;
+    recorder.subscribe("pictures", 1).await?;
+    let mut camera = connect_at_last(1, ConnectOptions::v5("camera")).await?;
+    for left_mib in [200, 100, 50, 30] {
+        for node in world.nodes() {
+            world.fault(Fault::ForeignFile(node, Some(left_mib << 20)));
+        }
+        for number in 0..400 {
+            let answer = camera
+                .publish(Message::new("pictures", vec![1; 96 << 10]).qos(1))
+                .await?;
+            ensure!(
+                !answer.is_error(),
+                "picture {number} is refused with {left_mib} MiB left: {answer:?}"
+            );
+            recorder.receive().await?;
+        }
+    }
+    lose_power(&world).await?;
+    has_room_again(&world).await
+}
+
+#[test]
+fn an_empty_cluster_on_disks_that_others_fill_refuses_nothing() {
+    for_seeds_up_to(
+        1,
+        "an_empty_cluster_on_disks_that_others_fill_refuses_nothing",
+        |seed| run(&options(seed, 3, &[SHARED]), pass_pictures_beside_a_growing_file),
+    );
+}
+
+#[test]
+fn a_log_that_ignores_other_files_is_caught() {
+    is_caught("is refused with", |seed| {
+        let mut options = options(seed, 3, &[SHARED]);
+        options.faults.keeps_log_surplus = true;
+        run(&options, pass_pictures_beside_a_growing_file)
     });
 }
 

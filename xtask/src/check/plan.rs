@@ -94,12 +94,15 @@ pub(crate) static CI: Part = Part {
 pub(crate) static FULL: [Part; 16] = [
     Part {
         name: "long",
+        tools: "mkfs.btrfs",
         tests: &[
             "tests/cluster::changed_settings::",
             "tests/cluster::full_disk::",
             "tests/cluster::moved::",
             "tests/cluster::recover::",
             "tests/cluster::room::",
+            "tests/cluster::shared_disk::a_log_",
+            "tests/cluster::shared_disk::a_quota_",
             "tests/cluster::sick::",
             "tests/cluster::snapshots::",
             "tests/cluster::wiped::",
