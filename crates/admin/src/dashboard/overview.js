@@ -6,7 +6,7 @@ import { bytes, clock, counted, short, span, whole } from './format.js';
 import { HOUR_MS, loadHistory, period } from './history.js';
 import { live, nodeColour, nodeLink, nodeName, numbersOf, onLive, roleOf } from './live.js';
 import { plot, spark } from './plot.js';
-import { resourceTable, roomTable } from './resources.js';
+import { resourceTable } from './resources.js';
 import { body, card, documentLink, facts, heading, hint, link, pill, prose, table, tabs } from './widgets.js';
 
 const gauge = (name, colour, key) => ({ name, colour: `var(--${colour})`, value: (sample) => sample[key] });
@@ -60,7 +60,7 @@ export function overview(page) {
   const [subtitle, health] = [h('span'), h('span')];
   const [alarms, welcome] = [h('div', { class: 'optional' }), h('div', { class: 'optional' })];
   const [nodes, shards, totals, incidents] = [h('div'), body(), body(), h('div', { class: 'incidents' })];
-  const [resources, room] = [h('div'), h('div')];
+  const resources = h('div');
   const suggestions = h('div');
   const [tiles, charts] = [tileRow(), CHARTS.map(plot)];
   const chartCards = CHARTS.map(({ title, lines }, index) =>
@@ -79,7 +79,6 @@ export function overview(page) {
     h('div', { class: 'half' }, chartCards.slice(0, 2)),
     h('div', { class: 'two even' }, card('Nodes', null, nodes), card('Shard leaders', null, shards)),
     card('Resources', null, resources),
-    card('Room', null, room),
     h(
       'div',
       { class: 'two even' },
@@ -108,7 +107,6 @@ export function overview(page) {
       welcome.append(connectCard());
     update(nodes, nodeTable(seen));
     update(resources, resourceTable(seen));
-    update(room, roomTable(seen));
     update(shards, shardMap(seen));
     update(totals, totalFacts(seen));
     // The frame reports a node that does not respond; the charts keep their last samples.

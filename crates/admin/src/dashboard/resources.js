@@ -10,6 +10,9 @@ const [WARN, BAD] = [0.75, 0.9];
 
 /// Smaller uses of a disk or memory are not listed.
 const USE_BYTES_MIN = 1024;
+/// The colour of each kind of stored data. All other kinds are grey.
+const KINDS = ['queues', 'streams', 'retained', 'sessions', 'timers', 'users'];
+const GREYS = { other_files: 'var(--line-strong)', overhead: 'var(--faint)' };
 
 const usage = (part, whole, text) => {
   const share = Math.min(part / whole, 1);
@@ -17,6 +20,9 @@ const usage = (part, whole, text) => {
   const bar = h('i', { style: { width: `${Math.round(share * 100)}%`, background: `var(--${kind})` } });
   return h('span', { class: 'usage' }, h('span', { class: 'meter' }, bar), text);
 };
+
+const memoryText = (node) => `${bytes(node.memory_used_bytes)} of ${bytes(node.memory_budget_bytes)}`;
+const diskText = (node) => `${bytes(node.disk_free_bytes)} free of ${bytes(node.disk_total_bytes)}`;
 
 /// The values of a node by their labels. A value is missing if the node has not reported it.
 export function resourcesOf(nodeId) {
@@ -31,44 +37,60 @@ export function resourcesOf(nodeId) {
         ? usage(busy, cores, `${Math.round((busy / cores) * 100)} % of ${counted(cores, 'core')}`)
         : '–',
     Memory: memory_budget_bytes
-      ? usage(
-          memory_used_bytes,
-          memory_budget_bytes,
-          `${bytes(memory_used_bytes)} of ${bytes(memory_budget_bytes)}`,
-        )
+      ? usage(memory_used_bytes, memory_budget_bytes, memoryText(resources))
       : bytes(resident_bytes),
-    Disk: disk_total_bytes
-      ? usage(diskUsed, disk_total_bytes, `${bytes(disk_free_bytes)} free of ${bytes(disk_total_bytes)}`)
-      : '–',
+    Disk: disk_total_bytes ? usage(diskUsed, disk_total_bytes, diskText(resources)) : '–',
   };
 }
 
-/// The room that is left, and the kinds of data that take the rest, the largest first.
-function room(view) {
-  if (!view) return '–';
-  const lasts = view.left_s === null ? '' : `, about ${span(view.left_s)} at the present rate`;
-  const left = ['fine', 'filling'].includes(view.state) ? `${bytes(view.left_bytes)} left${lasts}` : view.state;
-  const uses = view.uses
-    .filter((used) => used.bytes >= USE_BYTES_MIN)
-    .map((used) => `${used.kind.replace('_', ' ')} ${bytes(used.bytes)}`);
-  return h('div', {}, left, h('div', { class: 'soft' }, uses.join(' · ')));
+const colourOf = (kind) =>
+  GREYS[kind] ?? `var(--node-${KINDS.includes(kind) ? KINDS.indexOf(kind) : KINDS.length})`;
+
+/// The room that is left until the first limit, and for how long.
+function outlook({ state, limit, left_bytes, left_s }) {
+  if (state === 'full') return limit === 'file_system' ? 'full: out of inodes, or at a quota' : 'full';
+  const until = limit ? ` until ${limit === 'file_system' ? 'a quota' : limit}` : '';
+  const lasts = left_s === null ? '' : `, about ${span(left_s)} at the present rate`;
+  return `${state === 'fine' ? '' : `${state}: `}${bytes(left_bytes)} left${until}${lasts}`;
 }
 
-export function roomTable({ cluster }) {
-  const column = (label, key) => [label, ({ node_id }) => room(numbersOf(node_id)?.resources?.[key]), 'text'];
-  return table(
-    [['Node', ({ node_id }) => nodeLink(node_id)], column('Disk', 'disk'), column('Memory', 'memory')],
-    cluster.members,
+/// A bar for a whole disk or memory, with a part for each kind of data, and a mark at the first limit.
+function room(view, size, summary) {
+  if (!view || !size) return summary;
+  const uses = view.uses.filter((used) => used.bytes >= USE_BYTES_MIN);
+  const percent = (part) => `${Math.min((part / size) * 100, 100)}%`;
+  const label = (used) => `${used.kind.replace('_', ' ')} ${bytes(used.bytes)}`;
+  const part = (used) =>
+    h('i', { title: label(used), style: { width: percent(used.bytes), background: colourOf(used.kind) } });
+  const key = (used) => h('span', {}, h('i', { style: { background: colourOf(used.kind) } }), label(used));
+  const limit = uses.reduce((sum, used) => sum + used.bytes, view.left_bytes);
+  return h(
+    'div',
+    { class: `room ${view.state}` },
+    h('div', { class: 'room-bar' }, uses.map(part), h('b', { title: view.limit, style: { left: percent(limit) } })),
+    h('div', {}, outlook(view)),
+    h('div', { class: 'room-keys soft' }, h('span', {}, summary), uses.map(key)),
   );
 }
 
 export function resourceTable({ cluster }) {
-  const column = (label) => [label, ({ node_id }) => resourcesOf(node_id)[label]];
+  const memory = ({ node_id }) => {
+    const { resources, resident_bytes } = numbersOf(node_id) ?? {};
+    const budget = resources?.memory_budget_bytes;
+    return room(resources?.memory, budget, budget ? memoryText(resources) : bytes(resident_bytes));
+  };
+  const disk = ({ node_id }) => {
+    const { resources } = numbersOf(node_id) ?? {};
+    const size = resources?.disk_total_bytes;
+    return room(resources?.disk, size, size ? diskText(resources) : '–');
+  };
   return table(
     [
       ['Node', ({ node_id }) => nodeLink(node_id)],
       ['Version', ({ node_id }) => version(numbersOf(node_id)), 'side-cell'],
-      ...['CPU', 'Memory', 'Disk'].map(column),
+      ['CPU', ({ node_id }) => resourcesOf(node_id).CPU],
+      ['Memory', memory, 'text'],
+      ['Disk', disk, 'text'],
       ['Up for', ({ node_id }) => span(numbersOf(node_id)?.uptime_s), 'num soft'],
     ],
     cluster.members,

@@ -136,7 +136,13 @@ async fn device_that_is_behind_is_found_explained_and_retired() -> Result<()> {
         .await?;
 
     let mut page = open(&browser, broker.admin_addr(), "overview").await?;
-    for text in [env!("CARGO_PKG_VERSION"), " % of ", " free of "] {
+    for text in [
+        env!("CARGO_PKG_VERSION"),
+        " % of ",
+        " free of ",
+        " left until ",
+        "other files ",
+    ] {
         page.expect(text).await?;
     }
     page.click("Clients").await?;
