@@ -9,6 +9,7 @@ mod usage;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use cluster::memory_marks::{EXHAUSTED, FULL, HYSTERESIS, SHEDDING};
 use surplus::Surplus;
 
 pub(crate) use account::MemoryKind;
@@ -17,9 +18,7 @@ pub(crate) use memory::resident_bytes;
 /// Interval between two memory checks.
 pub(crate) const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Start of each level, in percent of the budget.
-const LEVEL_STARTS: [u64; 3] = [80, 90, 95];
-/// A level ends when memory use is this many percentage points below the level's start.
-const HYSTERESIS: u64 = 5;
+const LEVEL_STARTS: [u64; 3] = [FULL, EXHAUSTED, SHEDDING];
 
 /// Overload level. Each level includes the measures of the lower ones.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -1,9 +1,8 @@
-//! Background tasks against overload: one measures the memory in use and sets the overload level,
-//! the other shortens the longest queues of disconnected clients.
-//!
-//! Each check also gives waiting messages and the cache a limit that follows the free memory. For
-//! example, with 50 % of the budget in use, each may grow by a quarter of the 20 % up to
-//! `FILLED_MAX`.
+//! Measures the memory in use, and passes the result on: to the limits of the pools, to the
+//! cluster's verdict on room, and to this node's overload level.
+
+mod pools;
+mod shortening;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +16,9 @@ use crate::limits::overload::MEMORY_CHECK_INTERVAL;
 use crate::limits::overload::account::{Account, Accountant, MemoryKind};
 use crate::node::Node;
 use crate::ops::shedding::Shedding;
+use pools::{cache_limit, spare_cache, waiting_limit};
+pub(crate) use shortening::shorten_queues;
 
-/// Interval at which the longest queues are shortened while memory is short.
-const SHORTEN_INTERVAL: Duration = Duration::from_secs(1);
-/// Part of the budget, in percent, up to which waiting messages and cached data may fill it. It is
-/// below the end of the first level, so these alone cannot keep the node overloaded.
-const FILLED_MAX: u64 = 70;
-/// Waiting messages may use `WAITING_MIN` percent of the budget even above `FILLED_MAX`, as long as
-/// the node's whole use stays below `WAITING_MAX` percent.
-const WAITING_MIN: u64 = 12;
-const WAITING_MAX: u64 = 90;
-/// The lowest and the highest limit for cached data, in percent of the budget.
-const CACHED_MIN: u64 = 5;
-const CACHED_MAX: u64 = 25;
 /// The estimated memory of a connection, with its socket.
 const CONNECTION_BYTES: u64 = 10 << 10;
 
@@ -61,25 +50,28 @@ pub(crate) async fn run(node: Arc<Node>) {
         shedding.check(memory, || node.registry.newest_first());
         node.metrics.set_pools(&memory.account);
         let Some(account) = account else { continue };
-        node.metrics
-            .set_memory(account.kind, account.in_use, account.budget);
-        *node.overload.memory.lock() = (account.in_use, account.budget);
-        let reserved = node.cluster.shards().checkpoint_reserve_bytes();
-        let cached_max = cache_limit(held.cached, account.in_use + reserved, account.budget);
-        node.cluster.shards().limit_cache(cached_max);
-        node.cluster.room().set_memory_use(MemoryUse {
-            budget: account.budget,
-            in_use: account.in_use,
-            reserved,
-            cache: held.cached,
-            spare_cache: held.cached.saturating_sub(account.budget / 100 * CACHED_MIN),
-            connections: held.in_transit + node.registry.len() as u64 * CONNECTION_BYTES,
-        });
-        node.overload
-            .surplus
-            .update(account.in_use, held.references, account.budget);
-        update_level(&node, &account, reserved);
+        publish_account(&node, &account, &held);
     }
+}
+
+/// Limits the cache, and gives the measurement to the metrics, the verdict and the overload level.
+fn publish_account(node: &Node, account: &Account, held: &KnownUsage) {
+    let Account { kind, in_use, budget } = *account;
+    node.metrics.set_memory(kind, in_use, budget);
+    *node.overload.memory.lock() = (in_use, budget);
+    let shards = node.cluster.shards();
+    let reserved = shards.checkpoint_reserve_bytes();
+    shards.limit_cache(cache_limit(held.cached, in_use + reserved, budget));
+    node.cluster.room().set_memory_use(MemoryUse {
+        budget,
+        in_use,
+        reserved,
+        cache: held.cached,
+        spare_cache: spare_cache(held.cached, budget),
+        connections: held.in_transit + node.registry.len() as u64 * CONNECTION_BYTES,
+    });
+    node.overload.surplus.update(in_use, held.references, budget);
+    update_level(node, account, reserved);
 }
 
 /// The account of a simulated node, which shares its process with the others.
@@ -121,28 +113,6 @@ fn update_level(node: &Node, account: &Account, reserved: u64) {
     }
 }
 
-/// Returns the limit for one consumer that has `used` of the node's `in_use` bytes, such that the
-/// node fills `percent` of its budget. The consumer may grow by only a quarter of the room until
-/// the next check, because not all memory of a message is counted.
-fn limit_within(percent: u64, used: u64, in_use: u64, budget: u64) -> u64 {
-    let part = budget / 100 * percent;
-    let room = part.saturating_sub(in_use);
-    let excess = in_use.saturating_sub(part);
-    used.saturating_add(room / 4).saturating_sub(excess)
-}
-
-/// Limit for messages that are only in memory.
-fn waiting_limit(waiting: u64, in_use: u64, budget: u64) -> u64 {
-    let [usual, highest] = [FILLED_MAX, WAITING_MAX].map(|part| limit_within(part, waiting, in_use, budget));
-    usual.max(highest.min(budget / 100 * WAITING_MIN))
-}
-
-/// Limit for cached data that is also on disk.
-fn cache_limit(cached: u64, needed: u64, budget: u64) -> u64 {
-    let limit = limit_within(FILLED_MAX, cached, needed, budget);
-    limit.clamp(budget / 100 * CACHED_MIN, budget / 100 * CACHED_MAX)
-}
-
 /// Known uses of memory, in bytes.
 struct KnownUsage {
     /// Message payloads and log entries that are also on disk.
@@ -172,32 +142,6 @@ fn known_usage(node: &Node) -> KnownUsage {
     }
 }
 
-/// Shortens the longest queues of disconnected clients while memory is short.
-pub(crate) async fn shorten_queues(node: Arc<Node>) {
-    loop {
-        tokio::select! {
-            () = sleep_until(next_tick(SHORTEN_INTERVAL)) => {}
-            () = node.stopping.cancelled() => return,
-        }
-        if !node.overload.refuses() {
-            continue;
-        }
-        let Some((thousandths, kept_bytes)) = node.overload.surplus.excess() else {
-            continue;
-        };
-        let dropped = tokio::select! {
-            dropped = node.cluster.shards().shorten_queues(thousandths, kept_bytes) => dropped,
-            () = node.stopping.cancelled() => return,
-        };
-        if dropped > 0 {
-            warn!(
-                messages = dropped,
-                "memory is running short: dropped messages from the longest queues of disconnected clients"
-            );
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use mqtt_codec::QoS;
@@ -206,23 +150,6 @@ mod tests {
     use crate::limits::overload::Level;
     use crate::routing::incoming::receive;
     use crate::testing::{grant, message, node, received, subscribe};
-
-    #[test]
-    fn waiting_messages_may_fill_the_node_to_70_percent_and_keep_an_eighth_up_to_90() {
-        for (waiting, in_use, limit) in [
-            (0, 100, 150),
-            (400, 660, 410),
-            (400, 750, 350),
-            (100, 750, 120),
-            (100, 950, 50),
-        ] {
-            assert_eq!(
-                waiting_limit(waiting, in_use, 1000),
-                limit,
-                "{waiting} of {in_use}"
-            );
-        }
-    }
 
     #[tokio::test]
     async fn last_level_drops_only_qos_0() {
