@@ -34,6 +34,9 @@ pub struct TenantView {
     pub sessions: u64,
     /// The messages in its sessions' queues. A message counts once for each session.
     pub queued: Volume,
+    /// Wills, messages with QoS 2 and receipts that are not published yet.
+    #[serde(default)]
+    pub pending: Volume,
     /// The retained messages that count for its quota.
     pub retained: Volume,
     /// The timers that count for its quota.
@@ -56,7 +59,7 @@ pub struct TenantView {
 impl TenantView {
     /// The bytes that count for `stored_bytes_max`.
     pub fn stored_bytes(&self) -> u64 {
-        self.queued.bytes + self.retained.bytes + self.timers.bytes + self.streams.bytes
+        self.queued.bytes + self.pending.bytes + self.retained.bytes + self.timers.bytes + self.streams.bytes
     }
 }
 
@@ -84,7 +87,7 @@ pub struct TenantQuotas {
     pub retained_max: Volume,
     /// Timers.
     pub timers_max: Volume,
-    /// The bytes of `queued`, `retained`, `timers` and `streams` together.
+    /// The bytes of `queued`, `pending`, `retained`, `timers` and `streams` together.
     pub stored_bytes_max: u64,
 }
 

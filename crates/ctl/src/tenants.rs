@@ -137,6 +137,7 @@ fn details(tenant: &TenantView) -> String {
     let none = Volume::default();
     for (what, used, max, scope) in [
         ("queued", tenant.queued, none, ""),
+        ("pending", tenant.pending, none, ""),
         ("retained", tenant.retained, quotas.retained_max, ""),
         ("timer", tenant.timers, quotas.timers_max, ""),
         ("stream and group", tenant.streams, none, ""),

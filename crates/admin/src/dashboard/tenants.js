@@ -39,8 +39,8 @@ export function tenants(page, query) {
 }
 
 /** @param {Record<string, {bytes: number}>} usage */
-function stored({ queued, retained, timers, streams }) {
-  return queued.bytes + retained.bytes + timers.bytes + streams.bytes;
+function stored({ queued, pending, retained, timers, streams }) {
+  return queued.bytes + pending.bytes + retained.bytes + timers.bytes + streams.bytes;
 }
 
 function used(amount, max, format) {
@@ -65,6 +65,7 @@ function details({ name, suspension, quotas, ...usage }) {
     'Subscription quota': onEachNode(quotas.subscriptions_max, whole),
     Stored: used(stored(usage), quotas.stored_bytes_max, bytes),
     Queued: volume(usage.queued),
+    Pending: volume(usage.pending),
     Retained: volume(usage.retained, quotas.retained_max),
     Timers: volume(usage.timers, quotas.timers_max),
     'Streams and groups': volume(usage.streams),

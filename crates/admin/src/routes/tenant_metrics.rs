@@ -39,11 +39,16 @@ const TRAFFIC: [Metric; 6] = [
         one.refusals
     }),
 ];
-const STORED: [Metric; 4] = [
+const STORED: [Metric; 5] = [
     ("sessions", "Sessions in the cluster", |one| one.sessions),
     ("queued_bytes", "Messages in the queues of its sessions", |one| {
         bytes(one.queued)
     }),
+    (
+        "pending_bytes",
+        "Wills, QoS 2 messages and receipts that are not published yet",
+        |one| bytes(one.pending),
+    ),
     ("retained_bytes", "Retained messages", |one| bytes(one.retained)),
     ("timer_bytes", "Messages of timers", |one| bytes(one.timers)),
 ];

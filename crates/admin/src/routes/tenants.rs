@@ -166,6 +166,7 @@ fn view(operator: &Operator, usage: TenantUsage, streams: Amount) -> TenantView 
         connections: usage.connections,
         sessions: usage.sessions,
         queued: volume(usage.queued),
+        pending: volume(usage.pending),
         retained: volume(usage.retained),
         timers: volume(usage.timers),
         streams: volume(Some(streams)),

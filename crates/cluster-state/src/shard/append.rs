@@ -86,7 +86,9 @@ impl ShardState {
         };
         let counts = if command.is_only_destination && tracking != Tracking::None && matches.is_empty() {
             let id = context.message();
+            let tenant = super::TenantKey::of_topic(&publication.topic);
             self.messages.insert(id, publication, 0, effects);
+            self.messages.charge(id, tenant);
             self.add_receipt(context, Arc::default(), id, ReceiptKind::NoSubscribers, effects);
             Appended::default()
         } else if command.is_only_destination && !matches.is_empty() && above_share.len() == matches.len() {

@@ -7,7 +7,8 @@
 use cluster_proto::{Inbound, OutboxDone, OutboxGaps, Release, ShardResponse};
 
 use super::outbox::{OutboxBody, OutboxItem};
-use super::{ApplyContext, Effect, OutboxMarks, ShardState, answer, record};
+use super::session::space_of;
+use super::{ApplyContext, Effect, OutboxMarks, ShardState, TenantKey, answer, record};
 
 impl ShardState {
     /// Stores a message under its packet id. A repeated PUBLISH changes nothing. [MQTT-4.3.3-10]
@@ -56,6 +57,8 @@ impl ShardState {
             return answer::existed(vec![false]);
         };
         self.sessions.queue_changed(id);
+        self.messages
+            .charge(message, TenantKey::of(space_of(&command.client)));
         // The outbox takes over the session's reference to the message.
         self.put_in_outbox(OutboxBody::Message(message), &command.client, effects);
         answer::existed(vec![true])

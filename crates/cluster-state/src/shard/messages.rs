@@ -1,12 +1,15 @@
 //! The messages that this shard refers to, with reference counts. The caller stores their bodies.
 
+use std::collections::BTreeMap;
+
 use cluster_proto::{MessageRecord, MessageReference, Publication};
 use prost::Message;
 
-use super::Effect;
 use super::digests::Digests;
 use super::record;
 use super::rising::RisingMap;
+use super::tenants::Tally;
+use super::{Effect, TenantKey};
 use crate::encoding::Changes;
 
 /// Identifies a message by the log position of the command that stored it.
@@ -68,6 +71,10 @@ pub(crate) struct Messages {
     /// Messages in the last checkpoint that were released since.
     released: Vec<MessageId>,
     pub(crate) digests: Digests,
+    /// The messages in the outbox that count for a tenant. They leave soon, so no checkpoint has
+    /// this.
+    pub(crate) charged: Tally,
+    charged_tenants: BTreeMap<MessageId, TenantKey>,
 }
 
 impl Messages {
@@ -119,6 +126,16 @@ impl Messages {
         self.store(id, stored);
     }
 
+    /// Counts a message for a tenant until it is released.
+    pub(crate) fn charge(&mut self, id: MessageId, tenant: TenantKey) {
+        if tenant != TenantKey::NONE
+            && let Some(stored) = self.stored.get(id)
+            && self.charged_tenants.insert(id, tenant).is_none()
+        {
+            self.charged.add(tenant, stored.size);
+        }
+    }
+
     /// Removes one reference. The last one releases the message.
     pub(crate) fn release(&mut self, id: MessageId, effects: &mut Vec<Effect>) {
         let Some(stored) = self.stored.get_mut(id) else {
@@ -130,6 +147,9 @@ impl Messages {
             return;
         }
         self.bytes = self.bytes.saturating_sub(stored.size);
+        if let Some(tenant) = self.charged_tenants.remove(&id) {
+            self.charged.remove(tenant, stored.size);
+        }
         self.stored.remove(id);
         self.digests.forget(id);
         if id <= self.checkpointed {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytestring::ByteString;
 use cluster_proto::{Publication, Retain, ShardResponse};
@@ -16,7 +16,8 @@ use prost::Message;
 use super::deadlines::{Deadlines, Due};
 use super::messages::{is_past, size_of};
 use super::sources::SourceCommand;
-use super::{ApplyContext, ShardState, answer, record, subscribe};
+use super::tenants::{OWNER_PREFIX, Tally};
+use super::{ApplyContext, ShardState, TenantKey, answer, record, subscribe};
 use crate::encoding::{Changes, named};
 
 /// Filters with more levels are compared with every topic, instead of searched level by level.
@@ -29,6 +30,8 @@ pub(crate) struct Retained {
     bytes: u64,
     /// Number and bytes of messages for each quota owner that has any.
     owners: BTreeMap<String, (u64, u64)>,
+    /// The messages on a tenant's topics that have another owner.
+    strays: OnceLock<Tally>,
     changed: BTreeSet<Arc<str>>,
 }
 
@@ -41,9 +44,21 @@ impl Retained {
         self.bytes
     }
 
-    /// Number and bytes of an owner's messages.
+    /// Number and bytes of an owner's messages. A tenant has all on its topics.
     pub(crate) fn of_owner(&self, owner: &str) -> (u64, u64) {
-        self.owners.get(owner).copied().unwrap_or_default()
+        let (count, bytes) = self.owners.get(owner).copied().unwrap_or_default();
+        let Some(tenant) = owner.strip_prefix(OWNER_PREFIX) else {
+            return (count, bytes);
+        };
+        let strays = self.strays.get_or_init(|| {
+            let mut strays = Tally::default();
+            for publication in self.iter() {
+                strays.add(stray_of(publication), size_of(publication));
+            }
+            strays
+        });
+        let stray = strays.of(tenant);
+        (count + stray.count, bytes + stray.bytes)
     }
 
     /// All owners with the number and bytes of their messages.
@@ -80,6 +95,9 @@ impl Retained {
     }
 
     fn add_to_owner(&mut self, publication: &Publication) {
+        if let Some(strays) = self.strays.get_mut() {
+            strays.add(stray_of(publication), size_of(publication));
+        }
         if publication.owner.is_empty() {
             return;
         }
@@ -91,6 +109,9 @@ impl Retained {
     }
 
     fn remove_from_owner(&mut self, publication: &Publication) {
+        if let Some(strays) = self.strays.get_mut() {
+            strays.remove(stray_of(publication), size_of(publication));
+        }
         let Some((messages, bytes)) = self.owners.get_mut(&publication.owner) else {
             return;
         };
@@ -119,6 +140,15 @@ impl Retained {
                 Some(publication.encode_to_vec()),
             );
         }
+    }
+}
+
+/// The tenant of a message's topic, unless a tenant owns the message.
+fn stray_of(publication: &Publication) -> TenantKey {
+    if publication.owner.starts_with(OWNER_PREFIX) {
+        TenantKey::NONE
+    } else {
+        TenantKey::of_topic(&publication.topic)
     }
 }
 

@@ -358,7 +358,10 @@ impl Sessions {
     }
 
     /// Sessions after a client id, in order.
-    pub(crate) fn after(&self, client: &str) -> impl Iterator<Item = (&Arc<str>, SessionId, &StoredSession)> {
+    pub(crate) fn after<'a>(
+        &'a self,
+        client: &str,
+    ) -> impl Iterator<Item = (&'a Arc<str>, SessionId, &'a StoredSession)> + use<'a> {
         self.names
             .range::<str, _>((Bound::Excluded(client), Bound::Unbounded))
             .filter_map(|(client, id)| Some((client, *id, self.get(*id)?)))

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cluster_proto::{Amount, CancelTimers, SetTimer, ShardResponse, TimerRecord};
 use prost::Message;
@@ -17,7 +17,7 @@ use prost::Message;
 use super::connect::after;
 use super::messages::size_of;
 use super::sources::SourceCommand;
-use super::tenants::OWNER_PREFIX;
+use super::tenants::{OWNER_PREFIX, Tally};
 use super::turns::{TenantKey, Turns};
 use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState, answer, record};
 use crate::encoding::{Changes, RestoreError, fault};
@@ -87,6 +87,15 @@ impl StoredTimer {
         }
     }
 
+    /// The tenant of its topic, unless a tenant owns it.
+    fn stray_of(&self) -> TenantKey {
+        if self.account.owner.starts_with(OWNER_PREFIX) {
+            TenantKey::NONE
+        } else {
+            self.tenant
+        }
+    }
+
     fn pending(&self, id: TimerId) -> PendingTimer {
         PendingTimer {
             due_ms: self.due_ms,
@@ -115,6 +124,8 @@ pub(crate) struct Timers {
     pub(crate) turns: Turns<PendingTimer>,
     in_turns_to: Option<PendingTimer>,
     accounts: BTreeMap<Arc<Account>, Amount>,
+    /// The timers for a tenant's topics that have another owner.
+    strays: OnceLock<Tally>,
     pub(crate) all: Amount,
     pub(crate) retaining: Amount,
     changed: BTreeSet<TimerId>,
@@ -136,6 +147,9 @@ impl Timers {
         };
         if Some(timer) <= self.in_turns_to {
             self.turns.insert(stored.turn(), timer);
+        }
+        if let Some(strays) = self.strays.get_mut() {
+            strays.add(stored.stray_of(), bytes);
         }
         self.by_id.insert(id, stored);
         self.by_time.insert(timer);
@@ -299,6 +313,9 @@ impl ShardState {
         if Some(pending) <= self.timers.in_turns_to {
             self.timers.turns.remove(timer.turn(), pending);
         }
+        if let Some(strays) = self.timers.strays.get_mut() {
+            strays.remove(timer.stray_of(), removed.bytes);
+        }
         self.timers.change_amounts(&timer.account, |amount| {
             amount.count -= removed.count;
             amount.bytes -= removed.bytes;
@@ -368,9 +385,20 @@ impl ShardState {
         Some(timer.pending(*id))
     }
 
-    /// Number and bytes of the timers of a quota owner.
+    /// Number and bytes of the timers of a quota owner. A tenant has all for its topics.
     pub fn timers_of(&self, owner: &str) -> Amount {
-        self.timers.of_owner(owner, false) + self.timers.of_owner(owner, true)
+        let owned = self.timers.of_owner(owner, false) + self.timers.of_owner(owner, true);
+        let Some(tenant) = owner.strip_prefix(OWNER_PREFIX) else {
+            return owned;
+        };
+        let strays = self.timers.strays.get_or_init(|| {
+            let mut strays = Tally::default();
+            for (id, timer) in &self.timers.by_id {
+                strays.add(timer.stray_of(), self.timer_amount(id).bytes);
+            }
+            strays
+        });
+        owned + strays.of(tenant)
     }
 
     /// Whether a timer exists whose message will be retained.

@@ -21,6 +21,12 @@ impl TenantKey {
     pub fn of(tenant: Option<&str>) -> Self {
         tenant.map_or(Self::NONE, |name| Self(key_of(name).max(1)))
     }
+
+    /// The key of the tenant that has a topic, or would have it if there were tenants.
+    pub fn of_topic(topic: &str) -> Self {
+        let inner = topic.strip_prefix("$tenant/").unwrap_or(topic);
+        Self::of(inner.split_once('/').map(|(name, _)| name))
+    }
 }
 
 #[derive(Debug)]
@@ -62,6 +68,11 @@ impl<T: Ord + Copy> Turns<T> {
             .find_map(|(tenant, line)| Some((*tenant, *line.first().filter(|item| is_ready(item))?)))?;
         self.last = tenant;
         Some(item)
+    }
+
+    /// The length of a tenant's line.
+    pub(crate) fn length(&self, tenant: TenantKey) -> u64 {
+        self.lines.get(&tenant).map_or(0, |line| line.len() as u64)
     }
 
     /// The length of each line.

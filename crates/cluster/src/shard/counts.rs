@@ -123,7 +123,7 @@ impl Shards {
                 return machine.read(|state| state.receivers(topic, measure.message_bytes, share.as_ref()));
             }
             (Kind::Sessions, tenant, _) => (machine.read(|state| state.sessions_in(tenant)), 0),
-            (Kind::Stored, tenant, _) => (0, machine.read(|state| state.stored_bytes_of(tenant, streams))),
+            (Kind::Stored, tenant, _) => return machine.read(|state| state.stored_of(tenant, streams)),
             (Kind::Timers, owner, "") => return machine.read(|state| state.timers_of(owner)),
             (Kind::Retained, ..) if !measure.timer.is_empty() => (
                 machine
@@ -137,7 +137,8 @@ impl Shards {
             (Kind::Retained, owner, topic) => {
                 let mut found = (0, 0);
                 machine.retained(topic, self.local.clock.now_ms(), &mut 1, &mut |known| {
-                    if owner.is_empty() || known.owner == owner {
+                    // A tenant has all messages on its topics.
+                    if owner.is_empty() || known.owner == owner || owner.starts_with("tenant:") {
                         let bytes = known.topic.len() + known.properties.len() + known.payload.len();
                         found = (1, bytes as u64);
                     }

@@ -53,6 +53,7 @@ impl Ops {
         let mut tenants = machine.read(|state| state.tenants_from(&query.first, limit));
         for tenant in tenants.iter_mut().filter(|tenant| tenant.sessions > 0) {
             tenant.queued = Some(queued(slot, &format!("{}/", tenant.name)).await?);
+            tenant.pending = Some(machine.read(|state| state.pending_of(&tenant.name)));
         }
         Some(Inspected {
             tenants,
@@ -89,6 +90,7 @@ fn summed(parts: Vec<TenantUsage>, limit: usize) -> Vec<TenantUsage> {
         sum.connections += part.connections;
         sum.refusals += part.refusals;
         add(&mut sum.queued, part.queued);
+        add(&mut sum.pending, part.pending);
         add(&mut sum.retained, part.retained);
         add(&mut sum.timers, part.timers);
         add(&mut sum.published, part.published);
