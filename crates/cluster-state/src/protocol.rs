@@ -10,6 +10,8 @@ pub const PATTERN_RETIREMENT: u32 = 5;
 pub const RUNS: u32 = 6;
 /// A will can wait for its client to return, also with a clean session.
 pub const WILL_GRACE: u32 = 9;
+/// The meta group records when a tenant was deleted.
+pub const TENANT_DELETIONS: u32 = 9;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

@@ -1,8 +1,8 @@
-//! Checkpoint records of users (`u`), bans (`b`), rules (`r`), earlier rules (`h`) and their
-//! summary (`s`). A cluster that never had any writes none, so that older versions can read its
-//! checkpoints.
+//! Checkpoint records of users (`u`), bans (`b`), rules (`r`), earlier rules (`h`), deleted
+//! tenants (`d`) and their summary (`s`). A cluster that never had any writes none, so that older
+//! versions can read its checkpoints.
 
-use cluster_proto::{AccessRecord, EarlierRules, UserRecord};
+use cluster_proto::{AccessRecord, EarlierRules, TenantDeletion, UserRecord};
 use prost::Message;
 
 use super::AccessState;
@@ -12,6 +12,7 @@ const USER: u8 = b'u';
 const BAN: u8 = b'b';
 const RULES: u8 = b'r';
 const EARLIER_RULES: u8 = b'h';
+const DELETION: u8 = b'd';
 const SUMMARY: u8 = b's';
 
 impl AccessState {
@@ -40,6 +41,12 @@ impl AccessState {
             let value = self.history.by_revision.get(&revision);
             changes.insert(earlier_key(revision), value.map(Message::encode_to_vec));
         }
+        for tenant in std::mem::take(&mut self.deletions.dirty) {
+            let value = self
+                .deleted_ms(&tenant)
+                .map(|date_ms| encode_deletion(&tenant, date_ms));
+            changes.insert(named(DELETION, &tenant), value);
+        }
         if std::mem::take(&mut self.is_summary_dirty) {
             changes.insert(vec![SUMMARY], Some(self.encode_summary()));
         }
@@ -60,7 +67,15 @@ impl AccessState {
         let summary = (!self.requests.is_empty()).then(|| (vec![SUMMARY], self.encode_summary()));
         let earlier = self.earlier_rules();
         let earlier = earlier.map(|rules| (earlier_key(rules.revision), rules.encode_to_vec()));
-        users.chain(bans).chain(rules).chain(earlier).chain(summary)
+        let deleted = self.deletions.dates_ms.iter();
+        let deleted =
+            deleted.map(|(tenant, date_ms)| (named(DELETION, tenant), encode_deletion(tenant, *date_ms)));
+        users
+            .chain(bans)
+            .chain(rules)
+            .chain(earlier)
+            .chain(deleted)
+            .chain(summary)
     }
 
     /// Restores one record.
@@ -76,6 +91,10 @@ impl AccessState {
             Some(&EARLIER_RULES) => {
                 let rules: EarlierRules = decode(key, value)?;
                 self.history.by_revision.insert(rules.revision, rules);
+            }
+            Some(&DELETION) => {
+                let TenantDeletion { tenant, date_ms } = decode(key, value)?;
+                self.deletions.dates_ms.insert(tenant, date_ms);
             }
             Some(&SUMMARY) => {
                 let summary: AccessRecord = decode(key, value)?;
@@ -94,6 +113,11 @@ impl AccessState {
         };
         summary.encode_to_vec()
     }
+}
+
+fn encode_deletion(tenant: &str, date_ms: u64) -> Vec<u8> {
+    let tenant = tenant.to_owned();
+    TenantDeletion { tenant, date_ms }.encode_to_vec()
 }
 
 fn earlier_key(revision: u64) -> Vec<u8> {

@@ -3,6 +3,7 @@
 
 mod bans;
 mod checkpoint;
+mod deletions;
 mod history;
 mod users;
 
@@ -11,6 +12,7 @@ use std::collections::VecDeque;
 use cluster_proto::{ChangeAccess, EarlierRules, RulesRecord};
 
 pub use bans::{Bans, outlasts};
+use deletions::Deletions;
 use history::History;
 pub use history::VERSIONS_MAX;
 pub use users::{User, Users};
@@ -49,6 +51,7 @@ pub struct AccessState {
     rules: RulesRecord,
     history: History,
     bans: Bans,
+    deletions: Deletions,
     has_passwords: bool,
     /// The ids of the latest accepted requests. A retried request succeeds without a change.
     requests: VecDeque<u64>,
@@ -75,6 +78,11 @@ impl AccessState {
     /// The bans.
     pub fn bans(&self) -> &Bans {
         &self.bans
+    }
+
+    /// The date at which a tenant was last deleted, in milliseconds since the Unix epoch.
+    pub fn deleted_ms(&self, tenant: &str) -> Option<u64> {
+        self.deletions.dates_ms.get(tenant).copied()
     }
 
     /// Whether a user has ever had a password. It stays true, so that removing the last user does
@@ -115,6 +123,9 @@ impl AccessState {
             command.now_ms,
             command.keeps_longer_bans,
         );
+        if let Some(deletion) = command.deletion {
+            self.deletions.record(deletion.tenant, deletion.date_ms);
+        }
         if self.requests.len() >= REQUESTS_KEPT {
             self.requests.pop_front();
         }

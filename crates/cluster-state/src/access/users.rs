@@ -73,7 +73,12 @@ impl Users {
     /// The estimated size of the users that these changes add.
     pub fn growth(&self, changes: &[UserChange]) -> Size {
         let is_new = |change: &&UserChange| change.exists != Some(true) && self.get(&change.name).is_none();
-        USER.times(changes.iter().filter(is_new).count() as u64)
+        let size_of = |change: &UserChange| {
+            let bytes = (change.name.len() + change.hashes().len()) as u64;
+            // The log has it once, and the state store writes it again and again.
+            USER + Size::new(3 * bytes, bytes)
+        };
+        changes.iter().filter(is_new).map(size_of).sum()
     }
 
     /// Number of groups.
