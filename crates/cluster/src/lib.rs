@@ -53,7 +53,7 @@ pub use cluster_state::placement::{key_of, rank};
 pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::shard::TenantKey;
 pub use cluster_state::{
-    DropReason, DropReceiver, EndReason, FILTER_LEVEL, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt,
+    DropReason, DropReceiver, EndReason, Item, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt,
     SettingDifference, is_other_user, shard_of, source_number,
 };
 pub use health::symptom_name;

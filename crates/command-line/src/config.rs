@@ -103,8 +103,10 @@ pub(crate) fn load(flags: &ConfigFlags) -> Result<Loaded, Mistakes> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
     let mut loaded = load_with(flags, variables)?;
+    let is_set = |key| loaded.draft.settings.contains_key(&("limits", key));
+    let unset = Limits::OF_CLUSTER.into_iter().filter(|key| !is_set(*key));
+    loaded.config.growing_limits = unset.collect();
     if let Some(budget) = broker::lowest_budget(loaded.config.overload.memory_max.get()) {
-        let is_set = |key| loaded.draft.settings.contains_key(&("limits", key));
         loaded.config.limits.grow_with_budget(budget, is_set);
     }
     Ok(loaded)

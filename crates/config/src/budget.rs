@@ -1,4 +1,4 @@
-//! Limits whose defaults grow with the memory budget.
+//! Limits whose defaults grow with the memory budget, and with the cluster.
 //!
 //! Each limit alone lets its objects fill about half of the budget at most. The overload levels
 //! guard their sum.
@@ -33,6 +33,40 @@ impl Limits {
             self.retained_bytes_max = self.retained_bytes_max.max(allowed);
         }
     }
+
+    /// The keys that limit data of the whole cluster, which is divided among the nodes.
+    pub const OF_CLUSTER: [&'static str; 5] = [
+        "sessions_max",
+        "retained_messages_max",
+        "retained_bytes_max",
+        "timers_max",
+        "timer_bytes_max",
+    ];
+
+    /// Multiplies the limits with these keys, for a cluster that holds `percent` of one node's
+    /// data.
+    pub fn grow_with_cluster(&mut self, percent: u64, keys: &[&str]) {
+        let grown = |key, value: u64| {
+            if keys.contains(&key) {
+                value * percent / 100
+            } else {
+                value
+            }
+        };
+        for (key, limit) in [
+            ("sessions_max", &mut self.sessions_max),
+            ("retained_messages_max", &mut self.retained_messages_max),
+            ("timers_max", &mut self.timers_max),
+        ] {
+            *limit = grown(key, (*limit).into()).try_into().unwrap_or(u32::MAX);
+        }
+        for (key, limit) in [
+            ("retained_bytes_max", &mut self.retained_bytes_max),
+            ("timer_bytes_max", &mut self.timer_bytes_max),
+        ] {
+            *limit = ByteSize::from_bytes(grown(key, limit.get()));
+        }
+    }
 }
 
 #[cfg(test)]
@@ -55,6 +89,18 @@ mod tests {
         let mut problems = Vec::new();
         grown(u64::MAX).check_bounds("limits", &mut problems);
         assert_eq!(problems, []);
+    }
+
+    #[test]
+    fn only_the_named_limits_grow_with_the_cluster() {
+        for key in Limits::OF_CLUSTER {
+            let mut limits = Limits::default();
+            limits.grow_with_cluster(1000, &[key]);
+            assert_eq!(limits.keys_unlike(&Limits::default()), [key]);
+        }
+        let mut limits = Limits::default();
+        limits.grow_with_cluster(250, &Limits::OF_CLUSTER);
+        assert_eq!(limits.sessions_max, 2_500_000);
     }
 
     #[test]

@@ -65,6 +65,9 @@ pub struct Config {
     pub access: Access,
     /// Limits for clients, packets and nodes.
     pub limits: Limits,
+    /// The keys of `limits` that are not set, and so grow with the cluster.
+    #[serde(skip)]
+    pub growing_limits: Vec<&'static str>,
     /// Isolated customers and their quotas.
     pub tenants: Tenants,
     /// Message queues of sessions.
@@ -193,23 +196,28 @@ section! {
         /// Sessions in the whole cluster, of connected and of disconnected clients. At the limit, a
         /// client without a stored session is refused with 0x97 (quota exceeded); clients that
         /// resume a session are accepted. 0: no limit.
-        /// Not set: one for each 4 KiB of the memory budget, if that is above the default.
+        /// Not set: one for each 4 KiB of the memory budget, if that is above the default. It
+        /// then also grows with the cluster.
         sessions_max: u32 = 1_000_000, 0 => 100_000_000;
         /// Retained messages in the whole cluster, counted ten times a second. At the limit, a new
         /// one is refused with 0x97 (quota exceeded), and so is a CONNECT with a retained will.
         /// Where MQTT has no reason code (QoS 1 and 2 before 5.0), the connection is closed. A
         /// message that replaces one of at least the same size is accepted. 0: no limit.
-        /// Not set: one for each 2 KiB of the memory budget, if that is above the default.
+        /// Not set: one for each 2 KiB of the memory budget, if that is above the default. It
+        /// then also grows with the cluster.
         retained_messages_max: u32 = 1_000_000, 0 => 100_000_000;
         /// Bytes of retained messages in the whole cluster, counted and refused in the same way.
         /// Each node that has a replica holds them in memory. 0B: no limit.
-        /// Not set: a quarter of the memory budget, if that is above the default.
+        /// Not set: a quarter of the memory budget, if that is above the default. It
+        /// then also grows with the cluster.
         retained_bytes_max: ByteSize = ByteSize::from_gib(1), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
         /// Timers in the whole cluster, counted and refused like retained messages. A timer that
         /// replaces one with its key is not counted again. 0: no limit.
-        /// Not set: one for each 4 KiB of the memory budget, if that is above the default.
+        /// Not set: one for each 4 KiB of the memory budget, if that is above the default. It
+        /// then also grows with the cluster.
         timers_max: u32 = 1_000_000, 0 => 100_000_000;
         /// Bytes of the messages of all timers, which are kept on disk. 0B: no limit.
+        /// Not set: it grows with the cluster.
         timer_bytes_max: ByteSize = ByteSize::from_gib(1), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
         /// Retained messages in the whole cluster set by one authenticated user. Clients without a
         /// user name count as one user; messages retained by an operator are not counted. Counted
@@ -288,6 +296,8 @@ section! {
         node_bytes_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_mib(1) => ByteSize::from_gib(1024);
         /// Disk space for all streams and backlogs of shared subscriptions on this node. 0: half of
         /// the volume. Beyond it, those above their fair share lose messages as `when_full` says.
+        /// If other files take over an eighth of the volume, 0 means half of what they leave, and
+        /// backlogs refuse new messages beyond it.
         #[marks(PerNode)]
         disk_bytes_max: ByteSize = ByteSize::from_kib(0), ByteSize::from_kib(0) => ByteSize::from_gib(1 << 20);
         /// Message that is dropped when a session's queue is full: the oldest or the new one. Both
@@ -546,6 +556,7 @@ impl Default for Config {
             auth: Auth::default(),
             access: Access::default(),
             limits: Limits::default(),
+            growing_limits: Vec::new(),
             tenants: Tenants::default(),
             queues: Queues::default(),
             streams: Vec::new(),
@@ -604,6 +615,7 @@ impl Config {
     pub fn adopt(&mut self, new: &Self) {
         self.drain.adopt(&new.drain);
         self.limits.adopt(&new.limits);
+        self.growing_limits.clone_from(&new.growing_limits);
         self.tenants.adopt(&new.tenants);
         self.queues.adopt(&new.queues);
         self.mqtt.adopt(&new.mqtt);

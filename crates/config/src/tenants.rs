@@ -45,7 +45,8 @@ section! {
         sessions_max: u32 = 0, 0 => 100_000_000;
         /// Subscriptions of one tenant's connected clients on one node, including those of resumed
         /// sessions. Further ones are refused with 0x97 (quota exceeded) in SUBACK. Subscriptions
-        /// that are still being stored do not count yet. 0: no limit.
+        /// that are still being stored do not count yet. If its staff subscribe an absent session,
+        /// those of all absent sessions count too. 0: no limit.
         #[marks(Reloadable)]
         subscriptions_max: u32 = 0, 0 => 100_000_000;
         /// Messages that one tenant's clients may publish per second on one node, with bursts of
@@ -71,9 +72,9 @@ section! {
         /// Bytes of the messages of one tenant's timers. 0B: no limit.
         #[marks(Reloadable)]
         timer_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
-        /// Bytes of all messages that one tenant stores in the whole cluster: in queues, retained,
-        /// in timers, and in its streams and groups. Beyond it, messages from the tenant that
-        /// would be stored are refused with 0x97 (quota exceeded). 0B: no limit.
+        /// Bytes of all messages that one tenant stores in the whole cluster: in queues, as wills,
+        /// retained, in timers, and in its streams and groups. Beyond it, messages from the tenant
+        /// that would be stored are refused with 0x97 (quota exceeded). 0B: no limit.
         #[marks(Reloadable)]
         stored_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024 * 1024);
         /// Different quotas for single tenants, by name: `{ acme = { connections_max = 500 } }`, or

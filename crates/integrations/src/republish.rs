@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use broker::operator::{Operator, Outcome as Published};
+use broker::operator::{NewMessage, Operator, Outcome as Published};
 use cluster::fault;
 use config::{Integration, OrderBy};
 use futures_util::FutureExt;
@@ -124,7 +124,8 @@ impl Republish {
             counts.push(self.shape.messages(message, has_tenants, now_ms).map(|new| {
                 let count = new.len();
                 bytes += new.iter().map(|new| new.payload.len()).sum::<usize>();
-                new_messages.extend(new);
+                let accepted_ms = Some(message.time_ms());
+                new_messages.extend(new.into_iter().map(|new| NewMessage { accepted_ms, ..new }));
                 count
             }));
             if is_batch_full(new_messages.len(), bytes) {

@@ -25,7 +25,7 @@ pub(crate) async fn subscribe_client(
     if qos > 2 {
         return Err(AdminError::invalid("`qos` must be 0, 1 or 2"));
     }
-    change(&this, &client, &request.filter, Some(qos.into())).await?;
+    change(&this, &scope, &client, &request.filter, Some(qos.into())).await?;
     info!(target: "audit", event = "client subscribed", client_id = ?client, filter = ?request.filter, qos);
     Ok(Warned(
         Vec::from_iter(this.config.doubt_about_filter(&request.filter)),
@@ -40,18 +40,24 @@ pub(crate) async fn unsubscribe_client(
     Query(query): Query<OneSubscription>,
 ) -> Done {
     scope.check_client(&client)?;
-    change(&this, &client, &query.filter, None).await?;
+    change(&this, &scope, &client, &query.filter, None).await?;
     info!(target: "audit", event = "client unsubscribed", client_id = ?client, filter = ?query.filter);
     Ok(NoContent)
 }
 
-async fn change(this: &Node, client: &str, filter: &str, qos: Option<u32>) -> Result<(), AdminError> {
+async fn change(
+    this: &Node,
+    scope: &Scope,
+    client: &str,
+    filter: &str,
+    qos: Option<u32>,
+) -> Result<(), AdminError> {
     let change = ChangeSubscription {
         client: client.to_owned(),
         filter: expand_queue(filter).to_string(),
         qos,
     };
-    let changed = this.ready()?.change_subscription(change).await;
+    let changed = this.ready()?.change_subscription(change, scope.tenant()).await;
     changed.map_err(|error| match error {
         ChangeError::NotFound(reason) => AdminError::NotFound(format!("client `{client}` {reason}")),
         ChangeError::Refused(reason) => AdminError::Invalid(reason),

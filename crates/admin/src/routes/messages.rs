@@ -382,6 +382,7 @@ fn new_message(message: Message) -> Result<NewMessage, AdminError> {
         tenant: None,
         wait: message.wait_ms.map(|ms| Duration::from_millis(ms.into())),
         wait_for: message.wait_for,
+        accepted_ms: None,
     })
 }
 

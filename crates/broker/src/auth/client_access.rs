@@ -18,8 +18,8 @@ use mqtt_topic::{SubscriptionFilter, TopicName};
 use crate::auth::receive_filter::{ReadableTopics, ReceiveFilter};
 use crate::auth::service_grants::ServiceGrants;
 use crate::auth::{AcceptedLogin, Authenticator};
+use crate::limits::owner::Owner;
 use crate::limits::refusal::Limited;
-use crate::limits::retained_quota::Owner;
 use crate::limits::tenants::Tenant;
 
 pub(crate) struct ClientAccess {

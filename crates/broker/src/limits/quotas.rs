@@ -6,13 +6,10 @@ use config::Config;
 use parking_lot::Mutex;
 
 use crate::limits::connection_slots::ConnectionSlots;
-use crate::limits::pending_receipts::PendingReceipts;
 use crate::limits::queue_memory::QueueMemory;
 use crate::limits::rate_limit_carryover::RateLimitCarryover;
 use crate::limits::rate_limiter::RateLimiter;
-use crate::limits::session_quota::SessionQuota;
 use crate::limits::tenants::Tenants;
-use crate::limits::usage::Usage;
 
 /// Burst of the connection rate limit: the connections of one second may arrive at once.
 const ACCEPTS_BURST_US: u64 = 1_000_000;
@@ -21,10 +18,6 @@ pub(crate) struct Quotas {
     /// Memory for messages that wait for connections, and the account that it is a part of.
     pub(crate) memory: Arc<QueueMemory>,
     pub(crate) connections: Arc<ConnectionSlots>,
-    pub(crate) sessions: SessionQuota,
-    /// Retained messages and timers in the whole cluster. Their counts share calls to other nodes.
-    pub(crate) stored: Usage,
-    pub(crate) receipts: PendingReceipts,
     pub(crate) tenants: Tenants,
     /// Rate limit usage of disconnected clients, which still counts when they reconnect.
     pub(crate) rate_limits: RateLimitCarryover,
@@ -37,9 +30,6 @@ impl Quotas {
         Self {
             memory,
             connections: Arc::default(),
-            sessions: SessionQuota::default(),
-            stored: Usage::default(),
-            receipts: PendingReceipts::default(),
             tenants: Tenants::new(&config.tenants, config.has_rules()),
             rate_limits: RateLimitCarryover::default(),
             accepts: Mutex::new(RateLimiter::new(

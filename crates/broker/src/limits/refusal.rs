@@ -96,6 +96,8 @@ words! {
         FairShare = "fair_share",
         /// `tenants.stored_bytes_max`
         StoredPerTenant = "stored_per_tenant",
+        /// An integration repeats a message from before its tenant's deletion.
+        TenantDeleted = "tenant_deleted",
     }
 }
 

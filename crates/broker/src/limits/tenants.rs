@@ -20,9 +20,9 @@ use mqtt_session::ProtocolError;
 use mqtt_topic::{SubscriptionFilter, TopicName, TopicSpace};
 use parking_lot::Mutex;
 
+use crate::limits::owner::Owner;
 use crate::limits::rate_limiter::RateLimiter;
 use crate::limits::refusal::Limited;
-use crate::limits::retained_quota::Owner;
 use crate::limits::tenant_counts::{TenantCount, TenantCounts};
 
 /// Burst of a tenant's publish rate limits: the volume of one second may arrive at once.
@@ -431,6 +431,15 @@ impl Tenants {
             return None;
         }
         Some(self.named(TopicSpace::containing(topic)?, now_ms))
+    }
+
+    /// The tenant of a client id in the cluster's view.
+    pub(crate) fn of_client(&self, client: &str, now_ms: u64) -> Option<Arc<Tenant>> {
+        if !self.is_on() {
+            return None;
+        }
+        let (name, _) = client.split_once('/')?;
+        Some(self.named(TopicSpace::new(name).ok()?, now_ms))
     }
 
     /// Translates a client id and a topic from the cluster's view into the tenant name, client id

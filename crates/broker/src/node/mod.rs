@@ -2,9 +2,8 @@
 //! take the parts they use.
 
 pub(crate) mod drain;
+pub(crate) mod entrance;
 mod intake;
-mod room;
-mod stored_quota;
 pub(crate) mod sys_topics;
 
 use std::sync::Arc;
@@ -30,6 +29,7 @@ use crate::limits::quotas::Quotas;
 use crate::limits::tenants::{Tenants, TopicBounds};
 use crate::net::certificates::Certificates;
 use crate::node::drain::Drain;
+use crate::node::entrance::Entrance;
 use crate::node::sys_topics::SysTopics;
 use crate::observe::audit::Audit;
 use crate::observe::logins::Logins;
@@ -43,13 +43,14 @@ use crate::routing::sender_properties::SenderProperties;
 use crate::routing::timer::WallOffset;
 
 pub(crate) use intake::CONTROL_CHARACTERS;
-pub(crate) use room::{SMALL_WILL_BYTES, size_of_filter, size_of_state};
 
 /// Settings that a reload may change.
 #[derive(Debug)]
 pub(crate) struct ReloadableSettings {
     /// All limits but `handshakes_max`, which is fixed at the start.
     pub(crate) limits: Limits,
+    /// The keys of `limits` that grow with the cluster.
+    growing_limits: Vec<&'static str>,
     /// All limits of queues but `node_bytes_max`.
     pub(crate) queues: Queues,
     /// `[mqtt]`, of which only some keys change.
@@ -74,6 +75,7 @@ pub(crate) struct Node {
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) quotas: Quotas,
+    entrance: Entrance,
     /// The scheduler that makes connections take turns when very many wake at once.
     pub(crate) crowd: Arc<Crowd>,
     pub(crate) overload: Arc<Overload>,
@@ -143,6 +145,7 @@ impl Node {
             dispatcher: Arc::new(dispatcher),
             registry,
             quotas,
+            entrance: Entrance::default(),
             crowd: Crowd::new(),
             overload,
             metrics,
@@ -242,6 +245,7 @@ impl ReloadableSettings {
     fn of(config: &Config) -> Self {
         Self {
             limits: config.limits.clone(),
+            growing_limits: config.growing_limits.clone(),
             queues: config.queues.clone(),
             mqtt: config.mqtt.clone(),
             memory_max: config.overload.memory_max,

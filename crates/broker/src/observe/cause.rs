@@ -277,6 +277,10 @@ impl Cause {
                 "let its receivers catch up, delete what `flotilla ctl tenants show` lists, or raise \
                  tenants.stored_bytes_max",
             ),
+            Limited::TenantDeleted => (
+                "the tenant was deleted after the original message had arrived",
+                "discard this message",
+            ),
             Limited::Receipts => (
                 "too many receipts wait to be published",
                 "publish more slowly to the topics of mqtt.receipts",

@@ -187,6 +187,11 @@ impl Observer for NodeObserver {
         node.map_or_else(Default::default, |node| groups::policy(&node))
     }
 
+    fn stored_limits(&self) -> cluster::StoredLimits {
+        let node = self.node.get().and_then(Weak::upgrade);
+        node.map_or_else(Default::default, |node| node.stored_limits())
+    }
+
     fn fenced(&self) {
         let connections = self.registry.len();
         warn!(

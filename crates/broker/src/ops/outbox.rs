@@ -10,7 +10,6 @@
 //! ones overtake it.
 
 mod overtaking;
-mod pacing;
 mod permission;
 mod stages;
 
@@ -167,7 +166,7 @@ impl OutboxSender<'_> {
         terms: BatchTerms,
     ) -> Result<(), ProposeError> {
         while !messages.is_empty() {
-            let count = pacing::wait_for_part(self.node, &messages).await;
+            let count = self.node.admit_accepted(&messages).await;
             let rest = messages.split_off(count.ok_or(ProposeError::Busy)?);
             self.send_batch(std::mem::replace(&mut messages, rest), terms)
                 .await?;

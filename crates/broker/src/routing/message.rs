@@ -8,7 +8,7 @@ use cluster::proto;
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicName;
 
-use crate::limits::retained_quota::Owner;
+use crate::limits::owner::Owner;
 use crate::routing::mailbox::LiveMessage;
 
 /// Expiry of a message that arrived at `now_ms`, in milliseconds since the Unix epoch.

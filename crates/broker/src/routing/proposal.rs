@@ -17,6 +17,7 @@ use crate::limits::decision::{Decision, Reply, worse};
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::reply_to;
 use crate::routing::handover::{self, Handover};
+use crate::routing::publisher::charge_routed;
 
 /// Commands for one shard, in order. `T` is the type of the tickets.
 #[derive(Debug)]
@@ -166,10 +167,7 @@ impl<T: Copy> AckTracker<T> {
     ) {
         let Verdict { failed, to_hand_over } = match result {
             Ok(responses) => {
-                dispatcher
-                    .cluster
-                    .room()
-                    .charge(Size::new(0, queued_memory(&responses)));
+                charge_routed(&dispatcher.cluster, Size::new(0, queued_memory(&responses)));
                 self.evaluate(&responses)
             }
             Err(error) => {

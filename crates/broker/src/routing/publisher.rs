@@ -637,7 +637,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         self.local.flush(dispatcher, &self.client);
         if self.stored_bytes > 0 {
             let stored = Size::new(std::mem::take(&mut self.stored_bytes) as u64, 0);
-            dispatcher.cluster.room().charge(stored);
+            charge_routed(&dispatcher.cluster, stored);
         }
         if let Some(follows) = self.local.follows {
             for batch in &mut self.outgoing.forwards {
@@ -661,6 +661,14 @@ fn reporting_shard(
         None if reports_unmatched(message) => only_destination(dispatcher, message, route),
         None => None,
     }
+}
+
+/// Charges the pace for what the entrance could not know: the copies of messages that have passed
+/// it without a wait, and the entries in queues.
+#[inline]
+#[expect(clippy::disallowed_methods, reason = "it completes the entrance's charge")]
+pub(crate) fn charge_routed(cluster: &cluster::Cluster, size: Size) {
+    cluster.room().charge(size);
 }
 
 #[cfg(test)]
@@ -712,7 +720,7 @@ mod tests {
         };
         let mut command = from_stored(&message("app", "door", "open", 1).publication.unwrap()).unwrap();
         assert_eq!(charged_bytes(command.clone()), command.publication.size());
-        node.wait_for_room(&mut command, true).await.unwrap();
+        node.wait_for_kept(&mut command).await.unwrap();
         assert_eq!(charged_bytes(command), 0);
     }
 

@@ -1,5 +1,5 @@
-//! Estimates of the disk space and memory that a shard's data takes, by kind. They show operators
-//! what fills a node, and decide whether a copy of the shard fits on another node.
+//! The one table of costs: estimates of the disk space and memory that stored data takes. They pace
+//! new data, show operators what fills a node, and decide whether a copy of a shard fits on a node.
 
 use cluster_proto::Size;
 
@@ -14,11 +14,41 @@ const RETAINED: Size = Size::new(60, 350);
 const SESSION: Size = Size::new(200, 700);
 const SUBSCRIPTION: Size = Size::new(50, 250);
 /// The memory of each level of a filter that no other filter has.
-pub const FILTER_LEVEL: Size = Size::new(0, 250);
+const FILTER_LEVEL: Size = Size::new(0, 250);
 const TIMER: Size = Size::new(120, 250);
 /// A filter is the key of three records: its subscription, its announcement and its route. A
 /// checkpoint has to write each key again, as removed, before any space is free.
-const FILTER_COPIES_TO_REMOVE: u64 = 3;
+const FILTER_COPIES: u64 = 3;
+/// The cost of each new byte that stays in memory, including a checkpoint's copies.
+const NEW_BYTE: Size = Size::new(1, 3);
+
+/// A kind of new data that stays in the memory of every replica.
+#[derive(Clone, Copy, Debug)]
+pub enum Item {
+    /// A session, whose content is its will.
+    Session,
+    /// A retained message.
+    Retained,
+    /// A timer, whose content is only on disk.
+    Timer,
+}
+
+impl Item {
+    /// The room that a new item with this much content needs.
+    pub fn cost(self, bytes: usize) -> Size {
+        match self {
+            Self::Session => SESSION + NEW_BYTE.times(bytes as u64),
+            Self::Retained => RETAINED + NEW_BYTE.times(bytes as u64),
+            Self::Timer => MESSAGE + TIMER + Size::new(bytes as u64, 0),
+        }
+    }
+
+    /// The most room that a new subscription of a persistent session needs.
+    pub fn subscription_cost(filter: &str) -> Size {
+        let copies = (SUBSCRIPTION + NEW_BYTE.times(filter.len() as u64)).times(FILTER_COPIES);
+        copies + FILTER_LEVEL.times(filter.split('/').count() as u64)
+    }
+}
 
 /// The size of stored data by kind.
 #[derive(Clone, Copy, Default, Debug)]
@@ -83,7 +113,7 @@ impl ShardState {
         let on_disk = |bytes| Size::new(bytes, 0);
         let in_both = |bytes| Size::new(bytes, bytes);
         let mut all = Footprint {
-            removal_bytes: FILTER_COPIES_TO_REMOVE * self.filter_bytes,
+            removal_bytes: FILTER_COPIES * self.filter_bytes,
             ..Footprint::default()
         };
         for kind in Kind::ALL {

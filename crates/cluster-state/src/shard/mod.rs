@@ -62,7 +62,7 @@ use mqtt_topic::FilterTree;
 pub use backup::{MessageCopy, SessionCopy};
 pub use connect::is_other_user;
 pub use effect::{DropReason, DropReceiver, Effect, EndReason, StreamDrop};
-pub use footprint::{FILTER_LEVEL, Footprint};
+pub use footprint::{Footprint, Item};
 pub use messages::MessageId;
 pub use origins::EntryKind;
 pub use outbox::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks};

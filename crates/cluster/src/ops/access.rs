@@ -32,6 +32,10 @@ impl Ops {
     ///
     /// # Errors
     /// The change was refused, or not confirmed in time.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "users belong to no quota, and need only room"
+    )]
     pub async fn change_access(&self, mut change: ChangeAccess) -> Result<(), ChangeError> {
         // Passwords can still be changed, and access taken away, while the cluster is full.
         let growth = self

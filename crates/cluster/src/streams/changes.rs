@@ -209,6 +209,10 @@ impl Streams {
     ///
     /// # Errors
     /// The partition is unknown, or its shard is not available.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a restore is exempt from quotas, and needs only room"
+    )]
     pub async fn restore(
         &self,
         stream: &Stream,

@@ -193,6 +193,8 @@ async fn take_out(
     let group = find_group(&operator, scope, &selection.name)?;
     let streams = operator.cluster().streams();
     let (first, rest) = parse_part(&group, &part.after)?;
+    // A block of dead letters stays until all of them are gone, and history keeps the copies.
+    let stores_more = !discards && (!selection.all || group.plan().keeps_finished);
     let started = Instant::now();
     let mut count = 0;
     let mut next = Ok(None);
@@ -214,6 +216,10 @@ async fn take_out(
             if part.in_parts && started.elapsed() >= PART_DURATION {
                 let Range { start, end } = removal.left;
                 next = Ok(Some(format!("{}.{partition}.{start}.{end}", group.id)));
+                break 'partitions;
+            }
+            if stores_more && let Err(reason) = operator.admit_requeue(scope.tenant()).await {
+                next = Err(AdminError::Conflict(reason));
                 break 'partitions;
             }
             let step = streams.remove_dead_letters(&group, partition, &mut removal).await;

@@ -19,7 +19,7 @@ use cluster::proto::{self, Connected, rejected::Reason, shard_response::Response
 use cluster::{
     ConnectTicket, ConnectTurn, Ending, Epoch, KickedBy, NodeId, PreviousConnection, TAKEOVER_WAIT,
 };
-use config::{ClientIds, Limits};
+use config::ClientIds;
 use mqtt_codec::{DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, WriteQueue};
 use mqtt_session::{ResumedSession, Session};
 use tokio::time::{Instant, sleep};
@@ -29,7 +29,6 @@ use crate::auth::client_access::ClientAccess;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{AccessState, Attachment, Client, Connection, OUT_MAX, Socket};
 use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
-use crate::limits::session_quota::PendingSession;
 use crate::net::ending_certificates::CertificateEnd;
 use crate::net::{Origin, Stream, certificates};
 use crate::node::Node;
@@ -392,7 +391,12 @@ impl<S: Stream> PendingConnection<'_, S> {
                 return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
             }
             if reserved.is_none() {
-                reserved = Some(ask_for_session(self.node, &self.live.limits, connect).await);
+                let is_persistent = handshake.session_expiry_interval > 0;
+                reserved = Some(
+                    self.node
+                        .admit_session(connect.access.tenant.as_deref(), is_persistent)
+                        .await,
+                );
             }
             let kicked_epoch = owner.as_ref().map_or(0, |owner| owner.epoch);
             let closed_epoch = (tried < KICKS_MAX).then_some(kicked_epoch);
@@ -620,24 +624,6 @@ async fn await_routes(node: &Node, connected: &Connected) {
     let filters: Vec<&str> = stored.map(|subscription| subscription.filter.as_str()).collect();
     // Boxed, so that other CONNECTs do not carry its state.
     Box::pin(node.cluster.routes().resumed(&filters)).await;
-}
-
-/// Checks whether the quotas have room for a new session of this client.
-async fn ask_for_session<'a>(
-    node: &'a Node,
-    limits: &Limits,
-    connect: &'a CheckedConnect,
-) -> Result<PendingSession<'a>, Rejected> {
-    let room = &node.quotas.sessions;
-    let tenant = connect.access.tenant.as_deref();
-    room.count(&node.cluster, limits, tenant).await;
-    let is_persistent = connect.handshake.session_expiry_interval > 0;
-    room.ask(
-        &node.cluster,
-        limits,
-        tenant,
-        node.refuses_state().filter(|_| is_persistent),
-    )
 }
 
 /// Tells a node that its connection has lost its session. Epochs already fence that

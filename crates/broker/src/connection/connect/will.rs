@@ -15,9 +15,14 @@ use crate::auth::author;
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::connection::asking;
 use crate::connection::attachment::will_grace_s;
+use crate::limits::decision::NotStored;
+use crate::limits::owner::Owner;
 use crate::limits::refusal::{Limited, Rejected, SHORT_OF_DISK};
 use crate::net::Stream;
-use crate::node::{Node, SMALL_WILL_BYTES, size_of_state};
+use crate::node::Node;
+use crate::node::entrance::{Candidate, Source};
+use crate::observe::cause::Cause;
+use crate::observe::refusals::Refused;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::to_owned;
 use crate::routing::position::Position;
@@ -89,24 +94,8 @@ async fn check(
         .map_err(|reason| refuse(ReasonCode::TopicNameInvalid, reason))?;
     // The expiry starts when the will is published.
     message.expires_at = None;
-    node.count(node.uncounted(&[&message], &owner)).await;
-    let over_quota = |limited: Limited| refuse(ReasonCode::QuotaExceeded, limited.lack_of_room());
-    if let Err(limited) = node.may_keep(&message, &owner, None) {
-        node.metrics.limited(limited);
-        return Err(over_quota(limited));
-    }
-    admit_stored(node, access, &message).await.map_err(over_quota)?;
-    let is_persistent = handshake.session_expiry_interval > 0;
-    if let Err(limited) = admit_size(node, &message, is_persistent).await {
-        return Err(match limited {
-            Limited::Disk => Refusal::new(Rejected::Disk, version, ReasonCode::QuotaExceeded, SHORT_OF_DISK),
-            _ => Refusal::new(
-                Rejected::Overload,
-                version,
-                ReasonCode::ServerBusy,
-                SHORT_OF_MEMORY,
-            ),
-        });
+    if !admit(node, &mut message, &owner, handshake, access, client).await? {
+        return Ok(None);
     }
     let has_grace = has_grace(node, will.publication.topic());
     let knows_grace = node.cluster.shards().uses_protocol(protocol::WILL_GRACE);
@@ -138,31 +127,43 @@ fn has_grace(node: &Node, topic: &TopicName) -> bool {
     node.config.mqtt.will_grace_topics.iter().any(covers)
 }
 
-/// Applies the tenant's quota for stored bytes to a will that stays as a retained message or a
-/// timer. A small one passes, so that devices can still connect and empty their queues.
-async fn admit_stored(node: &Node, access: &ClientAccess, will: &LiveMessage) -> Result<(), Limited> {
-    match &access.tenant {
-        Some(tenant) if will.has_owner() && will.publication.size() > SMALL_WILL_BYTES => {
-            // Boxed, because few connections get here.
-            let results = Box::pin(node.check_stored_quota(tenant, &[will])).await;
-            results.into_iter().collect()
+/// Checks the quotas and the room for a will. Returns false if the client connects without it.
+async fn admit(
+    node: &Node,
+    message: &mut LiveMessage,
+    owner: &Owner,
+    handshake: &Handshake,
+    access: &ClientAccess,
+    client: &str,
+) -> Result<bool, Refusal> {
+    let source = Source::Will {
+        tenant: access.tenant.as_deref(),
+        is_persistent: handshake.session_expiry_interval > 0,
+    };
+    let owner = message.has_owner().then_some(owner);
+    // Boxed, because a connection's future is kept small.
+    let admitted = Box::pin(node.admit_one(Candidate {
+        source,
+        message,
+        owner,
+    }))
+    .await;
+    let (rejected, code, detail) = match admitted.map_err(NotStored::limit) {
+        Ok(()) => return Ok(true),
+        Err(limited @ Limited::StoredPerTenant) if message.is_optional_will() => {
+            node.audit.refused(Refused {
+                action: Denied::Will.as_str(),
+                client_id: client.to_owned(),
+                topic: message.publication.topic().as_str().to_owned(),
+                ..Refused::new(Cause::limited(limited))
+            });
+            return Ok(false);
         }
-        _ => Ok(()),
-    }
-}
-
-/// Checks that there is room for a will that is not small. One that ends with its connection, and
-/// leaves nothing behind, needs only the cluster's room, whatever this node's own load.
-async fn admit_size(node: &Node, will: &LiveMessage, is_persistent: bool) -> Result<(), Limited> {
-    let bytes = will.publication.size();
-    if bytes <= SMALL_WILL_BYTES {
-        return Ok(());
-    }
-    if (is_persistent || will.has_owner()) && node.overload.refuses_persistence() {
-        return Err(Limited::Overload);
-    }
-    // Boxed, because few connections get here.
-    Ok(Box::pin(node.cluster.room().admit(size_of_state(bytes))).await?)
+        Err(Limited::Disk) => (Rejected::Disk, ReasonCode::QuotaExceeded, SHORT_OF_DISK),
+        Err(Limited::Overload) => (Rejected::Overload, ReasonCode::ServerBusy, SHORT_OF_MEMORY),
+        Err(limited) => (Rejected::Will, ReasonCode::QuotaExceeded, limited.lack_of_room()),
+    };
+    Err(Refusal::new(rejected, handshake.version, code, detail))
 }
 
 /// Returns false if the client connects without its will.

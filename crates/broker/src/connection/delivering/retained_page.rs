@@ -173,6 +173,16 @@ pub(crate) async fn store(
     if is_first {
         commands.push(command(track(handle, parts.iter().map(|part| &**part))));
     }
+    let copies = parts.iter().flat_map(|part| &part.copies);
+    let bytes = copies
+        .map(|(_, copy)| copy.topic.len() + copy.payload.len())
+        .sum();
+    if bytes > 0 && !handle.node.admit_retained_copies(handle.client(), bytes).await {
+        parts.drain(..).for_each(Part::refuse);
+        if !is_first {
+            return Ok(());
+        }
+    }
     commands.extend(parts.iter().map(|part| queue(handle, part, &mut bodies)));
     let responses = handle
         .shards()

@@ -28,6 +28,7 @@ use crate::routing::dispatcher::Dispatcher;
 use crate::routing::mailbox::{Event, Mailbox};
 use crate::routing::proposal::{AckTracker, Uptake};
 use crate::routing::publisher::Outgoing;
+use crate::routing::publisher::charge_routed;
 
 /// A publish that waits for several destinations, or for a shard to report that it has no receiver.
 pub(super) struct PartialAck {
@@ -175,7 +176,7 @@ impl Publishing {
         self.follows_backlog(&handle.node, &publish.message);
         let publication = publish.position.stamp(publish.stored(handle.client()));
         let size = Size::new(publish.message.uncharged_bytes() as u64, 0);
-        handle.node.cluster.room().charge(size);
+        charge_routed(&handle.node.cluster, size);
         let command = inbound_command(handle, publication, packet_id);
         self.work.batches_under_way += 1;
         let began = Instant::now();

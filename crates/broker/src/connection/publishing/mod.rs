@@ -26,9 +26,10 @@ use tokio::sync::oneshot;
 
 use crate::limits::decision::{Decision, NotStored};
 use crate::limits::overload::Level;
-use crate::limits::retained_quota::Owner;
+use crate::limits::owner::Owner;
 use crate::limits::tenants::Tenant;
 use crate::node::Node;
+use crate::node::entrance::{Attempt, Candidate, Source};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{login_of, to_owned, to_stored};
 use crate::routing::position::Position;
@@ -288,71 +289,38 @@ impl Publishing {
             return refuse_text(client, &publish);
         }
         publish.is_kept = publish.message.qos == QoS::ExactlyOnce && client.session.is_durable();
-        let waits_for_room =
-            !client.node.has_ample_room(&publish.message) && self.needs_room(client, &publish);
-        let is_uncounted = |owner| !client.node.uncounted(&[&publish.message], owner).is_empty();
-        let is_uncounted = publish.owner.as_ref().is_some_and(is_uncounted);
-        let unchecked_tenant = self.near_stored_quota(client, &publish.message);
-        if waits_for_room || is_uncounted || unchecked_tenant.is_some() {
-            let has_own_answer = publish.packet_id.is_some();
-            operation.start(prepare(
-                Arc::clone(&client.node),
-                Box::new(publish),
-                waits_for_room,
-                unchecked_tenant,
-            ));
-            operation.hold_message(waits_for_room && has_own_answer);
-            return Ok(());
-        }
-        self.admit(client, publish, Ok(()))
-    }
-
-    /// The client's tenant, if its stored bytes have to be counted before the message can go on.
-    #[inline]
-    fn near_stored_quota(&mut self, client: &Client, message: &LiveMessage) -> Option<Arc<Tenant>> {
-        let tenant = client.access.tenant.as_ref()?;
-        if !tenant.has_stored_quota() {
-            return None;
-        }
+        let source = Source::Client {
+            tenant: client.access.tenant.as_deref(),
+            is_persistent: client.session.is_durable(),
+        };
         let node = &client.node;
-        let publication = &message.publication;
-        let route = self
-            .work
-            .publisher(client)
-            .route(&node.dispatcher, publication.topic());
-        if !message.has_owner() && !route.may_store(message.qos) {
-            return None;
+        let topic = publish.message.publication.topic();
+        let route = || self.work.publisher(client).route(&node.dispatcher, topic);
+        match node.try_admit(source, &publish.message, publish.owner.as_ref(), route) {
+            Attempt::Decided(admitted) => self.admit(client, publish, admitted),
+            Attempt::Waits { for_room } => {
+                let has_own_answer = publish.packet_id.is_some();
+                operation.start(prepare(
+                    Arc::clone(node),
+                    client.access.tenant.clone(),
+                    client.session.is_durable(),
+                    Box::new(publish),
+                ));
+                operation.hold_message(for_room && has_own_answer);
+                Ok(())
+            }
         }
-        let live = node.live();
-        let is_admitted = node
-            .storage_quotas(&live.limits)
-            .admit_stored_at_once(tenant, publication.size());
-        (!is_admitted).then(|| Arc::clone(tenant))
     }
 
-    /// Whether a message has to wait for room, as far as this node knows its route.
-    #[cold]
-    fn needs_room(&mut self, client: &Client, publish: &HeldPublish) -> bool {
-        let message = &publish.message;
-        let route = self
-            .work
-            .publisher(client)
-            .route(&client.node.dispatcher, message.publication.topic());
-        client.node.needs_room(message, &route, publish.is_kept)
-    }
-
-    /// Checks the quotas for a message, and stores or routes it. `room` is the result of its wait
-    /// for room.
+    /// Stores or routes a message if it is `admitted`, and refuses it otherwise.
     #[inline(always)]
     pub(super) fn admit(
         &mut self,
         client: &mut Client,
         mut publish: HeldPublish,
-        room: Result<(), NotStored>,
+        admitted: Result<(), NotStored>,
     ) -> Result<(), End> {
-        if let Err(cause) =
-            room.and_then(|()| client.node.may_store(&publish.message, publish.owner.as_ref()))
-        {
+        if let Err(cause) = admitted {
             let topic = publish.message.publication.topic().as_str();
             return refuse_to_store(client, publish.packet_id, topic, cause);
         }
@@ -469,24 +437,21 @@ impl Publishing {
 /// Waits for room, and lets other nodes count what the quotas of a message depend on.
 async fn prepare(
     node: Arc<Node>,
+    tenant: Option<Arc<Tenant>>,
+    is_persistent: bool,
     mut publish: Box<HeldPublish>,
-    waits_for_room: bool,
-    unchecked_tenant: Option<Arc<Tenant>>,
 ) -> Answer {
-    let mut room = Ok(());
-    if let Some(tenant) = unchecked_tenant {
-        room = Box::pin(node.check_stored_quota(&tenant, &[&publish.message]))
-            .await
-            .remove(0)
-            .map_err(NotStored::Refused);
-    }
-    if room.is_ok() && waits_for_room {
-        room = node.wait_for_room(&mut publish.message, publish.is_kept).await;
-    }
-    if let (Ok(()), Some(owner)) = (room, &publish.owner) {
-        node.count(node.uncounted(&[&publish.message], owner)).await;
-    }
-    Answer::Prepared(publish, room)
+    let tenant = tenant.as_deref();
+    let candidate = Candidate {
+        source: Source::Client {
+            tenant,
+            is_persistent,
+        },
+        message: &mut publish.message,
+        owner: publish.owner.as_ref(),
+    };
+    let admitted = node.admit_one(candidate).await;
+    Answer::Prepared(publish, admitted)
 }
 
 impl HeldPublish {

@@ -9,7 +9,6 @@ use super::Subscriptions;
 use crate::auth::client_access::Denied;
 use crate::connection::Client;
 use crate::limits::refusal::Limited;
-use crate::node::size_of_filter;
 use crate::observe::cause::Cause;
 
 /// Checks the access rules, then puts the subscription into the tenant's topic space.
@@ -82,25 +81,19 @@ impl Subscriptions {
         if self.by_name.contains_key(&subscription.name) {
             return Ok(false);
         }
-        let tenant = client.access.tenant.as_ref();
+        let tenant = client.access.tenant.as_deref();
+        let is_persistent = client.session.is_durable();
         let limited = if self.by_name.len() + new >= limits.subscriptions_per_client_max as usize {
             Limited::Subscriptions
-        } else if client.session.is_durable()
-            && let Some(short) = client.node.lacks_for_state()
-        {
-            short
-        } else if tenant.is_some_and(|tenant| !tenant.admits_subscription(new)) {
-            Limited::SubscriptionsPerTenant
         } else if subscription.name.len() > usize::from(limits.topic_bytes_max) {
             return Err(client.refuse_long_filter(&subscription.name, Limit::TopicBytes));
+        } else if let Err(limited) =
+            client
+                .node
+                .admit_subscription(tenant, is_persistent, &subscription.name, new)
+        {
+            limited
         } else {
-            if client.session.is_durable() {
-                client
-                    .node
-                    .cluster
-                    .room()
-                    .charge(size_of_filter(&subscription.name));
-            }
             return Ok(true);
         };
         client.node.metrics.limited(limited);

@@ -2,7 +2,6 @@
 //! same as an acknowledgement in MQTT: the message is committed for every persistent session, and
 //! received by every node with a matching connection.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,9 +15,10 @@ use mqtt_topic::{TopicName, TopicSpace};
 
 use super::{Operator, ReceiptTally, WaitingPlace};
 use crate::limits::decision::{Decision, Fault, NotStored};
+use crate::limits::owner::Owner;
 use crate::limits::refusal::Limited;
-use crate::limits::retained_quota::Owner;
 use crate::limits::tenants::Tenant;
+use crate::node::entrance::{self, Candidate};
 use crate::observe::cause::Cause;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
@@ -60,6 +60,9 @@ pub struct NewMessage {
     pub wait: Option<Duration>,
     /// The client id of the only receiver to wait for. Without it, all receivers are awaited.
     pub wait_for: Option<String>,
+    /// The date at which the cluster has accepted the message that this one repeats, in
+    /// milliseconds.
+    pub accepted_ms: Option<u64>,
 }
 
 impl NewMessage {
@@ -89,6 +92,14 @@ impl<'a> Source<'a> {
         match self {
             Self::Integration(name) | Self::Consumer(name) => name,
             Self::Api | Self::Restore => PUBLISHER,
+        }
+    }
+
+    fn at_entrance<'t>(self, tenant: Option<&'t Tenant>, accepted_ms: Option<u64>) -> entrance::Source<'t> {
+        match self {
+            Self::Api => entrance::Source::Api(tenant),
+            Self::Integration(_) | Self::Consumer(_) => entrance::Source::Integration { accepted_ms },
+            Self::Restore => entrance::Source::Restore,
         }
     }
 }
@@ -329,105 +340,41 @@ impl Operator {
         messages: Vec<NewMessage>,
     ) -> BoxFuture<'a, (Vec<Option<LiveMessage>>, Vec<Outcome>)> {
         Box::pin(async move {
-            let node = &self.node;
-            let mut messages = self.checked(source, messages).await;
-            // A backup comes back whole, also if a quota is lower by now.
-            let owner_of = |message: &LiveMessage| {
-                if source == Source::Restore {
-                    Owner::NOBODY
-                } else {
-                    self.owner_of(message)
-                }
-            };
-            let all_bytes = messages
-                .iter()
-                .flatten()
-                .map(|message| message.publication.size() as u64);
-            let are_ample = node.cluster.room().is_ample(all_bytes.sum());
-            let rooms = messages
-                .iter_mut()
-                .flatten()
-                .map(|message| self.wait_for_room(source, message, are_ample));
-            let mut rooms = join_all(rooms).await.into_iter();
-            let mut by_owner = BTreeMap::new();
-            for message in messages.iter().flatten().filter(|message| message.has_owner()) {
-                let owner = owner_of(message);
-                let (_, owned) = by_owner.entry(owner.name.clone()).or_insert((owner, Vec::new()));
-                owned.push(message);
+            let space = messages.first().and_then(|message| message.tenant.clone());
+            let tenant = space.map(|space| self.tenant(space));
+            let mut checked = Vec::new();
+            for message in messages {
+                let source_at_entrance = source.at_entrance(tenant.as_deref(), message.accepted_ms);
+                checked.push(self.live_message(source, message).and_then(|live| {
+                    check_topics(tenant.as_deref(), &live.publication)?;
+                    let owner = live.has_owner().then(|| self.owner_of(&live));
+                    Ok((source_at_entrance, live, owner))
+                }));
             }
-            let counts: Vec<_> = by_owner
-                .values()
-                .map(|(owner, owned)| node.count(node.uncounted(owned, owner)))
-                .collect();
-            join_all(counts).await;
-            let mut admit = |message: LiveMessage| {
-                let owner = message.has_owner().then(|| owner_of(&message));
-                let room = rooms.next().unwrap_or(Ok(()));
-                let room =
-                    room.and_then(|()| node.may_store(&message, owner.as_ref()).map_err(NotStored::limit));
-                room.map(|()| message)
-                    .map_err(|limited| outcome_of_limit(limited, source))
-            };
-            let validated = messages.into_iter().map(|message| {
-                match message.map_err(Outcome::Refused).and_then(&mut admit) {
-                    Ok(live) => (Some(live), Outcome::Done(true)),
-                    Err(outcome) => (None, outcome),
+            let mut candidates = Vec::new();
+            for (source, message, owner) in checked.iter_mut().flatten() {
+                candidates.push(Candidate {
+                    source: *source,
+                    message,
+                    owner: owner.as_ref(),
+                });
+            }
+            let mut results = self.node.admit(candidates).await.into_iter();
+            let mut admitted = |live| match results.next().map(|result| result.map_err(NotStored::limit)) {
+                Some(Err(limited)) => {
+                    if let (Some(tenant), Limited::StoredPerTenant) = (&tenant, limited) {
+                        tenant.count(&self.node.audit.tenants).refused();
+                    }
+                    (None, outcome_of_limit(limited, source))
                 }
+                _ => (Some(live), Outcome::Done(true)),
+            };
+            let validated = checked.into_iter().map(|message| match message {
+                Ok((_, live, _)) => admitted(live),
+                Err(reason) => (None, Outcome::Refused(reason)),
             });
             validated.unzip()
         })
-    }
-
-    /// Checks messages against MQTT. If their token is bound to a tenant, also against its topics
-    /// and its stored bytes.
-    async fn checked(
-        &self,
-        source: Source<'_>,
-        messages: Vec<NewMessage>,
-    ) -> Vec<Result<LiveMessage, String>> {
-        let space = messages.first().and_then(|message| message.tenant.clone());
-        let checked = messages
-            .into_iter()
-            .map(|message| self.live_message(source, message));
-        let Some(tenant) = space.map(|space| self.tenant(space)) else {
-            return checked.collect();
-        };
-        let own = |message: LiveMessage| check_topics(&tenant, &message.publication).map(|()| message);
-        let checked: Vec<_> = checked.map(|message| message.and_then(own)).collect();
-        let valid: Vec<_> = checked.iter().flatten().collect();
-        let mut rooms = self.node.check_stored_quota(&tenant, &valid).await.into_iter();
-        let mut admit = |message| match rooms.next() {
-            Some(Err(limited)) => {
-                tenant.count(&self.node.audit.tenants).refused();
-                Err(Cause::limited(limited).to_string())
-            }
-            _ => Ok(message),
-        };
-        checked
-            .into_iter()
-            .map(|message| message.and_then(&mut admit))
-            .collect()
-    }
-
-    /// `are_ample`: there is room for all messages of the request together.
-    async fn wait_for_room(
-        &self,
-        source: Source<'_>,
-        message: &mut LiveMessage,
-        are_ample: bool,
-    ) -> Result<(), Limited> {
-        if are_ample && self.node.has_ample_room(message) || message.frees_room() {
-            Ok(())
-        } else if source == Source::Restore {
-            // It is not delivered, so only its retained copy counts.
-            let size = proto::Size::new(message.publication.size() as u64, 0);
-            self.node.cluster.room().wait_for_turn(size).await?;
-            message.is_charged = true;
-            Ok(())
-        } else {
-            let waited = Box::pin(self.node.wait_for_room(message, false)).await;
-            waited.map_err(NotStored::limit)
-        }
     }
 
     fn live_message(&self, source: Source<'_>, message: NewMessage) -> Result<LiveMessage, String> {
@@ -558,7 +505,8 @@ impl Operator {
 }
 
 /// A back end without a tenant would send its response into another tenant's topics.
-fn check_topics(tenant: &Tenant, message: &Publication) -> Result<(), String> {
+fn check_topics(tenant: Option<&Tenant>, message: &Publication) -> Result<(), String> {
+    let Some(tenant) = tenant else { return Ok(()) };
     let response_topic = message.properties().response_topic;
     let mut topics = [message.topic().as_str()]
         .into_iter()
@@ -582,7 +530,7 @@ fn outcome_of_limit(limited: Limited, source: Source<'_>) -> Outcome {
     let cause = Cause::limited(limited).to_string();
     match (limited, source) {
         // Waiting would let one tenant stop the records of all others.
-        (Limited::RetainedPerTenant, _) => Outcome::Refused(cause),
+        (Limited::RetainedPerTenant | Limited::TenantDeleted, _) => Outcome::Refused(cause),
         (Limited::Receipts, _) | (Limited::Disk, Source::Integration(_)) | (_, Source::Consumer(_)) => {
             Outcome::Failed(cause)
         }

@@ -20,8 +20,8 @@ use mqtt_topic::{SubscriptionFilter, TopicName};
 use super::Operator;
 use super::publish::explain;
 use crate::limits::queue_memory::LARGE_BYTES;
-use crate::node::{size_of_filter, size_of_state};
 use crate::routing::message::from_stored;
+use cluster::Item;
 
 /// Size from which a log entry gets no further commands.
 const ENTRY_BYTES: usize = 256 << 10;
@@ -73,8 +73,8 @@ impl Entry {
                 let filters = session
                     .subscriptions
                     .iter()
-                    .map(|one| size_of_filter(&one.filter));
-                size_of_state(0) + filters.sum()
+                    .map(|one| Item::subscription_cost(&one.filter));
+                Item::Session.cost(0) + filters.sum()
             }
             _ => Size::new(0, COMMAND_BYTES as u64),
         });
@@ -125,7 +125,7 @@ impl Operator {
         let indexes = entries.iter().flat_map(|entry| entry.indexes.iter().copied());
         let mut outcomes = Vec::new();
         for entry in entries {
-            let committed = match self.node.cluster.room().admit(entry.size()).await {
+            let committed = match self.node.admit_restored(entry.size()).await {
                 Ok(()) => self.commit(entry).await.map_err(|error| error.to_string()),
                 Err(lacking) => Err(lacking.advice().to_owned()),
             };

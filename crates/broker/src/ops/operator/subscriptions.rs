@@ -6,6 +6,7 @@ use mqtt_codec::ReasonCode;
 use mqtt_topic::{SubscriptionFilter, TopicSpace};
 
 use super::Operator;
+use crate::observe::cause::Cause;
 
 /// Reason why a subscription was not changed.
 #[derive(Debug)]
@@ -22,8 +23,13 @@ const NO_SUBSCRIPTION: ChangeError = ChangeError::NotFound("has no such subscrip
 
 impl Operator {
     /// Subscribes if `change.qos` is set, and unsubscribes otherwise. The client id and the filter
-    /// include their tenant prefix. Returns when all nodes route by the change.
-    pub async fn change_subscription(&self, change: ChangeSubscription) -> Result<(), ChangeError> {
+    /// include their tenant prefix. `staff_of` is the tenant of the caller's token. Returns when
+    /// all nodes route by the change.
+    pub async fn change_subscription(
+        &self,
+        change: ChangeSubscription,
+        staff_of: Option<&TopicSpace>,
+    ) -> Result<(), ChangeError> {
         let filter = SubscriptionFilter::parse(change.filter.as_str().into())
             .map_err(|error| ChangeError::Refused(error.to_string()))?;
         if self.node.tenants().is_of_a_tenant(&change.client) {
@@ -42,8 +48,20 @@ impl Operator {
         let session = session.ok_or(ChangeError::NotFound("is not connected and has no session"))?;
         if !session.facts.connected {
             if change.qos.is_some() {
-                self.check_offline(&change.filter, &filter, &session)
+                let is_new = session
+                    .subscriptions
+                    .iter()
+                    .all(|known| known.filter != change.filter);
+                self.check_offline(&change.filter, &filter, &session, is_new)
                     .map_err(|reason| ChangeError::Refused(reason.to_owned()))?;
+                if is_new {
+                    let tenant = staff_of.map(|space| self.tenant(space.clone()));
+                    let admitted = self
+                        .node
+                        .admit_absent_subscription(tenant.as_deref(), &change.filter);
+                    let refusal = |limited| ChangeError::Refused(Cause::limited(limited).to_string());
+                    admitted.await.map_err(refusal)?;
+                }
             }
             return self.change_offline(change).await;
         }
@@ -76,9 +94,9 @@ impl Operator {
         name: &str,
         filter: &SubscriptionFilter,
         session: &SessionDetails,
+        is_new: bool,
     ) -> Result<(), &'static str> {
         let limits = &self.node.live().limits;
-        let is_new = session.subscriptions.iter().all(|known| known.filter != name);
         if filter.share().is_some() || name.split('/').any(|level| level.starts_with("$stream")) {
             Err("only a connected client can join a worker group or read a stream")
         } else if name.len() > limits.topic_bytes_max.into()
@@ -87,8 +105,6 @@ impl Operator {
             Err("the filter exceeds limits.topic_bytes_max or limits.topic_levels_max")
         } else if is_new && session.facts.subscriptions >= limits.subscriptions_per_client_max.into() {
             Err("the client has reached limits.subscriptions_per_client_max")
-        } else if is_new && let Some(lacking) = self.node.cluster.room().refuses_state() {
-            Err(lacking.advice())
         } else {
             Ok(())
         }

@@ -5,7 +5,9 @@
 //! kind may have more than a page. An error says what could not be reached.
 
 use cluster::StreamError;
-use cluster::proto::{ChangeAccess, LevelQuery, SessionQuery, TenantQuery, TenantUsage, TimerQuery};
+use cluster::proto::{
+    ChangeAccess, LevelQuery, SessionQuery, TenantDeletion, TenantQuery, TenantUsage, TimerQuery,
+};
 use futures_util::future::{BoxFuture, try_join_all};
 use mqtt_topic::TopicSpace;
 
@@ -61,6 +63,7 @@ async fn remove_some(
     space: &TopicSpace,
     removed: &mut Belongings,
 ) -> Result<bool, String> {
+    record_deletion(operator, space).await?;
     removed.sessions = end_sessions(operator, space).await?;
     removed.users = remove_users(operator, space).await?;
     if removed.sessions + removed.users > 0 {
@@ -91,6 +94,27 @@ async fn remove_some(
     // A node that does not answer has most likely lost its memory.
     operator.cluster().ops().tenants(&forgetting).await;
     Ok(true)
+}
+
+/// Records the date of the deletion, so that no integration brings earlier messages back.
+async fn record_deletion(operator: &Operator, space: &TopicSpace) -> Result<(), String> {
+    if !operator
+        .cluster()
+        .shards()
+        .uses_protocol(cluster::protocol::TENANT_DELETIONS)
+    {
+        return Ok(());
+    }
+    let change = ChangeAccess {
+        deletion: Some(TenantDeletion {
+            tenant: space.name().to_owned(),
+            date_ms: operator.date_of(operator.now_ms()).unix_ms(),
+        }),
+        request: rand::random(),
+        ..ChangeAccess::default()
+    };
+    let changed = operator.cluster().ops().change_access(change).await;
+    changed.map_err(|error| error.to_string())
 }
 
 fn check_all_shards(operator: &Operator, answered: usize) -> Result<(), String> {

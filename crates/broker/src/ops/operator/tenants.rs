@@ -10,6 +10,7 @@ use super::{NewMessage, Operator};
 use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
 use crate::node::Node;
+use crate::observe::cause::Cause;
 
 /// The longest wait of a request for its tenant's rate limits. It holds a connection meanwhile.
 const PACE_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -58,6 +59,17 @@ impl Operator {
             tokio::time::sleep(wait).await;
         }
         Ok(())
+    }
+
+    /// Checks that a step of a requeue may store more. `staff_of` is the tenant of the caller's
+    /// token.
+    ///
+    /// # Errors
+    /// The limit that is reached, with its remedy.
+    pub async fn admit_requeue(&self, staff_of: Option<&TopicSpace>) -> Result<(), String> {
+        let tenant = staff_of.map(|space| self.tenant(space.clone()));
+        let admitted = self.node.admit_requeue(tenant.as_deref()).await;
+        admitted.map_err(|limited| Cause::limited(limited).to_string())
     }
 
     pub(super) fn tenant(&self, space: TopicSpace) -> Arc<Tenant> {

@@ -6,7 +6,6 @@ use cluster::{ProposeError, ShardId};
 use futures_util::future::{join_all, try_join_all};
 
 use super::{Operator, Restored};
-use crate::node::size_of_state;
 use crate::routing::timer;
 
 impl Operator {
@@ -49,8 +48,8 @@ impl Operator {
 
     async fn restore_timer(&self, publication: Publication) -> Restored {
         let cluster = &self.node.cluster;
-        let size = size_of_state(0) + cluster::proto::Size::new(publication.payload.len() as u64, 0);
-        if let Err(lacking) = cluster.room().admit(size).await {
+        let size = cluster::Item::Timer.cost(publication.payload.len());
+        if let Err(lacking) = self.node.admit_restored(size).await {
             return Restored::Failed(lacking.advice().to_owned());
         }
         if mqtt_topic::TopicName::parse(publication.topic.as_str().into())
@@ -64,6 +63,7 @@ impl Operator {
         };
         let terms = publication.timer.get_or_insert_default();
         terms.due_ms = self.node.wall_offset.cluster_time(terms.due_ms, cluster);
+        terms.tenant_key = cluster::TenantKey::of_topic(&publication.topic).0;
         if !terms.key.is_empty() {
             terms.id = timer::id_of(&publication.topic, &terms.key);
         }

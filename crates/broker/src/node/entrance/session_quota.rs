@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use cluster::Cluster;
 use cluster::proto::{Amount, Measure};
-use config::Limits;
 
+use super::usage::{Quota, Usage};
 use crate::limits::refusal::{Limited, Rejected};
 use crate::limits::tenants::Tenant;
-use crate::limits::usage::{Quota, Usage};
 
 /// Count of the sessions in the whole cluster.
 #[derive(Default, Debug)]
-pub(crate) struct SessionQuota {
+pub(super) struct SessionQuota {
     usage: Usage,
     /// Sessions requested by this node whose creation is not confirmed yet.
     pending: AtomicU64,
@@ -38,7 +37,7 @@ impl Drop for PendingSession<'_> {
 
 impl SessionQuota {
     /// Prepares `ask`: near a limit, counts the sessions in the shards that this node lacks.
-    pub(crate) async fn count(&self, cluster: &Cluster, limits: &Limits, tenant: Option<&Tenant>) {
+    pub(super) async fn count(&self, cluster: &Cluster, sessions_max: u32, tenant: Option<&Tenant>) {
         let lacks = |(quota, pending): (Quota, &AtomicU64)| {
             let is_known = self
                 .usage
@@ -47,7 +46,7 @@ impl SessionQuota {
             (!is_known).then_some(quota.measure)
         };
         let of_tenant = tenant.map(|tenant| (quota_of(tenant), &tenant.pending_sessions));
-        let quotas = [(quota_of_all(limits), &self.pending)]
+        let quotas = [(quota_of_all(sessions_max), &self.pending)]
             .into_iter()
             .chain(of_tenant);
         let measures: Vec<Measure> = quotas.filter_map(lacks).collect();
@@ -61,10 +60,10 @@ impl SessionQuota {
     /// existing one. `short` is the resource that is short, for a session that may outlive its
     /// connection. Nodes that check at the same time do not see each other's pending sessions, so
     /// the limit can be exceeded by one for each node.
-    pub(crate) fn ask<'a>(
+    pub(super) fn ask<'a>(
         &'a self,
         cluster: &Cluster,
-        limits: &Limits,
+        sessions_max: u32,
         tenant: Option<&'a Tenant>,
         short: Option<Limited>,
     ) -> Result<PendingSession<'a>, Rejected> {
@@ -79,7 +78,7 @@ impl SessionQuota {
             Some(_) => return Err(Rejected::Overload),
             None => {}
         }
-        if !self.admits(cluster, &quota_of_all(limits), others) {
+        if !self.admits(cluster, &quota_of_all(sessions_max), others) {
             return Err(Rejected::Sessions);
         }
         if tenant.is_some_and(|tenant| !self.admits(cluster, &quota_of(tenant), others_of_tenant)) {
@@ -106,10 +105,10 @@ fn sessions(count: u64) -> Amount {
     Amount { count, bytes: 0 }
 }
 
-fn quota_of_all(limits: &Limits) -> Quota {
+fn quota_of_all(sessions_max: u32) -> Quota {
     Quota {
         measure: Measure::sessions(""),
-        max: sessions(limits.sessions_max.into()),
+        max: sessions(sessions_max.into()),
     }
 }
 
@@ -146,12 +145,8 @@ mod tests {
             tenants.of(&principal, 0).unwrap().unwrap()
         };
         let (acme, globex) = (tenant("acme.anna"), tenant("globex.anna"));
-        let limits = Limits {
-            sessions_max: 2,
-            ..Limits::default()
-        };
         let room = SessionQuota::default();
-        let ask = |tenant| room.ask(&node.cluster, &limits, tenant, None);
+        let ask = |tenant| room.ask(&node.cluster, 2, tenant, None);
 
         let first = ask(Some(&acme)).unwrap();
         assert_eq!(ask(Some(&acme)).unwrap_err(), Rejected::SessionsPerTenant);
@@ -171,7 +166,7 @@ mod tests {
         let room = SessionQuota::default();
         let ask = |is_persistent| {
             let short = node.refuses_state().filter(|_| is_persistent);
-            room.ask(&node.cluster, &Limits::default(), None, short).map(drop)
+            room.ask(&node.cluster, 0, None, short).map(drop)
         };
         assert_eq!([ask(true), ask(false)], [Ok(()), Ok(())]);
         node.overload.set(Level::Slow);

@@ -10,7 +10,7 @@ use cluster::{Cluster, TenantKey};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::limits::usage::FRESH;
+use super::usage::FRESH;
 
 /// The most receipts in the replicas of one node, where they take about 40 MB.
 const RECEIPTS_MAX: u64 = 250_000;
@@ -25,10 +25,10 @@ enum Refused {
 
 /// The last decision, with its time.
 #[derive(Default)]
-pub(crate) struct PendingReceipts(Mutex<Option<(Instant, Refused)>>);
+pub(super) struct PendingReceipts(Mutex<Option<(Instant, Refused)>>);
 
 impl PendingReceipts {
-    pub(crate) fn has_room(&self, cluster: &Cluster, topic: &str) -> bool {
+    pub(super) fn has_room(&self, cluster: &Cluster, topic: &str) -> bool {
         let admits = |refused: &Refused| match refused {
             Refused::Nobody => true,
             Refused::Tenants(tenants) => !tenants.contains(&cluster.tenant_key(topic)),

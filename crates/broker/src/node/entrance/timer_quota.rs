@@ -8,24 +8,25 @@ use cluster::proto::{Amount, Measure, Timer, measure::Kind};
 use config::Limits;
 use mqtt_codec::Publication;
 
+use super::retained_quota::amount_of;
+use super::usage::{FRESH, Quota, StorageQuotas};
+use crate::limits::owner::Owner;
 use crate::limits::refusal::Limited;
-use crate::limits::retained_quota::{Owner, amount_of};
-use crate::limits::usage::{FRESH, Quota, StorageQuotas};
 
 /// Up to this size, the timer of a retained message may replace a smaller one at a full quota.
 const SMALL_BYTES: u64 = 1024;
 
 /// A delayed message.
 #[derive(Clone, Copy)]
-pub(crate) struct NewTimer<'a> {
-    pub(crate) publication: &'a Publication,
-    pub(crate) timer: &'a Timer,
+pub(super) struct NewTimer<'a> {
+    pub(super) publication: &'a Publication,
+    pub(super) timer: &'a Timer,
 }
 
 impl StorageQuotas<'_> {
     /// Returns the quantities that other nodes have to count before `admit_timer` can decide. The
     /// caller sets `is_near_limit` if another limit is near, so that replaced timers matter.
-    pub(crate) fn uncounted_timers(
+    pub(super) fn uncounted_timers(
         &self,
         messages: &[NewTimer<'_>],
         owner: &Owner,
@@ -60,7 +61,7 @@ impl StorageQuotas<'_> {
 
     /// Checks whether a timer may be set. At a limit it can still replace another one, since a
     /// refusal would make that one fire.
-    pub(crate) fn admit_timer(&self, message: NewTimer<'_>, owner: &Owner) -> Result<(), Limited> {
+    pub(super) fn admit_timer(&self, message: NewTimer<'_>, owner: &Owner) -> Result<(), Limited> {
         let mut growth = amount_of(message.publication);
         let mut quotas = quotas(self.limits, owner);
         let mut is_near_limit = false;
@@ -89,18 +90,18 @@ impl StorageQuotas<'_> {
     }
 
     /// The amount of the timer that a message replaces, if there is one.
-    pub(crate) fn replaced_timer(&self, message: NewTimer<'_>) -> Option<Amount> {
+    pub(super) fn replaced_timer(&self, message: NewTimer<'_>) -> Option<Amount> {
         self.find_timer(message, Kind::Timers)
     }
 
     /// Whether a message replaces a timer that has taken room among the retained messages, and is
     /// about as large.
-    pub(crate) fn renews_retaining(&self, message: NewTimer<'_>) -> bool {
+    pub(super) fn renews_retaining(&self, message: NewTimer<'_>) -> bool {
         self.find_timer(message, Kind::Retained).is_some() && self.renews_timer(message)
     }
 
     /// Whether a message replaces a timer that is about as large.
-    pub(crate) fn renews_timer(&self, message: NewTimer<'_>) -> bool {
+    pub(super) fn renews_timer(&self, message: NewTimer<'_>) -> bool {
         let bytes = amount_of(message.publication).bytes;
         self.replaced_timer(message)
             .is_some_and(|replaced| bytes <= replaced.bytes.max(SMALL_BYTES))

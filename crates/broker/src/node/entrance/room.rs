@@ -1,44 +1,18 @@
-//! Applies the cluster's verdict on room where data enters: to messages, and to *state*, which stays
-//! in the memory of every replica. Sessions, subscriptions, wills, retained messages and timers are
-//! state.
+//! Applies the cluster's verdict on room to messages.
 //!
 //! Most of the time room is ample, and a message passes with one look at the pace. Otherwise
 //! `wait_for_room` finds out whether anybody would store it.
 
-use std::time::Duration;
-
 use cluster::proto::{Measure, Size};
-use cluster::{FILTER_LEVEL, Resource, timeout_despite_stall};
+use cluster::{Item, Resource};
 use mqtt_codec::QoS;
 
-use super::Node;
-use crate::limits::decision::{Fault, NotStored};
+use super::{Node, RoomCheck};
+use crate::limits::decision::NotStored;
 use crate::limits::refusal::Limited;
 use crate::routing::lookup::look_up;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::router::Route;
-
-/// Up to this size, a will is accepted and published also while the cluster is full.
-pub(crate) const SMALL_WILL_BYTES: usize = 1024;
-/// The disk space and memory of an item of state, without its content.
-const STATE_ITEM: Size = Size::new(200, 500);
-/// The disk space and memory of each byte of state, including a checkpoint's copies.
-const STATE_BYTE: Size = Size::new(1, 3);
-/// A filter is stored in its session, in the announcements of its shard, and in the routes.
-const FILTER_COPIES: usize = 3;
-/// Time limit for `await_pace`, and the pause between its checks.
-const PACE_TIMEOUT: Duration = Duration::from_secs(10);
-const PACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The room that an item of state with this content takes.
-pub(crate) fn size_of_state(bytes: usize) -> Size {
-    STATE_ITEM + STATE_BYTE.times(bytes as u64)
-}
-
-/// The room that a subscription of a persistent session takes at most.
-pub(crate) fn size_of_filter(filter: &str) -> Size {
-    size_of_state(filter.len() * FILTER_COPIES) + FILTER_LEVEL.times(filter.split('/').count() as u64)
-}
 
 impl From<Resource> for Limited {
     fn from(lacking: Resource) -> Self {
@@ -50,39 +24,9 @@ impl From<Resource> for Limited {
 }
 
 impl Node {
-    /// The resource that is short, so that new state is refused. This node's own overload counts,
-    /// too: its clients can try another node.
-    pub(crate) fn lacks_for_state(&self) -> Option<Limited> {
-        let lacking = self.cluster.room().verdict().refuses_state;
-        let own = self.overload.refuses_persistence().then_some(Limited::Overload);
-        lacking.map(Limited::from).or(own)
-    }
-
-    /// Like `lacks_for_state`, but also while a burst is far above the pace.
-    pub(crate) fn refuses_state(&self) -> Option<Limited> {
-        let overdrawn = || self.cluster.room().overdrawn().map(Limited::from);
-        self.lacks_for_state().or_else(overdrawn)
-    }
-
-    /// Waits for the end of a burst that is far above the pace.
-    pub(crate) async fn await_pace(&self) -> Result<(), Fault> {
-        let room = self.cluster.room();
-        let Some(overdrawn) = room.overdrawn() else {
-            return Ok(());
-        };
-        let passed = async {
-            while room.overdrawn().is_some() {
-                tokio::time::sleep(PACE_CHECK_INTERVAL).await;
-            }
-        };
-        timeout_despite_stall(PACE_TIMEOUT, passed)
-            .await
-            .map_err(|_| Fault::Behind(overdrawn.into()))
-    }
-
     /// Whether a message may go on without `wait_for_room`, whatever its route.
     #[inline]
-    pub(crate) fn has_ample_room(&self, message: &LiveMessage) -> bool {
+    pub(super) fn has_ample_room(&self, message: &LiveMessage) -> bool {
         let room = self.cluster.room();
         room.is_ample(message.publication.size() as u64) && room.fair_share().is_none()
             || message.frees_room()
@@ -90,15 +34,20 @@ impl Node {
 
     /// Whether a message with this route needs `wait_for_room`, while room is not ample. `is_kept`:
     /// it has QoS 2, and is acknowledged before it is routed.
-    pub(crate) fn needs_room(&self, message: &LiveMessage, route: &Route, is_kept: bool) -> bool {
+    pub(super) fn needs_room(&self, message: &LiveMessage, route: &Route, is_kept: bool) -> bool {
         if self.cluster.room().is_ample(message.publication.size() as u64) {
             self.asks_shards_first(message, route, is_kept)
         } else {
-            is_kept
-                || message.has_owner()
-                || route.may_store(message.qos)
-                || self.dispatcher.tracked.covers(message)
+            self.may_be_stored(message, route, is_kept)
         }
+    }
+
+    /// Whether a message with this route, or a receipt about it, may be stored anywhere.
+    pub(super) fn may_be_stored(&self, message: &LiveMessage, route: &Route, is_kept: bool) -> bool {
+        is_kept
+            || message.has_owner()
+            || route.may_store(message.qos)
+            || self.dispatcher.tracked.covers(message)
     }
 
     /// Whether the shards are asked about fair shares before they get a message. A kept message
@@ -114,17 +63,35 @@ impl Node {
     ///
     /// # Errors
     /// The resource that is lacking.
-    pub(crate) async fn wait_for_room(
+    pub(super) async fn wait_for_room(
         &self,
         message: &mut LiveMessage,
-        is_kept: bool,
+        check: RoomCheck,
     ) -> Result<(), NotStored> {
-        let waited = self.wait_to_store(message, is_kept).await;
-        match waited {
-            // Streams drop such a message if they have to, and its other receivers still get it.
-            Err(_) if message.qos == QoS::AtMostOnce && !message.has_owner() => Ok(()),
-            _ => waited.inspect_err(|cause| self.metrics.limited(cause.limit())),
-        }
+        let room = self.cluster.room();
+        let bytes = message.publication.size();
+        let turn = match check {
+            RoomCheck::Routed { is_kept } => {
+                let waited = self.wait_to_store(message, is_kept).await;
+                // Streams drop such a message if they have to, and its other receivers still get it.
+                let may_be_dropped = message.qos == QoS::AtMostOnce && !message.has_owner();
+                return if may_be_dropped { Ok(()) } else { waited };
+            }
+            RoomCheck::Unrouted => room.wait_for_turn(Size::new(bytes as u64, 0)).await,
+            RoomCheck::SmallWill => return Ok(()),
+            RoomCheck::LargeWill { stays: true } if self.overload.refuses_persistence() => {
+                Err(Resource::Memory)
+            }
+            RoomCheck::LargeWill { .. } => room.admit(Item::Session.cost(bytes)).await,
+        };
+        message.is_charged = turn.is_ok();
+        turn.map_err(|lacking| NotStored::Refused(lacking.into()))
+    }
+
+    /// Takes the slow way for a message that is stored until its PUBREL.
+    #[cfg(test)]
+    pub(crate) async fn wait_for_kept(&self, message: &mut LiveMessage) -> Result<(), NotStored> {
+        self.wait_to_store(message, true).await
     }
 
     async fn wait_to_store(&self, message: &mut LiveMessage, is_kept: bool) -> Result<(), NotStored> {

@@ -9,40 +9,14 @@ use cluster::proto::{Amount, Measure};
 use config::Limits;
 use mqtt_codec::Publication;
 
+use super::usage::{FRESH, Quota, StorageQuotas};
+use crate::limits::owner::Owner;
 use crate::limits::refusal::Limited;
-use crate::limits::usage::{FRESH, Quota, StorageQuotas};
 
 /// The precision with which sizes are compared while room is lacking, in bytes.
 const SIZE_STEP: u64 = 64;
 
-/// User or tenant that a retained message or a timer is counted for, with its limits.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Owner {
-    /// Name stored with the message.
-    pub(crate) name: String,
-    /// The limit on the owner's retained messages, or 0 for none.
-    pub(crate) messages_max: u64,
-    /// The limit on the bytes of these messages, or 0 for none.
-    pub(crate) bytes_max: u64,
-    /// Limit to report when the owner exceeds its share.
-    pub(crate) limit: Limited,
-    /// The limit on the owner's timers.
-    pub(crate) timers_max: Amount,
-    /// Limit to report when the owner exceeds `timers_max`.
-    pub(crate) timers_limit: Limited,
-}
-
 impl Owner {
-    /// The owner of operators' messages, which count only towards the cluster's limits.
-    pub(crate) const NOBODY: Self = Self {
-        name: String::new(),
-        messages_max: 0,
-        bytes_max: 0,
-        limit: Limited::Retained,
-        timers_max: Amount { count: 0, bytes: 0 },
-        timers_limit: Limited::Timers,
-    };
-
     fn quota(&self) -> Option<Quota> {
         let count = self.messages_max;
         let bytes = self.bytes_max;
@@ -56,7 +30,7 @@ impl Owner {
 impl StorageQuotas<'_> {
     /// Returns the quantities that other nodes have to count before `admit_retained` can decide.
     /// Far below the limits there are none, unless `only_replaces` forbids new topics.
-    pub(crate) fn uncounted_retained(
+    pub(super) fn uncounted_retained(
         &self,
         publications: &[&Publication],
         owner: &Owner,
@@ -88,7 +62,7 @@ impl StorageQuotas<'_> {
     }
 
     /// Whether these messages stay far below all limits.
-    pub(crate) fn has_spare_retained(&self, messages: &[&Publication], owner: &Owner) -> bool {
+    pub(super) fn has_spare_retained(&self, messages: &[&Publication], owner: &Owner) -> bool {
         let more = messages
             .iter()
             .fold(Amount::default(), |sum, one| sum + amount_of(one));
@@ -99,7 +73,7 @@ impl StorageQuotas<'_> {
     /// Checks whether a message may be retained; otherwise returns the limit that it exceeds. A
     /// message that replaces one of at least the same size is always admitted. For the limits of
     /// its owner, the replaced message has to belong to the same owner.
-    pub(crate) fn admit_retained(&self, publication: &Publication, owner: &Owner) -> Result<(), Limited> {
+    pub(super) fn admit_retained(&self, publication: &Publication, owner: &Owner) -> Result<(), Limited> {
         let charge = |quota| (quota, self.growth(quota, publication));
         let of_all = quota_of_all(self.limits);
         match &owner.quota() {
@@ -116,7 +90,7 @@ impl StorageQuotas<'_> {
 
     /// Whether the message replaces one of about the same size, as "off" replaces "on". Sizes are
     /// rounded up to fixed steps, so that a value cannot grow little by little.
-    pub(crate) fn replaces_retained(&self, publication: &Publication) -> bool {
+    pub(super) fn replaces_retained(&self, publication: &Publication) -> bool {
         let replaced = self.amount(&Measure::retained("", publication.topic().as_str()));
         let room = replaced.bytes.next_multiple_of(SIZE_STEP).max(2 * SIZE_STEP);
         replaced.count > 0 && amount_of(publication).bytes <= room

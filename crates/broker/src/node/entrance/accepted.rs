@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster::OutboxMessage;
 use cluster::proto::Size;
 
-use crate::node::{Node, SMALL_WILL_BYTES};
+use super::{Node, SMALL_WILL_BYTES};
 use crate::routing::lookup::look_up;
 use crate::routing::message::from_stored;
 
@@ -17,31 +17,33 @@ const PART_BYTES_MAX: u64 = 256 << 10;
 /// Pause between two looks at a disk that is exhausted.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(250);
 
-/// Waits until there is room for the first messages, and returns their number. Returns `None` if
-/// the node stops meanwhile.
-pub(super) async fn wait_for_part(node: &Node, messages: &[OutboxMessage]) -> Option<usize> {
-    let room = node.cluster.room();
-    let bytes = messages.iter().map(|message| &message.publication);
-    let bytes: usize = bytes
-        .map(|one| one.topic.len() + one.properties.len() + one.payload.len())
-        .sum();
-    // The outboxes of all shards may be sent at the same time.
-    let at_once = bytes as u64 * u64::from(node.cluster.shards().count());
-    while !room.is_ample(at_once) {
-        let part = first_part(node, messages).await;
-        let size = Size::new(part.bytes, 0);
-        let turn = match (part.bytes, part.is_small) {
-            (0, _) => Ok(()),
-            (_, true) => room.wait_for_small(size).await,
-            (_, false) => room.wait_for_turn(size).await,
-        };
-        if turn.is_ok() {
-            return Some(part.messages);
+impl Node {
+    /// Waits until there is room for the first messages, and returns their number. Returns `None` if
+    /// the node stops meanwhile.
+    pub(crate) async fn admit_accepted(&self, messages: &[OutboxMessage]) -> Option<usize> {
+        let room = self.cluster.room();
+        let bytes = messages.iter().map(|message| &message.publication);
+        let bytes: usize = bytes
+            .map(|one| one.topic.len() + one.properties.len() + one.payload.len())
+            .sum();
+        // The outboxes of all shards may be sent at the same time.
+        let at_once = bytes as u64 * u64::from(self.cluster.shards().count());
+        while !room.is_ample(at_once) {
+            let part = first_part(self, messages).await;
+            let size = Size::new(part.bytes, 0);
+            let turn = match (part.bytes, part.is_small) {
+                (0, _) => Ok(()),
+                (_, true) => room.wait_for_small(size).await,
+                (_, false) => room.wait_for_turn(size).await,
+            };
+            if turn.is_ok() {
+                return Some(part.messages);
+            }
+            let pause = tokio::time::sleep(EXHAUSTED_PAUSE);
+            self.stopping.run_until_cancelled(pause).await?;
         }
-        let pause = tokio::time::sleep(EXHAUSTED_PAUSE);
-        node.stopping.run_until_cancelled(pause).await?;
+        Some(messages.len())
     }
-    Some(messages.len())
 }
 
 /// The first messages of a batch.

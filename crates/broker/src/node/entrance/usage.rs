@@ -90,15 +90,15 @@ impl Count {
 }
 
 /// The quotas for retained messages and timers. `retained_quota` and `timer_quota` have the checks.
-pub(crate) struct StorageQuotas<'a> {
-    pub(crate) usage: &'a Usage,
-    pub(crate) cluster: &'a Cluster,
-    pub(crate) limits: &'a Limits,
+pub(super) struct StorageQuotas<'a> {
+    pub(super) usage: &'a Usage,
+    pub(super) cluster: &'a Cluster,
+    pub(super) limits: &'a Limits,
 }
 
 impl StorageQuotas<'_> {
     /// The amount in this node's shards, or at the last count if it lacks them.
-    pub(crate) fn amount(&self, measure: &Measure) -> Amount {
+    pub(super) fn amount(&self, measure: &Measure) -> Amount {
         let here = self.cluster.shards().amount_here(measure);
         here.unwrap_or_else(|| self.usage.counted(measure))
     }
@@ -106,7 +106,7 @@ impl StorageQuotas<'_> {
 
 /// The known usage of quotas.
 #[derive(Default, Debug)]
-pub(crate) struct Usage {
+pub(super) struct Usage {
     state: Mutex<State>,
     /// The earliest time for the next count on other nodes. Locked during a count.
     next_count: tokio::sync::Mutex<Option<Instant>>,
@@ -188,7 +188,7 @@ impl Usage {
     }
 
     /// Counts with the help of other nodes. The last count stays where no shard answers.
-    pub(crate) async fn count(&self, cluster: &Cluster, measures: &[Measure]) {
+    pub(super) async fn count(&self, cluster: &Cluster, measures: &[Measure]) {
         if measures.is_empty() {
             return;
         }

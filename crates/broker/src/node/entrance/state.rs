@@ -1,0 +1,140 @@
+//! Admits stored data that is no new message: sessions, subscriptions, copies of retained messages,
+//! requeued dead letters, and the parts of a backup. *State* stays in the memory of every replica.
+
+use std::time::Duration;
+
+use cluster::proto::Size;
+use cluster::{Item, Resource, timeout_despite_stall};
+
+use super::stored_quota::TenantQuota;
+use super::{Node, PendingSession};
+use crate::limits::decision::Fault;
+use crate::limits::refusal::{Limited, Rejected};
+use crate::limits::tenants::Tenant;
+
+/// Time limit for `await_pace`, and the pause between its checks.
+const PACE_TIMEOUT: Duration = Duration::from_secs(10);
+const PACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Node {
+    /// The resource that is short, so that new state is refused. This node's own overload counts,
+    /// too: its clients can try another node.
+    pub(super) fn lacks_for_state(&self) -> Option<Limited> {
+        let lacking = self.cluster.room().verdict().refuses_state;
+        let own = self.overload.refuses_persistence().then_some(Limited::Overload);
+        lacking.map(Limited::from).or(own)
+    }
+
+    /// Like `lacks_for_state`, but also while a burst is far above the pace.
+    pub(super) fn refuses_state(&self) -> Option<Limited> {
+        let overdrawn = || self.cluster.room().overdrawn().map(Limited::from);
+        self.lacks_for_state().or_else(overdrawn)
+    }
+
+    /// Waits for the end of a burst that is far above the pace.
+    pub(crate) async fn await_pace(&self) -> Result<(), Fault> {
+        let room = self.cluster.room();
+        let Some(overdrawn) = room.overdrawn() else {
+            return Ok(());
+        };
+        let passed = async {
+            while room.overdrawn().is_some() {
+                tokio::time::sleep(PACE_CHECK_INTERVAL).await;
+            }
+        };
+        timeout_despite_stall(PACE_TIMEOUT, passed)
+            .await
+            .map_err(|_| Fault::Behind(overdrawn.into()))
+    }
+
+    /// Checks whether a new session may be created. If not, the client can only resume one.
+    pub(crate) async fn admit_session<'a>(
+        &'a self,
+        tenant: Option<&'a Tenant>,
+        is_persistent: bool,
+    ) -> Result<PendingSession<'a>, Rejected> {
+        let quota = &self.entrance.sessions;
+        let sessions_max = self.cluster_limits().sessions_max;
+        quota.count(&self.cluster, sessions_max, tenant).await;
+        let short = if is_persistent { self.refuses_state() } else { None };
+        quota.ask(&self.cluster, sessions_max, tenant, short)
+    }
+
+    /// Admits a new subscription of a connected client, which is adding `besides` others.
+    pub(crate) fn admit_subscription(
+        &self,
+        tenant: Option<&Tenant>,
+        is_persistent: bool,
+        filter: &str,
+        besides: usize,
+    ) -> Result<(), Limited> {
+        if is_persistent && let Some(short) = self.lacks_for_state() {
+            return Err(short);
+        }
+        if tenant.is_some_and(|tenant| !tenant.admits_subscription(besides)) {
+            return Err(Limited::SubscriptionsPerTenant);
+        }
+        if is_persistent {
+            self.cluster.room().charge(Item::subscription_cost(filter));
+        }
+        Ok(())
+    }
+
+    /// Admits a new subscription of an absent session. `staff_of` is the tenant of the API's token.
+    pub(crate) async fn admit_absent_subscription(
+        &self,
+        staff_of: Option<&Tenant>,
+        filter: &str,
+    ) -> Result<(), Limited> {
+        let room = self.cluster.room();
+        if let Some(lacking) = room.refuses_state() {
+            return Err(lacking.into());
+        }
+        if let Some(tenant) = staff_of
+            && !self.has_room_for_absent_subscription(tenant).await
+        {
+            self.metrics.limited(Limited::SubscriptionsPerTenant);
+            return Err(Limited::SubscriptionsPerTenant);
+        }
+        room.charge(Item::subscription_cost(filter));
+        Ok(())
+    }
+
+    /// Admits a step of a requeue that stores more. `staff_of` is the tenant of the API's token.
+    pub(crate) async fn admit_requeue(&self, staff_of: Option<&Tenant>) -> Result<(), Limited> {
+        if let Some(lacking) = self.cluster.room().verdict().refuses_messages {
+            return Err(lacking.into());
+        }
+        let Some(quota) = TenantQuota::of(staff_of, 1) else {
+            return Ok(());
+        };
+        self.count_stored(quota, 1).await;
+        if !self.take_stored(quota, 1) {
+            self.metrics.limited(Limited::StoredPerTenant);
+            return Err(Limited::StoredPerTenant);
+        }
+        Ok(())
+    }
+
+    /// Whether a page of retained messages may be copied into a client's queue now. In a full
+    /// cluster, or at twice its tenant's quota, it waits until that queue is empty.
+    pub(crate) async fn admit_retained_copies(&self, client: &str, bytes: usize) -> bool {
+        let tenant = self.tenants().of_client(client, self.steady_ms());
+        let mut has_room = self.cluster.room().verdict().refuses_messages.is_none();
+        if let Some(quota) = TenantQuota::of(tenant.as_deref(), 2) {
+            self.count_stored(quota, bytes).await;
+            has_room &= self.take_stored(quota, bytes);
+        }
+        if has_room {
+            return true;
+        }
+        let session = Box::pin(self.cluster.ops().session(client, 0)).await;
+        session.is_ok_and(|session| session.is_none_or(|session| session.facts.queued_messages == 0))
+    }
+
+    /// Admits sessions, queues or timers from a backup. They need only room: a backup comes back
+    /// whole, also if a quota is lower by now.
+    pub(crate) async fn admit_restored(&self, size: Size) -> Result<(), Resource> {
+        self.cluster.room().admit(size).await
+    }
+}
