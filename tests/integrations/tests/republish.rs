@@ -120,6 +120,39 @@ async fn a_payload_cannot_leave_its_tenant() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_tenant_gets_nothing_back_that_has_waited() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    let entry =
+        "[integrations.out]\nkind = 'republish'\nfrom = ['+/in/+']\ntopic = '${topic}/last'\nretain = true";
+    let node = node_with_tenants(files.path(), "allow all # tenant=*\n", entry)?;
+    let admin = node.admin_addr();
+    let send = async |user: &str, topic: &str| {
+        let mut device = log_in(&node, user, "app").await?;
+        device.publish(Message::new(topic, "x").qos(1)).await?;
+        device.disconnect().await
+    };
+    ctl(admin, "integrations pause out")?;
+    send("acme.app", "in/old").await?;
+    send("beta.app", "in/old").await?;
+    ctl(admin, "tenants delete acme --yes")?;
+    ctl(admin, "tenants resume acme")?;
+    send("acme.app", "in/new").await?;
+    ctl(admin, "integrations resume out")?;
+
+    let answers = wait_drained(admin).await?;
+    ensure!(
+        answers.len() == 1 && answers[0].contains("was deleted"),
+        "{answers:?}"
+    );
+    let is_retained = |topic: &str| ctl(admin, &format!("retained show {topic}/last")).is_ok();
+    assert_eq!(
+        ["acme/in/old", "acme/in/new", "beta/in/old"].map(is_retained),
+        [false, true, true]
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_message_arrives_in_order_although_the_running_node_dies() -> Result<()> {
     const COUNT: usize = 300;
     let entry =

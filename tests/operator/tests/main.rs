@@ -21,6 +21,7 @@ mod reload;
 mod roles;
 mod scopes;
 mod sign_in;
+mod stored_quota;
 mod streams;
 mod support;
 mod systemd;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::{Broker, Client, ConnectOptions, LIMIT, Message, wait_for};
 use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
 use serde_json::{Value, json};
@@ -13,9 +13,9 @@ use crate::support::Api;
 const OPERATOR: &str = "operator-0123456789abcdef0123456789";
 const CUSTOMER: &str = "customer-0123456789abcdef0123456789";
 const PASSWORD: &str = "a long password";
-const OWN: &str = "acme";
+pub(crate) const OWN: &str = "acme";
 /// They sort before and behind the tenant's names, and contain its name.
-const OTHERS: [&str; 2] = ["acme-other", "other-acme"];
+pub(crate) const OTHERS: [&str; 2] = ["acme-other", "other-acme"];
 
 /// The routes that only operators may use.
 const CLOSED: &str = "
@@ -103,16 +103,21 @@ const OVERREACHING: &str = r#"
 /// The routes with steps of their own.
 const SPECIAL: [&str; 2] = ["GET openapi.json", "POST timers/cancel"];
 
-fn start(quotas: &str) -> Result<(Broker, Api, Api)> {
+pub(crate) fn start(quotas: &str) -> Result<(Broker, Api, Api)> {
+    start_with("", quotas)
+}
+
+/// Starts a node with further keys of `[mqtt]`.
+pub(crate) fn start_with(mqtt: &str, quotas: &str) -> Result<(Broker, Api, Api)> {
     let broker = Broker::with_config(format!(
-        "[mqtt]\ndelayed_messages = true\n[tenants]\nfrom = ['user']\n{quotas}\n\
+        "[mqtt]\ndelayed_messages = true\n{mqtt}\n[tenants]\nfrom = ['user']\n{quotas}\n\
          [admin]\nwrite_tokens = ['{OPERATOR}', 'tenant={OWN} @shop {CUSTOMER}']\n"
     ))?;
     let api = Api::at(broker.admin_addr());
     Ok((broker, api.clone().token(OPERATOR), api.token(CUSTOMER)))
 }
 
-async fn connect(broker: &Broker, tenant: &str, options: ConnectOptions) -> Result<Client> {
+pub(crate) async fn connect(broker: &Broker, tenant: &str, options: ConnectOptions) -> Result<Client> {
     let options = options.credentials(&format!("{tenant}.ida"), PASSWORD.as_bytes());
     Client::connect(broker.mqtt_addr(), options).await
 }
@@ -125,7 +130,7 @@ fn suspend(operator: &Api, reason: &str) -> Result<()> {
         .map(drop)
 }
 
-fn add_user(operator: &Api, tenant: &str) -> Result<Value> {
+pub(crate) fn add_user(operator: &Api, tenant: &str) -> Result<Value> {
     operator.post(
         "/api/v1/users",
         &json!({"name": format!("{tenant}.ida"), "password": PASSWORD}),
@@ -133,7 +138,7 @@ fn add_user(operator: &Api, tenant: &str) -> Result<Value> {
 }
 
 /// Gives a tenant something for every route. Returns its connected device.
-async fn move_in(broker: &Broker, operator: &Api, tenant: &str) -> Result<Client> {
+pub(crate) async fn move_in(broker: &Broker, operator: &Api, tenant: &str) -> Result<Client> {
     add_user(operator, tenant)?;
     let log = json!({"name": format!("{tenant}/log"), "filters": [format!("{tenant}/state")]});
     operator.post("/api/v1/streams", &log)?;
@@ -155,7 +160,7 @@ async fn move_in(broker: &Broker, operator: &Api, tenant: &str) -> Result<Client
     Ok(meter)
 }
 
-fn dead_letter(operator: &Api, tenant: &str) -> Result<String> {
+pub(crate) fn dead_letter(operator: &Api, tenant: &str) -> Result<String> {
     let letters = operator.get(&format!("/api/v1/streams/dead-letters?name=$queue/{tenant}/jobs"))?;
     Ok(letters["items"][0]["id"]
         .as_str()
@@ -411,78 +416,6 @@ fn a_tenant_changes_no_groups_if_another_tenants_client_can_have_the_user_name()
     change(&customer, json!({"password": "another horse", "groups": []}))?.good()?;
     change(&operator, json!({"groups": ["admins"]}))?.good()?;
     ensure!(customer.ask("DELETE", "/api/v1/users/acme.ida", None)?.status == 403);
-    Ok(())
-}
-
-/// Publishes until the quota refuses a message, and returns the number of the accepted ones.
-async fn fill(client: &mut Client, topic: &str) -> Result<usize> {
-    for accepted in 0..1000 {
-        match client.publish(Message::new(topic, [7; 1000]).qos(1)).await? {
-            ReasonCode::QuotaExceeded => return Ok(accepted),
-            answer => ensure!(!answer.is_error(), "{answer:?}"),
-        }
-    }
-    bail!("{topic} was never refused")
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_at_its_stored_quota_adds_nothing_and_goes_on_with_the_rest() -> Result<()> {
-    let (broker, operator, _) = start("stored_bytes_max = '64KiB'")?;
-    for tenant in [OWN, OTHERS[0]] {
-        add_user(&operator, tenant)?;
-    }
-    operator.post(
-        "/api/v1/streams",
-        &json!({"name": "export", "filters": ["+/readings"]}),
-    )?;
-    let absent = || connect(&broker, OWN, ConnectOptions::v5("absent").persistent());
-    let mut device = absent().await?;
-    device.subscribe("files", 1).await?;
-    device.disconnect().await?;
-    let mut client = connect(&broker, OWN, ConnectOptions::v5("sender")).await?;
-    let file = |topic: &str| Message::new(topic, [7; 1000]).qos(1);
-    let watchdog = file("$delayed/3600/alarm").user_property("timer-key", "dog");
-    for message in [file("state").retain(), watchdog.clone()] {
-        ensure!(!client.publish(message).await?.is_error());
-    }
-    let accepted = fill(&mut client, "files").await?;
-    ensure!((55..=64).contains(&accepted), "{accepted} KB were queued");
-    let no_deletion = Message::new("files", "")
-        .qos(1)
-        .retain()
-        .correlation_data(&[7; 1000]);
-    for message in [file("second").retain(), file("$delayed/3600/second"), no_deletion] {
-        ensure!(client.publish(message).await? == ReasonCode::QuotaExceeded);
-    }
-    for message in [file("state").retain(), watchdog, file("readings"), file("nobody")] {
-        ensure!(!client.publish(message).await?.is_error());
-    }
-    for (bytes, is_admitted) in [(5000, false), (10, true)] {
-        let will = Message::new("last-words", vec![7; bytes]).retain();
-        match connect(&broker, OWN, ConnectOptions::v5("mortal").will(will)).await {
-            Ok(client) if is_admitted => client.disconnect().await?,
-            Err(error) if !is_admitted => ensure!(error.to_string().contains("QuotaExceeded"), "{error}"),
-            other => bail!("a will of {bytes} bytes: {:?}", other.err()),
-        }
-    }
-    let mut neighbour = connect(&broker, OTHERS[0], ConnectOptions::v5("sender")).await?;
-    ensure!(!neighbour.publish(file("state").retain()).await?.is_error());
-
-    let mut device = absent().await?;
-    for _ in 0..accepted {
-        device.receive().await?;
-    }
-    let queued = || Ok::<_, anyhow::Error>(operator.get("/api/v1/tenants/acme")?["queued"]["bytes"].clone());
-    wait_for(async || queued().is_ok_and(|bytes| bytes == 0), LIMIT).await?;
-    operator.post(
-        "/api/v1/streams",
-        &json!({"name": "acme/log", "filters": ["acme/log"]}),
-    )?;
-    let accepted = fill(&mut client, "log").await?;
-    ensure!(
-        (55..=64).contains(&accepted),
-        "{accepted} KB were stored in its stream"
-    );
     Ok(())
 }
 

@@ -22,6 +22,7 @@ const FLOOD: usize = 600;
 const DUE_S: u64 = 12;
 const STORED_BYTES_MAX: u64 = 128 << 10;
 const FILE_BYTES: usize = 8 << 10;
+const WILL_BYTES: usize = 700;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Turns tenants on. The clients of the other loads have none.
@@ -138,13 +139,13 @@ async fn set_timers(world: &World, node: usize, greedy: &str, modest: &str) -> R
     Ok(())
 }
 
-/// Sends files to the absent device through one node after the other, whatever the answers are.
+/// Stores all that it can through one node after the other, whatever the answers are: files for the
+/// absent device, a message without PUBREL, and a will.
 async fn hoard(world: Arc<World>, tenant: String) {
+    let file = Message::new("files", [0; FILE_BYTES]).qos(1);
     let send_some = async |mut client: Client| {
         for _ in 0..10 {
-            let answer = client
-                .publish(Message::new("files", [0; FILE_BYTES]).qos(1))
-                .await?;
+            let answer = client.publish(file.clone()).await?;
             sleep(if answer == ReasonCode::QuotaExceeded {
                 PAUSE * 5
             } else {
@@ -152,10 +153,15 @@ async fn hoard(world: Arc<World>, tenant: String) {
             })
             .await;
         }
-        client.disconnect().await
+        let packet_id = client.send_publish(file.clone().qos(2)).await?;
+        client.expect_pubrec(packet_id.context("no packet id")?).await
     };
-    loop {
-        if let Ok((client, _)) = connect(world.any_node(), login(&tenant, "uploader")).await {
+    for number in 0_u64.. {
+        let will = Message::new(&format!("gone/{number}"), [0; WILL_BYTES]).retain();
+        let options = login(&tenant, &format!("uploader {number}"))
+            .persistent()
+            .will(will);
+        if let Ok((client, _)) = connect(world.any_node(), options).await {
             // The next connection goes on after a fault.
             let _ = send_some(client).await;
         }
