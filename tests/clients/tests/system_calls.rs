@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, wait_for};
@@ -34,16 +34,40 @@ fn is_traced(pid: u32) -> bool {
     states.all(|status| !status.contains("TracerPid:\t0\n"))
 }
 
-/// The calls for one operation, by name. Rounding removes those of periodic tasks.
+/// The calls for one operation, by name. Those of periodic tasks are counted in a control of the
+/// same length without operations, since a busy machine makes the run much longer.
 async fn count(
     broker: &Broker,
     mut operation: impl AsyncFnMut() -> Result<()>,
 ) -> Result<BTreeMap<String, usize>> {
-    let (pid, summary) = (
-        broker.pid().context("the node runs")?,
-        tempfile::NamedTempFile::new()?,
-    );
     operation().await?;
+    let mut length = Duration::ZERO;
+    let operations = async {
+        let began = Instant::now();
+        for _ in 0..OPERATIONS {
+            operation().await?;
+        }
+        length = began.elapsed();
+        Ok(())
+    };
+    let mut calls = trace(broker, operations).await?;
+    let periodic = trace(broker, async {
+        tokio::time::sleep(length).await;
+        Ok(())
+    })
+    .await?;
+    calls.retain(|name, count| {
+        let own = count.saturating_sub(periodic.get(name).copied().unwrap_or(0));
+        *count = (own + OPERATIONS / 4) / OPERATIONS;
+        *count > 0
+    });
+    Ok(calls)
+}
+
+/// The node's calls during some work, by name.
+async fn trace(broker: &Broker, work: impl Future<Output = Result<()>>) -> Result<BTreeMap<String, usize>> {
+    let pid = broker.pid().context("the node runs")?;
+    let summary = tempfile::NamedTempFile::new()?;
     let mut strace = Command::new("strace");
     strace.args([
         "-f",
@@ -59,15 +83,13 @@ async fn count(
     ]);
     let mut tracer = Tracer(strace.arg(summary.path()).spawn()?);
     wait_for(async || is_traced(pid), LIMIT).await?;
-    for _ in 0..OPERATIONS {
-        operation().await?;
-    }
+    work.await?;
     Command::new("kill").arg(tracer.0.id().to_string()).status()?;
     wait_for(async || matches!(tracer.0.try_wait(), Ok(Some(_))), LIMIT).await?;
     let row = |line: &str| {
         let (name, calls) = line.trim().split_once(' ')?;
-        let each = (calls.trim().parse::<usize>().ok()? + OPERATIONS / 4) / OPERATIONS;
-        (name != "total" && each > 0).then(|| (name.to_owned(), each))
+        let count = calls.trim().parse().ok()?;
+        (name != "total").then(|| (name.to_owned(), count))
     };
     Ok(std::fs::read_to_string(summary.path())?
         .lines()
