@@ -11,7 +11,7 @@ use mqtt_codec::{
     DecodeLimits, Decoder, PACKET_SIZE_MAX, Packet, PacketId, ProtocolVersion, Publication, PublishHead,
     PublishStart, QoS, WriteQueue, encode, encode_publish,
 };
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 
 use super::stream::{Stream, Target};
 
@@ -53,8 +53,17 @@ pub struct Connection {
 impl Connection {
     /// Opens a connection, ready for CONNECT. `read_size` is the size of one read in bytes.
     pub async fn open(target: &Target, version: ProtocolVersion, read_size: usize) -> anyhow::Result<Self> {
-        Ok(Self {
-            stream: Stream::connect(target).await?,
+        Ok(Self::over(Stream::connect(target).await?, version, read_size))
+    }
+
+    /// A connection within this process, for simulations.
+    pub fn in_memory(stream: DuplexStream, version: ProtocolVersion, read_size: usize) -> Self {
+        Self::over(Stream::Memory(stream), version, read_size)
+    }
+
+    fn over(stream: Stream, version: ProtocolVersion, read_size: usize) -> Self {
+        Self {
+            stream,
             version,
             decoder: Decoder::client(version, NO_LIMITS),
             input: BytesMut::new(),
@@ -64,7 +73,7 @@ impl Connection {
             read_size,
             out: WriteQueue::new(),
             unsent_max: None,
-        })
+        }
     }
 
     /// Bytes that are received but not decoded yet.
@@ -84,8 +93,10 @@ impl Connection {
     /// Limits the bytes that TLS and the kernel take before they are sent. On a slow line, writes then
     /// show the line's progress.
     pub fn limit_unsent(&mut self, bytes: u32) {
-        self.unsent_max = Some(bytes as usize);
-        sockets::limit_unsent(self.stream.socket(), bytes);
+        if let Some(socket) = self.stream.socket() {
+            self.unsent_max = Some(bytes as usize);
+            sockets::limit_unsent(socket, bytes);
+        }
     }
 
     /// Encodes a packet for the next flush.
@@ -119,7 +130,9 @@ impl Connection {
         while self.out.has_remaining() {
             if self.unsent_max.is_some() {
                 ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-                ready!(sockets::poll_sent(self.stream.socket(), context))?;
+                if let Some(socket) = self.stream.socket() {
+                    ready!(sockets::poll_sent(socket, context))?;
+                }
             }
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
             let front = Buf::take(&mut self.out, self.unsent_max.unwrap_or(usize::MAX));
@@ -136,7 +149,7 @@ impl Connection {
             self.out.advance(written);
         }
         match &self.stream {
-            Stream::Tcp(_) => Poll::Ready(Ok(())),
+            Stream::Tcp(_) | Stream::Memory(_) => Poll::Ready(Ok(())),
             Stream::Tls(_) | Stream::WebSocket(_) => Pin::new(&mut self.stream).poll_flush(context),
         }
     }
@@ -227,7 +240,9 @@ impl Connection {
     /// Sends TCP's delayed acknowledgement now. A broker with Nagle's algorithm, such as Mosquitto,
     /// waits 40 ms for it before it sends further small packets.
     pub fn hurry(&self) {
-        sockets::acknowledge_now(self.stream.socket());
+        if let Some(socket) = self.stream.socket() {
+            sockets::acknowledge_now(socket);
+        }
     }
 
     /// Closes the sending direction.
