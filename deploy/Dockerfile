@@ -8,6 +8,9 @@ SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 # Git commit for the metric flotilla_build_info. Set it with:
 #   --build-arg FLOTILLA_COMMIT="$(git rev-parse HEAD)"
 ARG FLOTILLA_COMMIT
+# hadolint ignore=DL3008
+RUN apt-get update && apt-get install --yes --no-install-recommends cmake \
+    && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \

@@ -43,6 +43,7 @@ pub const TOOLS: &[Tool] = &[
     debian("c++", "g++"),
     debian("chromium", "chromium"),
     debian("clickhouse-server", "clickhouse-server"),
+    debian("cmake", "cmake"),
     debian("containerd", "containerd runc"),
     debian("curl", "curl"),
     debian("docker-compose", "docker-compose"),

@@ -172,7 +172,7 @@ pub(crate) static FULL: [Part; 16] = [
     },
     Part {
         name: "kafka",
-        tools: "c++ pkg-config libssl kcat ip openssl javac apache-kafka",
+        tools: "c++ cmake pkg-config libssl kcat ip openssl javac apache-kafka",
         features: KAFKA,
         tests: &[
             "tests/integrations::kafka::",
