@@ -1320,6 +1320,10 @@ tests:
         values: 0x4 1x25
       - series: flotilla_integration_messages_total{job="flotilla",instance="a",integration="centre",result="refused"}
         values: 0x9 7x20
+      - series: flotilla_integration_messages_total{job="flotilla",instance="a",integration="commands",result="lost"}
+        values: 0x9 80x20
+      - series: flotilla_integration_messages_total{job="flotilla",instance="new",integration="orders",result="lost"}
+        values: _x10 80x20
       - series: flotilla_integration_messages_total{job="flotilla",instance="a",integration="hook",result="rejected"}
         values: 0+5x30
     promql_expr_test:
@@ -1337,6 +1341,10 @@ tests:
             value: 1
           - labels: '{alertname="FlotillaBridgeLostMessages",integration="centre",cause="refused"}'
             value: 1
+          - labels: '{alertname="FlotillaBridgeLostMessages",integration="commands",cause="retention"}'
+            value: 1
+          - labels: '{alertname="FlotillaBridgeLostMessages",integration="orders",cause="retention"}'
+            value: 1
       - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
         eval_time: 22m
     alert_rule_test:
@@ -1345,8 +1353,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, integration: centre, cause: session_lost}
             exp_annotations:
-              summary: "Bridge centre has lost messages of the remote broker: session_lost"
-              description: With `session_lost`, the remote broker forgot its session. With `refused`, this broker did not accept them.
+              summary: "Integration centre has lost incoming messages: session_lost"
+              description: With `session_lost`, the remote broker forgot its session. With `refused`, this broker did not accept them. With `retention`, Kafka deleted them unread.
               runbook_url: http://127.0.0.1:9100/runbooks/FlotillaBridgeLostMessages.md
 
   - name: the runbook of a dead node comes from a live node, also after all targets are gone

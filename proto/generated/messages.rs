@@ -195,6 +195,22 @@ pub struct Publication {
     /// The date at which a retained message was stored, in seconds. 0: not known. Since protocol 8.
     #[prost(uint32, tag = "12")]
     pub retained_at_s: u32,
+    /// The expiry is the broker's default, and not the publisher's. Since protocol 9.
+    #[prost(bool, tag = "13")]
+    pub has_default_expiry: bool,
+}
+/// The fencing token of an integration that publishes in this cluster. A destination that has seen a
+/// higher epoch of the same stream refuses the message. Since protocol 9.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fence {
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    /// The stream's `runner_epoch`.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// The integration keeps a message that no queue takes. Shards learn it from `Append.is_kept`.
+    #[prost(bool, tag = "3")]
+    pub keeps_refused: bool,
 }
 /// The terms of a message that was published to `$delayed/`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -461,6 +477,12 @@ pub struct Stream {
     /// The most unacknowledged messages of each member. 0: no limit. Since protocol 8.
     #[prost(uint32, tag = "18")]
     pub in_flight_max: u32,
+    /// The node that has last begun to run an integration that publishes here, and the stream's
+    /// version at that change. Since protocol 9.
+    #[prost(uint64, tag = "19")]
+    pub runner: u64,
+    #[prost(uint64, tag = "20")]
+    pub runner_epoch: u64,
 }
 /// A command of the meta group.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -491,7 +513,7 @@ pub mod change_stream {
 /// Sets one field of an integration's `Stream`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeIntegration {
-    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3, 4, 5")]
     pub field: ::core::option::Option<change_integration::Field>,
 }
 /// Nested message and enum types in `ChangeIntegration`.
@@ -507,6 +529,9 @@ pub mod change_integration {
         /// Stored messages stay in their partitions. Since protocol 6.
         #[prost(bool, tag = "4")]
         IsKeyedByTopic(bool),
+        /// Also sets `runner_epoch`. Since protocol 9.
+        #[prost(uint64, tag = "5")]
+        Runner(u64),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -659,7 +684,10 @@ pub struct PartitionCommand {
     /// A repetition of the entry gets the same `Appended`, instead of `Done`. Since protocol 7.
     #[prost(bool, tag = "13")]
     pub repeats_count: bool,
-    #[prost(oneof = "partition_command::Action", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(
+        oneof = "partition_command::Action",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 14"
+    )]
     pub action: ::core::option::Option<partition_command::Action>,
 }
 /// Nested message and enum types in `PartitionCommand`.
@@ -685,6 +713,8 @@ pub mod partition_command {
         BuryBlock(super::BuryBlock),
         #[prost(message, tag = "12")]
         TakeDeadLetters(super::TakeDeadLetters),
+        #[prost(message, tag = "14")]
+        SetAside(super::SetAside),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -763,6 +793,13 @@ pub struct BuryBlock {
     /// The offset of each record.
     #[prost(uint64, repeated, tag = "1")]
     pub offsets: ::prost::alloc::vec::Vec<u64>,
+}
+/// Adds the body's records as dead letters that were never in the backlog, unless the partition
+/// refuses messages. The answer is `Appended`, with their count. Since protocol 9.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetAside {
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
 }
 /// Deletes dead letters. A body has their records, and is appended to the backlog. With a body,
 /// nothing changes if one of them is missing. The answer is `Appended`, with their count.
@@ -1432,6 +1469,9 @@ pub struct Origin {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardCommand {
+    /// A command with an outdated token is rejected as FENCED.
+    #[prost(message, optional, boxed, tag = "100")]
+    pub fence: ::core::option::Option<::prost::alloc::boxed::Box<Fence>>,
     #[prost(
         oneof = "shard_command::Command",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
@@ -1509,6 +1549,22 @@ pub mod shard_command {
 pub struct CancelDeliveries {
     #[prost(message, repeated, tag = "1")]
     pub queues: ::prost::alloc::vec::Vec<QueuedCopies>,
+    /// Keeps later repeats of a command out of the queues. Since protocol 9.
+    #[prost(message, optional, tag = "2")]
+    pub bar: ::core::option::Option<Bar>,
+}
+/// A cancellation that also holds for the repeats of a command.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Bar {
+    /// The hash of the command's id.
+    #[prost(fixed64, tag = "1")]
+    pub command: u64,
+    /// The hash of a client id, of a tenant's prefix, or of the empty text for all receivers.
+    #[prost(fixed64, tag = "2")]
+    pub receivers: u64,
+    /// Set by the shard.
+    #[prost(uint64, tag = "3")]
+    pub until_ms: u64,
 }
 /// The copies of one command in a client's queue. All of them are cancelled, or none.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1896,6 +1952,13 @@ pub struct Append {
     /// Absent sessions above their share do not get the message. Since protocol 8.
     #[prost(message, optional, boxed, tag = "15")]
     pub fair_share: ::core::option::Option<::prost::alloc::boxed::Box<FairShare>>,
+    /// The publisher keeps the message if no queue takes it. At its only destination, such a refusal
+    /// is no drop, and has no receipt. Since protocol 9.
+    #[prost(bool, tag = "16")]
+    pub is_kept: bool,
+    /// The hash of the id of a command that may be repeated. Since protocol 9.
+    #[prost(fixed64, optional, tag = "17")]
+    pub repeatable_command: ::core::option::Option<u64>,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
@@ -2292,6 +2355,9 @@ pub struct Appended {
     /// Sessions that were left out because of `Append.fair_share`.
     #[prost(uint32, tag = "3")]
     pub above_share: u32,
+    /// With `Append.is_kept`: no session has taken the message, and none of them is connected.
+    #[prost(bool, tag = "4")]
+    pub are_absent: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rejected {
@@ -2323,6 +2389,7 @@ pub mod rejected {
         QueueFull = 7,
         NoStream = 8,
         OtherUser = 9,
+        Fenced = 10,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -2341,6 +2408,7 @@ pub mod rejected {
                 Self::QueueFull => "QUEUE_FULL",
                 Self::NoStream => "NO_STREAM",
                 Self::OtherUser => "OTHER_USER",
+                Self::Fenced => "FENCED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2356,6 +2424,7 @@ pub mod rejected {
                 "QUEUE_FULL" => Some(Self::QueueFull),
                 "NO_STREAM" => Some(Self::NoStream),
                 "OTHER_USER" => Some(Self::OtherUser),
+                "FENCED" => Some(Self::Fenced),
                 _ => None,
             }
         }
@@ -3598,7 +3667,7 @@ pub mod partition_request {
     }
 }
 /// A node that has an integration in its configuration. It reports twice a second.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Candidate {
     #[prost(uint64, tag = "1")]
     pub node: u64,
@@ -3638,6 +3707,11 @@ pub struct Candidate {
     pub received: u64,
     #[prost(uint64, tag = "14")]
     pub refused: u64,
+    /// The rate of `received`, and the records that wait in Kafka. Since protocol 9.
+    #[prost(double, tag = "15")]
+    pub received_per_second: f64,
+    #[prost(uint64, optional, tag = "16")]
+    pub lag_records: ::core::option::Option<u64>,
 }
 /// A message that an integration repeats while the later ones of its publisher wait.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3658,7 +3732,7 @@ pub struct RetriedMessage {
     pub attempts: u32,
 }
 /// The node that runs an integration, as the leader of its first partition has chosen it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Election {
     /// 0: none.
     #[prost(uint64, tag = "1")]
@@ -4347,6 +4421,8 @@ pub struct RetainedMessage {
     pub is_unordered: bool,
     #[prost(message, optional, boxed, tag = "9")]
     pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
+    #[prost(message, optional, tag = "10")]
+    pub fence: ::core::option::Option<Fence>,
 }
 /// The facts about a publisher that only integrations need.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4374,6 +4450,9 @@ pub struct RetainedAnswer {
     /// Every matching queue is full.
     #[prost(bool, tag = "3")]
     pub without_room: bool,
+    /// As in `Appended`. Since protocol 9.
+    #[prost(bool, tag = "4")]
+    pub are_absent: bool,
 }
 /// Waits until a shard's outbox has delivered its messages up to this number. The answer is `done`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5314,6 +5393,8 @@ pub struct ForwardMessage {
     pub follows_ms: ::core::option::Option<u64>,
     #[prost(message, optional, boxed, tag = "9")]
     pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
+    #[prost(message, optional, boxed, tag = "10")]
+    pub fence: ::core::option::Option<::prost::alloc::boxed::Box<Fence>>,
 }
 /// Waits until the commands that a node has proposed to a shard are committed. Since protocol 4.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5485,6 +5566,11 @@ pub struct ShardRecord {
     pub last_receipt_turn: u32,
     #[prost(fixed32, tag = "13")]
     pub last_timer_turn: u32,
+    /// The highest token of each integration, and the bars in the order of their ends. Since protocol 9.
+    #[prost(message, repeated, tag = "14")]
+    pub fences: ::prost::alloc::vec::Vec<Fence>,
+    #[prost(message, repeated, tag = "15")]
+    pub bars: ::prost::alloc::vec::Vec<Bar>,
 }
 /// The last entry applied from one node. Records are ordered by when their node was last heard from.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -191,6 +191,18 @@ fn write_integrations(text: &mut String, partitions: &[Partition<'_>], compariso
             );
         }
     }
+    let name = "flotilla_integration_lag_records";
+    head(
+        text,
+        name,
+        "gauge",
+        "Records in Kafka that a consumer has yet to publish, by the label integration.",
+    );
+    for (integration, _, election) in &integrations {
+        if let Some(lag) = election.report.as_ref().and_then(|report| report.lag_records) {
+            let _ = writeln!(text, "{name}{{integration=\"{integration}\"}} {lag}");
+        }
+    }
     let name = "flotilla_integration_differing_nodes";
     head(
         text,

@@ -70,9 +70,16 @@ pub struct IntegrationView {
     /// integration last started on `node`.
     #[serde(default)]
     pub received: u64,
-    /// Those that were skipped in this time, because they can never be published.
+    /// Those that were skipped in this time, because they cannot be published.
     #[serde(default)]
     pub refused: u64,
+    /// The rate of `received` over the last seconds.
+    #[serde(default)]
+    pub received_per_second: f64,
+    /// The records that wait in Kafka. Null unless a node consumes, and Kafka has answered it.
+    #[serde(default)]
+    #[schema(required)]
+    pub lag_records: Option<u64>,
     /// The group `$integration/NAME`, which has its backlog. The routes of streams rewind and
     /// delete it, and have its dead letters.
     pub stream: StreamView,

@@ -21,6 +21,12 @@ impl Stream {
         self.name.strip_prefix(Self::INTEGRATION_PREFIX)
     }
 
+    /// Whether it belongs to an integration that collects no messages. Its dead letters are records
+    /// that were consumed from another system, and may be their only copies.
+    pub fn is_of_consumer(&self) -> bool {
+        self.integration().is_some() && self.filters.is_empty()
+    }
+
     /// Whether it is the backlog of a shared subscription, which has its filter in its name.
     pub fn is_shared(&self) -> bool {
         self.is_group() && self.integration().is_none()
@@ -159,6 +165,7 @@ impl Action {
             repeats_count: false,
         };
         ShardCommand {
+            fence: None,
             command: Some(Command::Partition(command)),
         }
     }

@@ -9,6 +9,7 @@
 
 pub mod access;
 mod encoding;
+mod fences;
 pub mod meta;
 mod offsets;
 pub mod placement;
@@ -17,6 +18,7 @@ pub mod shard;
 mod spread;
 
 pub use encoding::{Changes, DirtyPart, RestoreError};
+pub use fences::Fences;
 pub use meta::{MetaEffect, MetaState, SettingDifference};
 pub use offsets::Offsets;
 pub use placement::shard_of;

@@ -21,7 +21,8 @@ pub fn rank(member_key: u32, key: u32) -> u64 {
     mix(mix(u64::from(member_key) << 32 | u64::from(key)))
 }
 
-fn hash_of(key: &str) -> u64 {
+/// The 64-bit hash of a text. Stored data depends on it.
+pub fn hash_of(key: &str) -> u64 {
     let mut hash = Fnv::default();
     hash.update(key.as_bytes());
     // FNV mixes the low bits poorly for keys that differ only at the end, so mix them again.

@@ -12,6 +12,11 @@ pub const RUNS: u32 = 6;
 pub const WILL_GRACE: u32 = 9;
 /// The meta group records when a tenant was deleted.
 pub const TENANT_DELETIONS: u32 = 9;
+/// Integrations that publish in the cluster have fencing tokens, and can set records aside.
+/// Cancellations hold for their repeats.
+pub const FENCES: u32 = 9;
+/// A message says whether its expiry is the default.
+pub const DEFAULT_EXPIRY_MARK: u32 = 9;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

@@ -31,6 +31,7 @@ impl Log {
         self.state.apply(
             &context,
             ShardCommand {
+                fence: None,
                 command: Some(command),
             },
             &mut effects,

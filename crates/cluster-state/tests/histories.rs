@@ -166,7 +166,7 @@ fn append() -> impl Strategy<Value = Command> {
         prop::option::weighted(0.98, publication()),
         only,
         source,
-        any::<[bool; 5]>(),
+        any::<[bool; 7]>(),
         0..3i32,
         prop::option::weighted(0.2, fair_share()),
     )
@@ -181,12 +181,16 @@ fn append() -> impl Strategy<Value = Command> {
                     times_waiting,
                     is_only_destination,
                     copy_per_identifier,
+                    is_kept,
+                    is_repeatable,
                 ],
                 tracking,
                 fair_share,
             )| {
                 Command::Append(Append {
                     fair_share,
+                    is_kept,
+                    repeatable_command: is_repeatable.then_some(1),
                     source_gaps: None,
                     is_borrowed: false,
                     copy_per_identifier,
@@ -364,11 +368,19 @@ fn cancel_deliveries() -> impl Strategy<Value = Command> {
     (client(), 0..60u64, 1..30u64).prop_map(|(client, first, count)| {
         let messages =
             (first..first + count).map(|index| cluster_proto::MessageReference { index, command: 0 });
+        let receivers = cluster_state::placement::hash_of(&client);
         let queue = cluster_proto::QueuedCopies {
             client,
             messages: messages.collect(),
         };
-        Command::CancelDeliveries(cluster_proto::CancelDeliveries { queues: vec![queue] })
+        Command::CancelDeliveries(cluster_proto::CancelDeliveries {
+            queues: vec![queue],
+            bar: Some(cluster_proto::Bar {
+                command: 1,
+                receivers,
+                until_ms: 0,
+            }),
+        })
     })
 }
 
@@ -634,7 +646,7 @@ proptest! {
         if let Ok(mut state) = ShardState::restore(records) {
             prop_assert_eq!(state.check(), Ok(()));
             let context = ApplyContext { index: (1 << 56) - 1, command: 1, now_ms: u64::MAX, shard: 0 };
-            state.apply(&context, ShardCommand { command: Some(Command::Tick(Tick::default())) }, &mut Vec::new());
+            state.apply(&context, ShardCommand { fence: None, command: Some(Command::Tick(Tick::default())) }, &mut Vec::new());
             prop_assert_eq!(state.check(), Ok(()));
         }
     }

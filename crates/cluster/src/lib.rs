@@ -49,11 +49,11 @@ pub use cluster_proto::{Date, Epoch, Incarnation, LogIndex, NodeId, RefusalKind,
 pub use cluster_state::meta::{
     GroupLimit, GroupRoom, PARTITIONS_MAX, STREAMS_MAX, declaration_problems, tenant_of,
 };
-pub use cluster_state::placement::{key_of, rank};
+pub use cluster_state::placement::{hash_of, key_of, rank};
 pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::shard::TenantKey;
 pub use cluster_state::{
-    DropReason, DropReceiver, EndReason, Item, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt,
+    DropReason, DropReceiver, EndReason, Fences, Item, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt,
     SettingDifference, is_other_user, shard_of, source_number,
 };
 pub use health::symptom_name;
@@ -61,8 +61,9 @@ pub use membership::{Hold, is_surplus_pod};
 pub use node::Cluster;
 pub use ops::{
     Census, ChosenCopy, ClusterRefusals, Comparison, DiskAge, Gathered, KeyDifference, LeaveState,
-    LeaveTerms, MemberRefusal, MemberStatus, Ops, RecoverError, Recovery, RouteView, ScaleIn, ScaleInState,
-    SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status, SurvivingDisk, SurvivingTimer,
+    LeaveTerms, MemberRefusal, MemberStatus, Ops, REPEATABLE_ID_PREFIX, RecoverError, Recovery, RouteView,
+    ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status, SurvivingDisk,
+    SurvivingTimer,
 };
 pub use raft::{BatchDone, DELIVERIES_MAX, JOINED_BYTES_MAX};
 pub use room::{MemoryUse, Resource, Room, Verdict, memory_marks};

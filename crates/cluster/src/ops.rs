@@ -28,7 +28,9 @@ use crate::shard::Shards;
 
 pub use census::Census;
 pub use comparison::{Comparison, KeyDifference};
-pub use inspect::{ClusterRefusals, Gathered, RouteView, SessionDetails, ShardItems, ShardUnavailable};
+pub use inspect::{
+    ClusterRefusals, Gathered, REPEATABLE_ID_PREFIX, RouteView, SessionDetails, ShardItems, ShardUnavailable,
+};
 pub use leave::{LeaveState, LeaveTerms, MemberRefusal};
 pub use recover::{ChosenCopy, DiskAge, RecoverError, Recovery, SurvivingDisk, SurvivingTimer};
 pub use scale_in::{ScaleIn, ScaleInState};

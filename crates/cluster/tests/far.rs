@@ -46,6 +46,7 @@ async fn a_shard_serves_nodes_without_a_replica_when_its_first_replica_is_dead()
             ..Retain::default()
         });
         let command = ShardCommand {
+            fence: None,
             command: Some(retain),
         };
         let (cluster, shard) = (cluster.clone(), cluster.shards().shard_of_topic(topic));

@@ -139,6 +139,7 @@ async fn a_retained_message_is_the_same_from_every_node() {
             ..Retain::default()
         };
         let command = ShardCommand {
+            fence: None,
             command: Some(Command::Retain(retain)),
         };
         writer
@@ -202,6 +203,7 @@ async fn pending_commands_of_a_cut_off_node_are_not_applied_later() {
     let nodes = fleet.form().await;
     let [alone, other] = [&nodes[0], &nodes[1]];
     let command = |command| ShardCommand {
+        fence: None,
         command: Some(command),
     };
     let retain = |value: &str| {
@@ -242,6 +244,7 @@ async fn proposals_fail_without_a_quorum_and_work_again_afterwards() {
     .await;
 
     let append = ShardCommand {
+        fence: None,
         command: Some(Command::Append(Append {
             publication: Some(publication("t", "lost?")),
             ..Append::default()

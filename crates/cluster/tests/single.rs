@@ -66,6 +66,7 @@ fn message(topic: &str, number: usize, bytes: usize) -> ShardCommand {
         ..Append::default()
     };
     ShardCommand {
+        fence: None,
         command: Some(Command::Append(append)),
     }
 }

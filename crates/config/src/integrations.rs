@@ -17,8 +17,8 @@ const NAME_BYTES_MAX: usize = 64;
 const FROM_MAX: usize = 100;
 const SUBSCRIBE_MAX: usize = 100;
 /// The keys of `kind = "kafka"` that have an effect in only one direction.
-const FOR_CONSUMING: [&str; 5] = ["group", "each", "qos", "retain", "age_max"];
-const FOR_PRODUCING: [&str; 8] = [
+const FOR_CONSUMING: [&str; 6] = ["group", "each", "qos", "retain", "age_max", "expiry"];
+const FOR_PRODUCING: [&str; 7] = [
     "from",
     "key",
     "compression",
@@ -26,7 +26,6 @@ const FOR_PRODUCING: [&str; 8] = [
     "order_by",
     "batch_wait",
     "keep_for",
-    "bytes_max",
 ];
 
 section! {
@@ -87,8 +86,8 @@ section! {
         timeout: TimeSpan = TimeSpan::from_secs(30), TimeSpan::from_secs(1) => TimeSpan::from_secs(600);
         /// Time for which delivered messages are kept, for a rewind.
         keep_for: TimeSpan = TimeSpan::ZERO, TimeSpan::ZERO => TimeSpan::from_days(3650);
-        /// Size of the backlog. Beyond it, `queues.when_full` applies. 0B: only
-        /// `queues.disk_bytes_max` limits it.
+        /// Size of the backlog and its dead letters. Beyond it, `queues.when_full` applies, but
+        /// `consume` deletes nothing. 0B: only `queues.disk_bytes_max` limits it.
         bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1 << 20);
         /// Partitions of the backlog, each with batches of its own. The
         /// number can be multiplied later, but not lowered. 0: four, or those of the existing
@@ -122,6 +121,10 @@ section! {
         /// connection. Not set: no limit.
         #[marks(For(&[Mqtt, Kafka]))]
         age_max: Option<TimeSpan> = None;
+        /// The messages of a consumed record expire this long after the record's time, also in a
+        /// device's queue. Not set: `mqtt.message_expiry_default` applies.
+        #[marks(For(&[Kafka]))]
+        expiry: Option<TimeSpan> = None;
         /// Whether the bridge has no session at the remote broker, which then keeps no messages for
         /// `subscribe` while the bridge is away.
         #[marks(For(&[Mqtt]))]
@@ -173,8 +176,9 @@ section! {
         /// Further headers, with placeholders in their values.
         #[marks(For(&[Http]))]
         headers: BTreeMap<String, String> = BTreeMap::new();
-        /// File with a token, which is sent as `Authorization: Bearer TOKEN`.
-        #[marks(For(&[Http]))]
+        /// File with a token, which is sent as `Authorization: Bearer TOKEN`. For `kafka`, it is the
+        /// token of SASL/OAUTHBEARER, and is read again every few seconds.
+        #[marks(For(&[Http, Kafka]))]
         token_file: Option<PathBuf> = None;
         /// Another header for that token, which then is sent without `Bearer`.
         #[marks(For(&[Http]))]
@@ -229,6 +233,9 @@ section! {
         /// The mechanism for `username` and its password.
         #[marks(For(&[Kafka]))]
         sasl: SaslMechanism = SaslMechanism::Plain;
+        /// SASL extensions for the login with `oauth_url`, such as `{ logicalCluster = "lkc-1" }`.
+        #[marks(For(&[Kafka]))]
+        sasl_extensions: BTreeMap<String, String> = BTreeMap::new();
         /// Further settings of librdkafka, such as `{ "linger.ms" = "20" }`.
         #[marks(For(&[Kafka]))]
         options: BTreeMap<String, String> = BTreeMap::new();

@@ -157,9 +157,9 @@ fn list(all: &IntegrationList) -> String {
             cell(&one.kind),
             cell(&one.state),
             cell(&one.node),
-            cell(&one.stream.backlog),
+            cell(&(one.stream.backlog + one.lag_records.unwrap_or(0))),
             span(one.stream.oldest_age_seconds),
-            rate(one.stream.finished_per_second),
+            rate(one.stream.finished_per_second + one.received_per_second),
             cell(&one.stream.dead_letters),
             last_error(one),
         ]
@@ -206,11 +206,14 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
     );
     if one.received + one.refused > 0 {
         let counts = format!(
-            "{} published, {} skipped, since its last start",
-            one.received, one.refused
+            "{} published, {} skipped, since its last start; {} a second",
+            one.received,
+            one.refused,
+            rate(one.received_per_second)
         );
         known.push(("incoming", counts));
     }
+    known.extend(one.lag_records.map(|lag| ("waiting in Kafka", cell(&lag))));
     known.extend(stream.filters.iter().map(|filter| ("from", cell(filter))));
     known.extend([
         ("backlog", cell(&stream.backlog)),

@@ -24,6 +24,7 @@ use std::time::Duration;
 use config::Integration;
 use flotilla_client::net::Accepted;
 use futures_util::future::{BoxFuture, join};
+use tokio::io::DuplexStream;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
@@ -52,8 +53,18 @@ struct Submission {
     reply: oneshot::Sender<Vec<Outcome>>,
 }
 
-pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
-    let settings = Arc::new(Settings::of(name, entry)?);
+/// Opens a stream to a simulated broker, in place of the address.
+pub type Dial = Arc<dyn Fn() -> DuplexStream + Send + Sync>;
+
+pub(crate) fn prepare(
+    name: &str,
+    entry: &Integration,
+    dial: Option<Dial>,
+) -> Result<(String, Open), Mistake> {
+    let settings = Arc::new(Settings {
+        dial,
+        ..Settings::of(name, entry)?
+    });
     let address = settings.remote.to_string();
     let open = move || {
         let (submissions, queue) = mpsc::channel(1);

@@ -1,13 +1,16 @@
 //! An entry of the configuration after its checks, with the contents of its files.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::{DeclareStream, Stream};
 use config::{Integration, IntegrationKind, OrderBy, Problem};
 use parking_lot::Mutex;
 
+use crate::bridge::Dial;
 use crate::condition::When;
+use crate::consume::{self, Log};
 use crate::hints::Hints;
 use crate::message::{Message, short_hash};
 use crate::target::Target;
@@ -29,6 +32,10 @@ pub struct Definition {
     pub(crate) declaration: DeclareStream,
     /// All publishers share one order, so that the copy of a retained message ends with its value.
     pub(crate) has_one_order: bool,
+    /// It publishes in this cluster. Every bridge does, at least its state.
+    pub(crate) is_source: bool,
+    /// Its backlog has only requeued dead letters, which `when` and `each` may have shaped already.
+    is_consumer: bool,
     pub(crate) order_by: OrderBy,
     pub(crate) batch_wait: Duration,
     pub(crate) messages_per_second_max: u32,
@@ -70,7 +77,11 @@ impl Definition {
         // Read before they are used: a file that changes in between causes another restart.
         let mut contents = serde_json::to_vec(entry).unwrap_or_default();
         for (key, file) in entry.files() {
-            contents.extend(text_file::read_bytes(file).map_err(|error| (key, error.to_string()))?);
+            let bytes = text_file::read_bytes(file).map_err(|error| (key, error.to_string()))?;
+            // A client of Kafka takes a new token while it runs.
+            if (entry.kind, key) != (Some(IntegrationKind::Kafka), "token_file") {
+                contents.extend(bytes);
+            }
         }
         let mut resolved = entry.clone();
         if let Some(file) = &entry.url_file {
@@ -98,6 +109,30 @@ impl Definition {
         Self::new(name, entry, String::new(), fingerprint, open)
     }
 
+    /// A consumer of the caller's log, for the simulation.
+    ///
+    /// # Errors
+    /// The key and the description of a mistake in the entry.
+    pub fn with_log(name: &str, entry: &Integration, log: Arc<dyn Log>) -> Result<Self, Mistake> {
+        Ok(Self::with_target(
+            name,
+            entry,
+            consume::prepare(name, entry, log)?,
+        ))
+    }
+
+    /// A bridge to the caller's broker, for the simulation.
+    ///
+    /// # Errors
+    /// The key and the description of a mistake in the entry.
+    pub fn with_remote(name: &str, entry: &Integration, dial: Dial) -> Result<Self, Mistake> {
+        Ok(Self::with_target(
+            name,
+            entry,
+            bridge::prepare(name, entry, Some(dial))?.1,
+        ))
+    }
+
     fn new(name: &str, entry: &Integration, address: String, fingerprint: u64, open: Open) -> Self {
         let kind = entry.kind.unwrap_or(IntegrationKind::Http);
         let has_one_order = matches!(kind, IntegrationKind::Mqtt | IntegrationKind::Republish);
@@ -118,6 +153,8 @@ impl Definition {
                 ..DeclareStream::default()
             },
             has_one_order,
+            is_source: has_one_order || !entry.consume.is_empty(),
+            is_consumer: !entry.consume.is_empty(),
             order_by: entry.order_by,
             batch_wait: entry.batch_wait.get(),
             messages_per_second_max: entry.messages_per_second_max,
@@ -133,8 +170,18 @@ impl Definition {
 
     /// Whether a message has rows and meets `when`, and would start no loop.
     pub(crate) fn selects(&self, message: &Message) -> bool {
+        if self.is_consumer {
+            return true;
+        }
         let may_loop = self.kind == IntegrationKind::Republish && republish::is_own(message);
         !may_loop && !self.each.is_empty_in(message) && self.when.holds(message, self.passes_deletions)
+    }
+
+    /// Shows a message of the backlog to the hints.
+    pub(crate) fn observe(&self, message: &Message, is_selected: bool) {
+        if !self.is_consumer {
+            self.hints.lock().observe(message, &self.each, is_selected);
+        }
     }
 
     pub(crate) fn stream_name(&self) -> String {
@@ -153,7 +200,7 @@ impl Definition {
 fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
     refuse_stray_fields(entry)?;
     match entry.kind.ok_or(("kind", "is missing".to_owned()))? {
-        IntegrationKind::Mqtt => bridge::prepare(name, entry),
+        IntegrationKind::Mqtt => bridge::prepare(name, entry, None),
         IntegrationKind::Http => http::prepare(entry),
         IntegrationKind::Postgres => postgres::prepare(name, entry),
         IntegrationKind::Kafka => prepare_kafka(name, entry),
@@ -197,8 +244,8 @@ use crate::kafka::prepare as prepare_kafka;
 
 #[cfg(not(feature = "kafka"))]
 fn prepare_kafka(_: &str, _: &Integration) -> Result<(String, Open), Mistake> {
-    let advice = "this build has no Kafka: use a published build, or install g++, make and libssl-dev and run \
-                  `cargo build --release -p flotilla --features kafka`";
+    let advice = "this build has no Kafka: use a published build, or install cmake, g++, make and libssl-dev \
+                  and run `cargo build --release -p flotilla --features kafka`";
     Err(("kind", advice.to_owned()))
 }
 

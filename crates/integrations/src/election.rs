@@ -1,12 +1,16 @@
 //! This node's part in one integration: declares its stream, reports to its election, and runs it
 //! while it is chosen.
+//!
+//! A *source* is an integration that publishes in this cluster. It runs only on a node with a
+//! lease, and only under an epoch that the node has claimed. Its messages carry that epoch, so the
+//! destinations can refuse those of a runner that was replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::operator::{DrainPhase, Operator};
 use cluster::proto::{Candidate, DeclareStream, Stream, partition_request::Request};
-use cluster::{CANDIDATE_TIMEOUT, StreamError};
+use cluster::{CANDIDATE_TIMEOUT, StreamError, fault, protocol};
 use futures_util::future::join3;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -46,6 +50,8 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
         chosen_until: None,
         others: 0,
         runner_digest: 0,
+        epoch: None,
+        claim: None,
         running: None,
         history: Arc::default(),
     };
@@ -162,6 +168,9 @@ struct LocalCandidate {
     others: u32,
     /// Repeated in each report, so that a node of version 0.5.0 sees no difference in an upgrade.
     runner_digest: u64,
+    /// The last epoch that this node has claimed for a source, and the claim that is under way.
+    epoch: Option<u64>,
+    claim: Option<JoinHandle<Option<u64>>>,
     running: Option<(Arc<Run>, JoinHandle<()>)>,
     /// It is kept only for a run that follows at once, with the same target.
     history: Arc<History>,
@@ -174,21 +183,26 @@ impl LocalCandidate {
             let generation = streams.generation();
             let definition = Arc::clone(&self.definition.borrow_and_update());
             let stream = streams.find(&definition.stream_name());
-            let steps_down = self.others > 0 && (self.is_draining() || self.is_failing());
-            if steps_down {
+            let lacks_lease = self.lacks_lease(&definition);
+            let leaves = self.others > 0 && (self.is_draining() || lacks_lease);
+            let steps_down = leaves || self.others > 0 && self.is_failing();
+            if steps_down || lacks_lease {
                 self.end_run().await;
             }
             if steps_down || !self.is_chosen() {
                 self.chosen_until = None;
             }
             if let Some(stream) = &stream {
-                self.report(&definition, stream, steps_down && self.is_draining())
-                    .await;
+                self.report(&definition, stream, leaves).await;
             }
             self.steer(&definition, stream);
             tokio::select! {
                 biased;
                 _ = wait_for(self.running.as_mut().map(|(_, task)| task)) => self.running = None,
+                claimed = wait_for(self.claim.as_mut()) => {
+                    self.epoch = claimed.ok().flatten();
+                    self.claim = None;
+                }
                 Ok(()) = self.definition.changed() => {}
                 () = streams.changed(generation) => {}
                 () = sleep(REPORT_INTERVAL) => {}
@@ -198,6 +212,30 @@ impl LocalCandidate {
 
     fn is_chosen(&self) -> bool {
         self.chosen_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Whether a source may not run here. Like a client, it outlasts a short lapse of the lease.
+    fn lacks_lease(&self, definition: &Definition) -> bool {
+        let cluster = self.operator.cluster();
+        fault!(cluster.faults(), runs_without_lease => return false);
+        definition.is_source && !cluster.keeps_clients()
+    }
+
+    fn lacks_epoch(&self, definition: &Definition, stream: &Stream) -> bool {
+        definition.is_source
+            && self.operator.cluster().shards().uses_protocol(protocol::FENCES)
+            && self.epoch != Some(stream.runner_epoch)
+    }
+
+    fn begin_claim(&mut self, name: String) {
+        let streams = Arc::clone(self.operator.cluster().streams());
+        self.claim = Some(tokio::spawn(async move {
+            let epoch = streams.claim_epoch(&name).await;
+            if epoch.is_none() {
+                sleep(REPORT_INTERVAL).await;
+            }
+            epoch
+        }));
     }
 
     fn is_draining(&self) -> bool {
@@ -229,6 +267,8 @@ impl LocalCandidate {
             candidate.set_state(run.context.health.state());
             candidate.received = run.context.health.counters.received.of_run();
             candidate.refused = run.context.health.counters.refused.of_run();
+            candidate.received_per_second = run.context.health.received_per_second();
+            candidate.lag_records = run.context.health.lag_records();
             candidate.retried = run.context.health.longest_retried();
             candidate.hints = definition.hints.lock().current(candidate.retried.as_ref());
             if let Some((error, at)) = run.context.health.last_error() {
@@ -253,11 +293,19 @@ impl LocalCandidate {
 
     /// Starts or stops the run. A changed one starts again once it has ended.
     fn steer(&mut self, definition: &Arc<Definition>, stream: Option<Arc<Stream>>) {
-        let wanted = stream.filter(|stream| self.is_chosen() && !stream.is_paused);
+        let may_run = self.is_chosen() && !self.lacks_lease(definition);
+        let mut wanted = stream.filter(|stream| may_run && !stream.is_paused);
+        if let Some(stream) = wanted.take_if(|stream| self.lacks_epoch(definition, stream))
+            && self.running.is_none()
+            && self.claim.is_none()
+        {
+            self.begin_claim(stream.name.clone());
+        }
         match (&self.running, wanted) {
             (Some((run, _)), Some(stream))
                 if Arc::ptr_eq(&run.definition, definition)
                     && run.stream.id == stream.id
+                    && run.stream.runner_epoch == stream.runner_epoch
                     && run.stream.shards == stream.shards => {}
             (Some((run, _)), _) if self.is_chosen() && run.definition.address == definition.address => {
                 run.stop.cancel()

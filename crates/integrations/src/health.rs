@@ -14,6 +14,8 @@ use crate::metrics::Counters;
 
 /// Shortest time between two warnings of one integration.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Time over which the rate of received messages is averaged.
+const RATE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A part of an integration that can fail.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -43,6 +45,16 @@ struct Inner {
     logged_at: Option<Instant>,
     /// The log says that it fails.
     is_reported: bool,
+    /// The records that wait in Kafka.
+    lag_records: Option<u64>,
+    rate: Option<Rate>,
+}
+
+/// The rate of received messages, and the sample that its next value is counted from.
+struct Rate {
+    per_second: f64,
+    count: u64,
+    at: Instant,
 }
 
 impl Health {
@@ -102,6 +114,43 @@ impl Health {
                 "{event}: see `flotilla ctl integrations`"
             );
         }
+    }
+
+    /// Records a rare event that an operator must learn of. The log gets all of its text.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn warn(&self, text: String) {
+        warn!(integration = self.name, "{text}");
+        self.inner.lock().error = Some((text, Instant::now()));
+    }
+
+    #[cfg(feature = "kafka")]
+    pub(crate) fn set_lag(&self, records: u64) {
+        self.inner.lock().lag_records = Some(records);
+    }
+
+    pub(crate) fn lag_records(&self) -> Option<u64> {
+        self.inner.lock().lag_records
+    }
+
+    /// The rate of received messages. It has to be asked for regularly.
+    pub(crate) fn received_per_second(&self) -> f64 {
+        let count = self.counters.received.of_run();
+        let at = Instant::now();
+        let mut inner = self.inner.lock();
+        let rate = inner.rate.get_or_insert(Rate {
+            per_second: 0.0,
+            count,
+            at,
+        });
+        if at - rate.at >= RATE_INTERVAL {
+            let per_second = (count - rate.count) as f64 / (at - rate.at).as_secs_f64();
+            *rate = Rate {
+                per_second,
+                count,
+                at,
+            };
+        }
+        rate.per_second
     }
 
     pub(crate) fn set_retried(&self, lane: usize, message: Option<(Instant, RetriedMessage)>) {

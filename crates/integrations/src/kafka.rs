@@ -1,12 +1,14 @@
 //! The target `kafka`: an idempotent producer of librdkafka. With `consume`, it is a `source`.
 
 mod consumer;
+mod cursor;
+mod login;
 mod observer;
+mod offsets;
 mod producer;
 mod record;
 mod settings;
 mod source;
-mod waiting;
 
 use std::sync::Arc;
 
@@ -22,6 +24,7 @@ use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 use crate::target::Target;
 use crate::template::{Scope, payload_of, unescaped};
+use observer::Observer;
 use producer::Producer;
 use record::headers_of;
 use settings::{Settings, check_topic};
@@ -31,8 +34,10 @@ pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open),
         return Ok((entry.servers.join(","), source::prepare(name, entry)?));
     }
     let settings = Arc::new(Settings::of(entry)?);
+    let name = name.to_owned();
     let open = move || {
         let kafka = Kafka {
+            name: name.clone(),
             settings: Arc::clone(&settings),
             producer: Mutex::new(None),
             turns: RwLock::new(()),
@@ -43,6 +48,7 @@ pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open),
 }
 
 struct Kafka {
+    name: String,
     settings: Arc<Settings>,
     producer: Mutex<Option<Arc<Producer>>>,
     /// Held exclusively while a message is sent without any other.
@@ -102,7 +108,8 @@ impl Kafka {
         if let Some(producer) = slot.as_ref().filter(|producer| !producer.is_spent()) {
             return Ok(Arc::clone(producer));
         }
-        let producer = Producer::new(&self.settings.client, self.settings.oauth.clone())
+        let observer = Observer::new(&self.name, self.settings.oauth.clone());
+        let producer = Producer::new(&self.settings.client, observer)
             .map_err(|error| Failure::new(Kind::Blocked, error))?;
         Ok(Arc::clone(slot.insert(Arc::new(producer))))
     }

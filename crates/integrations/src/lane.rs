@@ -250,12 +250,12 @@ impl Lane<'_> {
         for lent in answer.page.records {
             match Message::new(self.origin, lent.offset, lent.record.unwrap_or_default()) {
                 Ok(message) if definition.selects(&message) => {
-                    definition.hints.lock().observe(&message, &definition.each, true);
+                    definition.observe(&message, true);
                     let age = Duration::from_millis(now_ms.saturating_sub(message.record.stored_at_ms));
                     self.scheduler.add(message, now + batch_wait.saturating_sub(age));
                 }
                 Ok(message) => {
-                    definition.hints.lock().observe(&message, &definition.each, false);
+                    definition.observe(&message, false);
                     self.run.context.health.counters.filtered.increment(1);
                     self.partition.finish(lent.offset);
                 }

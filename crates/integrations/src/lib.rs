@@ -9,12 +9,14 @@
 mod attempt;
 mod bridge;
 mod condition;
+mod consume;
 mod definition;
 mod election;
 mod failure;
 mod health;
 mod hints;
 mod http;
+mod inlet;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod lane;
@@ -31,6 +33,8 @@ mod shape;
 mod target;
 mod template;
 
+pub use bridge::Dial;
+pub use consume::{Consumer, Log, Partition, Polled, Reader, Record};
 pub use definition::Definition;
 pub use failure::{Failure, Kind, Outcome};
 pub use manager::{Integrations, TryResult};

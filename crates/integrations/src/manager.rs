@@ -136,6 +136,7 @@ impl Integrations {
             let context = Context {
                 operator: self.operator.clone(),
                 stream: None,
+                fence: None,
                 health: Arc::new(Health::new(name, Counters::new(name), 0)),
                 closing: CancellationToken::new(),
             };

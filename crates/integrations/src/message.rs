@@ -72,7 +72,6 @@ impl Message {
     }
 
     /// A record from a partition in Kafka, with its key.
-    #[cfg(feature = "kafka")]
     pub(crate) fn consumed_from(self, partition: i32, key: Option<Bytes>) -> Self {
         let name = format!("{}/{partition}", self.publication.topic);
         Self {
@@ -83,7 +82,7 @@ impl Message {
     }
 
     /// The place and time at which the message was first stored, before any requeue or restore.
-    fn arrival(&self) -> Arrival {
+    pub(crate) fn arrival(&self) -> Arrival {
         let mut arrival = self.record.arrival.unwrap_or(Arrival {
             origin: 0,
             offset: self.offset,

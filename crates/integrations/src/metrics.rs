@@ -43,6 +43,12 @@ pub(crate) struct Counters {
     pub(crate) received: RunCounter,
     /// Messages from there that this broker has refused.
     pub(crate) refused: RunCounter,
+    /// Records that Kafka has deleted before they were read.
+    #[cfg_attr(
+        not(feature = "kafka"),
+        expect(dead_code, reason = "only Kafka has a retention")
+    )]
+    pub(crate) lost: Counter,
     pub(crate) failures: Counter,
     pub(crate) sessions_lost: Counter,
 }
@@ -68,6 +74,7 @@ impl Counters {
             rows_skipped: counter!(ROWS_SKIPPED, "integration" => name.to_owned()),
             received: RunCounter::new(messages("received")),
             refused: RunCounter::new(messages("refused")),
+            lost: messages("lost"),
             failures: counter!(FAILURES, "integration" => name.to_owned()),
             sessions_lost: counter!(SESSIONS_LOST, "integration" => name.to_owned()),
         }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::operator::Operator;
-use cluster::proto::{IntegrationState, Stream, change_integration::Field};
+use cluster::fault;
+use cluster::proto::{Fence, IntegrationState, Stream, change_integration::Field};
 use config::OrderBy;
 use futures_util::future::join4;
 use parking_lot::Mutex;
@@ -73,11 +74,18 @@ impl Run {
         // A reload may have changed the target that has asked for a pause.
         history.breaker.lock().resume();
         let hurry = CancellationToken::new();
+        let mut fence = (definition.is_source && stream.runner_epoch != 0).then_some(Fence {
+            stream: stream.id,
+            epoch: stream.runner_epoch,
+            keeps_refused: false,
+        });
+        fault!(operator.cluster().faults(), no_fences => fence = fence.map(|fence| Fence { stream: fence.epoch, ..fence }));
         Self {
             definition: Arc::clone(definition),
             context: Context {
                 operator: operator.clone(),
                 stream: Some(Arc::clone(&stream)),
+                fence,
                 health: Arc::new(health),
                 closing: CancellationToken::new(),
             },

@@ -1,7 +1,9 @@
 //! Makes new messages for this cluster from a message or a record, by `topic`, `body` and `each`.
 
+use aws_lc_rs::digest;
 use broker::operator::NewMessage;
 use bytes::Bytes;
+use cluster::REPEATABLE_ID_PREFIX;
 use config::Integration;
 use mqtt_topic::{TopicName, TopicSpace};
 
@@ -24,6 +26,22 @@ const BATCH_MESSAGES: usize = 2000;
 /// Whether new messages with these payload bytes are enough to be published together.
 pub(crate) fn is_batch_full(count: usize, bytes: usize) -> bool {
     count >= BATCH_MESSAGES || bytes >= ROWS_BYTES_MAX
+}
+
+/// Gives new messages the ids that they also have in a repeat. `original` are the values that tell
+/// their original from all others.
+pub(crate) fn identify(messages: &mut [NewMessage], original: &[&[u8]]) {
+    let mut common = digest::Context::new(&digest::SHA256);
+    for value in original {
+        common.update(&(value.len() as u64).to_le_bytes());
+        common.update(value);
+    }
+    let mut bits = [0; 16];
+    bits.copy_from_slice(&common.finish().as_ref()[..16]);
+    let hash = u128::from_be_bytes(bits);
+    for (index, message) in messages.iter_mut().enumerate() {
+        message.id = Some(format!("{REPEATABLE_ID_PREFIX}{hash:032x}-{index:x}"));
+    }
 }
 
 pub(crate) struct Shape {
@@ -72,6 +90,10 @@ impl Shape {
             properties: message.properties(),
             ..NewMessage::default()
         };
+        if common.retain && message.publication.has_default_expiry {
+            // A topic would lose its state, although nobody has asked for that.
+            common.expiry_s = None;
+        }
         if common.retain && message.is_deletion() {
             // A topic that depends on the payload is not known any more.
             let topic = self.topic_of(&Scope::of(message), message, keeps_tenant).ok();

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use broker::operator::Operator;
-use cluster::proto::Stream;
+use broker::operator::{Feed, NewMessage, Operator, Outcome as Published, Runner};
+use cluster::proto::{Fence, Stream};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -71,17 +71,50 @@ pub trait Target: Send + Sync {
 }
 
 /// The surroundings of a running target.
+#[derive(Clone)]
 pub struct Context {
     pub(crate) operator: Operator,
     /// The integration's stream at the start of the run. `None`: an operator tries one message, and
     /// the target must not disturb the one that runs.
     pub(crate) stream: Option<Arc<Stream>>,
+    /// The token for messages that it publishes here.
+    pub(crate) fence: Option<Fence>,
     pub(crate) health: Arc<Health>,
     /// Cancelled when the lanes have ended.
     pub(crate) closing: CancellationToken,
 }
 
 impl Context {
+    /// Publishes messages in this cluster.
+    pub(crate) async fn publish(
+        &self,
+        feed: Feed,
+        publisher: &str,
+        messages: Vec<NewMessage>,
+    ) -> Vec<Published> {
+        let runner = Runner {
+            feed,
+            publisher,
+            fence: self.fence,
+        };
+        let mut outcomes = self.operator.publish_as(runner, messages).await;
+        // Other nodes drop the messages of a replaced runner, and confirm them all the same.
+        if self.is_replaced() {
+            outcomes.fill(Published::Failed(
+                "another node runs the integration by now".to_owned(),
+            ));
+        }
+        outcomes
+    }
+
+    fn is_replaced(&self) -> bool {
+        let (Some(stream), Some(fence)) = (&self.stream, self.fence) else {
+            return false;
+        };
+        let present = self.operator.cluster().streams().find(&stream.name);
+        present.is_none_or(|stream| stream.runner_epoch != fence.epoch)
+    }
+
     /// An integration's default name at its target. It differs between clusters.
     pub(crate) fn default_name(&self, integration: &str) -> String {
         let cluster = short_hash(self.operator.cluster().cluster_id().as_bytes()) as u32;

@@ -213,6 +213,7 @@ mod tests {
 
     fn proposal(payloads: &[&[u8]]) -> call_request::Body {
         let command = |payload: &&[u8]| ShardCommand {
+            fence: None,
             command: Some(Command::Append(Append {
                 publication: Some(publication(payload)),
                 ..Append::default()

@@ -622,12 +622,18 @@ groups:
           or label_replace(sum by (namespace, release, integration) (
             increase(flotilla_integration_messages_total{job="flotilla",result="refused"}[10m])
           ), "cause", "refused", "", "") > 0
+          or label_replace(sum by (namespace, release, integration) (
+            # A node finds such a loss right after its start, maybe before its first scrape.
+            (flotilla_integration_messages_total{job="flotilla",result="lost"}
+              unless flotilla_integration_messages_total{job="flotilla",result="lost"} offset 10m)
+            or increase(flotilla_integration_messages_total{job="flotilla",result="lost"}[10m])
+          ), "cause", "retention", "", "") > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Bridge {{ $labels.integration }} has lost messages of the remote broker: {{ $labels.cause }}"
-          description: With `session_lost`, the remote broker forgot its session. With `refused`, this broker did not accept them.
+          summary: "Integration {{ $labels.integration }} has lost incoming messages: {{ $labels.cause }}"
+          description: With `session_lost`, the remote broker forgot its session. With `refused`, this broker did not accept them. With `retention`, Kafka deleted them unread.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaBridgeLostMessages.md'
 
   # These rules also use metrics of the kubelet, kube-state-metrics and cert-manager.

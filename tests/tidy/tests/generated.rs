@@ -41,6 +41,8 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .boxed(".flotilla.v1.AppendRecord.source_gaps")
         .boxed(".flotilla.v1.ForwardMessage.source_gaps")
         .boxed(".flotilla.v1.RetainedMessage.source_gaps")
+        .boxed(".flotilla.v1.ShardCommand.fence")
+        .boxed(".flotilla.v1.ForwardMessage.fence")
         .compile_fds(descriptors.clone())?;
     tonic_prost_build::configure()
         .out_dir(service.path())
@@ -52,6 +54,8 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .boxed(".flotilla.v1.AppendRecord.source_gaps")
         .boxed(".flotilla.v1.ForwardMessage.source_gaps")
         .boxed(".flotilla.v1.RetainedMessage.source_gaps")
+        .boxed(".flotilla.v1.ShardCommand.fence")
+        .boxed(".flotilla.v1.ForwardMessage.fence")
         .compile_fds(descriptors)?;
     for (fresh, name) in [
         (messages.path().join("flotilla.v1.rs"), "messages.rs"),

@@ -11,7 +11,7 @@ use crate::step::{self, cargo};
 use crate::tools;
 
 /// The C libraries of the feature `kafka`. Clippy links nothing, so it need not build them.
-const KAFKA_LIBRARIES: [&str; 3] = ["rdkafka", "z", "zstd"];
+const KAFKA_LIBRARIES: [&str; 4] = ["curl", "rdkafka", "z", "zstd"];
 
 /// The lints that are tools of the catalog, with their arguments.
 const TOOL_LINTS: [(&str, &str); 3] = [

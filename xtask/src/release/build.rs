@@ -108,15 +108,6 @@ fn zigbuild(target: &str) -> Result<Command> {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let first = tool.parent().map(Path::to_owned);
     let path = std::env::join_paths(first.into_iter().chain(std::env::split_paths(&folders)))?;
-    // The `configure` of librdkafka knows only `CC` and `CXX`.
-    let zig_target = format!("{}.{GLIBC_MIN}", target.replace("-unknown", ""));
-    for (variable, compiler) in [("CC", "cc"), ("CXX", "c++")] {
-        command.env(
-            variable,
-            format!("cargo-zigbuild zig {compiler} -- -target {zig_target}"),
-        );
-        command.env(format!("HOST_{variable}"), compiler);
-    }
     command
         .env("PATH", path)
         .args(["zigbuild", "--package", "flotilla"])

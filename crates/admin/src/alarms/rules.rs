@@ -384,8 +384,20 @@ pub(super) const RULES: &[Rule] = &[
         only: Some(("result", "refused")),
         subject: Subject::Label("integration"),
         test: Test::Events,
-        title: "Messages of bridge {subject} are refused",
-        text: "This cluster did not accept {value} from the remote broker in the last five minutes.",
+        title: "Incoming messages of {subject} are refused",
+        text: "This cluster did not accept {value} from the remote broker or Kafka in the last five minutes.",
+        ..POSITIVE
+    },
+    Rule {
+        name: "records_lost",
+        alert: "FlotillaBridgeLostMessages",
+        metric: "flotilla_integration_messages_total",
+        only: Some(("result", "lost")),
+        subject: Subject::Label("integration"),
+        test: Test::Events,
+        title: "Kafka has deleted records that {subject} had not read",
+        text: "Its retention took {value} in the last five minutes. Keep records longer, or find out why \
+               the integration was behind.",
         ..POSITIVE
     },
     Rule {

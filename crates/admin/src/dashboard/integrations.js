@@ -60,13 +60,22 @@ const COLUMNS = [
   ['Name', nameCell, 'text name', (one) => one.name],
   ['State', (one) => h('div', { class: 'chips' }, statePills(one)), 'side-cell'],
   ['Node', (one) => one.node, 'soft'],
-  ['Backlog', ({ stream }) => whole(stream.backlog), 'num', ({ stream }) => stream.backlog],
+  ['Backlog', (one) => whole(backlogOf(one)), 'num', backlogOf],
   ['Lag', ({ stream }) => span(stream.oldest_age_seconds), 'num', ({ stream }) => stream.oldest_age_seconds ?? 0],
   ['In/s', ({ stream }) => short(stream.appended_per_second), 'num', ({ stream }) => stream.appended_per_second],
-  ['Out/s', ({ stream }) => short(stream.finished_per_second), 'num', ({ stream }) => stream.finished_per_second],
+  ['Out/s', (one) => short(rateOf(one)), 'num', rateOf],
   ['Dead letters', ({ stream }) => deadLetterCount(stream), 'num', ({ stream }) => stream.dead_letters],
   ['Last error', (one) => lastError(one, 'clamp'), 'text wide name'],
 ];
+
+/// The backlog of a consumer waits in Kafka.
+function backlogOf({ stream, lag_records }) {
+  return stream.backlog + (lag_records ?? 0);
+}
+
+function rateOf({ stream, received_per_second }) {
+  return stream.finished_per_second + (received_per_second ?? 0);
+}
 
 export function integrations(page, query) {
   return query.name ? integrationPage(page, query.name) : listPage(page);
@@ -180,6 +189,8 @@ function detailCard(one) {
     Incoming:
       one.received + one.refused > 0 &&
       `${whole(one.received)} published, ${whole(one.refused)} skipped, since its last start`,
+    'Incoming/s': one.received > 0 && short(one.received_per_second),
+    'Waiting in Kafka': Number.isInteger(one.lag_records) && counted(one.lag_records, 'record'),
     ...storageFacts(one.stream),
     'Dead letters': whole(one.stream.dead_letters),
   };

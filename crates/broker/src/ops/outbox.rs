@@ -373,6 +373,7 @@ fn published(node: &Node, message: &OutboxMessage) -> Option<PublishedMessage> {
         message: from_stored(&message.publication)?,
         source: None,
         is_unordered: false,
+        fence: None,
         share: message.share().cloned(),
         follows: true,
         follows_backlog: position.is_will(),

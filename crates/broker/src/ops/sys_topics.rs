@@ -54,6 +54,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 expires_at: None,
                 timer: None,
                 is_charged: false,
+                has_default_expiry: false,
             };
             node.sys.replace(&message);
             let route = publisher.route(&node.dispatcher, message.publication.topic());

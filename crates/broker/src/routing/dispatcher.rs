@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use cluster::{Cluster, ClusterClock};
+use cluster::{Cluster, ClusterClock, Fences};
 use config::{Mqtt, SharedStrategy};
+use parking_lot::Mutex;
 
 use crate::limits::overload::Overload;
 use crate::observe::metrics::Metrics;
@@ -44,6 +45,8 @@ pub(crate) struct Dispatcher {
     pub(crate) outbox_dedup: OutboxDedup,
     pub(crate) incoming: Incoming,
     pub(crate) retained_order: RetainedOrder,
+    /// The tokens of the integrations whose messages this node has routed or received.
+    pub(crate) fences: Mutex<Fences>,
 }
 
 impl Dispatcher {
@@ -67,6 +70,7 @@ impl Dispatcher {
             tracked,
             incoming: Incoming::default(),
             retained_order: RetainedOrder::default(),
+            fences: Mutex::default(),
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cluster::proto::{Login, ShardResponse, shard_command::Command};
+use cluster::proto::{Fence, Login, ShardResponse, shard_command::Command};
 use cluster::{ProposeError, RoundRole};
 use foldhash::{HashMap, HashMapExt};
 use mqtt_codec::QoS;
@@ -44,6 +44,8 @@ pub(crate) struct PublishedMessage {
     /// Earlier messages of the publisher and topic may be in the backlog of a group.
     pub(crate) follows_backlog: bool,
     pub(crate) position: Position,
+    /// The token of the integration that publishes it.
+    pub(crate) fence: Option<Fence>,
 }
 
 /// The combined answer of a message's destinations.
@@ -69,7 +71,7 @@ impl RoutingResult {
 
     /// Whether a message above QoS 0 reached nobody, because every matching queue is full.
     pub(crate) fn is_full(&self) -> bool {
-        self.uptake() == Uptake::QueuesFull
+        self.uptake() <= Uptake::QueuesFull
     }
 
     /// The result for a message above QoS 0 that has not failed.
@@ -143,7 +145,8 @@ pub(crate) fn distribute(
         let is_unroutable = found.is_none() && published.share.is_none();
         // Destinations that got a later message of an outbox would ignore this one's repetition.
         is_held_back |= is_unroutable && published.source.is_some();
-        if is_unroutable || is_held_back {
+        if is_unroutable || is_held_back || published.fence.is_some_and(|fence| is_fenced(dispatcher, &fence))
+        {
             results.push(RoutingResult::UNCONFIRMED);
             continue;
         }
@@ -174,6 +177,11 @@ pub(crate) fn distribute(
         results,
         answers: send(dispatcher, lane, outgoing, role),
     }
+}
+
+/// Whether a later runner may have published by now. A node without a lease would not know.
+fn is_fenced(dispatcher: &Dispatcher, fence: &Fence) -> bool {
+    !dispatcher.cluster.may_acknowledge() || !dispatcher.fences.lock().admit(fence)
 }
 
 /// Fails the messages for lost shards at once, so that their outbox need not wait for a timeout.
@@ -223,8 +231,10 @@ fn route(
         follows_backlog,
         position,
         login,
+        fence,
         ..
     } = published;
+    publisher.fence = fence.map(Box::new);
     publisher.login = login;
     publisher.follows_backlog = follows_backlog;
     publisher.move_to(dispatcher, position);
@@ -257,7 +267,7 @@ fn route(
         }),
         destinations: if qos == QoS::AtMostOnce { 0 } else { destinations },
         // `Distribution::record` raises this with each answer.
-        uptake: Uptake::QueuesFull,
+        uptake: Uptake::AbsentQueuesFull,
     }
 }
 

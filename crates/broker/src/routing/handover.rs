@@ -63,6 +63,7 @@ impl Handover {
                 expires_at: delivery.expires_at.and_then(NonZeroU64::new),
                 timer: None,
                 is_charged: false,
+                has_default_expiry: false,
             },
             publisher: "".into(),
             source: None,

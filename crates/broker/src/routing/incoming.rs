@@ -74,6 +74,10 @@ pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, node: NodeId, messages: Vec<
     let mut lane = dispatcher.incoming.idle.lock().pop().unwrap_or_default();
     let mut publisher = String::new();
     for message in messages {
+        // The sender knows by now that it was replaced, and the new runner repeats the message.
+        if (message.fence.as_ref()).is_some_and(|fence| !dispatcher.fences.lock().admit(fence)) {
+            continue;
+        }
         let source = source_of(&message);
         let Some(stored) = message.publication else {
             continue;

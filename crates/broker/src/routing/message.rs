@@ -28,6 +28,7 @@ pub(crate) fn to_stored(message: &LiveMessage, publisher: &str) -> proto::Public
         expires_at_ms: message.expires_at.map_or(0, u64::from),
         publisher: publisher.to_owned(),
         timer: message.timer.clone(),
+        has_default_expiry: message.has_default_expiry,
         ..proto::Publication::default()
     }
 }
@@ -58,6 +59,7 @@ pub(crate) fn from_stored(stored: &proto::Publication) -> Option<LiveMessage> {
         expires_at,
         timer: stored.timer.clone(),
         is_charged: false,
+        has_default_expiry: stored.has_default_expiry,
     })
 }
 

@@ -13,7 +13,7 @@ use cluster::{ProposeError, REFERENCE_BYTES, ShardId};
 use mqtt_codec::QoS;
 use smallvec::SmallVec;
 
-use crate::limits::decision::{Decision, Reply, worse};
+use crate::limits::decision::{Decision, Fault, Reply, worse};
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::reply_to;
 use crate::routing::handover::{self, Handover};
@@ -33,6 +33,8 @@ const MESSAGE_BYTES: u64 = 80;
 /// The result for a message at a destination. For several destinations, the highest counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Uptake {
+    /// Like `QueuesFull`, and no receiver is connected. Only a consumer's messages get it.
+    AbsentQueuesFull,
     /// The queues of all receivers are full.
     QueuesFull,
     /// No session has matched, or the answer is a repetition without details.
@@ -50,6 +52,7 @@ impl Uptake {
         match &response.response {
             Some(Response::Appended(appended)) if appended.sessions > 0 => Self::Taken,
             Some(Response::Appended(appended)) if appended.above_share > 0 => Self::AboveShare,
+            Some(Response::Appended(appended)) if appended.are_absent => Self::AbsentQueuesFull,
             Some(Response::Appended(appended)) if appended.dropped > 0 => Self::QueuesFull,
             Some(Response::Appended(_)) => Self::Unmatched,
             _ => Self::Taken,
@@ -166,6 +169,7 @@ impl<T: Copy> AckTracker<T> {
         then: impl FnOnce(Reply) + Send + 'static,
     ) {
         let Verdict { failed, to_hand_over } = match result {
+            Ok(responses) if responses.iter().any(is_fenced) => return then(Err(Fault::Unconfirmed)),
             Ok(responses) => {
                 charge_routed(&dispatcher.cluster, Size::new(0, queued_memory(&responses)));
                 self.evaluate(&responses)
@@ -232,6 +236,11 @@ fn queued_memory(responses: &[ShardResponse]) -> u64 {
     bytes.sum()
 }
 
+/// Whether a command came from a runner that was replaced. That is no decision on its message.
+pub(crate) fn is_fenced(response: &ShardResponse) -> bool {
+    matches!(&response.response, Some(Response::Rejected(rejected)) if rejected.reason() == Reason::Fenced)
+}
+
 /// Whether the state machine refused a command.
 pub(crate) fn is_rejected(response: &ShardResponse) -> bool {
     matches!(response.response, Some(Response::Rejected(_)) | None)
@@ -248,7 +257,7 @@ mod tests {
             response: Some(Response::Appended(Appended {
                 sessions,
                 dropped,
-                above_share: 0,
+                ..Appended::default()
             })),
         }
     }

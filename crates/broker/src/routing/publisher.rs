@@ -31,7 +31,7 @@ use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
 use crate::routing::proposal::Proposal;
-use crate::routing::receipts::{only_destination, reports_unmatched};
+use crate::routing::receipts::{id_of, only_destination, reports_unmatched};
 use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
 use crate::routing::share::{MemberRoute, ShareGroup};
@@ -51,6 +51,20 @@ impl<T> Outgoing<T> {
         Self {
             proposals: Vec::new(),
             forwards: Vec::new(),
+        }
+    }
+
+    #[cold]
+    fn set_fence(&mut self, fence: proto::Fence) {
+        for command in self
+            .proposals
+            .iter_mut()
+            .flat_map(|proposal| &mut proposal.commands)
+        {
+            command.fence = Some(Box::new(fence));
+        }
+        for message in self.forwards.iter_mut().flat_map(|batch| &mut batch.messages) {
+            message.fence = Some(Box::new(fence));
         }
     }
 
@@ -111,6 +125,8 @@ pub(crate) struct Publisher<T> {
     client: Arc<str>,
     /// The publisher's login. The caller sets it before a message goes to an integration.
     pub(crate) login: Option<Arc<proto::Login>>,
+    /// The token of an integration. All messages until the next `flush` have the same.
+    pub(crate) fence: Option<Box<proto::Fence>>,
     /// The key that selects one of the lanes (ordered channels) to each node.
     lane: Arc<str>,
     routes: RouteCache<2>,
@@ -135,6 +151,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         Self {
             client,
             login: None,
+            fence: None,
             lane,
             routes: RouteCache::new(ROUTES_MAX),
             local: LocalBatch::default(),
@@ -241,7 +258,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             // If the only shard has no room, the message is refused, and not counted as dropped.
             let is_only_destination = route.shards.len() == 1
                 && tracking == Tracking::None
-                && dispatcher.cluster.room().fair_share().is_some()
+                && (self.keeps_refused() || dispatcher.cluster.room().fair_share().is_some())
                 && route.has_only_queues()
                 && !pending.message.retain;
             for shard in &route.shards {
@@ -317,7 +334,13 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         tracking: Tracking,
         is_only_destination: bool,
     ) {
+        let mut repeatable_command = None;
+        if self.fence.is_some() && tracking != Tracking::None {
+            repeatable_command = id_of(&pending.message.publication).map(|id| cluster::hash_of(&id));
+        }
         let append = cluster::command(Command::Append(proto::Append {
+            is_kept: self.keeps_refused(),
+            repeatable_command,
             tracking: tracking.into(),
             times_waiting: tracking != Tracking::None,
             is_only_destination,
@@ -325,6 +348,10 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             ..self.append(dispatcher, pending)
         }));
         self.propose(pending, shard, |_| Some(append));
+    }
+
+    fn keeps_refused(&self) -> bool {
+        self.fence.as_ref().is_some_and(|fence| fence.keeps_refused)
     }
 
     fn append(&self, dispatcher: &Dispatcher, pending: &PendingRoute<T>) -> proto::Append {
@@ -644,6 +671,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 batch.follow(follows);
             }
         }
+        if let Some(fence) = &self.fence {
+            self.outgoing.set_fence(**fence);
+        }
         std::mem::replace(&mut self.outgoing, Outgoing::new())
     }
 }
@@ -744,6 +774,7 @@ mod tests {
             expires_at: None,
             timer: None,
             is_charged: false,
+            has_default_expiry: false,
         };
         let mut publisher = Publisher::<()>::new("p".into());
         for _ in 0..2 {

@@ -32,8 +32,7 @@ use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
-use crate::routing::proposal::Uptake;
-use crate::routing::proposal::is_rejected;
+use crate::routing::proposal::{Uptake, is_fenced, is_rejected};
 use crate::routing::registry::Registry;
 
 /// Lane for all retained messages to another node, which keeps them in order.
@@ -150,6 +149,7 @@ async fn publish_there(
         may_wait: message.role != RoundRole::Skips,
         follows_backlog: message.published.follows_backlog,
         login: message.published.login.as_deref().cloned(),
+        fence: message.published.fence,
     });
     match dispatcher
         .cluster
@@ -210,6 +210,7 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
             follows_backlog: message.follows_backlog,
             position: Position::of(&stored),
             login: message.login.map(Arc::new),
+            fence: message.fence,
         },
         stored,
     })
@@ -247,7 +248,8 @@ fn publish_in_turn(
     for message in messages {
         let shard = dispatcher.cluster.shards().shard_of_topic(&message.stored.topic);
         let stored = dispatcher.cluster.shards().dated(message.stored);
-        let command = retain(stored, message.published.source, message.may_sync_later);
+        let mut command = retain(stored, message.published.source, message.may_sync_later);
+        command.fence = message.published.fence.map(Box::new);
         published.push(message.published);
         match commands.iter_mut().find(|(known, ..)| *known == shard) {
             Some((.., commands)) => commands.push(command),
@@ -306,6 +308,7 @@ pub(super) fn retain(
 /// The reply to a batch, which is committed whole or not at all.
 pub(super) fn outcome(result: &Result<Vec<ShardResponse>, ProposeError>) -> Reply {
     match result {
+        Ok(responses) if responses.iter().any(is_fenced) => Err(Fault::Unconfirmed),
         Ok(responses) if responses.iter().any(is_rejected) => Ok(Decision::Refused),
         Ok(_) => Ok(Decision::Taken),
         Err(error) => forward::reply_to(error),
@@ -479,7 +482,8 @@ impl From<RoutingResult> for proto::RetainedAnswer {
         Self {
             reason_code: known.map_or(UNCONFIRMED_NUMBER, |(_, number)| *number),
             destinations: u32::try_from(result.destinations).unwrap_or(u32::MAX),
-            without_room: result.uptake == Uptake::QueuesFull,
+            without_room: result.uptake <= Uptake::QueuesFull,
+            are_absent: result.uptake == Uptake::AbsentQueuesFull,
         }
     }
 }
@@ -492,7 +496,9 @@ impl From<proto::RetainedAnswer> for RoutingResult {
         Self {
             reply: known.map_or(Err(Fault::Unconfirmed), |(reply, _)| *reply),
             destinations: answer.destinations as usize,
-            uptake: if answer.without_room {
+            uptake: if answer.are_absent {
+                Uptake::AbsentQueuesFull
+            } else if answer.without_room {
                 Uptake::QueuesFull
             } else {
                 Uptake::Taken

@@ -179,7 +179,10 @@ impl MetaState {
             Change::Open(open) => Some(self.opened(&name, known, &open)?),
             Change::Declare(declare) => Some(self.declared(&name, known, declare)?),
             Change::Rewind(rewind) => Some(rewound(known.ok_or(NO_SUCH_STREAM)?, &rewind)?),
-            Change::Integration(change) => Some(changed(known.ok_or(NO_SUCH_STREAM)?, change)?),
+            Change::Integration(change) => {
+                let version = self.streams.version + 1;
+                Some(changed(known.ok_or(NO_SUCH_STREAM)?, change, version)?)
+            }
             Change::Advance(advance) => Some(advanced(known.ok_or(NO_SUCH_STREAM)?, advance)?),
             Change::Delete(delete) if known.ok_or(NO_SUCH_STREAM)?.version == delete.version => None,
             Change::Delete(_) => return Err("the stream has changed meanwhile: try again"),
@@ -331,13 +334,17 @@ impl MetaState {
     }
 }
 
-fn changed(mut stream: Stream, change: ChangeIntegration) -> Result<Stream, &'static str> {
+fn changed(mut stream: Stream, change: ChangeIntegration, version: u64) -> Result<Stream, &'static str> {
     stream.integration().ok_or("it is not an integration")?;
     match change.field.ok_or("the command is empty")? {
         Field::IsPaused(is_paused) => stream.is_paused = is_paused,
         Field::IsKeyedByTopic(by_topic) => stream.is_keyed_by_topic = by_topic,
         Field::CopiedFilters(list) => stream.copied_filters = list.filters,
         Field::RemoteFilters(list) => stream.remote_filters = list.filters,
+        Field::Runner(node) => {
+            stream.runner = node;
+            stream.runner_epoch = version;
+        }
     }
     Ok(stream)
 }

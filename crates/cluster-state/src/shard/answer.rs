@@ -24,8 +24,14 @@ pub(super) fn appended(sessions: u32, dropped: u32) -> ShardResponse {
     of(Response::Appended(Appended {
         sessions,
         dropped,
-        above_share: 0,
+        ..Appended::default()
     }))
+}
+
+/// Whether a message had receivers, and none of them has taken it.
+pub(super) fn is_untaken(response: &ShardResponse) -> bool {
+    matches!(&response.response, Some(Response::Appended(counts))
+        if counts.sessions == 0 && counts.dropped + counts.above_share > 0)
 }
 
 pub(super) fn rejected(reason: Reason) -> ShardResponse {

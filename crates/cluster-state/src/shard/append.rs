@@ -21,7 +21,7 @@ use super::queue::DeliveryOptions;
 use super::session::{Options, SessionId};
 use super::sources::SourceCommand;
 use super::tick::sweep_after;
-use super::{ApplyContext, DropReason, Effect, ShardState, answer, record};
+use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer, record};
 
 /// A subscription that matches the message.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +70,9 @@ impl ShardState {
             command.source_gaps.as_deref(),
             source_command,
         );
+        let is_barred = command
+            .repeatable_command
+            .is_some_and(|key| self.leave_out_barred(key, context.now_ms, &mut matches));
         let above_share = match &command.fair_share {
             Some(share) => self.above_share(&matches, size_of(&publication), share),
             None => Vec::new(),
@@ -84,16 +87,22 @@ impl ShardState {
             tracking,
             above_share: &above_share,
         };
-        let counts = if command.is_only_destination && tracking != Tracking::None && matches.is_empty() {
-            let id = context.message();
-            let tenant = super::TenantKey::of_topic(&publication.topic);
-            self.messages.insert(id, publication, 0, effects);
-            self.messages.charge(id, tenant);
-            self.add_receipt(context, Arc::default(), id, ReceiptKind::NoSubscribers, effects);
+        let is_expired = is_past(publication.expires_at_ms, context.now_ms);
+        let is_refused_by_all =
+            command.is_kept && !is_expired && self.is_refused_by_all(&matches, &publication, options);
+        let mut counts = if is_barred && matches.is_empty() {
+            Appended::default()
+        } else if command.is_only_destination && tracking != Tracking::None && matches.is_empty() {
+            self.report_unmatched(context, publication, effects);
             Appended::default()
         } else if command.is_only_destination && !matches.is_empty() && above_share.len() == matches.len() {
             Appended {
                 above_share: above_share.len() as u32,
+                ..Appended::default()
+            }
+        } else if command.is_only_destination && is_refused_by_all {
+            Appended {
+                dropped: 1,
                 ..Appended::default()
             }
         } else {
@@ -105,8 +114,56 @@ impl ShardState {
             self.release_receipts(effects);
             counts
         };
+        counts.are_absent = is_refused_by_all && !matches.iter().any(|found| self.is_queuing_online(found));
         self.matches = matches;
         answer::of(Response::Appended(counts))
+    }
+
+    /// Removes the sessions for which a command was cancelled. Returns true if there were any.
+    fn leave_out_barred(&mut self, command: u64, now_ms: u64, matches: &mut Vec<Match>) -> bool {
+        self.bars.expire(now_ms);
+        let before = matches.len();
+        if self.bars.has(command) {
+            matches.retain(|found| {
+                let entry = self.sessions.entry(found.session);
+                entry.is_none_or(|(client, _)| !self.bars.keeps_out(command, client))
+            });
+        }
+        matches.len() < before
+    }
+
+    fn report_unmatched(
+        &mut self,
+        context: &ApplyContext,
+        publication: Publication,
+        effects: &mut Vec<Effect>,
+    ) {
+        let id = context.message();
+        let tenant = super::TenantKey::of_topic(&publication.topic);
+        self.messages.insert(id, publication, 0, effects);
+        self.messages.charge(id, tenant);
+        self.add_receipt(context, Arc::default(), id, ReceiptKind::NoSubscribers, effects);
+    }
+
+    /// Whether a message is meant for queues, and none of them has room or can make any.
+    fn is_refused_by_all(
+        &self,
+        matches: &[Match],
+        publication: &Publication,
+        options: AppendOptions<'_>,
+    ) -> bool {
+        let size = size_of(publication);
+        let mut receivers = matches.iter().filter(|found| found.options.qos > 0).peekable();
+        receivers.peek().is_some()
+            && receivers.all(|found| {
+                options.above_share.binary_search(&found.session).is_ok()
+                    || matches!(self.room_for(found.session, size, options), QueueRoom::Full)
+            })
+    }
+
+    fn is_queuing_online(&self, found: &Match) -> bool {
+        let session = self.sessions.get(found.session);
+        found.options.qos > 0 && session.is_some_and(|session| session.connected)
     }
 
     /// The matching sessions that are above their share. They are found before any queue changes,
@@ -315,35 +372,44 @@ impl ShardState {
         counts: &mut Appended,
         effects: &mut Vec<Effect>,
     ) -> bool {
+        loop {
+            match self.room_for(id, size, options) {
+                QueueRoom::Free => return true,
+                QueueRoom::Full => return false,
+                QueueRoom::AfterDropping(sequence, message) => {
+                    self.finish(context, id, sequence, message, ReceiptKind::QueueFull, effects);
+                    counts.dropped += 1;
+                }
+            }
+        }
+    }
+
+    #[inline]
+    fn room_for(&self, id: SessionId, size: u64, options: AppendOptions<'_>) -> QueueRoom {
         let Some(session) = self.sessions.get(id) else {
-            return false;
+            return QueueRoom::Full;
         };
         let window = if options.allows_window { session.window } else { 0 };
         let limits = session.limits_with_window(window);
-        loop {
-            let Some(session) = self.sessions.get(id) else {
-                return false;
-            };
-            if limits.has_room(&session.queue, 1, size) {
-                return true;
-            }
-            if !limits.drop_oldest || (limits.bytes_max != 0 && size > limits.bytes_max) {
-                return false;
-            }
-            let Some((sequence, delivery)) = session.queue.droppable(session.connected, window) else {
-                return false;
-            };
-            self.finish(
-                context,
-                id,
-                sequence,
-                delivery.message(),
-                ReceiptKind::QueueFull,
-                effects,
-            );
-            counts.dropped += 1;
+        if limits.has_room(&session.queue, 1, size) {
+            return QueueRoom::Free;
+        }
+        if !limits.drop_oldest || (limits.bytes_max != 0 && size > limits.bytes_max) {
+            return QueueRoom::Full;
+        }
+        match session.queue.droppable(session.connected, window) {
+            Some((sequence, delivery)) => QueueRoom::AfterDropping(sequence, delivery.message()),
+            None => QueueRoom::Full,
         }
     }
+}
+
+/// The room that a queue has for a new message.
+enum QueueRoom {
+    Free,
+    Full,
+    /// The delivery with this sequence number and message has to go first.
+    AfterDropping(u64, MessageId),
 }
 
 /// The options of an `Append` that apply to each of its deliveries.

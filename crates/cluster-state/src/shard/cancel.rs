@@ -64,6 +64,9 @@ impl ShardState {
         command: &CancelDeliveries,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
+        if let Some(bar) = command.bar {
+            self.bars.add(bar, context.now_ms);
+        }
         let queues = command.queues.iter();
         let results = queues.map(|copies| i32::from(self.cancel_copies(context, copies, effects)));
         answer::of(Response::Cancellations(Cancellations {

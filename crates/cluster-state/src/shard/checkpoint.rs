@@ -15,6 +15,7 @@ use prost::Message;
 use super::ShardState;
 use super::announce::Announcements;
 use super::assignments::Assignments;
+use super::bars::Bars;
 use super::deadlines::Due;
 use super::messages::{MessageId, Messages};
 use super::origins::Origins;
@@ -26,6 +27,7 @@ use super::session::{Options, QueueLimits, SessionId, StoredSession, Sweep};
 use super::sources::Sources;
 use super::turns::TenantKey;
 use super::will::StoredWill;
+use crate::Fences;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of};
 use crate::placement::digest_of;
 
@@ -98,7 +100,7 @@ impl ShardState {
     fn shard_record(&self) -> (Vec<u8>, Option<Vec<u8>>) {
         #[rustfmt::skip]
         let Self {
-            applied, last_epoch, downtime_until_ms, sources, assignments, origins, receipt_turns,
+            applied, last_epoch, downtime_until_ms, sources, assignments, origins, receipt_turns, fences, bars,
             // These have a `Kind` of their own.
             outbox, deferred, timers, partitions, announcements, sessions: _, messages: _, retained: _,
             // A restore rebuilds these.
@@ -115,6 +117,8 @@ impl ShardState {
             sources: sources.encode(),
             assignments: assignments.encode(),
             origins: origins.encode(),
+            fences: fences.encode(),
+            bars: bars.encode(),
             unannounced_at: announcements.withdrawn_at(),
             streams_version: partitions.version,
             receipts: deferred.next_number() - 1,
@@ -207,6 +211,8 @@ impl RecordsByKind {
             sources: Sources::restore(shard.sources),
             assignments: Assignments::restore(shard.assignments),
             origins: Origins::restore(shard.origins),
+            fences: Fences::restore(&shard.fences),
+            bars: Bars::restore(shard.bars),
             announcements: Announcements::restore(shard.unannounced_at),
             partitions: Partitions::restore(shard.streams_version, partitions, &mut messages)?,
             messages,

@@ -12,6 +12,7 @@ mod answer;
 mod append;
 mod assignments;
 mod backup;
+mod bars;
 mod cancel;
 pub(crate) mod check;
 mod checkpoint;
@@ -56,8 +57,12 @@ mod will;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_proto::{ShardCommand, ShardResponse, Totals, shard_command::Command, shard_response::Response};
+use cluster_proto::{
+    ShardCommand, ShardResponse, Totals, rejected::Reason, shard_command::Command, shard_response::Response,
+};
 use mqtt_topic::FilterTree;
+
+use crate::Fences;
 
 pub use backup::{MessageCopy, SessionCopy};
 pub use connect::is_other_user;
@@ -76,6 +81,7 @@ pub use view::{OwnedSession, QueueItem, SessionView};
 use announce::Announcements;
 use append::Match;
 use assignments::Assignments;
+use bars::Bars;
 use deadlines::Deadlines;
 use messages::Messages;
 use origins::Origins;
@@ -144,6 +150,9 @@ pub struct ShardState {
     deadlines: Deadlines,
     /// Deduplication of log entries that a node proposed twice.
     origins: Origins,
+    fences: Fences,
+    /// Cancelled commands that may be repeated.
+    bars: Bars,
     announcements: Announcements,
     /// Connected sessions by node, incarnation and client id.
     owners: BTreeSet<(u64, u64, Arc<str>)>,
@@ -170,11 +179,12 @@ impl ShardState {
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
         if context.message() <= self.applied || !deliveries::can_store(context.message()) {
-            return answer::rejected(cluster_proto::rejected::Reason::Unknown);
+            return answer::rejected(Reason::Unknown);
         }
         self.applied = context.message();
         self.dirty = true;
-        let Some(command) = command.command else {
+        let ShardCommand { command, fence } = command;
+        let Some(command) = command else {
             return answer::malformed();
         };
         let follows_outbox = match &command {
@@ -185,12 +195,18 @@ impl ShardState {
         let mut response = match self.repeated(context, &command) {
             Some(response) => response,
             None => {
-                let repeats_count = match &command {
-                    Command::Partition(command) => command.repeats_count,
-                    Command::Append(append) => append.fair_share.is_some(),
-                    _ => false,
+                let (repeats_count, is_kept) = match &command {
+                    Command::Partition(command) => (command.repeats_count, false),
+                    Command::Append(append) => (append.fair_share.is_some(), append.is_kept),
+                    _ => (false, false),
                 };
-                let response = self.apply_new(context, command, effects);
+                let response = if fence.is_none_or(|fence| self.fences.admit(&fence)) {
+                    self.apply_new(context, command, effects)
+                } else {
+                    answer::rejected(Reason::Fenced)
+                };
+                // The publisher of a kept message has to learn of a refusal.
+                let repeats_count = repeats_count || is_kept && answer::is_untaken(&response);
                 self.origins.note(context.command, &response, repeats_count);
                 response
             }

@@ -78,6 +78,7 @@ impl Shard {
         let context = self.context(position);
         let mut effects = Vec::new();
         let command = ShardCommand {
+            fence: None,
             command: Some(command),
         };
         let response = self.state.apply(&context, command, &mut effects);

@@ -131,6 +131,12 @@ flags! {
     forgets_retained,
     /// A client's own messages do not wait for its retained ones.
     overtakes_retained,
+    /// No runner's fencing token is compared with that of another.
+    no_fences,
+    /// A cancellation does not hold for the repeats of its command.
+    no_bars,
+    /// A node goes on running integrations that publish here, although it has lost its lease.
+    runs_without_lease,
     /// Republished messages are republished again.
     republishes_again,
     /// Deliveries fill a client's output, however slow its line is.

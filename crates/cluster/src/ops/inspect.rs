@@ -28,6 +28,7 @@ use futures_util::future::join_all;
 use super::Ops;
 use crate::base::{Ask, Call, NodeRoute};
 
+pub use commands::REPEATABLE_ID_PREFIX;
 pub use refusals::ClusterRefusals;
 
 /// Time limit for an answer that has to wait for further nodes.

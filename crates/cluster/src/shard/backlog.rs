@@ -133,6 +133,7 @@ fn length_without(mut lengths: Vec<u64>, surplus: u64) -> u64 {
 
 async fn drop_surplus(slot: &Slot, surplus: Surplus, observer: &dyn Observer) -> Option<u64> {
     let commands = surplus.commands.iter().map(|command| ShardCommand {
+        fence: None,
         command: Some(Command::Acknowledge(command.clone())),
     });
     let (answer, answered) = oneshot::channel();

@@ -147,6 +147,7 @@ impl Shards {
 /// Wraps a command for a proposal to a shard.
 pub fn command(command: shard_command::Command) -> ShardCommand {
     ShardCommand {
+        fence: None,
         command: Some(command),
     }
 }

@@ -131,6 +131,16 @@ impl Streams {
         self.change(name, Change::Integration(change)).await
     }
 
+    /// Gets this node a new epoch as an integration's runner. On return, every node with a lease
+    /// knows it. `None`: it was not confirmed, or another node has a later one.
+    pub async fn claim_epoch(&self, name: &str) -> Option<u64> {
+        let node = self.local.id.0;
+        let claim = change_integration::Field::Runner(node);
+        self.change_integration(name, claim).await.ok()?;
+        let stream = self.find(name)?;
+        (stream.runner == node).then_some(stream.runner_epoch)
+    }
+
     /// Whether an integration's backlog is partitioned by another key than `by_topic` asks for.
     pub fn may_rekey(&self, name: &str, by_topic: bool) -> bool {
         self.find(name)

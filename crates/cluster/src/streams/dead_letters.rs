@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    BuryBlock, DeadLetter, Publication, ReadDeadLetters, ShardCommand, Stream, StreamBlock, StreamRecord,
-    TakeDeadLetters, partition_command::Action,
+    BuryBlock, DeadLetter, Fence, Publication, ReadDeadLetters, SetAside, ShardCommand, Stream, StreamBlock,
+    StreamRecord, TakeDeadLetters, partition_command::Action,
 };
 use cluster_state::{Block, Offsets};
 use prost::Message;
@@ -129,6 +129,28 @@ impl Streams {
                  repeat the command"
             ))
         })
+    }
+
+    /// Stores dead letters that were never in the backlog, all or none. Returns false if the stream
+    /// is at its limit.
+    ///
+    /// # Errors
+    /// The fence is outdated, or the first partition is not available.
+    pub async fn set_aside(
+        &self,
+        stream: &Stream,
+        fence: Fence,
+        letters: &[(DeadLetter, StreamRecord)],
+    ) -> Result<bool, StreamError> {
+        let mut commands = Vec::new();
+        for (failures, records) in in_blocks(letters, DeadLetter::encoded_len) {
+            let count = records.len() as u32;
+            let body = block_body(records, failures);
+            let mut command = Action::SetAside(SetAside { count }).command(stream.id, 0, Some(body));
+            command.fence = Some(Box::new(fence));
+            commands.push(command);
+        }
+        Ok(self.append(stream, 0, commands).await? == letters.len() as u64)
     }
 
     /// The commands that make dead letters of these messages.

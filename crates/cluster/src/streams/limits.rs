@@ -108,7 +108,7 @@ impl Sizes<'_> {
             }
         }
         for (id, (size, limit)) in lowest {
-            let refuses = self.refuses || shrunk.contains_key(&id);
+            let refuses = self.refuses || shrunk.contains_key(&id) || self.refuses_when_full(id.0);
             trims.push((id, self.trim(id, Some(size), limit, refuses)));
         }
         let drops = Trim {
@@ -179,15 +179,16 @@ impl Sizes<'_> {
     }
 
     fn refuses_when_full(&self, stream: u64) -> bool {
-        self.refuses && self.streams.get(&stream).is_some_and(|stream| stream.is_group())
+        let refuses = |stream: &&Stream| self.refuses && stream.is_group() || stream.is_of_consumer();
+        self.streams.get(&stream).is_some_and(refuses)
     }
 
     /// Whether a full partition drops new dead letters instead of refusing new messages. Otherwise
     /// the dead letters of one broken device could shut all devices out of an integration.
     fn drops_dead_letters(&self, (stream, _): PartitionId) -> bool {
         let stream = self.streams.get(&stream);
-        let is_integration = stream.is_some_and(|stream| stream.integration().is_some());
-        self.refuses && is_integration
+        self.refuses
+            && stream.is_some_and(|stream| stream.integration().is_some() && !stream.is_of_consumer())
     }
 
     /// The partitions of integrations whose dead letters take over half of the available room. They

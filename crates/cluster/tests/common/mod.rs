@@ -194,6 +194,7 @@ pub(crate) async fn ready(cluster: &Cluster) {
 pub(crate) async fn request(cluster: &Cluster, client: &str, command: Command) -> Response {
     let shard = cluster.shards().shard_of_client(client);
     let command = ShardCommand {
+        fence: None,
         command: Some(command),
     };
     cluster

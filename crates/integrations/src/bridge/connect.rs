@@ -120,11 +120,14 @@ async fn attempt(
     let remote = &settings.remote;
     let mut is_open = false;
     let exchange = async {
-        let mut connection = Connection::open(remote, settings.version, READ_BYTES)
-            .await
-            .map_err(|error| {
-                ConnectError::new(kind_of_connect(error.as_ref()), with_causes(error.as_ref()))
-            })?;
+        let mut connection = match &settings.dial {
+            Some(dial) => Connection::in_memory(dial(), settings.version, READ_BYTES),
+            None => Connection::open(remote, settings.version, READ_BYTES)
+                .await
+                .map_err(|error| {
+                    ConnectError::new(kind_of_connect(error.as_ref()), with_causes(error.as_ref()))
+                })?,
+        };
         is_open = true;
         match connection.handshake(connect).await {
             Ok(accepted) => Ok((connection, accepted)),

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use broker::operator::{NewMessage, Outcome};
+use broker::operator::{Feed, NewMessage, Outcome};
 use flotilla_client::net::Undecoded;
 
 use futures_util::future::BoxFuture;
@@ -171,8 +171,7 @@ async fn publish(context: &Context, mirror: &Mutex<Mirror>, mut messages: Vec<Ne
     let mut count = messages.len();
     while count > 0 {
         let outcomes = context
-            .operator
-            .publish_as(&stream.name, messages[..count].to_vec())
+            .publish(Feed::Bridge, &stream.name, messages[..count].to_vec())
             .await;
         let failed = outcomes
             .iter()

@@ -9,6 +9,7 @@ use flotilla_client::net::{Address, Defaults, Target};
 use mqtt_codec::{ProtocolVersion, QoS};
 use mqtt_topic::TopicName;
 
+use super::Dial;
 use super::topics::Topics;
 use crate::definition::{Mistake, or_default};
 use crate::message::Message;
@@ -22,6 +23,7 @@ const IN_FLIGHT_BEFORE_V5: usize = 20;
 pub(super) struct Settings {
     pub(super) name: String,
     pub(super) remote: Target,
+    pub(super) dial: Option<Dial>,
     pub(super) username: Option<String>,
     pub(super) password: Option<Bytes>,
     pub(super) version: ProtocolVersion,
@@ -79,6 +81,7 @@ impl Settings {
         Ok(Self {
             name: name.to_owned(),
             remote: remote_of(address, entry)?,
+            dial: None,
             username,
             password,
             version,

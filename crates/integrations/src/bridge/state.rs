@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker::operator::{NewMessage, Outcome};
+use broker::operator::{Feed, NewMessage, Outcome};
 use bytes::Bytes;
 use cluster::proto::{FilterList, Stream, change_integration::Field};
 use tokio::sync::watch;
@@ -109,7 +109,7 @@ async fn catch_up(recorded: &mut State, state: State, stream: &Stream, context: 
         };
         // A cancelled publish may have taken effect.
         recorded.is_connected = None;
-        if let [Outcome::Failed(_)] = context.operator.publish_as(&stream.name, vec![message]).await[..] {
+        if let [Outcome::Failed(_)] = context.publish(Feed::Bridge, &stream.name, vec![message]).await[..] {
             return false;
         }
         recorded.is_connected = state.is_connected;

@@ -7,32 +7,39 @@ use std::time::Duration;
 use config::Integration;
 use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka::message::OwnedMessage;
-use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, Message as _, TopicPartitionList};
 use tokio::sync::oneshot;
-use tracing::debug;
 
-use super::observer::{OAuth, Observer};
+use super::login::OAuth;
+use super::observer::Observer;
+use super::offsets::{Cursors, Offsets};
 use super::producer::look_up;
-use super::settings::{check_topic, complete, mistake_of};
+use super::record::record_of;
+use super::settings::{check_topic, complete, mistake_of, offline};
+use crate::consume::{Partition, Polled, Record};
 use crate::definition::Mistake;
 use crate::failure::{Failure, Kind};
+use crate::target::Context;
 
 /// Longest wait for a first record.
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// A poll ends with the record that reaches this size.
 const POLL_BYTES: usize = 1 << 20;
-
-/// A topic, and the number of a partition.
-pub(super) type Partition = (String, i32);
+/// librdkafka unpacks a whole answer at once, and small compressed records then take a hundred times
+/// their size. So an answer is at most the node's memory budget divided by this, within these bounds.
+/// A server still sends a larger batch if it is the next one.
+const FETCH_PART_OF_MEMORY: u64 = 2048;
+const FETCH_BYTES_MIN: u64 = 64 << 10;
+const FETCH_BYTES_MAX: u64 = 16 << 20;
 
 /// The checked settings of a consumer, except its group.
 pub(super) struct Subscription {
     config: ClientConfig,
     oauth: Option<Arc<OAuth>>,
     topics: Vec<String>,
+    retain: bool,
     timeout: Duration,
 }
 
@@ -45,19 +52,20 @@ impl Subscription {
         config
             // Only the offsets of published records are stored, and librdkafka commits those.
             .set("enable.auto.offset.store", "false")
-            .set("auto.commit.interval.ms", "200")
+            // Azure Event Hubs throttles more than four commits a second.
+            .set("auto.commit.interval.ms", "250")
             .set("auto.offset.reset", "earliest")
             // The partitions of a dead node are free after this time.
             .set("session.timeout.ms", "10000")
             .set("topic.metadata.refresh.interval.ms", "10000")
             .set("queued.max.messages.kbytes", "16384")
+            .set("queued.min.messages", "10000")
             .set("fetch.queue.backoff.ms", "10");
         let oauth = complete(entry, &mut config)?;
         if !entry.options.is_empty() {
             // Only a consumer finds settings that contradict each other.
-            let mut offline = config.clone();
-            offline.remove("bootstrap.servers");
-            let created = offline.create_with_context::<_, BaseConsumer<_>>(Observer::default());
+            let created =
+                offline(config.clone()).create_with_context::<_, BaseConsumer<_>>(Observer::default());
             created.map_err(mistake_of)?;
         }
         // The observer learns from this log that a topic was created again.
@@ -69,19 +77,27 @@ impl Subscription {
             config,
             oauth,
             topics: Vec::from_iter(BTreeSet::from_iter(entry.consume.iter().cloned())),
+            retain: entry.retain == Some(true),
             timeout: entry.timeout.get(),
         })
     }
-}
 
-/// The result of a poll.
-#[derive(Default)]
-pub(super) struct Polled {
-    pub(super) records: Vec<OwnedMessage>,
-    /// All partitions start again at their committed offsets, so earlier records are void.
-    pub(super) starts_again: bool,
-    /// A reason why records cannot be fetched until somebody acts.
-    pub(super) refusal: Option<Code>,
+    /// The settings for a node with this memory budget. Those of `options` stay.
+    fn config_within(&self, budget: u64) -> ClientConfig {
+        let mut config = self.config.clone();
+        if config.get("fetch.max.bytes").is_none() {
+            let own = (budget / FETCH_PART_OF_MEMORY).clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
+            // librdkafka refuses an answer's limit below `message.max.bytes`.
+            let given = config
+                .get("message.max.bytes")
+                .and_then(|bytes| bytes.parse().ok());
+            let bytes = own.max(given.unwrap_or(0)).to_string();
+            config
+                .set("fetch.max.bytes", &bytes)
+                .set("message.max.bytes", bytes);
+        }
+        config
+    }
 }
 
 pub(super) struct Consumer {
@@ -90,18 +106,21 @@ pub(super) struct Consumer {
     pub(super) observer: Observer,
     subscription: Arc<Subscription>,
     paused: Mutex<BTreeSet<Partition>>,
-    /// A topic that was created again, once its beginning is committed.
-    rewound_topic: OnceLock<String>,
+    offsets: Offsets,
+    /// The reason for starting again at other offsets, once those are committed.
+    restart: OnceLock<String>,
 }
 
 impl Consumer {
     /// Joins a group. The receiver ends once the dropped consumer has committed and left.
     pub(super) fn join(
         subscription: &Arc<Subscription>,
+        context: &Context,
+        name: &str,
         group: &str,
     ) -> KafkaResult<(Self, oneshot::Receiver<()>)> {
-        let observer = Observer::new(subscription.oauth.clone());
-        let mut config = subscription.config.clone();
+        let observer = Observer::new(name, subscription.oauth.clone());
+        let mut config = subscription.config_within(context.operator.memory_budget());
         let inner = config
             .set("group.id", group)
             .create_with_context(observer.clone())?;
@@ -111,7 +130,8 @@ impl Consumer {
             observer,
             subscription: Arc::clone(subscription),
             paused: Mutex::default(),
-            rewound_topic: OnceLock::new(),
+            offsets: Offsets::new(Arc::clone(&context.health), subscription.timeout),
+            restart: OnceLock::new(),
         };
         let topics: Vec<_> = subscription.topics.iter().map(String::as_str).collect();
         consumer.inner().subscribe(&topics)?;
@@ -130,8 +150,7 @@ impl Consumer {
                 format!("{code}: {reason}"),
             )));
         }
-        if let Some(topic) = self.rewound_topic.get() {
-            let text = format!("topic {topic} was created again: reading it from its beginning");
+        if let Some(text) = self.restart.get() {
             return Some(Arc::new(Failure::new(Kind::Unavailable, text)));
         }
         self.observer
@@ -140,19 +159,53 @@ impl Consumer {
     }
 
     /// Fetches up to `count_max` records of the partitions that are not `paused`. Blocks.
-    pub(super) fn poll(&self, paused: BTreeSet<Partition>, count_max: usize) -> KafkaResult<Polled> {
+    pub(super) fn poll(
+        &self,
+        paused: BTreeSet<Partition>,
+        count_max: usize,
+        now_ms: u64,
+    ) -> KafkaResult<Polled> {
         self.set_paused(paused)?;
+        let mut cursors = self.offsets.cursors();
+        let mut polled = self.fetch(&mut cursors, count_max, now_ms)?;
+        let new_topics = self.observer.recreated_topics();
+        if !new_topics.is_empty() && self.is_assigned_any(&new_topics)? {
+            // No survey may store an offset of the old topics.
+            cursors.clear();
+            if let Some(text) = self.offsets.follow_new_topics(self.inner(), &new_topics)? {
+                self.restart.get_or_init(|| text);
+            }
+            polled.starts_again = true;
+        }
+        if self.observer.take_rebalance() {
+            *cursors = self.offsets.load(self.inner())?;
+            polled.starts_again = true;
+        }
+        if polled.starts_again {
+            polled.records.clear();
+        }
+        Ok(polled)
+    }
+
+    fn fetch(&self, cursors: &mut Cursors, count_max: usize, now_ms: u64) -> KafkaResult<Polled> {
         let mut polled = Polled::default();
         let mut bytes = 0;
         let mut timeout = POLL_TIMEOUT;
         while polled.records.len() < count_max && bytes < POLL_BYTES {
             match self.inner().poll(timeout) {
-                Some(Ok(record)) => {
-                    bytes += record.key_len() + record.payload_len();
-                    polled.records.push(record.detach());
+                Some(Ok(fetched)) => {
+                    bytes += fetched.key_len() + fetched.payload_len();
+                    if self.observer.has_new_id(fetched.topic()) {
+                        break;
+                    }
+                    let record = record_of(&fetched, self.subscription.retain, now_ms);
+                    if self.offsets.accept(self.inner(), cursors, &record)? {
+                        polled.records.push(record);
+                    }
                 }
                 Some(Err(error)) => {
-                    polled.refusal = error.rdkafka_error_code().filter(|code| is_refusal(*code));
+                    let code = error.rdkafka_error_code().filter(|code| is_refusal(*code));
+                    polled.refusal = code.map(|code| code.to_string());
                     break;
                 }
                 // A rebalance also ends here, so no record follows it.
@@ -160,42 +213,14 @@ impl Consumer {
             }
             timeout = Duration::ZERO;
         }
-        let is_rewinding = self.rewind_recreated_topics()?;
-        if self.observer.take_rebalance() || is_rewinding {
-            polled.starts_again = true;
-            polled.records.clear();
-        }
         Ok(polled)
     }
 
-    /// Commits the beginning of the assigned partitions whose topic was created again. Kafka
-    /// removes the offsets of a deleted topic, but librdkafka commits them for the new one. Returns
-    /// true if there are such partitions. Blocks.
-    fn rewind_recreated_topics(&self) -> KafkaResult<bool> {
-        let topics = self.observer.recreated_topics();
-        if topics.is_empty() {
-            return Ok(false);
-        }
-        let mut beginnings = TopicPartitionList::new();
-        for assigned in self.inner().assignment()?.elements() {
-            if topics.contains(assigned.topic()) {
-                beginnings.add_partition_offset(assigned.topic(), assigned.partition(), Offset::Offset(0))?;
-            }
-        }
-        let Some(topic) = beginnings
-            .elements()
-            .first()
-            .map(|first| first.topic().to_owned())
-        else {
-            return Ok(false);
-        };
-        // The stored offsets are committed once more when this consumer ends.
-        let stored = self.inner().store_offsets(&beginnings);
-        match stored.and_then(|()| self.inner().commit(&beginnings, CommitMode::Sync)) {
-            Ok(()) => drop(self.rewound_topic.set(topic)),
-            Err(error) => debug!(topic, %error, "offsets not reset: the next poll tries again"),
-        }
-        Ok(true)
+    fn is_assigned_any(&self, topics: &BTreeSet<String>) -> KafkaResult<bool> {
+        let assigned = self.inner().assignment()?;
+        Ok(topics
+            .iter()
+            .any(|topic| !assigned.elements_for_topic(topic).is_empty()))
     }
 
     fn set_paused(&self, wanted: BTreeSet<Partition>) -> KafkaResult<()> {
@@ -208,15 +233,13 @@ impl Consumer {
         Ok(())
     }
 
-    /// Marks a partition's records up to this offset as done. They are committed soon.
-    pub(super) fn finish(&self, (topic, partition): &Partition, offset: i64) {
-        let mut offsets = TopicPartitionList::new();
-        let stored = offsets
-            .add_partition_offset(topic, *partition, Offset::Offset(offset + 1))
-            .and_then(|()| self.inner().store_offsets(&offsets));
-        if let Err(error) = stored {
-            debug!(topic, partition, %error, "offset not stored: the partition's next owner repeats records");
-        }
+    pub(super) fn finish(&self, record: &Record) {
+        self.offsets.finish(self.inner(), record);
+    }
+
+    /// Measures the lag, and looks for records that were deleted unread. Blocks.
+    pub(super) fn survey(&self) -> KafkaResult<()> {
+        self.offsets.survey(self.inner())
     }
 
     /// Asks the servers about each topic, and about the group. Blocks.
@@ -226,7 +249,7 @@ impl Consumer {
             look_up(self.inner().client(), &self.observer, Some(topic), timeout)
                 .map_err(|error| self.failure_of(&format!("topic {topic}"), &error))?;
         }
-        let first = (self.subscription.topics[0].clone(), 0);
+        let first = (self.subscription.topics[0].as_str().into(), 0);
         let offsets = self.inner().committed_offsets(list_of([&first]), timeout);
         offsets
             .map(drop)

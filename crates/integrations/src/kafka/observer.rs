@@ -3,13 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 use cluster::{Clock, SystemClock};
-use config::Integration;
-use flotilla_client::net::TlsOptions;
 use parking_lot::Mutex;
 use rdkafka::ClientContext;
 use rdkafka::client::OAuthToken;
@@ -18,63 +15,21 @@ use rdkafka::consumer::{BaseConsumer, ConsumerContext, Rebalance};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tracing::debug;
+use tracing::{debug, warn};
 
-use crate::definition::Mistake;
+use super::login::OAuth;
 use crate::failure::{Failure, Kind};
-use crate::http::client::HttpClient;
-use crate::http::oauth::{Provider, lack_of_token};
-use crate::secrets;
 
 /// The id of a topic before librdkafka knows it, and at servers that have no ids.
 const NO_TOPIC_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
-
-/// The source of tokens for SASL/OAUTHBEARER.
-pub(super) struct OAuth {
-    provider: Provider,
-    tls: Arc<rustls::ClientConfig>,
-    timeout: Duration,
-}
-
-impl OAuth {
-    pub(super) fn of(entry: &Integration) -> Result<Option<Arc<Self>>, Mistake> {
-        let Some(provider) = Provider::of(entry)? else {
-            return Ok(None);
-        };
-        let has_tls = provider.url.starts_with("https://");
-        // The provider is often a public one, while Kafka has a private authority.
-        let tls = TlsOptions {
-            tls_use_os_certs: has_tls,
-            insecure: !has_tls,
-            ..secrets::tls_options(entry)
-        };
-        Ok(Some(Arc::new(Self {
-            provider,
-            tls: Arc::new(secrets::tls_config(&tls)?),
-            timeout: entry.timeout.get(),
-        })))
-    }
-
-    /// Requests a token on the runtime. Blocks.
-    fn request(self: Arc<Self>, runtime: &Handle) -> Result<(String, Duration), Failure> {
-        let (sender, answer) = mpsc::sync_channel(1);
-        // Two requests, each with a limit for the head and for the body of its answer.
-        let limit = self.timeout * 4;
-        runtime.spawn(async move {
-            let client = HttpClient::new(&self.tls, self.timeout);
-            // An error means that the caller has given up.
-            let _ = sender.send(self.provider.bare_token(&client).await);
-        });
-        let answer = answer.recv_timeout(limit);
-        answer.map_err(|_| Failure::new(Kind::Unavailable, "no response"))?
-    }
-}
 
 #[derive(Clone, Default)]
 pub(super) struct Observer(Arc<Observed>);
 
 #[derive(Default)]
 struct Observed {
+    /// The integration's name. `None`: the client only checks settings.
+    name: Option<String>,
     oauth: Option<(Arc<OAuth>, Handle)>,
     /// The last error of a connection, which the reports of messages lack.
     last_error: Mutex<Option<Arc<Failure>>>,
@@ -87,8 +42,9 @@ struct Observed {
 }
 
 impl Observer {
-    pub(super) fn new(oauth: Option<Arc<OAuth>>) -> Self {
+    pub(super) fn new(name: &str, oauth: Option<Arc<OAuth>>) -> Self {
         Self(Arc::new(Observed {
+            name: Some(name.to_owned()),
             oauth: oauth.zip(Handle::try_current().ok()),
             ..Observed::default()
         }))
@@ -116,9 +72,14 @@ impl Observer {
         self.0.has_rebalanced.swap(false, Relaxed)
     }
 
-    /// The topics that were deleted and created again. librdkafka keeps their old offsets.
+    /// The topics that have another id: they were created again, or another cluster answers.
+    /// librdkafka keeps their old offsets.
     pub(super) fn recreated_topics(&self) -> BTreeSet<String> {
         self.0.recreated_topics.lock().clone()
+    }
+
+    pub(super) fn has_new_id(&self, topic: &str) -> bool {
+        self.0.recreated_topics.lock().contains(topic)
     }
 
     fn note(&self, failure: Failure) {
@@ -130,8 +91,13 @@ impl Observer {
 impl ClientContext for Observer {
     const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
 
-    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
-        debug!(facility, ?message, "librdkafka");
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        match &self.0.name {
+            Some(integration) if level as i32 <= RDKafkaLogLevel::Warning as i32 => {
+                warn!(integration, facility, text = ?message, "librdkafka warns");
+            }
+            _ => debug!(facility, ?message, "librdkafka"),
+        }
         if let Some(topic) = topic_with_new_id(message) {
             self.0.recreated_topics.lock().insert(topic.to_owned());
         }
@@ -155,7 +121,7 @@ impl ClientContext for Observer {
     /// librdkafka calls it before a token ends, and ten seconds after a failure.
     fn generate_oauth_token(&self, _: Option<&str>) -> Result<OAuthToken, Box<dyn Error>> {
         let (oauth, runtime) = self.0.oauth.as_ref().ok_or("`oauth_url` is not set")?;
-        let answer = Arc::clone(oauth).request(runtime);
+        let answer = Arc::clone(oauth).token(runtime);
         self.0.lacks_token.store(answer.is_err(), Relaxed);
         match answer {
             Ok((token, lifetime)) => Ok(OAuthToken {
@@ -164,8 +130,7 @@ impl ClientContext for Observer {
                 principal_name: "flotilla".to_owned(),
                 lifetime_ms: (SystemClock::default().wall_ms() + lifetime.as_millis() as u64) as i64,
             }),
-            Err(cause) => {
-                let failure = lack_of_token(&cause);
+            Err(failure) => {
                 let text = failure.text.clone();
                 self.note(failure);
                 Err(text.into())

@@ -1,6 +1,5 @@
 //! One producer of librdkafka, from its start until it is replaced.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _};
 use rdkafka::{ClientConfig, ClientContext};
 
-use super::observer::{OAuth, Observer};
+use super::observer::Observer;
 
 /// Time after which a look-up reports a failed connection.
 const FIRST_LOOK_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,8 +25,7 @@ pub(super) struct Producer {
 }
 
 impl Producer {
-    pub(super) fn new(config: &ClientConfig, oauth: Option<Arc<OAuth>>) -> KafkaResult<Self> {
-        let observer = Observer::new(oauth);
+    pub(super) fn new(config: &ClientConfig, observer: Observer) -> KafkaResult<Self> {
         Ok(Self {
             inner: Some(config.create_with_context(observer.clone())?),
             observer,
@@ -119,7 +117,7 @@ mod tests {
         cluster.broker_round_trip_time(1, FIRST_LOOK_UP_TIMEOUT).unwrap();
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", cluster.bootstrap_servers());
-        let producer = Producer::new(&config, None).unwrap();
+        let producer = Producer::new(&config, Observer::default()).unwrap();
         producer.look_up(Some("t"), Duration::from_secs(60)).unwrap();
     }
 }

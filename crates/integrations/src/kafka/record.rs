@@ -5,8 +5,9 @@ use cluster::proto::Publication;
 use mqtt_codec::MessageProperties;
 use mqtt_topic::TopicName;
 use rdkafka::Message as _;
-use rdkafka::message::{Header, Headers, OwnedHeaders, OwnedMessage};
+use rdkafka::message::{BorrowedMessage, Header, Headers, OwnedHeaders};
 
+use crate::consume::Record;
 use crate::message::Message;
 use crate::shape::is_unprintable;
 
@@ -51,22 +52,28 @@ pub(super) fn headers_of(message: &Message) -> OwnedHeaders {
     headers
 }
 
-/// A record as a message for templates. Its topic is that in Kafka, and its publisher the device
-/// that the header `mqtt-client` names. The error says why it cannot become a message.
-pub(super) fn message_of(record: &OwnedMessage, retain: bool, now_ms: u64) -> Result<Message, String> {
+/// Converts a record. Its publisher is the device that the header `mqtt-client` names.
+pub(super) fn record_of(record: &BorrowedMessage<'_>, retain: bool, now_ms: u64) -> Record {
     // rdkafka panics at a name that is not UTF-8.
     let headers = panics::catch(|| {
         record
             .headers()
             .map_or(Vec::new(), |headers| headers.iter().collect())
     });
-    let headers = headers.map_err(|_| "the name of a header is not UTF-8")?;
+    let mut problem = headers
+        .is_err()
+        .then(|| "the name of a header is not UTF-8".to_owned());
+    let headers = headers.unwrap_or_default();
+    let mut properties = MessageProperties::default();
+    for header in &headers {
+        if add_header(&mut properties, header).is_none() {
+            problem = Some(format!("the header {} does not fit into MQTT", header.key));
+        }
+    }
     let client = headers.iter().find(|header| header.key == "mqtt-client");
     let client = client.and_then(|header| text_of(header.value?));
-    let properties =
-        mqtt_codec::Publication::from_parts(TopicName::empty(), &properties_of(&headers)?, Bytes::new());
-    let publication = Publication {
-        topic: record.topic().to_owned(),
+    let properties = mqtt_codec::Publication::from_parts(TopicName::empty(), &properties, Bytes::new());
+    let content = Publication {
         payload: Bytes::copy_from_slice(record.payload().unwrap_or_default()),
         properties: properties.properties_wire(),
         publisher: client.unwrap_or_default().to_owned(),
@@ -77,32 +84,29 @@ pub(super) fn message_of(record: &OwnedMessage, retain: bool, now_ms: u64) -> Re
         .timestamp()
         .to_millis()
         .and_then(|time| time.try_into().ok());
-    let message = Message::unstored(publication, record.offset() as u64, time_ms.unwrap_or(now_ms));
-    Ok(message.consumed_from(record.partition(), record.key().map(Bytes::copy_from_slice)))
+    let partition = (record.topic().into(), record.partition());
+    let key = record.key().map(Bytes::copy_from_slice);
+    let mut converted = Record::new(partition, record.offset() as u64, time_ms, key, content, now_ms);
+    converted.problem = problem;
+    converted
 }
 
-/// Three headers become the properties that they name. Others become user properties, if MQTT can
-/// carry their values.
-fn properties_of(headers: &[Header<'_, &[u8]>]) -> Result<MessageProperties, String> {
-    let mut properties = MessageProperties::default();
-    for header in headers {
-        let value = header.value.unwrap_or_default();
-        let unfit = || format!("the header {} does not fit into MQTT", header.key);
-        match header.key {
-            "mqtt-content-type" => properties.content_type = Some(text_of(value).ok_or_else(unfit)?.into()),
-            "mqtt-response-topic" => {
-                properties.response_topic = Some(text_of(value).ok_or_else(unfit)?.into())
-            }
-            "mqtt-correlation-data" if value.len() > u16::MAX.into() => return Err(unfit()),
-            "mqtt-correlation-data" => properties.correlation_data = Some(Bytes::copy_from_slice(value)),
-            name => {
-                let pair = text_of(name.as_bytes()).zip(text_of(value));
-                let pair = pair.map(|(name, value)| (name.into(), value.into()));
-                properties.user_properties.extend(pair);
-            }
+/// Three headers become the properties that they name, and have to fit. Others become user
+/// properties, if MQTT can carry their values.
+fn add_header(properties: &mut MessageProperties, header: &Header<'_, &[u8]>) -> Option<()> {
+    let value = header.value.unwrap_or_default();
+    match header.key {
+        "mqtt-content-type" => properties.content_type = Some(text_of(value)?.into()),
+        "mqtt-response-topic" => properties.response_topic = Some(text_of(value)?.into()),
+        "mqtt-correlation-data" if value.len() > u16::MAX.into() => return None,
+        "mqtt-correlation-data" => properties.correlation_data = Some(Bytes::copy_from_slice(value)),
+        name => {
+            let pair = text_of(name.as_bytes()).zip(text_of(value));
+            let pair = pair.map(|(name, value)| (name.into(), value.into()));
+            properties.user_properties.extend(pair);
         }
     }
-    Ok(properties)
+    Some(())
 }
 
 /// The bytes as a string of MQTT, if they are one that every client takes.

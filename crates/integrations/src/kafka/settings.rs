@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use config::Integration;
 use rdkafka::ClientConfig;
+use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::KafkaError;
 
-use super::observer::OAuth;
+use super::login::{OAuth, add_extensions};
+use super::observer::Observer;
 use super::producer::Producer;
 use crate::definition::{Mistake, or_default};
 use crate::secrets;
@@ -118,9 +120,14 @@ pub(super) fn complete(
         .set("connections.max.idle.ms", "180000")
         .set("socket.keepalive.enable", "true")
         .set("socket.nagle.disable", "true")
-        .set("enable.metrics.push", "false");
+        .set("enable.metrics.push", "false")
+        .set_log_level(RDKafkaLogLevel::Warning);
     let oauth = OAuth::of(entry)?;
-    add_security(entry, oauth.is_some(), client)?;
+    let has_extensions = !entry.sasl_extensions.is_empty();
+    if has_extensions {
+        add_extensions(entry, client)?;
+    }
+    add_security(entry, oauth.is_some() || has_extensions, client)?;
     add_options(entry, client)?;
     client.create_native_config().map_err(mistake_of)?;
     Ok(oauth)
@@ -189,10 +196,19 @@ fn producer_config(entry: &Integration, may_create_topics: bool) -> ClientConfig
     client
 }
 
+/// The settings of a client that reaches no server and no provider.
+pub(super) fn offline(mut client: ClientConfig) -> ClientConfig {
+    client
+        .remove("bootstrap.servers")
+        .remove("sasl.oauthbearer.method");
+    client
+}
+
 /// Makes a producer without servers. Only that finds settings that contradict each other.
-fn check_options(mut client: ClientConfig) -> Result<(), Mistake> {
-    client.remove("bootstrap.servers");
-    Producer::new(&client, None).map(drop).map_err(mistake_of)
+fn check_options(client: ClientConfig) -> Result<(), Mistake> {
+    Producer::new(&offline(client), Observer::default())
+        .map(drop)
+        .map_err(mistake_of)
 }
 
 pub(super) fn mistake_of(error: KafkaError) -> Mistake {
@@ -336,6 +352,12 @@ mod tests {
             ("topic = 't'\noptions = { 'max.in.flight' = '6' }", "options"),
             ("topic = 't'\noptions = { 'linger.ms' = '60000' }", "options"),
             ("topic = 't'\nusername = 'u'", "password_file"),
+            ("topic = 't'\nusername = 'u'\ntoken_file = 'f'", "token_file"),
+            ("topic = 't'\nsasl_extensions = { a = 'b' }", "sasl_extensions"),
+            (
+                "topic = 't'\noauth_url = 'http://h/'\nusername = 'u'\npassword = 'p'\nsasl_extensions = { a = 'b,c=d' }",
+                "sasl_extensions",
+            ),
         ] {
             assert_eq!(settings(text).err().map(|(key, _)| key), Some(key), "{text}");
         }

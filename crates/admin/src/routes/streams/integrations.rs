@@ -181,6 +181,8 @@ fn view(operator: &Operator, names: &MemberNames, status: &StreamStatus) -> Opti
         hints: report.hints,
         received: report.received,
         refused: report.refused,
+        received_per_second: if is_run { report.received_per_second } else { 0.0 },
+        lag_records: report.lag_records.filter(|_| is_run),
         stream: stream_view(status, Vec::new(), operator.now_ms()),
     })
 }

@@ -83,6 +83,7 @@ async fn check(
         expires_at: None,
         timer,
         is_charged: false,
+        has_default_expiry: false,
     };
     let owner = access.owner(&node.live().limits);
     node.complete(

@@ -409,6 +409,7 @@ impl Publishing {
             message: held.message,
             source: None,
             is_unordered: false,
+            fence: None,
             share: None,
         }
     }

@@ -465,6 +465,7 @@ impl HeldPublish {
                 expires_at: None,
                 timer: None,
                 is_charged: false,
+                has_default_expiry: false,
             },
             packet_id,
             owner: None,

@@ -8,7 +8,7 @@ use cluster::{Item, Resource, timeout_despite_stall};
 
 use super::stored_quota::TenantQuota;
 use super::{Node, PendingSession};
-use crate::limits::decision::Fault;
+use crate::limits::decision::{Fault, NotStored};
 use crate::limits::refusal::{Limited, Rejected};
 use crate::limits::tenants::Tenant;
 
@@ -114,6 +114,18 @@ impl Node {
             return Err(Limited::StoredPerTenant);
         }
         Ok(())
+    }
+
+    /// Admits records from another system that an integration keeps as dead letters.
+    pub(crate) async fn admit_set_aside(&self, bytes: usize) -> Result<(), NotStored> {
+        let room = self.cluster.room();
+        let size = Size::new(bytes as u64, 0);
+        let verdict = **room.verdict();
+        if verdict.is_exhausted || verdict.refuses_messages.is_some() || !room.fits(size) {
+            return Err(NotStored::Refused(Limited::Disk));
+        }
+        let turn = room.wait_for_turn(size).await;
+        turn.map_err(|lacking| NotStored::Behind(lacking.into()))
     }
 
     /// Whether a page of retained messages may be copied into a client's queue now. In a full

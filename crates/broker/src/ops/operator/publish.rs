@@ -13,7 +13,7 @@ use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
 use mqtt_topic::{TopicName, TopicSpace};
 
-use super::{Operator, ReceiptTally, WaitingPlace};
+use super::{Feed, Operator, ReceiptTally, Runner, WaitingPlace};
 use crate::limits::decision::{Decision, Fault, NotStored};
 use crate::limits::owner::Owner;
 use crate::limits::refusal::Limited;
@@ -25,9 +25,9 @@ use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, qos_of, to_owned};
 use crate::routing::position::Position;
 use crate::routing::proposal::Uptake;
-use crate::routing::receipts::id_of;
+use crate::routing::receipts::{ID_PROPERTY, id_of};
 use crate::routing::retained_order::{self, RetainedPublish};
-use crate::routing::sender_properties::{ADDED_MAX, Sender};
+use crate::routing::sender_properties::{ADDED_MAX, Sender, replace};
 
 /// Time limit for the results; longer than it takes to declare a silent node down.
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,6 +63,8 @@ pub struct NewMessage {
     /// The date at which the cluster has accepted the message that this one repeats, in
     /// milliseconds.
     pub accepted_ms: Option<u64>,
+    /// The id for its receipts, if it has to be the same in a repeat.
+    pub id: Option<String>,
 }
 
 impl NewMessage {
@@ -79,10 +81,7 @@ impl NewMessage {
 #[derive(Clone, Copy, PartialEq)]
 enum Source<'a> {
     Api,
-    /// An integration, with its name as a publisher. It can wait for room on the disk.
-    Integration(&'a str),
-    /// An integration that reads another system's log. It can wait for any room.
-    Consumer(&'a str),
+    Integration(Runner<'a>),
     /// Retained messages that are set without a delivery, mostly from a backup.
     Restore,
 }
@@ -90,15 +89,25 @@ enum Source<'a> {
 impl<'a> Source<'a> {
     fn publisher(self) -> &'a str {
         match self {
-            Self::Integration(name) | Self::Consumer(name) => name,
+            Self::Integration(runner) => runner.publisher,
             Self::Api | Self::Restore => PUBLISHER,
+        }
+    }
+
+    fn fence(self) -> Option<proto::Fence> {
+        match self {
+            Self::Integration(runner) => runner.fence.map(|fence| proto::Fence {
+                keeps_refused: runner.feed == Feed::Consumer,
+                ..fence
+            }),
+            Self::Api | Self::Restore => None,
         }
     }
 
     fn at_entrance<'t>(self, tenant: Option<&'t Tenant>, accepted_ms: Option<u64>) -> entrance::Source<'t> {
         match self {
             Self::Api => entrance::Source::Api(tenant),
-            Self::Integration(_) | Self::Consumer(_) => entrance::Source::Integration { accepted_ms },
+            Self::Integration(_) => entrance::Source::Integration { accepted_ms },
             Self::Restore => entrance::Source::Restore,
         }
     }
@@ -111,6 +120,8 @@ pub enum Outcome {
     Done(bool),
     /// The message is invalid, not allowed or beyond a limit, and was not published.
     Refused(String),
+    /// No queue has room for the message, and all its receivers are absent. Only a consumer gets it.
+    OnlyAbsent(String),
     /// Some destinations may not have the message.
     Failed(String),
 }
@@ -194,17 +205,9 @@ impl Operator {
         join_all(results).await
     }
 
-    /// Publishes for an integration. A stream with the publisher's name does not get the messages.
-    /// A full disk is a failure instead of a refusal, since the integration can wait.
-    pub async fn publish_as(&self, publisher: &str, messages: Vec<NewMessage>) -> Vec<Outcome> {
-        let source = Source::Integration(publisher);
-        let (live, outcomes) = self.validate(source, messages).await;
-        self.send_all(source, live, outcomes).await
-    }
-
-    /// Like [`Self::publish_as`], but a full queue and a limit of the cluster are failures too.
-    pub async fn publish_consumed(&self, publisher: &str, messages: Vec<NewMessage>) -> Vec<Outcome> {
-        let source = Source::Consumer(publisher);
+    /// Publishes for an integration.
+    pub async fn publish_as(&self, runner: Runner<'_>, messages: Vec<NewMessage>) -> Vec<Outcome> {
+        let source = Source::Integration(runner);
         let (live, outcomes) = self.validate(source, messages).await;
         self.send_all(source, live, outcomes).await
     }
@@ -224,22 +227,19 @@ impl Operator {
                 while let Some((index, message)) = live.next_if(|(_, message)| is_retained(message) == retain)
                 {
                     if let Some(message) = message {
-                        indexes.push(index);
+                        indexes.push((index, self.node.dispatcher.tracked.covers(&message)));
                         batch.push(message);
                     }
                 }
-                let results = cluster::timeout_despite_stall(
-                    RESULTS_TIMEOUT,
-                    self.send(source.publisher(), batch, retain),
-                )
-                .await;
-                for (position, index) in indexes.into_iter().enumerate() {
-                    outcomes[index] = match &results {
-                        Ok(results) => results
-                            .get(position)
-                            .map_or_else(unanswered, |result| outcome_of(result, source)),
-                        Err(_) => unanswered(),
-                    };
+                let results =
+                    cluster::timeout_despite_stall(RESULTS_TIMEOUT, self.send(source, batch, retain)).await;
+                let results = results.unwrap_or_default();
+                for (position, (index, is_tracked)) in indexes.into_iter().enumerate() {
+                    outcomes[index] = results.get(position).map_or_else(unanswered, |result| {
+                        // Only a message's sole destination can refuse it without a receipt.
+                        let is_reported = is_tracked && (retain || result.destinations > 1);
+                        outcome_of(result, source, is_reported)
+                    });
                 }
             }
             self.fail_without_lease(&mut outcomes);
@@ -253,7 +253,8 @@ impl Operator {
     }
 
     /// Publishes messages that are either all retained or all not retained.
-    async fn send(&self, publisher: &str, messages: Vec<LiveMessage>, retain: bool) -> Vec<RoutingResult> {
+    async fn send(&self, source: Source<'_>, messages: Vec<LiveMessage>, retain: bool) -> Vec<RoutingResult> {
+        let publisher = source.publisher();
         let now_ms = self.node.steady_ms();
         for LiveMessage { publication, .. } in &messages {
             let bytes = publication.payload_len() as u64;
@@ -276,6 +277,7 @@ impl Operator {
             follows: false,
             follows_backlog: false,
             position: Position::default(),
+            fence: source.fence(),
         });
         if !retain {
             return distribute::publish(
@@ -410,10 +412,10 @@ impl Operator {
         let checked = live.session.check_message((publication, qos, retain), limits);
         let mut publication = checked.map_err(|error| explain(&error))?;
         let via = match (source, message.token_name) {
-            (Source::Integration(name), _) => name
+            (Source::Integration(runner), _) => runner
+                .publisher
                 .replacen(proto::Stream::INTEGRATION_PREFIX, "bridge/", 1)
                 .replacen('$', "", 1),
-            (Source::Consumer(name), _) => name.replacen('$', "", 1),
             (_, Some(name)) => format!("api/{name}"),
             (_, None) => "api".to_owned(),
         };
@@ -429,12 +431,16 @@ impl Operator {
             expires_at: None,
             timer,
             is_charged: false,
+            has_default_expiry: false,
         };
         if is_saved {
             new.expires_at = expires_at(&new.publication, self.now_ms());
         } else {
             let owner = new.timer.is_some().then(|| self.owner_of(&new));
             self.node.complete(&mut new, Sender::Via(&via), owner.as_ref());
+        }
+        if message.id.is_some() && self.node.dispatcher.tracked.covers(&new) {
+            replace(&mut new.publication, &[(ID_PROPERTY, message.id.as_deref())]);
         }
         // A backup comes back whole. Subscribers are protected when the message is sent.
         if source != Source::Restore {
@@ -525,27 +531,25 @@ fn is_retained(message: &Option<LiveMessage>) -> bool {
     message.as_ref().is_some_and(|message| message.retain)
 }
 
-/// An integration can wait for room, so for it that is a failure, which it repeats.
 fn outcome_of_limit(limited: Limited, source: Source<'_>) -> Outcome {
-    let cause = Cause::limited(limited).to_string();
-    match (limited, source) {
-        // Waiting would let one tenant stop the records of all others.
-        (Limited::RetainedPerTenant | Limited::TenantDeleted, _) => Outcome::Refused(cause),
-        (Limited::Receipts, _) | (Limited::Disk, Source::Integration(_)) | (_, Source::Consumer(_)) => {
-            Outcome::Failed(cause)
-        }
-        _ => Outcome::Refused(cause),
+    match (source, limited) {
+        (Source::Integration(runner), _) => runner.feed.outcome_of_limit(limited),
+        (_, Limited::Receipts) => Outcome::Failed(Cause::limited(limited).to_string()),
+        _ => Outcome::Refused(Cause::limited(limited).to_string()),
     }
 }
 
-fn outcome_of(result: &RoutingResult, source: Source<'_>) -> Outcome {
-    // An integration repeats a failed message, so one absent device would hold up all others.
-    let lasting = match source {
-        Source::Integration(_) => Outcome::Refused,
-        _ => Outcome::Failed,
-    };
+fn outcome_of(result: &RoutingResult, source: Source<'_>, is_reported: bool) -> Outcome {
+    let mut lasting: fn(String) -> Outcome = Outcome::Failed;
+    if let Source::Integration(runner) = source {
+        if let Some(outcome) = runner.feed.outcome_of_untaken(result, is_reported) {
+            return outcome;
+        }
+        // An integration repeats a failed message, which would hold up all others for good.
+        lasting = Outcome::Refused;
+    }
     let failure = match result.reply {
-        _ if result.is_full() => return lasting(Cause::queues_full().to_string()),
+        _ if result.is_full() => return Outcome::Failed(Cause::queues_full().to_string()),
         _ if result.uptake() == Uptake::AboveShare => {
             return Outcome::Failed(Cause::limited(Limited::FairShare).to_string());
         }

@@ -26,6 +26,8 @@ pub(crate) struct LiveMessage {
     pub(crate) timer: Option<Box<cluster::proto::Timer>>,
     /// Whether its wait for room has already charged the pace for all its copies.
     pub(crate) is_charged: bool,
+    /// Whether its expiry comes from `mqtt.message_expiry_default`.
+    pub(crate) has_default_expiry: bool,
 }
 
 // A message is moved several times. Above this size, each move becomes a call of `memcpy`.

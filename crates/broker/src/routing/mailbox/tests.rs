@@ -16,6 +16,7 @@ fn batch(qos: QoS, payload: usize) -> Arc<Batch> {
         expires_at: None,
         timer: None,
         is_charged: false,
+        has_default_expiry: false,
     };
     Arc::new(Batch::new(SmallVec::from_iter([message]), None))
 }

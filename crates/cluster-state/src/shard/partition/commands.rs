@@ -12,7 +12,7 @@
 
 use cluster_proto::{
     AppendRecord, Assignment, DeadLetter, Done, PartitionCommand, PartitionPlan, Publication, RestoreRecord,
-    Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action, rejected::Reason,
+    SetAside, Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action, rejected::Reason,
     shard_response::Response,
 };
 
@@ -106,11 +106,13 @@ impl ShardState {
         };
         let is_stale = command.rewinds != partition.plan.rewinds;
         match command.action {
-            Some(Action::Append(_) | Action::Bury(_) | Action::BuryBlock(_) | Action::Restore(_))
-                if body.payload.is_empty() =>
-            {
-                answer::malformed()
-            }
+            Some(
+                Action::Append(_)
+                | Action::Bury(_)
+                | Action::BuryBlock(_)
+                | Action::Restore(_)
+                | Action::SetAside(_),
+            ) if body.payload.is_empty() => answer::malformed(),
             Some(Action::Settle(_) | Action::Bury(_) | Action::BuryBlock(_) | Action::Transfer(_))
                 if is_stale =>
             {
@@ -147,6 +149,7 @@ impl ShardState {
                 partition.dead_letter(&block.offsets, context, body, store);
                 answer::done()
             }
+            Some(Action::SetAside(SetAside { count })) => partition.set_aside(context, count, body, store),
             Some(Action::TakeDeadLetters(take)) => {
                 appended(partition.take_dead_letters(context, &take, body, store), 0)
             }
@@ -234,6 +237,21 @@ impl Partition {
         self.blocks
             .push(context.message(), count, bytes, append.stored_at_ms);
         appended(1, 0)
+    }
+
+    fn set_aside(
+        &mut self,
+        context: &ApplyContext,
+        count: u32,
+        body: Publication,
+        store: &mut Store<'_>,
+    ) -> ShardResponse {
+        if count == 0 || context.now_ms < self.refuses_until_ms {
+            return appended(0, count);
+        }
+        let id = context.message();
+        self.push_dead_letters(id, count, store.insert(id, body));
+        appended(count, 0)
     }
 
     fn settle(&mut self, settle: Settle, store: &mut Store<'_>) -> ShardResponse {

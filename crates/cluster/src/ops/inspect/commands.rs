@@ -3,18 +3,22 @@
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{
-    CancelDeliveries, Cancellation, CommandQuery, Inspected, QueuedCopies, ShardId, shard_command::Command,
-    shard_response::Response,
+    Bar, CancelDeliveries, Cancellation, CommandQuery, Inspected, QueuedCopies, ShardId,
+    shard_command::Command, shard_response::Response,
 };
+use cluster_state::placement::hash_of;
+use cluster_state::protocol;
 use futures_util::future::join_all;
 
 use super::super::Ops;
 use super::ShardUnavailable;
-use crate::base::simulation_env;
+use crate::base::{fault, simulation_env};
 use crate::shard::{READ_TIMEOUT, Slot, command};
 
 /// Most queues in one log entry.
 const QUEUES_MAX: usize = 1000;
+/// The beginning of the ids of commands that an integration may publish again.
+pub const REPEATABLE_ID_PREFIX: &str = "r";
 
 impl Ops {
     /// Cancels a command, and calls `report` for each queue that has it, once that is committed.
@@ -43,11 +47,17 @@ impl Ops {
         mut query: CommandQuery,
         report: &(dyn Fn(&str, Cancellation) + Sync),
     ) -> Option<()> {
+        let mut bar = self.bar_for(&query);
         loop {
             let found = self.ask_shard(shard, Question::Command(query.clone())).await;
             let page = found?.command?;
+            if !page.queues.is_empty() && bar.is_some() {
+                // A repeat may arrive until the bar is committed, so the page is read again.
+                self.cancel_copies(shard, Vec::new(), bar.take()).await?;
+                continue;
+            }
             for queues in page.queues.chunks(QUEUES_MAX) {
-                let results = self.cancel_copies(shard, queues.to_vec()).await?;
+                let results = self.cancel_copies(shard, queues.to_vec(), None).await?;
                 for (queue, result) in queues.iter().zip(results) {
                     report(&queue.client, result);
                 }
@@ -59,8 +69,31 @@ impl Ops {
         }
     }
 
-    async fn cancel_copies(&self, shard: ShardId, queues: Vec<QueuedCopies>) -> Option<Vec<Cancellation>> {
-        let command = command(Command::CancelDeliveries(CancelDeliveries { queues }));
+    /// The bar that keeps a command's repeats out of the queues, if it can have any.
+    fn bar_for(&self, query: &CommandQuery) -> Option<Bar> {
+        fault!(self.local.config.faults, no_bars => return None);
+        if !query.id.starts_with(REPEATABLE_ID_PREFIX) || !self.shards.uses_protocol(protocol::FENCES) {
+            return None;
+        }
+        let receivers = if query.client.is_empty() {
+            &query.prefix
+        } else {
+            &query.client
+        };
+        Some(Bar {
+            command: hash_of(&query.id),
+            receivers: hash_of(receivers),
+            until_ms: 0,
+        })
+    }
+
+    async fn cancel_copies(
+        &self,
+        shard: ShardId,
+        queues: Vec<QueuedCopies>,
+        bar: Option<Bar>,
+    ) -> Option<Vec<Cancellation>> {
+        let command = command(Command::CancelDeliveries(CancelDeliveries { queues, bar }));
         match self.shards.request(shard, command).await.ok()?.response? {
             Response::Cancellations(answer) => Some(answer.results().collect()),
             _ => None,

@@ -51,6 +51,7 @@ pub(super) async fn single_shard() -> (TempDir, Cluster) {
 fn apply(shard: &Shard, index: u64, command: Command) {
     let entry = ShardEntry {
         commands: vec![ShardCommand {
+            fence: None,
             command: Some(command),
         }],
         ..ShardEntry::default()

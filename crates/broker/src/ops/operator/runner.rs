@@ -1,0 +1,94 @@
+//! The terms on which integrations publish in this cluster, and set records aside.
+
+use cluster::proto::{DeadLetter, Fence, Stream, StreamRecord};
+
+use super::{Operator, Outcome};
+use crate::limits::capacity::memory_budget;
+use crate::limits::decision::NotStored;
+use crate::limits::refusal::Limited;
+use crate::observe::cause::Cause;
+use crate::routing::distribute::RoutingResult;
+use crate::routing::proposal::Uptake;
+
+/// The kind of an integration that publishes here. It decides which refusals are worth a retry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feed {
+    /// It drops a refused message. The remote broker keeps the later ones while it waits.
+    Bridge,
+    /// It makes a dead letter of a refused message.
+    Republish,
+    /// It reads another system's log, and can wait for any room.
+    Consumer,
+}
+
+/// An integration as a publisher.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Runner<'a> {
+    /// Its kind.
+    pub feed: Feed,
+    /// Its name as a publisher. A stream with this name does not get the messages.
+    pub publisher: &'a str,
+    /// Its fencing token, once the cluster has such tokens.
+    pub fence: Option<Fence>,
+}
+
+impl Feed {
+    /// The outcome of a message that the entrance has not admitted.
+    pub(super) fn outcome_of_limit(self, limited: Limited) -> Outcome {
+        let cause = Cause::limited(limited).to_string();
+        match (limited, self) {
+            // Waiting would let one tenant stop the records of all others.
+            (Limited::RetainedPerTenant | Limited::TenantDeleted, _) => Outcome::Refused(cause),
+            (Limited::FairShare, Self::Consumer) => Outcome::OnlyAbsent(cause),
+            (Limited::Receipts | Limited::Disk, _) | (_, Self::Consumer) => Outcome::Failed(cause),
+            _ => Outcome::Refused(cause),
+        }
+    }
+
+    /// The outcome of a message that no queue has taken, if that is so. `is_reported`: its receivers
+    /// have `dropped` receipts, and a retry would give them a second outcome.
+    pub(super) fn outcome_of_untaken(self, result: &RoutingResult, is_reported: bool) -> Option<Outcome> {
+        let uptake = result.uptake();
+        let cause = match uptake {
+            Uptake::Taken | Uptake::Unmatched => return None,
+            Uptake::AboveShare => Cause::limited(Limited::FairShare).to_string(),
+            Uptake::QueuesFull | Uptake::AbsentQueuesFull => Cause::queues_full().to_string(),
+        };
+        Some(match (self, uptake) {
+            _ if is_reported => Outcome::Refused(cause),
+            (Self::Consumer, Uptake::QueuesFull) | (Self::Bridge, Uptake::AboveShare) => {
+                Outcome::Failed(cause)
+            }
+            (Self::Consumer, _) => Outcome::OnlyAbsent(cause),
+            (Self::Bridge | Self::Republish, _) => Outcome::Refused(cause),
+        })
+    }
+}
+
+impl Operator {
+    /// The memory that this node may use, in bytes.
+    pub fn memory_budget(&self) -> u64 {
+        memory_budget(&self.node.config)
+    }
+
+    /// Stores a consumer's records as dead letters, all or none. `Refused` means that they have no
+    /// room.
+    pub async fn set_aside(
+        &self,
+        stream: &Stream,
+        fence: Fence,
+        letters: &[(DeadLetter, StreamRecord)],
+    ) -> Outcome {
+        let bytes = letters.iter().map(|(_, record)| record.publication.len()).sum();
+        match self.node.admit_set_aside(bytes).await {
+            Ok(()) => {}
+            Err(NotStored::Refused(_)) => return Outcome::Refused("the cluster is full".to_owned()),
+            Err(NotStored::Behind(limited)) => return Outcome::Failed(Cause::limited(limited).to_string()),
+        }
+        match self.cluster().streams().set_aside(stream, fence, letters).await {
+            Ok(true) => Outcome::Done(true),
+            Ok(false) => Outcome::Refused("the dead letters are full: requeue or discard some".to_owned()),
+            Err(error) => Outcome::Failed(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! One attempt for some records: publishes their messages, and sets aside those that are refused.
+
+use std::collections::BTreeSet;
+
+use broker::operator::{Feed, NewMessage, Outcome as Published};
+use cluster::proto::{DeadLetter, StreamRecord};
+
+use super::{Record, Skip, letters};
+use crate::failure::{Failure, Kind};
+use crate::shape::is_batch_full;
+use crate::target::Context;
+
+/// The most bytes of dead letters in one attempt. They have to fit into one log entry.
+const LETTER_BYTES_MAX: usize = 16 << 20;
+
+/// The result for one message of a record.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum Fate {
+    Published,
+    /// Its absent receivers have no room, and it is a dead letter.
+    SetAside(String),
+    /// It cannot be published. It is a dead letter, unless it is too old or the reason says otherwise.
+    Skipped(String),
+    /// It has to be tried again.
+    Waits(String),
+}
+
+/// A message of a record after an attempt. A record that has none because it is skipped has one row.
+pub(super) struct Row {
+    /// Its place among the record's messages.
+    pub(super) index: usize,
+    pub(super) topic: String,
+    pub(super) fate: Fate,
+}
+
+struct OpenRow<'a> {
+    record: &'a Record,
+    /// The record's place in the batch, and the row's place in the record.
+    place: usize,
+    index: usize,
+    content: Result<NewMessage, Skip>,
+}
+
+#[derive(Default)]
+pub(super) struct Batch<'a> {
+    rows: Vec<OpenRow<'a>>,
+    record_count: usize,
+    bytes: usize,
+}
+
+impl<'a> Batch<'a> {
+    pub(super) fn record_count(&self) -> usize {
+        self.record_count
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        is_batch_full(self.rows.len(), self.bytes)
+    }
+
+    /// Adds the messages of a record, except those that an earlier attempt has settled.
+    pub(super) fn add(
+        &mut self,
+        record: &'a Record,
+        messages: Result<Vec<NewMessage>, Skip>,
+        settled: &BTreeSet<usize>,
+    ) {
+        let place = self.record_count;
+        self.record_count += 1;
+        let row = |index, content| OpenRow {
+            record,
+            place,
+            index,
+            content,
+        };
+        match messages {
+            Ok(messages) => {
+                for (index, message) in messages.into_iter().enumerate() {
+                    if !settled.contains(&index) {
+                        self.bytes += message.payload.len();
+                        self.rows.push(row(index, Ok(message)));
+                    }
+                }
+            }
+            Err(skip) => self.rows.push(row(0, Err(skip))),
+        }
+    }
+
+    /// Returns the rows of each record.
+    pub(super) async fn publish(self, context: &Context, publisher: &str) -> Vec<Vec<Row>> {
+        let messages = self
+            .rows
+            .iter()
+            .filter_map(|row| row.content.as_ref().ok().cloned());
+        let outcomes = context
+            .publish(Feed::Consumer, publisher, messages.collect())
+            .await;
+        let mut fates = self.fates_of(outcomes);
+        self.set_aside(context, publisher, &mut fates).await;
+        let mut records = Vec::new();
+        records.resize_with(self.record_count, Vec::new);
+        for (row, fate) in self.rows.into_iter().zip(fates) {
+            records[row.place].push(Row {
+                index: row.index,
+                topic: row.content.map(|message| message.topic).unwrap_or_default(),
+                fate,
+            });
+        }
+        records
+    }
+
+    /// The fate of each row, if all dead letters find room.
+    fn fates_of(&self, outcomes: Vec<Published>) -> Vec<Fate> {
+        let mut outcomes = outcomes.into_iter();
+        let mut waiting_topics = BTreeSet::new();
+        let mut fates = Vec::new();
+        for row in &self.rows {
+            fates.push(match &row.content {
+                Err(Skip::TooOld(reason)) => Fate::Skipped((*reason).to_owned()),
+                Err(Skip::Unfit(reason)) => Fate::Skipped(reason.clone()),
+                Ok(message) => match outcomes.next().expect("each message has an outcome") {
+                    Published::Done(_) => Fate::Published,
+                    Published::Refused(reason) => Fate::Skipped(reason),
+                    // The dead letters of a topic keep their order.
+                    Published::OnlyAbsent(reason) if !waiting_topics.contains(&message.topic) => {
+                        Fate::SetAside(reason)
+                    }
+                    Published::OnlyAbsent(reason) | Published::Failed(reason) => {
+                        waiting_topics.insert(&message.topic);
+                        Fate::Waits(reason)
+                    }
+                },
+            });
+        }
+        fates
+    }
+
+    /// Stores the dead letters, and corrects the fates of those that were not stored.
+    async fn set_aside(&self, context: &Context, publisher: &str, fates: &mut [Fate]) {
+        let mut letters = Vec::new();
+        let mut pending = Vec::new();
+        let mut bytes = 0;
+        for (row, fate) in self.rows.iter().zip(fates) {
+            let Some(letter) = row.letter(fate, context, publisher) else {
+                continue;
+            };
+            let size = letter.1.publication.len();
+            if size > LETTER_BYTES_MAX {
+                fate.without_letter("it is too large for a dead letter");
+            } else if bytes + size > LETTER_BYTES_MAX {
+                *fate = Fate::Waits("earlier dead letters are being stored".to_owned());
+            } else {
+                bytes += size;
+                letters.push(letter);
+                pending.push(fate);
+            }
+        }
+        let stored = match (&context.stream, context.fence) {
+            _ if letters.is_empty() => return,
+            (Some(stream), Some(fence)) => context.operator.set_aside(stream, fence, &letters).await,
+            _ => Published::Refused("dead letters need version 0.7.0 on all nodes".to_owned()),
+        };
+        for fate in pending {
+            match &stored {
+                Published::Done(_) => {}
+                Published::Refused(cause) | Published::OnlyAbsent(cause) => fate.without_letter(cause),
+                Published::Failed(cause) => *fate = Fate::Waits(cause.clone()),
+            }
+        }
+    }
+}
+
+impl OpenRow<'_> {
+    /// The dead letter that this fate needs.
+    fn letter(&self, fate: &Fate, context: &Context, publisher: &str) -> Option<(DeadLetter, StreamRecord)> {
+        let (Fate::SetAside(reason) | Fate::Skipped(reason)) = fate else {
+            return None;
+        };
+        let now_ms = context.operator.now_ms();
+        let mut stored = match &self.content {
+            Ok(message) => letters::of_message(message, publisher, now_ms),
+            Err(Skip::Unfit(_)) => letters::of_record(self.record, now_ms),
+            Err(Skip::TooOld(_)) => return None,
+        };
+        context.operator.cluster().shards().stamp(&mut stored);
+        let failure = DeadLetter {
+            offset: self.record.offset(),
+            deliveries: 1,
+            member: context.stream.as_ref()?.name.clone(),
+            failed_at_ms: now_ms,
+            answer: Failure::new(Kind::Permanent, format!("{}: {reason}", self.record)).text,
+        };
+        Some((failure, stored))
+    }
+}
+
+impl Fate {
+    /// Takes into account that the dead letter has no room. A message that a receiver may still get
+    /// waits. One that can never be published must not stop its partition for good.
+    fn without_letter(&mut self, cause: &str) {
+        match self {
+            Self::SetAside(reason) => *self = Self::Waits(format!("{cause}; {reason}")),
+            Self::Skipped(reason) => *reason = format!("{reason}; it is not kept, since {cause}"),
+            Self::Published | Self::Waits(_) => {}
+        }
+    }
+}
