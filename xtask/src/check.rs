@@ -20,8 +20,8 @@ use test_tools::cargo::OTHER_PROGRAM;
 
 use self::job::{EndedJob, Job};
 pub(crate) use self::lints::fix;
-pub(crate) use self::plan::UPGRADES;
 use self::plan::{CI, FULL, Load, Part, PartKind};
+pub(crate) use self::plan::{KAFKA, UPGRADES};
 use self::report::Report;
 use self::tests::Executable;
 pub(crate) use self::update::update;
@@ -43,8 +43,13 @@ pub(crate) fn test(args: &[String]) -> Result<()> {
 /// Runs the tests whose full names contain one of `names`, one by one, and shows their output. This
 /// includes measurements, which are ignored otherwise.
 pub(crate) fn show(names: &[&str], env: &[(&str, OsString)]) -> Result<()> {
+    show_with(names, &[], env)
+}
+
+/// Like `show`, for tests that need these features.
+pub(crate) fn show_with(names: &[&str], features: &[&str], env: &[(&str, OsString)]) -> Result<()> {
     let mut results = Vec::new();
-    for executable in tests::build_named(names)? {
+    for executable in tests::build_named_with(names, features)? {
         for test in &executable.tests {
             let mut command = Job::of_tests(&executable, vec![test.clone()], Load::Light).command;
             command

@@ -81,7 +81,7 @@ storm --restart [--clients N]
   Restarts a broker, and reconnects N clients at once (default 20000).
 
 integrations [--flotilla FILE]
-  Measures a bridge, HTTP and PostgreSQL.
+  Measures a bridge, HTTP, PostgreSQL, and Kafka in both directions.
 
 users [--flotilla FILE]
   Imports a million users into three nodes, exports them, and replaces a node.

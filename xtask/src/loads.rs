@@ -44,15 +44,20 @@ pub(crate) fn restart_storm(args: &[String]) -> Result<()> {
 
 /// `cargo xtask users`: three nodes with a million stored users.
 pub(crate) fn users(args: &[String]) -> Result<()> {
-    let env = [("FLOTILLA_PROGRAM", measured_program(args)?.into())];
+    let env = [("FLOTILLA_PROGRAM", measured_program(args, "")?.into())];
     check::show(&["tests/cluster::many_users::"], &env)
 }
 
 /// `cargo xtask integrations`: the rate of each kind of target.
 pub(crate) fn integrations(args: &[String]) -> Result<()> {
-    tools::install(&["mosquitto", "postgresql"])?;
-    let env = [("FLOTILLA_PROGRAM", measured_program(args)?.into())];
-    check::show(&["what_each_target_carries"], &env)
+    let needed = "mosquitto postgresql c++ cmake pkg-config libssl kcat openssl javac apache-kafka";
+    tools::install(&Vec::from_iter(needed.split(' ')))?;
+    let env = [("FLOTILLA_PROGRAM", measured_program(args, "kafka")?.into())];
+    check::show_with(
+        &["what_each_target_carries", "what_kafka_carries"],
+        check::KAFKA,
+        &env,
+    )
 }
 
 /// Environment variables from flags. Each entry has the flag, the variable and the default.
@@ -68,14 +73,14 @@ fn numbers(args: &[String], flags: &[(&str, &'static str, u64)]) -> Result<Vec<(
     Ok(env)
 }
 
-/// The program after `--flotilla`, or else a new release build.
-fn measured_program(args: &[String]) -> Result<PathBuf> {
+/// The program after `--flotilla`, or else a new release build with these features.
+fn measured_program(args: &[String], features: &str) -> Result<PathBuf> {
     if let Some(path) = flags::value(args, &["--flotilla"], "--flotilla")? {
         return std::fs::canonicalize(path).with_context(|| format!("the program {path}"));
     }
     step::run(
         "release build",
-        cargo().args(["build", "--release", "-p", "flotilla"]),
+        cargo().args(["build", "--release", "-p", "flotilla", "--features", features]),
     )?;
     Ok(step::target_dir().join("release/flotilla"))
 }

@@ -2,6 +2,10 @@
 
 mod apache;
 mod consume;
+mod fates;
+mod login;
+mod offsets;
+mod rates;
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -16,13 +16,13 @@ use crate::postgres::Postgres;
 
 const LOAD: &str = "--json --publishers 64 --qos 1 --window 16 --payload 200 --warm-up 0";
 
-struct Node {
+pub(crate) struct Node {
     program: PathBuf,
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
 }
 
 impl Node {
-    fn start(config: &str) -> Result<Self> {
+    pub(crate) fn start(config: &str) -> Result<Self> {
         let program = std::env::var_os("FLOTILLA_PROGRAM").context("run `cargo xtask integrations`")?;
         let mut cluster = Cluster::prepare(ClusterOptions::of(1, config))?;
         cluster.set_program(0, program.as_ref());
@@ -33,7 +33,7 @@ impl Node {
         })
     }
 
-    fn exporting(keys: &str) -> Result<Self> {
+    pub(crate) fn exporting(keys: &str) -> Result<Self> {
         Self::start(&format!("[integrations.out]\nfrom = ['bench/#']\n{keys}"))
     }
 
@@ -55,7 +55,7 @@ impl Node {
     }
 
     /// The CPU time so far, in microseconds.
-    fn cpu_us(&self) -> Result<f64> {
+    pub(crate) fn cpu_us(&self) -> Result<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()?))?;
         let ticks: Result<Vec<f64>, _> = stat.split(' ').skip(13).take(2).map(str::parse).collect();
         Ok(ticks?.iter().sum::<f64>() * 1e6 / rustix::param::clock_ticks_per_second() as f64)
@@ -63,7 +63,7 @@ impl Node {
 
     /// Messages per second from the first PUBLISH until the last is finished, and the CPU time of
     /// one.
-    async fn measure(&self, scenario: &str, is_exporting: bool) -> Result<(f64, f64)> {
+    pub(crate) async fn measure(&self, scenario: &str, is_exporting: bool) -> Result<(f64, f64)> {
         let admin = self.cluster.admin_addr(0);
         if is_exporting {
             wait_state(admin, "running").await?;

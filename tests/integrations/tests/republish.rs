@@ -176,3 +176,56 @@ async fn every_message_arrives_in_order_although_the_running_node_dies() -> Resu
     let mut reader = Client::connect(other, ConnectOptions::v5("reader").persistent()).await?;
     expect_numbers(&mut reader, COUNT).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retained_copy_gets_the_expiry_of_its_publisher_but_not_the_default() -> Result<()> {
+    let node = node(
+        "[mqtt]\nmessage_expiry_default = '1h'\n\
+         [integrations.out]\nkind = 'republish'\nfrom = ['in']\ntopic = 'state'\nretain = true",
+    )?;
+    let mut reader = connect(node.mqtt_addr(), "reader").await?;
+    reader.subscribe("state", 1).await?;
+    // QoS 2 of a persistent session takes the way through an outbox.
+    let mut meter = resume(&node, "meter").await?;
+    for qos in [1, 2] {
+        let message = || Message::new("in", "on").qos(qos);
+        for (message, expires) in [(message(), false), (message().expiry(3600), true)] {
+            meter.publish(message).await?;
+            let copy = reader.receive().await?.publication;
+            assert_eq!(copy.message_expiry_interval().is_some(), expires, "QoS {qos}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancellation_holds_for_repeats_and_only_for_its_receiver() -> Result<()> {
+    let mut node = node(
+        "[mqtt]\nreceipts = ['commands/#']\n\
+         [integrations.out]\nkind = 'republish'\nfrom = ['in']\ntopic = 'commands/all'\nkeep_for = '1h'",
+    )?;
+    let mut watcher = connect(node.mqtt_addr(), "watcher").await?;
+    watcher.subscribe("commands/all", 1).await?;
+    for name in ["door", "gate"] {
+        let mut device = resume(&node, name).await?;
+        device.subscribe("commands/all", 1).await?;
+        device.disconnect().await?;
+    }
+    publish(node.mqtt_addr(), "office", numbered("in", 2)).await?;
+    let properties = watcher.receive().await?.publication.properties();
+    wait_drained(node.admin_addr()).await?;
+    ctl(
+        node.admin_addr(),
+        &format!("cancel {} --client door", properties.user_properties[0].1),
+    )?;
+    block_in_place(|| node.stop().and_then(|_| node.restart()))?;
+    ctl(node.admin_addr(), "integrations rewind out --to 1h")?;
+    wait_drained(node.admin_addr()).await?;
+    for (name, expected) in [("door", &["1", "1"][..]), ("gate", &["0", "1", "0", "1"])] {
+        let mut device = resume(&node, name).await?;
+        for value in expected {
+            assert_eq!(next_message(&mut device).await?.1, *value, "{name}");
+        }
+    }
+    Ok(())
+}

@@ -37,8 +37,13 @@ impl Executable {
 
 /// Builds and lists the tests whose full names contain one of `names`.
 pub(crate) fn build_named(names: &[&str]) -> Result<Vec<Executable>> {
+    build_named_with(names, &[])
+}
+
+/// Like `build_named`, with these features.
+pub(crate) fn build_named_with(names: &[&str], features: &[&str]) -> Result<Vec<Executable>> {
     let is_named = |test: &str| names.iter().any(|name| plan::matches(&format!("*{name}"), test));
-    let mut executables = build(&targets::with_test(is_named)?, &[])?;
+    let mut executables = build(&targets::with_test(is_named)?, features)?;
     for executable in &mut executables {
         let mut tests = std::mem::take(&mut executable.tests);
         tests.retain(|test| is_named(&executable.full_name(test)));

@@ -1,17 +1,19 @@
 //! Servers of Apache Kafka in KRaft mode. The first one is also the controller.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Daemon, Message, free_address, wait_for};
-use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::client::DefaultClientContext;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::producer::FutureProducer;
+use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use tempfile::TempDir;
 use test_tools::tool;
+use tokio::task::block_in_place;
 
 use super::{PARTITIONS, read, run};
 use crate::common::LIMIT;
@@ -70,6 +72,46 @@ impl ApacheKafka {
     pub(super) fn producer(&self) -> Result<FutureProducer> {
         let address = self.servers[0].plain.to_string();
         Ok(ClientConfig::new().set("bootstrap.servers", address).create()?)
+    }
+
+    pub(super) fn transactional_producer(&self) -> Result<FutureProducer> {
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", self.servers[0].plain.to_string());
+        Ok(config.set("transactional.id", "test").create()?)
+    }
+
+    /// Sets the offset of a group that has no members.
+    pub(super) async fn commit(&self, group: &str, offset: i64) -> Result<()> {
+        let consumer: BaseConsumer = ClientConfig::new()
+            .set("bootstrap.servers", self.servers[0].plain.to_string())
+            .set("group.id", group)
+            .create()?;
+        let offsets = first_partition_at(offset)?;
+        let commit = async || block_in_place(|| consumer.commit(&offsets, CommitMode::Sync)).is_ok();
+        wait_for(commit, LIMIT).await
+    }
+
+    /// Deletes the records of the first partition before an offset, as retention does.
+    pub(super) async fn delete_before(&self, offset: i64) -> Result<()> {
+        let admin = self.admin()?;
+        let deleted = admin
+            .delete_records(&first_partition_at(offset)?, &AdminOptions::new())
+            .await?;
+        deleted.elements().iter().try_for_each(|one| Ok(one.error()?))
+    }
+
+    /// The first file of the first partition of the topic `t`.
+    pub(super) fn segment(&self) -> PathBuf {
+        self.files.path().join(format!("data-0/t-0/{:020}.log", 0))
+    }
+
+    /// Replaces a single server by one of another cluster, at the same address.
+    pub(super) async fn replace(&mut self) -> Result<()> {
+        self.kill(0);
+        std::fs::remove_dir_all(self.files.path().join("data-0"))?;
+        format_storage(self.files.path(), "0.properties", "ZmxvdGlsbGEta2Fma2EtMg")?;
+        self.start().await?;
+        self.create_topic("t").await
     }
 
     pub(super) fn kill(&mut self, id: usize) {
@@ -180,15 +222,25 @@ impl Server {
         );
         let file = format!("{id}.properties");
         std::fs::write(folder.join(&file), settings)?;
-        let user = format!("SCRAM-SHA-512=[name=flotilla,password={PASSWORD}]");
-        let mut storage = java(folder, "kafka.tools.StorageTool");
-        run(storage.args(["format", "-t", CLUSTER_ID, "-c", &file, "--add-scram", &user]))?;
+        format_storage(folder, &file, CLUSTER_ID)?;
         Ok(Self {
             plain,
             secure,
             daemon: None,
         })
     }
+}
+
+fn format_storage(folder: &Path, settings: &str, cluster: &str) -> Result<()> {
+    let user = format!("SCRAM-SHA-512=[name=flotilla,password={PASSWORD}]");
+    let mut storage = java(folder, "kafka.tools.StorageTool");
+    run(storage.args(["format", "-t", cluster, "-c", settings, "--add-scram", &user])).map(drop)
+}
+
+fn first_partition_at(offset: i64) -> Result<TopicPartitionList> {
+    let mut list = TopicPartitionList::new();
+    list.add_partition_offset("t", 0, Offset::Offset(offset))?;
+    Ok(list)
 }
 
 fn java(folder: &Path, class: &str) -> Command {

@@ -1,29 +1,23 @@
-//! Records from Apache Kafka to devices, and OAuth in both directions.
+//! Records from Apache Kafka to devices.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Result, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use harness::{Client, ConnectOptions, Message, wait_for};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
-use serde_json::json;
-use tokio::net::TcpListener;
 use tokio::task::block_in_place;
 
 use super::apache::ApacheKafka;
 use crate::common::*;
 
-const CONSUME: &str = "consume = ['t']\ntopic = 'commands/${key}'\n";
+pub(super) const CONSUME: &str = "consume = ['t']\ntopic = 'commands/${key}'\n";
 
-fn record<'a>(partition: i32, key: &'a str, value: &'a str) -> FutureRecord<'a, str, str> {
+pub(super) fn record<'a>(partition: i32, key: &'a str, value: &'a str) -> FutureRecord<'a, str, str> {
     FutureRecord::to("t").partition(partition).key(key).payload(value)
 }
 
-async fn produce(producer: &FutureProducer, record: FutureRecord<'_, str, str>) -> Result<()> {
+pub(super) async fn produce(producer: &FutureProducer, record: FutureRecord<'_, str, str>) -> Result<()> {
     producer.send(record, LIMIT).await.map_err(|(error, _)| error)?;
     Ok(())
 }
@@ -129,6 +123,11 @@ async fn unfit_records_are_skipped_and_a_restart_repeats_nothing() -> Result<()>
         view["received"] == 1 && view["refused"] == 2
     })
     .await?;
+    let letters = wait_drained(node.admin_addr()).await?;
+    ensure!(
+        letters.len() == 1 && letters[0].contains("offset 1"),
+        "{letters:?}"
+    );
 
     door.disconnect().await?;
     block_in_place(|| node.stop())?;
@@ -158,31 +157,6 @@ async fn a_topic_that_is_created_again_is_read_from_its_beginning() -> Result<()
         kafka.recreate_topic("t").await?;
     }
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
-async fn a_full_queue_pauses_only_its_partition() -> Result<()> {
-    let kafka = ApacheKafka::new(1).await?;
-    let producer = kafka.producer()?;
-    let node = node(&format!(
-        "[queues]\nmessages_max = 5\nwhen_full = 'drop-new'\n[integrations.out]\n{}{CONSUME}",
-        kafka.plain_keys()
-    ))?;
-    commanded_device(&node, "absent").await?.disconnect().await?;
-    let mut present = commanded_device(&node, "present").await?;
-    let values = numbers(40);
-    for value in &values[..20] {
-        produce(&producer, record(0, "absent", value)).await?;
-    }
-    wait_error(node.admin_addr(), "cannot publish a record yet").await?;
-    for value in &values[20..] {
-        produce(&producer, record(0, "absent", value)).await?;
-    }
-    produce(&producer, record(1, "present", "0")).await?;
-    expect_numbers(&mut present, 1).await?;
-    expect_numbers(&mut resume(&node, "absent").await?, 40).await?;
-    wait_state(node.admin_addr(), "running").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,41 +202,46 @@ async fn a_missing_topic_blocks_while_the_others_flow() -> Result<()> {
     wait_state(node.admin_addr(), "running").await.map(drop)
 }
 
-/// Starts a provider of unsigned tokens, which the test's Kafka accepts. Kafka refuses the first
-/// two, since they have expired.
-async fn provider(issued: Arc<AtomicUsize>) -> Result<String> {
-    let handler = async move || {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let end = if issued.fetch_add(1, Relaxed) < 2 {
-            now - 600
-        } else {
-            now + 600
-        };
-        let claims = json!({"sub": "flotilla", "iat": now - 900, "exp": end}).to_string();
-        let token = [r#"{"alg":"none"}"#, &claims, ""].map(|part| URL_SAFE_NO_PAD.encode(part));
-        json!({"access_token": token.join("."), "expires_in": 600}).to_string()
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let address = listener.local_addr()?;
-    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
-    Ok(format!(
-        "oauth_url = 'http://{address}/'\nusername = 'u'\npassword = 'p'\ntimeout = '5s'\n"
-    ))
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
+async fn a_record_expires_by_its_own_time() -> Result<()> {
+    let kafka = ApacheKafka::new(1).await?;
+    let producer = kafka.producer()?;
+    let node = node_with(&format!("{}{CONSUME}expiry = '1h'", kafka.plain_keys()))?;
+    let mut door = commanded_device(&node, "door").await?;
+    let now_ms = UNIX_EPOCH.elapsed()?.as_millis() as i64;
+    for (value, age_s) in [("expired", 3601), ("open", 3000)] {
+        produce(
+            &producer,
+            record(0, "door", value).timestamp(now_ms - age_s * 1000),
+        )
+        .await?;
+    }
+    let command = door.receive().await?.publication;
+    assert_eq!(command.payload(), "open");
+    let left = command.message_expiry_interval();
+    ensure!(matches!(left, Some(500..=600)), "{left:?}");
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
-async fn both_directions_log_in_with_oauth_and_replace_a_refused_token() -> Result<()> {
+async fn a_republished_record_does_not_circle_through_kafka() -> Result<()> {
     let kafka = ApacheKafka::new(1).await?;
-    let issued = Arc::new(AtomicUsize::new(0));
-    let keys = kafka.secure_keys() + &provider(Arc::clone(&issued)).await?;
+    let keys = kafka.plain_keys();
     let node = node(&format!(
-        "[integrations.out]\n{keys}{CONSUME}[integrations.up]\n{keys}from = ['data/#']\ntopic = 't'\nkey = 'door'"
+        "[integrations.out]\n{keys}{CONSUME}\
+         [integrations.copy]\nkind = 'republish'\nfrom = ['commands/+']\ntopic = 'copies/${{topic[1]}}'\n\
+         [integrations.up]\n{keys}from = ['copies/#']\ntopic = 't'\nkey = 'door'"
     ))?;
-    let mut door = commanded_device(&node, "door").await?;
-    publish(node.mqtt_addr(), "meter", numbered("data/1", 3)).await?;
-    wait_state(node.admin_addr(), "running").await?;
-    wait_for(async || door.receive().await.is_ok(), LIMIT).await?;
-    ensure!(issued.load(Relaxed) >= 4);
+    produce(&kafka.producer()?, record(0, "door", "open")).await?;
+    let count = |result| {
+        node.metric(&format!(
+            r#"flotilla_integration_messages_total{{integration="out",result="{result}"}}"#
+        ))
+    };
+    wait_for(async || count("filtered").is_ok_and(|count| count == 1.0), LIMIT).await?;
+    ensure!(count("received")? == 1.0);
     Ok(())
 }
