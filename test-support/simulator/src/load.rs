@@ -14,6 +14,7 @@ mod patterns;
 mod picky;
 mod rollout;
 mod slow_devices;
+mod sources;
 mod streams;
 mod tenants;
 mod twins;
@@ -48,6 +49,8 @@ pub use patterns::{patterns_are_found, subscribe_to_many};
 use picky::Picky;
 use rollout::Rollout;
 use slow_devices::SlowDevices;
+use sources::Sources;
+pub(crate) use sources::{ORDERS, Upstream};
 use streams::Streams;
 use tenants::Tenants;
 pub(crate) use tenants::configure_tenants;
@@ -88,6 +91,8 @@ pub struct Features {
     /// Integrations republish messages, and export them to a target with outages. Presence events
     /// are on.
     pub export: bool,
+    /// A consumer with offsets and a bridge bring retained messages in, and some are cancelled.
+    pub sources: bool,
     /// A device mixes QoS 0 with QoS 1 and wills, for a slow subscriber.
     pub order: bool,
     /// Wrong access rules deny a device its subscription until the end.
@@ -121,6 +126,7 @@ impl Features {
         streams: true,
         limits: true,
         export: true,
+        sources: true,
         order: true,
         mistake: true,
         patterns: true,
@@ -150,6 +156,7 @@ pub struct Load {
     streams: Option<Streams>,
     limits: Option<Limits>,
     export: Option<Export>,
+    sources: Option<Sources>,
     order: Option<Order>,
     mistake: Option<Mistake>,
     patterns: Option<Patterns>,
@@ -221,6 +228,9 @@ impl Load {
             export: start_if(features.export, Export::start(world, name))
                 .await
                 .context("starting the export")?,
+            sources: start_if(features.sources, Sources::start(world, name))
+                .await
+                .context("starting the sources")?,
             order: start_if(features.order, Order::start(world, name))
                 .await
                 .context("starting the slow subscriber")?,
@@ -255,6 +265,14 @@ impl Load {
         self.visits.as_ref().map(|visits| visits.prompt_since_ms(nodes))
     }
 
+    /// Checks that the sources go on, although a node is sick.
+    pub(crate) async fn check_sources(&self) -> Result<()> {
+        match &self.sources {
+            Some(sources) => sources.check_progress().await,
+            None => Ok(()),
+        }
+    }
+
     /// Ends the load and checks every promise.
     pub async fn judge(self) -> Result<()> {
         let run = self.clients.run().clone();
@@ -286,6 +304,7 @@ impl Load {
             async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
             async { OptionFuture::from(self.limits.map(Limits::judge)).await.transpose() },
             async { OptionFuture::from(self.export.map(Export::judge)).await.transpose() },
+            async { OptionFuture::from(self.sources.map(Sources::judge)).await.transpose() },
             async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
             async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },
             async { OptionFuture::from(self.patterns.map(Patterns::judge)).await.transpose() },

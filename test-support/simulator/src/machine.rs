@@ -17,7 +17,7 @@ use cluster::{
     SurvivingDisk,
 };
 use futures_util::future::BoxFuture;
-use integrations::Integrations;
+use integrations::{Definition, Integrations};
 use parking_lot::Mutex;
 use storage::{Files, LogOptions, OnFatal, SimulatedDisk, Turn, Writing};
 use tokio::sync::Notify;
@@ -29,7 +29,7 @@ use crate::authenticator::RulesOnly;
 use crate::clock::SimulatedClock;
 use crate::digest::Digested;
 use crate::firewall::Firewall;
-use crate::load::{Warehouse, configure_commands, configure_tenants, configure_wills};
+use crate::load::{ORDERS, Upstream, Warehouse, configure_commands, configure_tenants, configure_wills};
 use crate::net::SimulatedNet;
 use crate::simulation::{MachineSize, Options};
 use crate::slow_line;
@@ -104,6 +104,7 @@ pub(crate) struct Machine {
     pub(crate) size: Option<MachineSize>,
     options: Options,
     warehouse: Arc<Warehouse>,
+    upstream: Arc<Upstream>,
     pub(crate) setup: Mutex<Setup>,
     pub(crate) jobs: Mutex<Vec<Job>>,
     disk: Mutex<SimulatedDisk>,
@@ -136,12 +137,14 @@ impl Machine {
         options: &Options,
         elapsed_ms: Arc<AtomicU64>,
         warehouse: Arc<Warehouse>,
+        upstream: Arc<Upstream>,
     ) -> Self {
         let machine = Self {
             number,
             size: options.size_of(number),
             options: options.clone(),
             warehouse,
+            upstream,
             setup: Mutex::new(Setup::first(number, options)),
             jobs: Mutex::default(),
             disk: Mutex::new(SimulatedDisk::new(0)),
@@ -278,9 +281,7 @@ impl Machine {
         let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), MQTT_PORT)).await?;
         let slow_listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), slow_line::PORT)).await?;
         let integrations = Integrations::new(broker.operator());
-        if self.options.features.export {
-            integrations.configure(self.warehouse.definitions());
-        }
+        integrations.configure(self.definitions());
         let mut restart = pin!(broker.cluster().restart_requested());
         loop {
             self.ready.store(broker.is_ready(), Ordering::Relaxed);
@@ -315,6 +316,17 @@ impl Machine {
         }
     }
 
+    fn definitions(&self) -> Vec<Definition> {
+        let mut definitions = Vec::new();
+        if self.options.features.export {
+            definitions.extend(self.warehouse.definitions());
+        }
+        if self.options.features.sources {
+            definitions.extend(self.upstream.definitions());
+        }
+        definitions
+    }
+
     async fn start(&self) -> Result<Broker, BrokerError> {
         let mut config = config::Config::default();
         config.listeners.clear();
@@ -334,6 +346,9 @@ impl Machine {
         config.mqtt.presence_events = self.options.features.export;
         if self.options.features.commands {
             configure_commands(&mut config.mqtt);
+        }
+        if self.options.features.sources {
+            config.mqtt.receipts.push(ORDERS.to_owned());
         }
         if self.options.features.wills {
             configure_wills(&mut config.mqtt);

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::Fault;
-use crate::load::Warehouse;
+use crate::load::{Upstream, Warehouse};
 use crate::machine::{Machine, Setup};
 use crate::simulation::Options;
 
@@ -29,6 +29,7 @@ pub struct World {
     pub(crate) machines: Vec<Arc<Machine>>,
     pub(crate) elapsed_ms: Arc<AtomicU64>,
     pub(crate) warehouse: Arc<Warehouse>,
+    pub(crate) upstream: Arc<Upstream>,
     /// Faults that take effect at the end of the current millisecond.
     pub(crate) faults: Mutex<VecDeque<Fault>>,
     pub(crate) log: Mutex<Vec<String>>,
@@ -48,12 +49,14 @@ impl World {
             lies: options.lying_target,
             rows: Mutex::default(),
         });
+        let upstream = Arc::new(Upstream::new(elapsed_ms.clone()));
         let machine = |number| {
             Arc::new(Machine::new(
                 number,
                 options,
                 elapsed_ms.clone(),
                 warehouse.clone(),
+                upstream.clone(),
             ))
         };
         Self {
@@ -61,6 +64,7 @@ impl World {
             machines: (1..=options.nodes).map(machine).collect(),
             elapsed_ms: elapsed_ms.clone(),
             warehouse: warehouse.clone(),
+            upstream: upstream.clone(),
             faults: Mutex::default(),
             log: Mutex::default(),
             digests: Mutex::default(),

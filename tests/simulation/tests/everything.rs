@@ -30,6 +30,7 @@ fn three(seed: u64) -> Options {
             streams: false,
             limits: false,
             export: false,
+            sources: false,
             mistake: false,
             commands: false,
             slow_devices: false,
@@ -87,6 +88,7 @@ pub(crate) fn everything(seed: u64) -> Result<()> {
             streams: !seed.is_multiple_of(4) && seed % 5 != 3,
             limits: seed % 6 != 2,
             export: !seed.is_multiple_of(4) && seed % 7 != 5,
+            sources: !seed.is_multiple_of(5) && seed % 9 != 3,
             order: !seed.is_multiple_of(7),
             mistake: seed % 3 != 2,
             patterns: !seed.is_multiple_of(5),
@@ -107,14 +109,18 @@ pub(crate) fn everything(seed: u64) -> Result<()> {
     options.prefers_connected = !seed.is_multiple_of(8);
     // Half of the seeds, including the first with three and with five nodes.
     options.faults.eager_rounds = matches!(seed % 13, 1 | 2 | 8..);
-    let (procedures, crashes) = (Procedure::draw_with_sickness(seed, 2, machines), random.random());
+    let (mut procedures, crashes) = (Procedure::draw_with_sickness(seed, 2, machines), random.random());
+    if options.features.sources && seed % 3 == 1 {
+        procedures.push(Suffer([CutOff, Frozen][seed as usize % 2]));
+    }
     options.queues = draw_limits(options.features, &mut random);
     run(&options, |world| operate(world, procedures, crashes))
 }
 
 /// Limits that only the groups of `Features::limits` exceed. The other loads must lose nothing.
 fn draw_limits(with: Features, random: &mut SmallRng) -> QueueLimits {
-    let has_other_groups = with.workers || with.group || with.picky || with.streams || with.export;
+    let has_other_groups =
+        with.workers || with.group || with.picky || with.streams || with.export || with.sources;
     QueueLimits {
         messages_max: random
             .random_bool(0.5)
@@ -295,6 +301,40 @@ fn a_loop_of_republished_messages_is_caught() {
     catches("republished in a loop", plain, &[], |options| {
         options.features.export = true;
         options.faults.republishes_again = true;
+    });
+}
+
+fn sources(seed: u64) -> Options {
+    let mut options = plain(seed);
+    options.features.sources = true;
+    options
+}
+
+#[test]
+fn sources_keep_their_promises_through_freezes_and_cuts() {
+    for_seeds("sources_keep_their_promises_through_freezes_and_cuts", |seed| {
+        follow(&sources(seed), &[Suffer(Frozen), Suffer(CutOff), Suffer(Dead)])
+    });
+}
+
+#[test]
+fn an_old_runner_that_overwrites_newer_values_is_caught() {
+    catches("is outdated", sources, &[Suffer(Frozen); 3], |options| {
+        options.faults.no_fences = true
+    });
+}
+
+#[test]
+fn a_consumer_without_a_lease_that_keeps_partitions_is_caught() {
+    catches("makes progress", sources, &[Suffer(CutOff); 3], |options| {
+        options.faults.runs_without_lease = true
+    });
+}
+
+#[test]
+fn a_cancelled_order_that_arrives_as_its_repeat_is_caught() {
+    catches("has several outcomes", sources, &[PowerLoss; 3], |options| {
+        options.faults.no_bars = true
     });
 }
 

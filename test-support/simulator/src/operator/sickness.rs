@@ -34,6 +34,8 @@ pub enum Sickness {
     SlowDisk,
     /// The node runs for 0.2 seconds in every two.
     Starved,
+    /// The node's messages wait until the others have taken over its work, and then arrive.
+    Frozen,
     /// The node and one other cannot reach each other.
     PartialLink,
     /// Nothing gets from the node to one other.
@@ -63,7 +65,7 @@ pub enum Sickness {
 }
 
 impl Sickness {
-    /// Every sickness with a single cause.
+    /// Every sickness with a single cause, except `Frozen`. To clients, that is like `CutOff`.
     pub const ALL: [Self; 18] = [
         Self::Dead,
         Self::StalledDisk,
@@ -118,7 +120,7 @@ impl Operator {
                 self.world.fault(Fault::Heal);
                 self.world.fault(Fault::Restart(node));
             }
-            Sickness::Starved => self.world.fault(Fault::Release(node)),
+            Sickness::Starved | Sickness::Frozen => self.world.fault(Fault::Release(node)),
             _ => self.world.fault(Fault::Heal),
         }
         self.inject(&all, |node| Fault::SlowDisk(node, None)).await;
@@ -172,6 +174,9 @@ impl Operator {
             let within = STEP_TIMEOUT * if are_links_slow { 2 } else { 1 };
             visit_all(&self.world, &serving, within).await?;
             self.await_naming(serving[0], suspects).await?;
+            if let Some(load) = &self.load {
+                load.check_sources().await?;
+            }
             Ok(serving)
         };
         let serving = self.keep_ready(&healthy, sickness, checked).await?;
@@ -406,6 +411,7 @@ fn faults(sickness: Sickness, (node, other): (usize, usize), all: &[usize]) -> (
         Sickness::PartialLink => return (vec![Fault::Partition(vec![node], vec![other])], vec![node, other]),
         Sickness::OneWayLink => return (vec![Fault::OneWay(node, other)], vec![node, other]),
         Sickness::Firewalled => vec![Fault::Firewall(node)],
+        Sickness::Frozen => vec![Fault::Hold(node)],
         Sickness::CutOff => vec![Fault::Partition(vec![node], others().collect())],
         Sickness::SlowLinks => far_from(node).collect(),
         Sickness::AllLinksSlow => return (all_far().collect(), Vec::new()),
