@@ -36,7 +36,8 @@ async fn provider(issued: Arc<AtomicUsize>, expired: usize) -> Result<String> {
         } else {
             600
         };
-        json!({"access_token": token(ends_in_s), "expires_in": 600}).to_string()
+        let answer = json!({"access_token": token(ends_in_s), "expires_in": 600});
+        ([("content-type", "application/json")], answer.to_string())
     };
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
@@ -114,32 +115,15 @@ async fn read_login(mut stream: TcpStream) -> Result<String> {
     const SASL_HANDSHAKE: u8 = 17;
     const API_VERSIONS: u8 = 18;
     const SASL_AUTHENTICATE: u8 = 36;
+    let handshake = [0, SASL_HANDSHAKE, 0, 0, 0, 1];
+    let authenticate = [0, SASL_AUTHENTICATE, 0, 0, 0, 0];
     loop {
         let mut request = vec![0; stream.read_u32().await? as usize];
         stream.read_exact(&mut request).await?;
         let (key, version) = (request[1], request[3]);
         let body: &[u8] = match (key, version) {
             // No error, and two keys with their lowest and highest versions.
-            (API_VERSIONS, 0) => &[
-                0,
-                0,
-                0,
-                0,
-                0,
-                2,
-                0,
-                SASL_HANDSHAKE,
-                0,
-                0,
-                0,
-                1,
-                0,
-                SASL_AUTHENTICATE,
-                0,
-                0,
-                0,
-                0,
-            ],
+            (API_VERSIONS, 0) => &[&[0, 0, 0, 0, 0, 2], &handshake[..], &authenticate].concat(),
             // The error "unsupported version".
             (API_VERSIONS, _) => &[0, 35, 0, 0, 0, 0],
             (SASL_HANDSHAKE, _) => b"\0\0\0\0\0\x01\0\x0bOAUTHBEARER",
