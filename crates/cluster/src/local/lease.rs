@@ -87,6 +87,11 @@ impl Lease {
         phase == Phase::Serving as u8 || phase == Phase::Paused as u8
     }
 
+    /// Whether the lease has lapsed while connections are open, even if [`Life`] has yet to notice.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.keeps_clients() && !self.is_held()
+    }
+
     /// Whether the node may serve clients.
     pub(crate) fn serves(&self) -> bool {
         self.is_in(Phase::Serving) && self.is_held()
@@ -128,7 +133,25 @@ mod tests {
     use cluster_proto::LogIndex;
 
     use super::*;
+    use crate::local::life::CatchUp;
     use crate::local::{DataState, LeaseAnswer};
+
+    /// After a stall, the proposers may run before the task that renews the lease.
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_node_is_paused_before_any_event() {
+        let lease = Lease::default();
+        let handle = |event| lease.handle(|| event, drop);
+        let (until, meta_index) = (lease.started + Duration::from_secs(3), LogIndex(0));
+        handle(LifeEvent::Admitted);
+        assert!(!lease.is_paused(), "it has no clients yet");
+        handle(LifeEvent::Answered(LeaseAnswer::Granted { until, meta_index }));
+        handle(LifeEvent::CaughtUp(CatchUp::default(), meta_index));
+        assert!(lease.serves() && !lease.is_paused());
+        tokio::time::advance(Duration::from_secs(6)).await;
+        assert!(lease.is_paused());
+        handle(LifeEvent::DeclaredDown);
+        assert!(!lease.is_paused());
+    }
 
     #[test]
     fn readers_see_the_end_of_the_lease_without_an_event() {

@@ -222,6 +222,11 @@ impl Target for ShardTarget {
             }
             return;
         }
+        // After a stall, this node may be declared down, and other nodes may have stored newer
+        // values. The next renewal of the lease tells whether its entries are to be abandoned.
+        if self.local.lease.is_paused() {
+            return proposer.finished(number, Err(()));
+        }
         let leader = self.slot.leader().filter(|leader| *leader != self.local.id);
         let (Some(leader), Some(peers)) = (leader, &self.local.links.peers) else {
             // A hint that names this node is out of date.
