@@ -81,9 +81,9 @@ impl Inlet<'_> {
 fn outcome_of(results: impl Iterator<Item = Published>) -> Outcome {
     let failures = results.filter_map(|result| match result {
         Published::Done(_) => None,
-        Published::Refused(reason) | Published::OnlyAbsent(reason) => {
-            Some(Failure::new(Kind::Permanent, reason))
-        }
+        Published::Refused(reason)
+        | Published::OnlyAbsent(reason)
+        | Published::OnlyRetained { cause: reason, .. } => Some(Failure::new(Kind::Permanent, reason)),
         Published::Failed(reason) => Some(Failure::new(Kind::Busy, reason)),
     });
     failures

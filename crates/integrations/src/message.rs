@@ -9,6 +9,9 @@ use mqtt_codec::MessageProperties;
 use mqtt_topic::TopicName;
 use time::OffsetDateTime;
 
+/// The start of the topics of receipts.
+pub(crate) const RECEIPTS: &str = "$SYS/receipts/";
+
 const OFFSET_BITS: u32 = 38;
 const PARTITION_BITS: u32 = 4;
 
@@ -46,6 +49,12 @@ pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
 }
 
 impl Message {
+    /// The publisher that the payload names, if it is that of a receipt.
+    pub(crate) fn publisher_in_receipt(&self) -> Option<String> {
+        let receipt: serde_json::Value = serde_json::from_slice(&self.publication.payload).ok()?;
+        receipt["publisher"].as_str().map(str::to_owned)
+    }
+
     /// The error has the record, which is damaged.
     pub(crate) fn new(origin: Origin, offset: u64, record: StreamRecord) -> Result<Self, StreamRecord> {
         match cluster::publication_of(&record) {

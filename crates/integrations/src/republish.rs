@@ -17,7 +17,7 @@ use crate::definition::{Mistake, Open, or_default};
 use crate::failure::Outcome;
 use crate::health::Source;
 use crate::inlet::Inlet;
-use crate::message::Message;
+use crate::message::{Message, RECEIPTS};
 use crate::shape::{Shape, identify};
 use crate::target::{BATCH_MESSAGES, Context, Target};
 
@@ -52,12 +52,11 @@ pub(crate) fn is_own(message: &Message) -> bool {
     }
     let space = TopicSpace::containing(&stored.topic);
     let local = space.and_then(|space| space.to_local_topic_text(&stored.topic));
-    if !local.unwrap_or(&stored.topic).starts_with("$SYS/receipts/") {
+    if !local.unwrap_or(&stored.topic).starts_with(RECEIPTS) {
         return false;
     }
-    let receipt: serde_json::Value = serde_json::from_slice(&stored.payload).unwrap_or_default();
-    receipt["publisher"]
-        .as_str()
+    message
+        .publisher_in_receipt()
         .is_some_and(|publisher| publisher.starts_with(PUBLISHER_PREFIX))
 }
 

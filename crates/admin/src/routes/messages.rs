@@ -124,9 +124,11 @@ pub(crate) async fn delete_retained(
     let outcomes = retain_and_audit(&operator, vec![nothing]).await?;
     match outcomes.into_iter().next() {
         Some(operator::Outcome::Done(_)) => Ok(Warned(Vec::new(), NoContent)),
-        Some(operator::Outcome::Refused(reason) | operator::Outcome::OnlyAbsent(reason)) => {
-            Err(AdminError::Invalid(reason))
-        }
+        Some(
+            operator::Outcome::Refused(reason)
+            | operator::Outcome::OnlyAbsent(reason)
+            | operator::Outcome::OnlyRetained { cause: reason, .. },
+        ) => Err(AdminError::Invalid(reason)),
         Some(operator::Outcome::Failed(reason)) => Err(AdminError::Unavailable(reason)),
         None => Err(AdminError::unavailable("the deletion has no result")),
     }
@@ -392,9 +394,9 @@ fn new_message(message: Message) -> Result<NewMessage, AdminError> {
 fn outcome_of(topic: String, outcome: operator::Outcome) -> Outcome {
     let (done, matched, reason, refused) = match outcome {
         operator::Outcome::Done(matched) => (true, matched, None, false),
-        operator::Outcome::Refused(reason) | operator::Outcome::OnlyAbsent(reason) => {
-            (false, false, Some(reason), true)
-        }
+        operator::Outcome::Refused(reason)
+        | operator::Outcome::OnlyAbsent(reason)
+        | operator::Outcome::OnlyRetained { cause: reason, .. } => (false, false, Some(reason), true),
         operator::Outcome::Failed(reason) => (false, false, Some(reason), false),
     };
     Outcome {

@@ -86,7 +86,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the rows of each record.
-    pub(super) async fn publish(self, context: &Context, publisher: &str) -> Vec<Vec<Row>> {
+    pub(super) async fn publish(mut self, context: &Context, publisher: &str) -> Vec<Vec<Row>> {
         let messages = self
             .rows
             .iter()
@@ -109,26 +109,25 @@ impl<'a> Batch<'a> {
     }
 
     /// The fate of each row, if all dead letters find room.
-    fn fates_of(&self, outcomes: Vec<Published>) -> Vec<Fate> {
+    fn fates_of(&mut self, outcomes: Vec<Published>) -> Vec<Fate> {
         let mut outcomes = outcomes.into_iter();
         let mut waiting_topics = BTreeSet::new();
         let mut fates = Vec::new();
-        for row in &self.rows {
-            fates.push(match &row.content {
+        for row in &mut self.rows {
+            fates.push(match &mut row.content {
                 Err(Skip::TooOld(reason)) => Fate::Skipped((*reason).to_owned()),
                 Err(Skip::Unfit(reason)) => Fate::Skipped(reason.clone()),
-                Ok(message) => match outcomes.next().expect("each message has an outcome") {
-                    Published::Done(_) => Fate::Published,
-                    Published::Refused(reason) => Fate::Skipped(reason),
+                Ok(message) => {
+                    let outcome = outcomes.next().expect("each message has an outcome");
+                    // Its dead letter must not replace the values that follow it.
+                    message.retain &= !matches!(outcome, Published::OnlyRetained { .. });
                     // The dead letters of a topic keep their order.
-                    Published::OnlyAbsent(reason) if !waiting_topics.contains(&message.topic) => {
-                        Fate::SetAside(reason)
-                    }
-                    Published::OnlyAbsent(reason) | Published::Failed(reason) => {
+                    let fate = Fate::of(outcome, waiting_topics.contains(&message.topic));
+                    if matches!(fate, Fate::Waits(_)) {
                         waiting_topics.insert(&message.topic);
-                        Fate::Waits(reason)
                     }
-                },
+                    fate
+                }
             });
         }
         fates
@@ -162,7 +161,9 @@ impl<'a> Batch<'a> {
         for fate in pending {
             match &stored {
                 Published::Done(_) => {}
-                Published::Refused(cause) | Published::OnlyAbsent(cause) => fate.without_letter(cause),
+                Published::Refused(cause)
+                | Published::OnlyAbsent(cause)
+                | Published::OnlyRetained { cause, .. } => fate.without_letter(cause),
                 Published::Failed(cause) => *fate = Fate::Waits(cause.clone()),
             }
         }
@@ -194,6 +195,24 @@ impl OpenRow<'_> {
 }
 
 impl Fate {
+    /// The fate of a message, if its dead letter finds room.
+    fn of(outcome: Published, follows_waiting: bool) -> Self {
+        match outcome {
+            Published::Done(_) => Self::Published,
+            Published::Refused(cause)
+            | Published::OnlyRetained {
+                cause,
+                is_reported: true,
+            } => Self::Skipped(cause),
+            Published::OnlyAbsent(cause) | Published::OnlyRetained { cause, .. } if !follows_waiting => {
+                Self::SetAside(cause)
+            }
+            Published::OnlyAbsent(cause)
+            | Published::OnlyRetained { cause, .. }
+            | Published::Failed(cause) => Self::Waits(cause),
+        }
+    }
+
     /// Takes into account that the dead letter has no room. A message that a receiver may still get
     /// waits. One that can never be published must not stop its partition for good.
     fn without_letter(&mut self, cause: &str) {

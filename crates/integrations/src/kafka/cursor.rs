@@ -10,11 +10,35 @@ use std::ops::Range;
 /// The first word of the metadata of this program's commits.
 pub(super) const METADATA_MARK: &str = "flotilla";
 
+/// The times of a consumed record, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct Times {
+    own_ms: u64,
+    /// Later records are newer than this. It is the earlier of its own time and that of its reading,
+    /// since a producer's clock may be ahead.
+    pub(super) passed_ms: u64,
+}
+
+impl Times {
+    /// `None`: the record has no time.
+    pub(super) fn of(own_ms: Option<u64>, read_ms: u64) -> Option<Self> {
+        own_ms.map(|own_ms| Self {
+            own_ms,
+            passed_ms: own_ms.min(read_ms),
+        })
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (own_ms, passed_ms) = text.split_once(' ')?;
+        Self::of(own_ms.parse().ok(), passed_ms.parse().ok()?)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Cursor {
-    /// The offset of the next record to fetch, and the time of the record before it.
+    /// The offset of the next record to fetch, and the times of the record before it.
     next: u64,
-    pub(super) time_ms: Option<u64>,
+    pub(super) times: Option<Times>,
     /// The offset of the first unfinished record.
     finished: u64,
     comparison: Comparison,
@@ -51,10 +75,10 @@ pub(super) enum Step {
 
 impl Cursor {
     /// A cursor before the record at this offset.
-    pub(super) fn at(next: u64, time_ms: Option<u64>) -> Self {
+    pub(super) fn at(next: u64, times: Option<Times>) -> Self {
         Self {
             next,
-            time_ms,
+            times,
             finished: next,
             comparison: Comparison::Done,
             gap: 0..0,
@@ -71,26 +95,27 @@ impl Cursor {
         }
         // A mirror may copy the metadata to another offset, where it means nothing.
         let time = metadata.strip_prefix(&format!("{METADATA_MARK} {offset} "));
-        let mut cursor = Self::at(offset, time.and_then(|time| time.parse().ok()));
-        if cursor.time_ms.is_some() {
+        let mut cursor = Self::at(offset, time.and_then(Times::parse));
+        if cursor.times.is_some() {
             cursor.comparison = Comparison::Due;
         }
         Some(cursor)
     }
 
-    pub(super) fn step(&mut self, offset: u64, time_ms: Option<u64>) -> Step {
+    pub(super) fn step(&mut self, offset: u64, times: Option<Times>) -> Step {
+        let is_same = times.map(|times| times.own_ms) == self.times.map(|times| times.own_ms);
         match std::mem::replace(&mut self.comparison, Comparison::Done) {
             Comparison::Due if offset == self.next => {
                 self.comparison = Comparison::Asked;
                 Step::GoBack
             }
-            Comparison::Asked if offset + 1 == self.next && time_ms == self.time_ms => Step::Ignore,
+            Comparison::Asked if offset + 1 == self.next && is_same => Step::Ignore,
             Comparison::Asked if offset + 1 == self.next => Step::FindNewer { not_before: 0 },
             _ if offset < self.next => Step::FindNewer { not_before: offset },
             _ => {
                 self.pass_gap(offset);
                 self.next = offset + 1;
-                self.time_ms = time_ms;
+                self.times = times;
                 Step::Publish
             }
         }
@@ -150,10 +175,10 @@ impl Cursor {
     }
 }
 
-/// The metadata for the commit of an offset, after a record with this time.
-pub(super) fn metadata_of(offset: u64, time_ms: Option<u64>) -> String {
-    match time_ms {
-        Some(time_ms) => format!("{METADATA_MARK} {offset} {time_ms}"),
+/// The metadata for the commit of an offset, after a record with these times.
+pub(super) fn metadata_of(offset: u64, times: Option<Times>) -> String {
+    match times {
+        Some(Times { own_ms, passed_ms }) => format!("{METADATA_MARK} {offset} {own_ms} {passed_ms}"),
         None => format!("{METADATA_MARK} {offset}"),
     }
 }
@@ -162,8 +187,12 @@ pub(super) fn metadata_of(offset: u64, time_ms: Option<u64>) -> String {
 mod tests {
     use super::*;
 
+    fn at(time_ms: u64) -> Option<Times> {
+        Times::of(Some(time_ms), 1000)
+    }
+
     fn committed() -> Cursor {
-        Cursor::committed(10, &metadata_of(10, Some(500))).unwrap()
+        Cursor::committed(10, &metadata_of(10, at(500))).unwrap()
     }
 
     fn survey(cursor: &mut Cursor, start: u64) -> u64 {
@@ -175,17 +204,25 @@ mod tests {
     fn a_new_consumer_compares_the_last_finished_record() {
         for (time_ms, step) in [(500, Step::Ignore), (900, Step::FindNewer { not_before: 0 })] {
             let mut cursor = committed();
-            assert_eq!(cursor.step(10, Some(900)), Step::GoBack);
-            assert_eq!(cursor.step(9, Some(time_ms)), step);
+            assert_eq!(cursor.step(10, at(900)), Step::GoBack);
+            assert_eq!(cursor.step(9, at(time_ms)), step);
         }
         let mut compacted = committed();
-        assert_eq!(compacted.step(10, Some(900)), Step::GoBack);
-        assert_eq!(compacted.step(10, Some(900)), Step::Publish);
+        assert_eq!(compacted.step(10, at(900)), Step::GoBack);
+        assert_eq!(compacted.step(10, at(900)), Step::Publish);
+    }
+
+    #[test]
+    fn a_record_from_the_future_hides_no_later_one() {
+        let mut cursor = Cursor::committed(10, &metadata_of(10, at(9000))).unwrap();
+        assert_eq!(cursor.times.unwrap().passed_ms, 1000);
+        assert_eq!(cursor.step(10, None), Step::GoBack);
+        assert_eq!(cursor.step(9, Times::of(Some(9000), 2000)), Step::Ignore);
     }
 
     #[test]
     fn offsets_of_others_are_taken_as_they_are() {
-        for metadata in ["", &metadata_of(12, Some(500))] {
+        for metadata in ["", &metadata_of(12, at(500))] {
             assert_eq!(
                 Cursor::committed(10, metadata).unwrap().step(10, None),
                 Step::Publish
@@ -195,7 +232,7 @@ mod tests {
 
     #[test]
     fn an_earlier_offset_is_not_published() {
-        assert_eq!(committed().step(0, Some(1)), Step::FindNewer { not_before: 0 });
+        assert_eq!(committed().step(0, at(1)), Step::FindNewer { not_before: 0 });
     }
 
     #[test]

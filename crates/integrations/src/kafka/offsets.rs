@@ -12,7 +12,7 @@ use rdkafka::topic_partition_list::TopicPartitionListElem;
 use rdkafka::{Offset, TopicPartitionList};
 use tracing::debug;
 
-use super::cursor::{Cursor, METADATA_MARK, Step, metadata_of};
+use super::cursor::{Cursor, METADATA_MARK, Step, Times, metadata_of};
 use super::observer::Observer;
 use crate::consume::{Partition, Record};
 use crate::health::Health;
@@ -76,24 +76,19 @@ impl Offsets {
         let cursor = cursors
             .entry(partition.clone())
             .or_insert_with(|| Cursor::at(offset, None));
-        match cursor.step(offset, record.time_ms) {
+        match cursor.step(offset, Times::of(record.time_ms, record.read_ms)) {
             Step::Publish => return Ok(true),
             Step::Ignore => {}
             Step::GoBack => self.seek(client, partition, offset - 1)?,
             Step::FindNewer { not_before } => {
-                let next = self
-                    .first_newer(client, partition, cursor.time_ms)?
-                    .max(not_before);
+                let (next, which) = self.first_newer(client, partition, cursor.times)?;
+                let next = next.max(not_before);
                 self.seek(client, partition, next)?;
-                let which = match cursor.time_ms {
-                    Some(_) => "the first record that is newer than the last one consumed",
-                    None => "so old records may repeat: the time of the last one consumed is not known",
-                };
                 self.health.warn(format!(
                     "Kafka has lost the last records of {}, partition {}: going on from offset {next}, {which}",
                     partition.0, partition.1
                 ));
-                *cursor = Cursor::at(next, cursor.time_ms);
+                *cursor = Cursor::at(next, cursor.times);
                 move_back(client, &list_at(partition, next, &metadata_of(next, None))?);
             }
         }
@@ -104,16 +99,36 @@ impl Offsets {
         client.seek(topic, *partition, Offset::Offset(offset as i64), self.timeout)
     }
 
-    /// The offset of the first record after a time, or the end if there is none.
-    fn first_newer(&self, client: &Client, partition: &Partition, time_ms: Option<u64>) -> KafkaResult<u64> {
-        let Some(time_ms) = time_ms else { return Ok(0) };
+    /// The offset of the first record after the one with these times, and its description for the log.
+    fn first_newer(
+        &self,
+        client: &Client,
+        partition: &Partition,
+        times: Option<Times>,
+    ) -> KafkaResult<(u64, &'static str)> {
+        let Some(Times { passed_ms, .. }) = times else {
+            return Ok((
+                0,
+                "so old records may repeat: the time of the last one consumed is not known",
+            ));
+        };
         // The end is read first, since a record may arrive in between.
         let (_, end) = client.fetch_watermarks(&partition.0, partition.1, self.timeout)?;
-        let found = client.offsets_for_times(list_at(partition, time_ms + 1, "")?, self.timeout)?;
+        let found = client.offsets_for_times(list_at(partition, passed_ms + 1, "")?, self.timeout)?;
         let found = found.find_partition(&partition.0, partition.1);
         let found = found.ok_or(KafkaError::OffsetFetch(Code::UnknownPartition))?;
         found.error()?;
-        Ok(number_of(&found).unwrap_or(end as u64))
+        Ok(match number_of(&found) {
+            Some(offset) => (
+                offset,
+                "the first record that is newer than the last one consumed",
+            ),
+            None => (
+                end as u64,
+                "the end: no record is newer than the last one consumed. \
+                 If producers have written records with older times since, move the group's offset back",
+            ),
+        })
     }
 
     /// Marks a partition's records up to this one as finished. They are committed soon.
@@ -121,7 +136,12 @@ impl Offsets {
         if let Some(cursor) = self.cursors().get_mut(&record.partition) {
             cursor.finish(record.offset() + 1);
         }
-        store(client, &record.partition, record.offset() + 1, record.time_ms);
+        store(
+            client,
+            &record.partition,
+            record.offset() + 1,
+            Times::of(record.time_ms, record.read_ms),
+        );
     }
 
     /// Corrects the offsets of assigned topics that have a new id. Returns what has happened, once
@@ -201,7 +221,7 @@ impl Offsets {
                 continue;
             };
             if let Some(position) = number_of(&element).filter(|position| cursor.follow(*position)) {
-                store(client, &partition, position, cursor.time_ms);
+                store(client, &partition, position, cursor.times);
             }
             cursor.begin_survey();
         }
@@ -220,9 +240,9 @@ impl Offsets {
     }
 }
 
-fn store(client: &Client, partition: &Partition, offset: u64, time_ms: Option<u64>) {
-    let stored = list_at(partition, offset, &metadata_of(offset, time_ms))
-        .and_then(|list| client.store_offsets(&list));
+fn store(client: &Client, partition: &Partition, offset: u64, times: Option<Times>) {
+    let stored =
+        list_at(partition, offset, &metadata_of(offset, times)).and_then(|list| client.store_offsets(&list));
     if let Err(error) = stored {
         debug!(?partition, %error, "offset not stored: the partition's next owner repeats records");
     }

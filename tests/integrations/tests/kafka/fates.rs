@@ -68,6 +68,30 @@ async fn records_for_an_absent_device_are_set_aside_and_can_be_requeued() -> Res
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
+async fn a_requeued_command_replaces_no_newer_retained_value() -> Result<()> {
+    let kafka = ApacheKafka::new(1).await?;
+    let producer = kafka.producer()?;
+    let node = with_small_queues(&kafka, "retain = true")?;
+    commanded_device(&node, "door").await?.disconnect().await?;
+    for value in numbers(6) {
+        produce(&producer, record(0, "door", &value)).await?;
+    }
+    wait_view(node.admin_addr(), |view| view["stream"]["dead_letters"] == 1).await?;
+    let mut door = resume(&node, "door").await?;
+    expect_numbers(&mut door, 5).await?;
+    produce(&producer, record(0, "door", "newest")).await?;
+    assert_eq!(next_message(&mut door).await?.1, "newest");
+
+    ctl(node.admin_addr(), "integrations dead-letters requeue out --all")?;
+    assert_eq!(next_message(&mut door).await?.1, "5");
+    let mut reader = commanded_device(&node, "reader").await?;
+    reader.subscribe("commands/door", 1).await?;
+    assert_eq!(next_message(&mut reader).await?.1, "newest");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
 async fn a_slow_device_pauses_only_its_partition_and_the_lag_shows_it() -> Result<()> {
     let kafka = ApacheKafka::new(1).await?;
     let producer = kafka.producer()?;

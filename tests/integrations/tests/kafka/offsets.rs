@@ -40,7 +40,14 @@ async fn after_kafka_has_lost_its_last_records_exactly_the_new_ones_follow() -> 
     expect(&mut door, "old", 0..20).await?;
     for count in [2, 8] {
         let synced = std::fs::metadata(kafka.segment())?.len();
-        produce_all(&kafka.producer()?, "last", 5).await?;
+        produce_all(&kafka.producer()?, "last", 4).await?;
+        // This producer's clock is ahead.
+        let ahead_ms = UNIX_EPOCH.elapsed()?.as_millis() as i64 + 600_000;
+        produce(
+            &kafka.producer()?,
+            record(0, "door", "last 4").timestamp(ahead_ms),
+        )
+        .await?;
         expect(&mut door, "last", 0..5).await?;
         door.disconnect().await?;
         block_in_place(|| node.stop())?;

@@ -122,6 +122,13 @@ pub enum Outcome {
     Refused(String),
     /// No queue has room for the message, and all its receivers are absent. Only a consumer gets it.
     OnlyAbsent(String),
+    /// The message is its topic's retained value, but no queue has room for it. Only a consumer gets it.
+    OnlyRetained {
+        /// The reason why no queue has taken it.
+        cause: String,
+        /// Whether its receivers have `dropped` receipts.
+        is_reported: bool,
+    },
     /// Some destinations may not have the message.
     Failed(String),
 }
@@ -238,7 +245,7 @@ impl Operator {
                     outcomes[index] = results.get(position).map_or_else(unanswered, |result| {
                         // Only a message's sole destination can refuse it without a receipt.
                         let is_reported = is_tracked && (retain || result.destinations > 1);
-                        outcome_of(result, source, is_reported)
+                        outcome_of(result, source, retain, is_reported)
                     });
                 }
             }
@@ -539,10 +546,10 @@ fn outcome_of_limit(limited: Limited, source: Source<'_>) -> Outcome {
     }
 }
 
-fn outcome_of(result: &RoutingResult, source: Source<'_>, is_reported: bool) -> Outcome {
+fn outcome_of(result: &RoutingResult, source: Source<'_>, is_retained: bool, is_reported: bool) -> Outcome {
     let mut lasting: fn(String) -> Outcome = Outcome::Failed;
     if let Source::Integration(runner) = source {
-        if let Some(outcome) = runner.feed.outcome_of_untaken(result, is_reported) {
+        if let Some(outcome) = runner.feed.outcome_of_untaken(result, is_retained, is_reported) {
             return outcome;
         }
         // An integration repeats a failed message, which would hold up all others for good.

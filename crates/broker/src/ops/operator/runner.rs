@@ -47,7 +47,12 @@ impl Feed {
 
     /// The outcome of a message that no queue has taken, if that is so. `is_reported`: its receivers
     /// have `dropped` receipts, and a retry would give them a second outcome.
-    pub(super) fn outcome_of_untaken(self, result: &RoutingResult, is_reported: bool) -> Option<Outcome> {
+    pub(super) fn outcome_of_untaken(
+        self,
+        result: &RoutingResult,
+        is_retained: bool,
+        is_reported: bool,
+    ) -> Option<Outcome> {
         let uptake = result.uptake();
         let cause = match uptake {
             Uptake::Taken | Uptake::Unmatched => return None,
@@ -55,6 +60,9 @@ impl Feed {
             Uptake::QueuesFull | Uptake::AbsentQueuesFull => Cause::queues_full().to_string(),
         };
         Some(match (self, uptake) {
+            (Self::Consumer, _) if is_retained && (is_reported || uptake != Uptake::QueuesFull) => {
+                Outcome::OnlyRetained { cause, is_reported }
+            }
             _ if is_reported => Outcome::Refused(cause),
             (Self::Consumer, Uptake::QueuesFull) | (Self::Bridge, Uptake::AboveShare) => {
                 Outcome::Failed(cause)
