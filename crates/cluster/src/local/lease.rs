@@ -145,7 +145,13 @@ mod tests {
         handle(LifeEvent::Admitted);
         assert!(!lease.is_paused(), "it has no clients yet");
         handle(LifeEvent::Answered(LeaseAnswer::Granted { until, meta_index }));
-        handle(LifeEvent::CaughtUp(CatchUp::default(), meta_index));
+        handle(LifeEvent::CaughtUp(
+            CatchUp {
+                breaks: 1,
+                meta_index,
+            },
+            meta_index,
+        ));
         assert!(lease.serves() && !lease.is_paused());
         tokio::time::advance(Duration::from_secs(6)).await;
         assert!(lease.is_paused());
