@@ -807,6 +807,28 @@ tests:
           - labels: '{alertname="FlotillaClientCertificatesExpire"}'
             value: 1
 
+  - name: an overdue backup and a cluster that stays closed are reported
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x30
+      - series: flotilla_cluster_has_quorum{job="flotilla",instance="a"}
+        values: 1x30
+      - series: flotilla_backup_overdue_seconds{job="flotilla",instance="a"}
+        values: 0x10 60+60x20
+      - series: flotilla_cluster_awaits_restore{job="flotilla",instance="a"}
+        values: 1x30
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="FlotillaBackupOverdue"}'
+            value: 1
+          - labels: '{alertname="FlotillaAwaitsRestore"}'
+            value: 1
+
   - name: a link to a node that is down is no matter of the link
     interval: 1m
     input_series:

@@ -483,6 +483,26 @@ pub struct Stream {
     pub runner: u64,
     #[prost(uint64, tag = "20")]
     pub runner_epoch: u64,
+    /// The offsets from a backup that a consumer has to commit before it reads on. Since protocol 9.
+    #[prost(message, repeated, tag = "21")]
+    pub restored_offsets: ::prost::alloc::vec::Vec<ConsumerOffset>,
+}
+/// A consumer group's committed offset in Kafka.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerOffset {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    #[prost(string, tag = "4")]
+    pub metadata: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConsumerOffsets {
+    #[prost(message, repeated, tag = "1")]
+    pub offsets: ::prost::alloc::vec::Vec<ConsumerOffset>,
 }
 /// A command of the meta group.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -511,14 +531,14 @@ pub mod change_stream {
     }
 }
 /// Sets one field of an integration's `Stream`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeIntegration {
-    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3, 4, 5, 6")]
     pub field: ::core::option::Option<change_integration::Field>,
 }
 /// Nested message and enum types in `ChangeIntegration`.
 pub mod change_integration {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Field {
         #[prost(bool, tag = "1")]
         IsPaused(bool),
@@ -532,6 +552,9 @@ pub mod change_integration {
         /// Also sets `runner_epoch`. Since protocol 9.
         #[prost(uint64, tag = "5")]
         Runner(u64),
+        /// Since protocol 9.
+        #[prost(message, tag = "6")]
+        RestoredOffsets(super::ConsumerOffsets),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1049,7 +1072,7 @@ impl SizeLimit {
 pub struct MetaCommand {
     #[prost(
         oneof = "meta_command::Command",
-        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub command: ::core::option::Option<meta_command::Command>,
 }
@@ -1099,6 +1122,13 @@ pub mod meta_command {
         /// Records a change of the wall clock. Since protocol 7.
         #[prost(message, tag = "19")]
         BeginEra(super::Era),
+        /// Sets `Continuity.name_id` while the cluster waits for a restore. Since protocol 9.
+        #[prost(string, tag = "20")]
+        NoteOriginal(::prost::alloc::string::String),
+        #[prost(message, tag = "21")]
+        OpenCluster(super::OpenCluster),
+        #[prost(message, tag = "22")]
+        NoteBackup(super::LastBackup),
     }
 }
 /// Raises the version of the peer protocol that the cluster may use. All members support it; older
@@ -1115,6 +1145,45 @@ pub struct Found {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub shards: u32,
+    /// As in `Continuity`. Only nodes with protocol 9 found such a cluster.
+    #[prost(bool, tag = "3")]
+    pub awaits_restore: bool,
+}
+/// Ends the wait for a restore. Since protocol 9.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenCluster {
+    /// As in `Continuity`. Present: the cluster replaces the original. Absent: it is a copy.
+    #[prost(uint32, optional, tag = "1")]
+    pub will_wait_s: ::core::option::Option<u32>,
+}
+/// The state that connects a cluster with its earlier and later lives. Since protocol 9.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Continuity {
+    /// The cluster's id before its first recovery. The ids of messages follow from it. Empty: its id.
+    #[prost(string, tag = "1")]
+    pub first_id: ::prost::alloc::string::String,
+    /// The id that its names at other systems follow from. Empty: the first id. While the cluster waits
+    /// for a restore, it is that of the original, and not in use.
+    #[prost(string, tag = "2")]
+    pub name_id: ::prost::alloc::string::String,
+    /// The cluster admits no client, and runs no integration or timer.
+    #[prost(bool, tag = "3")]
+    pub awaits_restore: bool,
+    /// The time that restored wills wait for their clients. Absent: they are discarded.
+    #[prost(uint32, optional, tag = "4")]
+    pub will_wait_s: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "5")]
+    pub last_backup: ::core::option::Option<LastBackup>,
+}
+/// The last complete backup. Since protocol 9.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastBackup {
+    /// Its start, in the cluster's time.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    /// The age from which the next one is overdue. 0: never. Absent: as with the backup before.
+    #[prost(uint64, optional, tag = "2")]
+    pub age_max_s: ::core::option::Option<u64>,
 }
 /// Adds a node, or registers its restart with a higher incarnation. Routes of its earlier
 /// incarnation are removed. An incarnation that was declared down cannot return: the node needs a
@@ -1232,6 +1301,9 @@ pub struct Recover {
     pub node: u64,
     #[prost(string, tag = "2")]
     pub cluster_id: ::prost::alloc::string::String,
+    /// Sets `Continuity.first_id`. Since protocol 9.
+    #[prost(bool, tag = "3")]
+    pub keeps_names: bool,
 }
 /// Starts the removal of a node: its replicas move to other nodes first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1387,6 +1459,8 @@ pub struct MetaRecord {
     pub patterns: ::prost::alloc::vec::Vec<RoutePattern>,
     #[prost(message, repeated, tag = "9")]
     pub eras: ::prost::alloc::vec::Vec<Era>,
+    #[prost(message, optional, tag = "10")]
+    pub continuity: ::core::option::Option<Continuity>,
 }
 /// Key `p`, shard: the nodes with a replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1474,7 +1548,7 @@ pub struct ShardCommand {
     pub fence: ::core::option::Option<::prost::alloc::boxed::Box<Fence>>,
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -1542,6 +1616,8 @@ pub mod shard_command {
         CancelTimers(super::CancelTimers),
         #[prost(message, tag = "30")]
         CancelDeliveries(super::CancelDeliveries),
+        #[prost(message, tag = "31")]
+        ReleaseHeld(super::ReleaseHeld),
     }
 }
 /// Removes messages from queues, unless they may have been sent. Since protocol 8.
@@ -2120,6 +2196,9 @@ pub struct Retain {
     pub may_sync_later: bool,
     #[prost(message, optional, boxed, tag = "5")]
     pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
+    /// A topic that has a message keeps it, and the answer has one `existed`. Since protocol 9.
+    #[prost(bool, tag = "6")]
+    pub only_if_missing: bool,
 }
 /// Advances the time: publishes delayed wills and timers, and expires sessions and messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2152,7 +2231,7 @@ pub struct RestoreSession {
     pub client: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
-    /// Session Expiry Interval in seconds, with the values of `Connect`. Never 0.
+    /// Session Expiry Interval in seconds, with the values of `Connect`. 0 needs a `will`.
     #[prost(uint32, tag = "4")]
     pub session_expiry_s: u32,
     /// Seconds left until expiry when the backup was taken.
@@ -2174,6 +2253,20 @@ pub struct RestoreSession {
     /// Since protocol 4.
     #[prost(message, repeated, tag = "12")]
     pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
+    /// Its expiry does not run, and its will is not due, before `ReleaseHeld`. Since protocol 9.
+    #[prost(bool, tag = "13")]
+    pub is_held: bool,
+    /// Needs `is_held`.
+    #[prost(message, optional, boxed, tag = "14")]
+    pub will: ::core::option::Option<::prost::alloc::boxed::Box<Will>>,
+}
+/// Starts the expiry and the wills of some held sessions. Repeat it until none is left. Since
+/// protocol 9.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseHeld {
+    /// As in `Continuity`.
+    #[prost(uint32, optional, tag = "1")]
+    pub will_wait_s: ::core::option::Option<u32>,
 }
 /// Restores a message to a session that this backup restored and that no client has connected to
 /// since. Rejected as NO_SESSION otherwise. Does nothing if the session already has a message with
@@ -4071,6 +4164,9 @@ pub struct Introduction {
     /// The latest mark of each member's volume that the node knows.
     #[prost(message, repeated, tag = "11")]
     pub marks: ::prost::alloc::vec::Vec<VolumeMark>,
+    /// Its cluster waits for a restore. Before the founding: the node would found such a cluster.
+    #[prost(bool, tag = "12")]
+    pub awaits_restore: bool,
 }
 /// A counter on a node's volume that grows while its log does. A volume with a lower count than
 /// other nodes have seen is an older copy.
@@ -4923,6 +5019,9 @@ pub struct SessionPlace {
     pub from_sequence: u64,
     #[prost(uint64, tag = "3")]
     pub end_sequence: u64,
+    /// Also read retained wills, and the clean sessions that have one.
+    #[prost(bool, tag = "4")]
+    pub with_wills: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionCopies {

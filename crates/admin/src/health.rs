@@ -17,6 +17,7 @@ pub struct Health {
     ready_check: OnceLock<Check>,
     overload_check: OnceLock<LoadCheck>,
     drain_check: OnceLock<Check>,
+    closed_check: OnceLock<Check>,
     hold_check: OnceLock<HoldCheck>,
     was_ready: AtomicBool,
     stopping: AtomicBool,
@@ -60,6 +61,12 @@ impl Health {
         drop(self.drain_check.set(Box::new(check)));
     }
 
+    /// Sets the function that returns whether the cluster waits for a restore. Further calls have no
+    /// effect.
+    pub fn set_closed_check(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
+        drop(self.closed_check.set(Box::new(check)));
+    }
+
     /// Sets the function that explains why the node is kept from serving. Further calls have no
     /// effect.
     pub fn set_hold_check(&self, reason: impl Fn() -> Option<String> + Send + Sync + 'static) {
@@ -91,6 +98,16 @@ impl Health {
 
     /// Readiness: whether clients should be sent to this node.
     pub fn ready(&self) -> Probe {
+        let mut probe = self.ready_for_operators();
+        if self.closed_check.get().is_some_and(|check| check()) {
+            probe.checks.push(("open", false));
+            probe.note.get_or_insert(api::AWAITS_RESTORE.to_owned());
+        }
+        probe
+    }
+
+    /// Like `ready`, but also passes while the cluster waits for a restore.
+    pub fn ready_for_operators(&self) -> Probe {
         let stopping = self.stopping.load(Ordering::Acquire);
         let draining = self.drain_check.get().is_some_and(|check| check());
         Probe {

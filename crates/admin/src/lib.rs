@@ -252,6 +252,10 @@ async fn livez(State(shared): State<Shared>, parameters: Parameters) -> impl Int
 }
 
 async fn readyz(State(shared): State<Shared>, parameters: Parameters) -> impl IntoResponse {
+    let mut pairs = parameters.iter();
+    if pairs.any(|(name, value)| name == "exclude" && value == "open") {
+        return answer(shared.health.ready_for_operators(), &parameters);
+    }
     answer(shared.health.ready(), &parameters)
 }
 

@@ -7,6 +7,7 @@ mod clients;
 mod cluster;
 mod commands;
 pub(crate) mod comparison;
+mod continuity;
 mod history;
 mod login_service;
 mod messages;
@@ -38,9 +39,9 @@ use utoipa::OpenApi;
 
 use self::signature::Signature;
 use self::{
-    access_lists::*, client_subscriptions::*, clients::*, cluster::*, commands::*, comparison::*, history::*,
-    login_service::*, messages::*, node::*, overview::*, refusals::*, sessions::*, story::*, streams::*,
-    tenant_metrics::*, tenants::*, timers::*, top::*, topics::*, trace::*, tree::*,
+    access_lists::*, client_subscriptions::*, clients::*, cluster::*, commands::*, comparison::*,
+    continuity::*, history::*, login_service::*, messages::*, node::*, overview::*, refusals::*, sessions::*,
+    story::*, streams::*, tenant_metrics::*, tenants::*, timers::*, top::*, topics::*, trace::*, tree::*,
 };
 use crate::access::Granted;
 use crate::error::refusal;

@@ -11,6 +11,17 @@ const CLOCK_TOLERANCE_MS: i64 = 2_000;
 pub struct ClusterStatus {
     /// Id of the cluster. Empty while the node does not belong to one.
     pub cluster_id: String,
+    /// The id that the default names in Kafka and at bridged brokers follow from. It outlasts a
+    /// recovery, and passes to a replacement. Absent until all nodes run version 0.7.0.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name_id: String,
+    /// Whether the cluster waits for a restore, and admits no client.
+    #[serde(default)]
+    pub awaits_restore: bool,
+    /// Seconds since the start of the last complete backup. Absent before the first one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub backup_age_s: Option<u64>,
     /// Name of the answering node.
     pub node: String,
     /// Whether the answering node serves clients.

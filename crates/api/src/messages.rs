@@ -203,6 +203,15 @@ pub struct Outcomes {
     pub items: Vec<Outcome>,
 }
 
+/// Selects the topics that get a retained message.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct RetainQuery {
+    /// Topics that have a retained message keep it.
+    #[serde(default)]
+    pub only_missing: bool,
+}
+
 /// Result of one message.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Outcome {
@@ -210,7 +219,7 @@ pub struct Outcome {
     pub topic: String,
     /// Whether every destination has the message. A publisher would get its PUBACK at this point.
     pub done: bool,
-    /// Whether any subscription matched.
+    /// Whether any subscription matched. With `only_missing`: whether the topic had no message.
     pub matched: bool,
     /// The reason for a failure.
     #[schema(required)]

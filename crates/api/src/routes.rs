@@ -97,6 +97,17 @@ calls::routes! {
     /// Members of the cluster.
     cluster: get "/api/v1/cluster", Operators => 200 ClusterStatus;
 
+    /// Tells a cluster that waits for a restore whose backup it gets.
+    set_original: put "/api/v1/cluster/original", Operators, body(Original) => 204, 409;
+
+    /// Ends the wait for a restore: the cluster admits clients, and runs its integrations and timers.
+    ///
+    /// This cannot be undone.
+    open_cluster: post "/api/v1/cluster/open", Operators, body(Opening) => 204: "All nodes are open.", 409;
+
+    /// Records a complete backup, for the overview and the metrics.
+    note_backup: post "/api/v1/cluster/backups", Operators, body(TakenBackup) => 204, 409;
+
     /// Progress of this node's leave from the cluster.
     ///
     /// Changes nothing.
@@ -186,7 +197,7 @@ calls::routes! {
 
     /// One part of a backup of all persistent sessions, with their subscriptions and queued
     /// messages.
-    save_sessions: get "/api/v1/sessions", Operators, query(SessionsQuery) => 200 SessionLines;
+    save_sessions: get "/api/v1/sessions", Operators, query(SavedSessionsQuery) => 200 SessionLines;
 
     /// Restores one part of a backup.
     ///
@@ -224,7 +235,7 @@ calls::routes! {
     ///
     /// Current subscribers do not receive them. Use it to restore a backup or to clean up; use
     /// `/api/v1/publish` to publish.
-    retain: post "/api/v1/retained", Tenants, body(Messages, BACKUP_PART_BYTES_MAX)
+    retain: post "/api/v1/retained", Tenants, query(RetainQuery), body(Messages, BACKUP_PART_BYTES_MAX)
         => 200 Outcomes: "All messages are committed.",
         422 Outcomes: "At least one message is invalid. The others were accepted.";
 
@@ -361,6 +372,14 @@ calls::routes! {
     /// The message really arrives there. It is not published, and passes neither filters nor
     /// backlog.
     try_integration: post "/api/v1/integrations/try", Operators, body(TrialMessage) => 200 TrialResult, 404;
+
+    /// The offsets that this node's integrations have committed in Kafka, for a backup.
+    save_offsets: get "/api/v1/integrations/offsets", Operators => 200 SavedOffsets;
+
+    /// Moves integrations to saved offsets in Kafka.
+    ///
+    /// Each does so before it reads on, also if it is paused or the cluster waits for a restore.
+    restore_offsets: post "/api/v1/integrations/offsets", Operators, body(Items<SavedOffset>) => 204, 404, 409;
 
     // Users, rules and bans
 

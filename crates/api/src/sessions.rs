@@ -15,6 +15,19 @@ pub struct SessionsQuery {
     pub after: String,
 }
 
+/// Selects a part of a backup of sessions.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default, deny_unknown_fields)]
+pub struct SavedSessionsQuery {
+    /// `next` of the previous part.
+    pub after: String,
+    /// Includes retained wills, also those of clean sessions.
+    pub with_wills: bool,
+    /// Includes `saved_offsets`. It is absent by default, because `flotilla ctl` 0.6.0 refuses it.
+    pub with_offsets: bool,
+}
+
 /// One line of a session backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -34,7 +47,7 @@ pub struct SavedSession {
     /// User name that the client authenticated with.
     #[serde(default)]
     pub user: String,
-    /// Session Expiry Interval in seconds. 4294967295: never.
+    /// Session Expiry Interval in seconds. 4294967295: never. 0: the line has only a will.
     pub session_expiry_s: u32,
     /// Seconds until the session expires, counted from the backup.
     pub expires_in_s: u32,
@@ -47,10 +60,37 @@ pub struct SavedSession {
     /// Details of the subscriptions that read a stream.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub streams: Vec<SavedStreamReader>,
+    /// Its retained will. Only a cluster that waits for a restore takes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub will: Option<SavedWill>,
 }
 
-/// A `$stream` subscription in a backup. Restored messages have other offsets, so it has no
-/// position and starts again at `from_ms`.
+/// A retained will in a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct SavedWill {
+    /// Topic.
+    pub topic: String,
+    /// Payload.
+    pub payload: String,
+    /// Encoding of `payload`.
+    pub encoding: Encoding,
+    /// QoS.
+    pub qos: u8,
+    /// MQTT 5.0 properties in base64.
+    pub properties: Option<String>,
+    /// Will Delay Interval in seconds.
+    pub delay_s: u32,
+    /// Message Expiry Interval in seconds. 0: never.
+    pub expiry_s: u32,
+    /// The quota that the retained message counts against.
+    pub owner: String,
+    /// The client's attributes for access rules, encoded.
+    pub author: Option<String>,
+}
+
+/// A `$stream` subscription in a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SavedStreamReader {
@@ -66,6 +106,13 @@ pub struct SavedStreamReader {
     pub is_filtered: bool,
     /// Time of its first message, in milliseconds since the Unix epoch.
     pub from_ms: u64,
+    /// Its first unread offset in each partition of the saved stream. A restore ignores it, since
+    /// restored messages have other offsets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub saved_offsets: Vec<u64>,
+    /// The offsets at which it continues in the restored stream. Empty: at `from_ms`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub offsets: Vec<u64>,
 }
 
 /// A subscription in a backup.
@@ -179,7 +226,7 @@ pub enum RestoreResult {
     Restored,
     /// Restored earlier from this backup, or expired.
     Known,
-    /// Left unchanged: the session or its client's connection is newer than the backup.
+    /// Left unchanged: the client has another session, or has connected since the restore.
     Newer,
     /// The queue of the session is full.
     Full,

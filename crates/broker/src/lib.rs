@@ -427,6 +427,7 @@ fn cluster_config(config: &Config, peers: transport::TcpNet) -> cluster::Config 
         data_dir: config.node.data_dir.clone(),
         shards: config.storage.shards.unwrap_or(cluster::Config::DEFAULT_SHARDS),
         adopts_shards: config.storage.shards.is_none(),
+        awaits_restore: config.cluster.await_restore,
         queue_memory_bytes: config.queues.node_bytes_max.get(),
         session_expiry_max_s: config.limits.session_expiry_max.as_secs_u32(),
         has_rounds: config.durability.rounds,

@@ -80,6 +80,7 @@ impl Command {
             | Self::NodeDown(_)
             | Self::Announce(_)
             | Self::RestoreSession(_)
+            | Self::ReleaseHeld(_)
             | Self::RewindSource(_)
             | Self::QueueRetained(_)
             | Self::TrackRetained(_)

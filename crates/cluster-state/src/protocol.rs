@@ -17,6 +17,8 @@ pub const TENANT_DELETIONS: u32 = 9;
 pub const FENCES: u32 = 9;
 /// A message says whether its expiry is the default.
 pub const DEFAULT_EXPIRY_MARK: u32 = 9;
+/// A cluster can wait for a restore, and records its backups. These have wills and offsets.
+pub const RESTORES: u32 = 9;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

@@ -53,7 +53,7 @@ fn with_disconnected_client() -> Shard {
 fn backup(shard: &Shard) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut behind = String::new();
-    while let Some(copy) = shard.state.session_copy_after(&behind, shard.now_ms) {
+    while let Some(copy) = shard.state.session_copy_after(&behind, false, shard.now_ms) {
         behind = copy.client.to_string();
         let left_ms = copy.expires_at_ms.map(|at| at - shard.now_ms);
         commands.push(Command::RestoreSession(RestoreSession {
@@ -69,6 +69,7 @@ fn backup(shard: &Shard) -> Vec<Command> {
             queue_messages_max: 1000,
             queue_bytes_max: 1 << 20,
             drop_oldest: true,
+            ..RestoreSession::default()
         }));
         for copy in shard.state.message_copies(&behind, 0, usize::MAX, usize::MAX) {
             commands.push(Command::RestoreMessage(RestoreMessage {

@@ -284,6 +284,8 @@ fn with_many_nodes() -> Shard {
 fn restored() -> Shard {
     let mut shard = Shard::new();
     shard.apply(Command::RestoreSession(RestoreSession {
+        is_held: false,
+        will: None,
         streams: Vec::new(),
         backup: 0xbac0,
         client: "away".into(),

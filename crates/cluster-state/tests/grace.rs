@@ -2,7 +2,9 @@
 
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
-use cluster_proto::{Connect, DiscardWill, Disconnect, EndSession, NodeDown, Will};
+use cluster_proto::{
+    Connect, DiscardWill, Disconnect, EndSession, NodeDown, ReleaseHeld, RestoreSession, Will,
+};
 use cluster_state::Effect;
 
 use crate::common::{NEVER_S, NODE, Shard, clean, disconnect, persistent, subscription, will};
@@ -158,7 +160,7 @@ fn an_operator_publishes_or_discards_a_waiting_will() {
 fn a_waiting_will_takes_room_and_keeps_its_place_in_the_quota() {
     let mut shard = after_loss(device(0, 0));
     assert!(shard.state.pinned_bytes() > 0 && !shard.state.keeps_nothing_for("d"));
-    assert_eq!(shard.state.session_copy_after("", shard.now_ms), None);
+    assert_eq!(shard.state.session_copy_after("", false, shard.now_ms), None);
     shard.connect_with(Connect {
         user: "anna".into(),
         existing_only: true,
@@ -166,4 +168,43 @@ fn a_waiting_will_takes_room_and_keeps_its_place_in_the_quota() {
     });
     assert!(!shard.has(|effect| matches!(effect, Effect::SessionEnded { .. })));
     assert_eq!(shard.state.pinned_bytes(), 0);
+}
+
+/// A shard with the device's session from a backup, after a minute in which no client could connect.
+fn released(session_expiry_s: u32, will_wait_s: Option<u32>) -> Shard {
+    let mut shard = Shard::new();
+    shard.apply(Command::RestoreSession(RestoreSession {
+        backup: 1,
+        client: "d".into(),
+        user: "anna".into(),
+        session_expiry_s,
+        expires_in_s: session_expiry_s,
+        is_held: true,
+        will: Some(Box::new(will("gone", 0))),
+        ..RestoreSession::default()
+    }));
+    assert!(published_at(&mut shard).is_empty());
+    assert!(shard.state.has_held_sessions() && shard.state.totals().sessions == 1);
+    shard.apply(Command::ReleaseHeld(ReleaseHeld { will_wait_s }));
+    assert!(!shard.state.has_held_sessions());
+    shard
+}
+
+#[test]
+fn a_restored_will_waits_from_its_release_on_unless_it_is_discarded_or_its_client_returns() {
+    for expiry_s in EXPIRIES_S {
+        for will_wait_s in [Some(GRACE_S), None] {
+            let mut shard = released(expiry_s, will_wait_s);
+            assert_eq!(
+                published_at(&mut shard),
+                Vec::from_iter(will_wait_s),
+                "{expiry_s}"
+            );
+            assert_eq!(shard.state.totals().sessions, u64::from(expiry_s == NEVER_S));
+        }
+        let mut shard = released(expiry_s, Some(GRACE_S));
+        let connected = shard.connect_with(device(expiry_s, 0));
+        assert_eq!(connected.session_present, expiry_s != 0);
+        assert!(published_at(&mut shard).is_empty(), "{expiry_s}");
+    }
 }

@@ -35,6 +35,7 @@ fn founded() -> MetaState {
     apply(
         &mut state,
         Command::Found(Found {
+            awaits_restore: false,
             cluster_id: "c".into(),
             shards: 16,
         }),

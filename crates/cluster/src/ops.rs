@@ -5,6 +5,7 @@ pub(crate) mod access;
 mod backup;
 mod census;
 mod comparison;
+mod continuity;
 mod drain;
 mod inspect;
 mod leave;

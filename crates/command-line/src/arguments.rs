@@ -249,6 +249,10 @@ pub(crate) struct ConfigFlags {
     /// Nodes to form a cluster with, or members of the cluster to join, separated by commas.
     #[arg(long, value_name = "ADDR,ADDR,...")]
     pub(crate) seeds: Option<String>,
+    /// A new cluster admits no client, and runs no integration or timer, until `flotilla ctl restore`
+    /// has filled it. A node with data ignores this flag.
+    #[arg(long)]
+    pub(crate) await_restore: bool,
     /// For tests: allow anonymous clients and unencrypted connections from other machines, also
     /// between nodes.
     #[arg(long)]

@@ -31,10 +31,9 @@ use crate::{files_limit, tokens};
 use admin::SharedBroker;
 pub(crate) use stamps::{Stamps, files};
 
-/// The key with the number of nodes that form a new cluster. Afterwards it has no effect, so a
-/// changed value does not require a restart. The Helm chart changes it whenever the cluster is
-/// resized.
-const FORMING_KEY: &str = "cluster.expect";
+/// The keys that say how a new cluster forms. Afterwards they have no effect, so a changed value
+/// does not require a restart. The Helm chart changes them for a resize and for a restore.
+const FORMING_KEYS: [&str; 2] = ["cluster.expect", "cluster.await_restore"];
 /// Time for which a reload waits until changed integrations collect their messages.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -242,7 +241,7 @@ impl Reloader {
         let has_cluster = self.has_cluster();
         let (changed, needs_restart) = changed_keys(&self.settings(), state, &loaded)
             .into_iter()
-            .partition(|key| is_reloadable(key) || (has_cluster && key == FORMING_KEY));
+            .partition(|key| is_reloadable(key) || (has_cluster && FORMING_KEYS.contains(&key.as_str())));
         let view = ReloadView {
             changed,
             needs_restart,

@@ -231,6 +231,7 @@ async fn run_until_stopped(
 
 /// Connects the API to the log and the configuration.
 fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<Integrations>) -> Process {
+    let consumers = Arc::clone(integrations);
     let integrations = Arc::clone(integrations);
     let (read_log, set_log) = (Arc::clone(log), Arc::clone(log));
     let blocks = Arc::clone(reloader);
@@ -244,6 +245,10 @@ fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<I
             Box::pin(async move { reloader.reload("API request").await })
         }),
         config_differences: Box::new(move |stream| blocks.declarer().differences(stream)),
+        committed_offsets: Box::new(move || {
+            let consumers = Arc::clone(&consumers);
+            Box::pin(async move { consumers.committed_offsets().await })
+        }),
         try_integration: Box::new(move |name, message| {
             let integrations = Arc::clone(&integrations);
             Box::pin(async move {
@@ -371,6 +376,8 @@ fn set_health_checks(health: &Health, broker: &SharedBroker, integrations: &Arc<
         }
         Some(cluster.hold()?.reason().to_owned())
     });
+    let watched = broker.clone();
+    health.set_closed_check(move || watched.with(|broker| broker.cluster().awaits_restore()) == Some(true));
     let watched = broker.clone();
     health.set_drain_check(move || watched.with(Broker::is_draining) == Some(true));
 }

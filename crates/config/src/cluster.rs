@@ -39,6 +39,10 @@ section! {
         /// restart.
         #[marks(PerNode)]
         expect: u16 = 0, 0 => 1000;
+        /// A new cluster waits for a restore: it admits no client, and runs no integration or timer.
+        /// An empty node joins no open cluster. A node with data ignores this key.
+        #[marks(PerNode)]
+        await_restore: bool = false;
         /// Certificates between nodes: `[cluster.tls]`.
         tls: ClusterTls = ClusterTls::default();
         /// Allows plain text between nodes beyond loopback: everybody who reaches the address can

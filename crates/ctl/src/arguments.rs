@@ -10,7 +10,10 @@ use cluster_proto::RefusalKind;
 use config::{TimeSpan, UnitError};
 use terminal::Output;
 
-use super::backup::{BackupFlags, RestoreFlags};
+use super::backup::BackupFlags;
+use super::backup::opening::OpenFlags;
+use super::backup::restore::RestoreFlags;
+use super::backup::retained::Selection;
 use super::bans::{BanFlags, BansCommand};
 use super::endpoint::TlsFlags;
 use super::integrations::IntegrationsCommand;
@@ -133,8 +136,8 @@ pub(crate) enum CtlAbout {
     /// Back up all that the cluster stores in one private file: rules, bans, users, retained
     /// messages, sessions, streams, groups and timers. Needs a write token, if there are tokens.
     Backup(BackupFlags),
-    /// Check a file of `backup`, and restore it: access first, then the data. Can be repeated. Exit
-    /// code 3: some data was not restored.
+    /// Check a file of `backup`, and restore it: access first, then the data. Can be repeated. A full
+    /// restore opens a cluster that waits for it. Exit code 3: some data was not restored.
     Restore(RestoreFlags),
     /// List, change, import and export the users that are stored in the cluster.
     Users(Noun<UserFlags, UsersCommand>),
@@ -479,9 +482,11 @@ pub(crate) enum RetainedCommand {
         /// Output file. Default: standard output.
         file: Option<PathBuf>,
     },
-    /// Restore retained messages from a backup. Current subscribers do not receive them, and
-    /// messages on other topics stay.
+    /// Restore retained messages from a file of `retained backup` or `backup`. Current subscribers do
+    /// not receive them, and messages on other topics stay.
     Restore {
+        #[command(flatten)]
+        selection: Selection,
         #[command(flatten)]
         progress: ProgressFlag,
         /// Backup file. Default: standard input.
@@ -519,9 +524,10 @@ pub(crate) enum SessionsCommand {
     /// unchanged. An interrupted restore can be repeated. Exit code 3: something was not restored,
     /// or the backup is incomplete.
     Restore {
-        /// Maximum number of backup lines to restore per second.
-        #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-        rate: u32,
+        /// Maximum number of backup lines to restore per second. Default: 5000, and no limit while the
+        /// cluster waits for a restore.
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+        rate: Option<u32>,
         #[command(flatten)]
         progress: ProgressFlag,
         /// Backup file. Default: standard input.
@@ -530,7 +536,7 @@ pub(crate) enum SessionsCommand {
 }
 
 /// The flag `--progress` of commands that may take long.
-#[derive(Debug, Clone, Copy, Args)]
+#[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct ProgressFlag {
     /// Show the progress on standard error. On by default in a terminal.
     #[arg(long)]
@@ -559,6 +565,9 @@ pub(crate) enum ClusterCommand {
     /// or a member is down.
     #[command(visible_alias = "list")]
     Status,
+    /// Open a cluster that waits for a restore: it admits clients, and runs its integrations and
+    /// timers. This cannot be undone.
+    Open(OpenFlags),
     /// Check whether a node can be stopped now: every shard must keep a majority of ready voters
     /// without it. Exit code 3: it cannot.
     CanStop {

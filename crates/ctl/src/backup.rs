@@ -1,10 +1,16 @@
-//! `flotilla ctl backup` and `flotilla ctl restore`: all that the cluster stores, in one file.
+//! `flotilla ctl backup`: all that the cluster stores, or some parts of it, in one file.
 
 mod access;
 mod archive;
 mod directory;
+pub(super) mod exact;
+pub(super) mod expiry;
 pub(super) mod imported;
+mod offsets;
 mod once;
+pub(super) mod opening;
+pub(super) mod readers;
+pub(super) mod restore;
 pub(super) mod retained;
 pub(super) mod scope;
 mod timers;
@@ -15,20 +21,18 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use api::{Call, List, SavedStreamsQuery, routes};
+use api::{ClusterStatus, List, SavedStreamsQuery, TakenBackup, routes};
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::arguments::ProgressFlag;
 use super::backup_output::BackupOutput;
-use super::backup_payloads::Earlier;
 use super::backup_streams::status_of;
 use super::progress::Progress;
 use super::{Ctl, exit_code, sessions};
-use archive::{Archive, Section, SectionWriter};
+pub(super) use archive::{Part, is_archive};
+use archive::{Section, SectionWriter};
 use scope::Scope;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupFlags {
@@ -39,35 +43,17 @@ pub(crate) struct BackupFlags {
     /// Only what this tenant owns, without the access rules. Needs a file or standard output.
     #[arg(long, value_name = "NAME", conflicts_with = "keep")]
     tenant: Option<String>,
+    /// Only these parts, separated by commas. Needs a file or standard output.
+    #[arg(long, value_name = "PARTS", value_delimiter = ',', conflicts_with = "keep")]
+    only: Vec<Part>,
+    /// Raise an alarm when the last complete backup is older than this. 0: never. The cluster
+    /// remembers it. At first it is 26h.
+    #[arg(long, value_name = "TIME", value_parser = super::arguments::duration, conflicts_with_all = ["tenant", "only"])]
+    alert_after: Option<Duration>,
     #[command(flatten)]
     progress: ProgressFlag,
     /// The file, or an existing directory for a file named after the time. Default: standard
     /// output.
-    path: Option<PathBuf>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct RestoreFlags {
-    /// Only check that the backup is complete and undamaged. Needs no node.
-    #[arg(long)]
-    dry_run: bool,
-    /// Wait up to this time for the node to be ready.
-    #[arg(long, value_name = "TIME", value_parser = super::arguments::duration, conflicts_with = "dry_run")]
-    wait: Option<Duration>,
-    /// Do nothing if a restore of this name into this cluster has ended before. A file beside the
-    /// backup records that.
-    #[arg(long, value_name = "NAME", requires = "path", conflicts_with = "dry_run")]
-    once: Option<String>,
-    /// Also set overdue timers, and those of a backup of this cluster. They may have fired or been
-    /// cancelled since. Overdue ones fire at once.
-    #[arg(long)]
-    all_timers: bool,
-    /// Maximum number of lines of sessions, streams and timers to restore per second.
-    #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    rate: u32,
-    #[command(flatten)]
-    progress: ProgressFlag,
-    /// The file, or a directory for its newest backup. Default: standard input.
     path: Option<PathBuf>,
 }
 
@@ -97,21 +83,16 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         flags.keep.is_none() || folder.is_some(),
         "--keep needs an existing directory, not a file"
     );
+    let is_whole = flags.tenant.is_none() && flags.only.is_empty();
     // There it would pass for the newest backup of the cluster.
     ensure!(
-        flags.tenant.is_none() || folder.is_none(),
-        "--tenant needs the name of a file, not a directory"
+        is_whole || folder.is_none(),
+        "--tenant and --only need the name of a file, not a directory"
     );
+    let begun = Instant::now();
     let scope = Scope::of(ctl, flags.tenant.as_deref())?;
-    let version = if timers::exist(ctl)? {
-        archive::VERSION
-    } else {
-        archive::VERSION_WITHOUT_TIMERS
-    };
-    let mut head = sessions::head(ctl, version)?;
-    if let Some(tenant) = &flags.tenant {
-        head["tenant"] = tenant.as_str().into();
-    }
+    let status = ctl.ask(routes::cluster())?;
+    let head = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
     let is_old_node = is_old_node(ctl)?;
     let file = match folder {
         Some(folder) => Some(folder.join(directory::file_name(&head)?)),
@@ -122,11 +103,21 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
     let mut parts = Vec::new();
     for section in Section::all_of(&head) {
         let progress = Progress::new(flags.progress.progress);
-        parts.extend(write_section(ctl, *section, &scope, writer.section(), progress)?);
+        parts.extend(write_section(
+            ctl,
+            &status,
+            section,
+            &scope,
+            writer.section(),
+            progress,
+        )?);
     }
     writer.commit()?;
     let name = file.as_deref().unwrap_or(Path::new("standard output"));
     eprintln!("written to {}: {}", name.display(), parts.join(", "));
+    if is_whole && is_current(&status) {
+        note_backup(ctl, begun.elapsed(), flags.alert_after);
+    }
     if is_old_node {
         eprintln!(
             "flotilla: retained messages of topics that begin with `$` are missing, since the node's version \
@@ -138,25 +129,44 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
     Ok(exit_code(!is_old_node))
 }
 
+/// Whether all nodes run a version that saves wills and offsets, and records backups.
+pub(super) fn is_current(status: &ClusterStatus) -> bool {
+    !status.name_id.is_empty()
+}
+
+/// Tells the cluster of a complete backup. The file is good even if that fails.
+fn note_backup(ctl: &Ctl<'_>, age: Duration, alert_after: Option<Duration>) {
+    let backup = TakenBackup {
+        age_s: age.as_secs() as u32,
+        alert_after_s: alert_after.map(|time| time.as_secs()),
+    };
+    if let Err(error) = ctl.send(routes::note_backup(&backup)) {
+        eprintln!("flotilla: the backup is complete, but the cluster has not recorded its time: {error:#}");
+    }
+}
+
 /// Returns descriptions of what it has written.
 fn write_section(
     ctl: &Ctl<'_>,
+    status: &ClusterStatus,
     section: Section,
     scope: &Scope,
     lines: &mut BackupOutput<'_>,
     progress: Progress,
 ) -> anyhow::Result<Vec<String>> {
     Ok(match section {
+        Section::Offsets if is_current(status) => offsets::write(ctl, lines)?,
+        Section::Offsets => Vec::new(),
         Section::Timers => vec![timers::write(ctl, scope, lines, progress)?],
-        Section::Rules => vec![access::write_rules(ctl, scope, lines)?],
+        Section::Rules => vec![access::write_rules(ctl, lines)?],
         Section::Bans => vec![access::write_list(ctl, List::Bans, scope, lines, progress)?],
         Section::Users => vec![access::write_list(ctl, List::Users, scope, lines, progress)?],
-        Section::Login => access::write_login(ctl, scope, lines).map(|()| Vec::new())?,
+        Section::Login => access::write_login(ctl, lines).map(|()| Vec::new())?,
         Section::Retained => {
             let count = retained::write(ctl, &scope.filters(), lines, progress)?;
             vec![format!("{count} retained messages")]
         }
-        Section::Sessions => sessions::write(ctl, scope, lines, progress)?,
+        Section::Sessions => sessions::write(ctl, scope, true, lines, progress)?,
     })
 }
 
@@ -178,84 +188,4 @@ fn hide_from_others(file: &Path) -> anyhow::Result<()> {
         }
         _ => Ok(()),
     }
-}
-
-pub(super) fn restore(ctl: &Ctl<'_>, flags: &RestoreFlags) -> anyhow::Result<ExitCode> {
-    if let Some(name) = &flags.once {
-        return once::restore(ctl, flags, name)?.print(ctl);
-    }
-    let archive = open_archive(flags)?;
-    await_readiness(ctl, flags.wait)?;
-    restore_archive(ctl, flags, &archive)?.print(ctl)
-}
-
-fn open_archive(flags: &RestoreFlags) -> anyhow::Result<Archive> {
-    let file = match named(flags.path.as_deref()) {
-        Some(folder) if folder.is_dir() => Some(directory::newest(folder)?),
-        path => path.map(Path::to_owned),
-    };
-    Archive::verified(file.as_deref()).context("nothing was restored")
-}
-
-fn restore_archive(ctl: &Ctl<'_>, flags: &RestoreFlags, archive: &Archive) -> anyhow::Result<Outcome> {
-    let mut all = Outcome {
-        is_complete: true,
-        json: json!({"backup": archive.head}),
-        text: format!("{}\n", archive.description()),
-    };
-    if flags.dry_run {
-        return Ok(all);
-    }
-    let progress = || Progress::new(flags.progress.progress);
-    let mut lines = archive.body()?;
-    let mut sections: Vec<_> = archive.sections().collect();
-    if let Some(&(Section::Timers, count)) = sections.first() {
-        // Timers are restored last, in a second pass over the start of the file.
-        lines.end_after(count);
-        while lines.next_line()?.is_some() {}
-        sections.rotate_left(1);
-    }
-    for (section, count) in sections {
-        if section == Section::Timers {
-            lines = archive.body()?;
-        }
-        lines.end_after(count);
-        let outcome = match section {
-            Section::Timers => timers::restore(ctl, flags, &archive.head, &mut lines, progress()),
-            Section::Rules => access::restore_rules(ctl, &mut lines),
-            Section::Bans => access::restore_list(ctl, List::Bans, &mut lines, progress()),
-            Section::Users => access::restore_list(ctl, List::Users, &mut lines, progress()),
-            Section::Login => access::restore_login(ctl, &mut lines),
-            Section::Retained => retained::restore_lines(ctl, &mut lines, progress()),
-            Section::Sessions => {
-                let earlier = Earlier::new(Some(archive.path()))?;
-                sessions::restore(ctl, flags.rate, &mut lines, earlier, progress())
-            }
-        };
-        let name = section.as_str();
-        let outcome = outcome
-            .with_context(|| format!("the restore stopped at the part `{name}`, and can be repeated"))?;
-        all.is_complete &= outcome.is_complete;
-        all.json[name] = outcome.json;
-        all.text += &outcome.text;
-    }
-    Ok(all)
-}
-
-fn await_readiness(ctl: &Ctl<'_>, within: Option<Duration>) -> anyhow::Result<()> {
-    let Some(within) = within else {
-        return Ok(());
-    };
-    let begun = Instant::now();
-    let mut is_reported = false;
-    while let Err(error) = ctl.send(<Call>::new("GET", "/readyz")) {
-        if begun.elapsed() >= within {
-            return Err(error.context("nothing was restored: the node did not become ready"));
-        }
-        if !std::mem::replace(&mut is_reported, true) {
-            eprintln!("waiting for the node: {error:#}");
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
 }

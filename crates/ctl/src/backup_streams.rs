@@ -1,11 +1,15 @@
 //! The streams and groups in a backup of sessions: a line with each definition, followed by the
 //! lines of its messages.
 
+use std::collections::{BTreeMap, HashMap};
+
 use api::{RestoreStream, SavedStream, SavedStreamMessage, StreamMessages, StreamRestored, escaped, routes};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use terminal::plain;
 
+use super::backup::expiry;
+use super::backup::readers::Places;
 use super::backup_lines::BackupLine;
 use super::backup_output::BackupOutput;
 use super::backup_pace::Pace;
@@ -54,10 +58,11 @@ pub(super) fn definitions(ctl: &Ctl<'_>) -> anyhow::Result<Vec<SavedStream>> {
     }
 }
 
-/// Writes a stream or group with its messages.
+/// Writes a stream or group with its messages. `with_dates` adds the dates at which they expire.
 pub(super) fn back_up(
     ctl: &Ctl<'_>,
     stream: SavedStream,
+    with_dates: bool,
     output: &mut BackupOutput<'_>,
     count: &mut StreamCount,
     progress: &mut Progress,
@@ -79,7 +84,11 @@ pub(super) fn back_up(
             part => part?,
         };
         for message in part.items {
-            output.write_line(&json!(StreamLine::StreamMessage(message)))?;
+            let mut line = json!(StreamLine::StreamMessage(message));
+            if with_dates {
+                expiry::add_date(&mut line["stream_message"]);
+            }
+            output.write_line(&line)?;
             count.messages += 1;
         }
         progress.update(|| format!("writing {}", count.summary()));
@@ -104,6 +113,8 @@ pub(super) struct StreamResults {
     pub(super) restored: StreamCount,
     /// Messages that were restored earlier.
     known: u64,
+    #[serde(skip)]
+    pub(super) expired: u64,
     newer: StreamCount,
     pub(super) failed: StreamCount,
 }
@@ -118,7 +129,7 @@ impl StreamResults {
             );
         }
         for (what, count) in [
-            ("left unchanged, since they are newer", &self.newer),
+            ("left unchanged, since they still exist", &self.newer),
             ("not restored", &self.failed),
         ] {
             if count.streams > 0 {
@@ -144,6 +155,8 @@ pub(super) struct StreamRestore<'a> {
     /// The stream of the latest lines, with its unsent messages.
     current: Option<(RestoreStream, State)>,
     unsent_bytes: usize,
+    /// The places of the messages so far, by the name of their stream.
+    places: HashMap<String, Places>,
     pub(super) read: StreamCount,
     pub(super) results: StreamResults,
 }
@@ -155,6 +168,7 @@ impl<'a> StreamRestore<'a> {
             backup,
             current: None,
             unsent_bytes: 0,
+            places: HashMap::new(),
             read: StreamCount::default(),
             results: StreamResults::default(),
         }
@@ -165,6 +179,8 @@ impl<'a> StreamRestore<'a> {
             StreamLine::Stream(stream) => {
                 self.end_stream(pace)?;
                 self.read.streams += 1;
+                self.places
+                    .insert(stream.name.clone(), Places::Appended(BTreeMap::new()));
                 let (backup, items) = (self.backup.clone(), Vec::new());
                 self.current = Some((
                     RestoreStream {
@@ -180,6 +196,17 @@ impl<'a> StreamRestore<'a> {
                     return Err(line.wrong("a `stream_message` has to follow its `stream`"));
                 };
                 self.read.messages += 1;
+                // A dead letter stays until an operator has dealt with it.
+                if message.expires_in_s == Some(0) && message.dead_letter.is_none() {
+                    self.results.expired += 1;
+                    return Ok(());
+                }
+                // Only streams have readers, and their names have no `$` in front.
+                if !request.stream.name.starts_with('$')
+                    && let Some(places) = self.places.get_mut(&request.stream.name)
+                {
+                    places.add(message.partition, message.offset);
+                }
                 self.unsent_bytes += line.text.len();
                 request.items.push(message);
                 if pace.is_full(request.items.len(), self.unsent_bytes) {
@@ -188,6 +215,20 @@ impl<'a> StreamRestore<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Gives a session's reader of a stream its offsets in the restored one. Returns false if it has
+    /// to read messages again.
+    pub(super) fn place_reader(&self, reader: &mut Value) -> bool {
+        let Ok(saved) = Vec::<u64>::deserialize(&reader["saved_offsets"]) else {
+            return true;
+        };
+        let places = reader["stream"].as_str().and_then(|name| self.places.get(name));
+        let Some(offsets) = places.and_then(|places| places.convert(&saved)) else {
+            return false;
+        };
+        reader["offsets"] = offsets.into();
+        true
     }
 
     /// Sends the rest of the current stream, if there is one.
@@ -210,7 +251,18 @@ impl<'a> StreamRestore<'a> {
         let mut restored = 0;
         if *state == State::Restoring {
             pace.wait(request.items.len());
-            (*state, restored) = post(self.ctl, request)?;
+            let answer = post(self.ctl, request)?;
+            let (next_state, places) = match &answer {
+                None => (State::Failed, Some(Places::Unknown)),
+                Some(answer) if answer.is_newer => (State::Newer, Some(Places::Unchanged)),
+                Some(answer) if answer.keeps_partitions => (State::Restoring, None),
+                Some(_) => (State::Restoring, Some(Places::Unknown)),
+            };
+            if let Some(places) = places {
+                self.places.insert(request.stream.name.clone(), places);
+            }
+            *state = next_state;
+            restored = answer.map_or(0, |answer| answer.restored);
         }
         match state {
             State::Restoring => self.results.known += count.saturating_sub(restored),
@@ -224,24 +276,22 @@ impl<'a> StreamRestore<'a> {
     }
 }
 
-/// Sends one request. Returns the state of its stream, and the number of newly stored messages.
-fn post(ctl: &Ctl<'_>, request: &RestoreStream) -> anyhow::Result<(State, u64)> {
+/// Sends one request. `None`: it has failed, and the restore goes on with the next stream.
+fn post(ctl: &Ctl<'_>, request: &RestoreStream) -> anyhow::Result<Option<StreamRestored>> {
     let name = plain(&request.stream.name);
     let body = match ctl.send(routes::restore_stream(request)) {
-        // These concern one stream, so the restore goes on with the next one.
         Err(error) if status_of(&error).is_some_and(|status| !matches!(status, 401 | 403)) => {
             eprintln!(
                 "flotilla: {name}: not restored completely: {}",
                 plain(&error.to_string())
             );
-            return Ok((State::Failed, 0));
+            return Ok(None);
         }
         body => body?,
     };
-    let StreamRestored { is_newer, restored } = parse(&body)?;
-    if is_newer {
-        eprintln!("flotilla: {name}: it is newer than the backup, and stays as it is");
-        return Ok((State::Newer, 0));
+    let answer: StreamRestored = parse(&body)?;
+    if answer.is_newer {
+        eprintln!("flotilla: {name}: it still exists, and stays as it is");
     }
-    Ok((State::Restoring, restored))
+    Ok(Some(answer))
 }

@@ -12,6 +12,7 @@ use super::{Ctl, exit_code, leave, scale_in};
 pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<ExitCode> {
     match command {
         ClusterCommand::Status => status(ctl),
+        ClusterCommand::Open(flags) => super::backup::opening::run(ctl, flags),
         ClusterCommand::CanStop { node } => can_stop(ctl, node),
         ClusterCommand::Leave {
             fewer_copies,
@@ -176,6 +177,7 @@ mod tests {
                 member("first", MemberState::Up, true),
                 member("second-one", MemberState::Leaving, false),
             ],
+            ..ClusterStatus::default()
         });
         let expected = "\
 cluster c, 16 shards; first is ready

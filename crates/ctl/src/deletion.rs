@@ -51,7 +51,14 @@ fn delete_retained(ctl: &Ctl<'_>, topics: &[String]) -> anyhow::Result<usize> {
         .iter()
         .map(|topic| json!({"topic": topic, "payload": ""}))
         .collect();
-    let outcomes = send(ctl, routes::retain(Verbatim(json!({ "messages": empty }))))?.json;
+    let outcomes = send(
+        ctl,
+        routes::retain(
+            &api::RetainQuery::default(),
+            Verbatim(json!({ "messages": empty })),
+        ),
+    )?
+    .json;
     let mut deleted = 0;
     for outcome in items(&outcomes) {
         if outcome["done"] == true {

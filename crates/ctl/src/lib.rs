@@ -120,7 +120,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Clients(noun) => clients::run(&ctl, noun),
         CtlAbout::Sessions(noun) => sessions::run(&ctl, noun),
         CtlAbout::Backup(flags) => backup::back_up(&ctl, flags),
-        CtlAbout::Restore(flags) => backup::restore(&ctl, flags),
+        CtlAbout::Restore(flags) => backup::restore::run(&ctl, flags),
         CtlAbout::Users(noun) => users::run(&ctl, noun),
         CtlAbout::Groups(noun) => users::run_groups(&ctl, noun),
         CtlAbout::Rules { command } => rules::run(&ctl, command.as_ref()),

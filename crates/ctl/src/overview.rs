@@ -44,9 +44,13 @@ fn summary(overview: &Overview) -> String {
         "DASHBOARD",
     ];
     let is_lower_bound = nodes.iter().any(|node| node.subscriptions.is_none());
+    let backup = match overview.cluster.backup_age_s {
+        Some(age_s) => format!("last complete backup: {} ago\n", span(Some(age_s))),
+        None => String::new(),
+    };
     format!(
         "{} is {}, Flotilla {}\n{} sessions, {}{} subscriptions, {} queued messages, {} retained messages, \
-         {} messages in backlogs\n\n{}{}",
+         {} messages in backlogs\n{backup}\n{}{}",
         cell(&node.name),
         state_name(node),
         cell(&node.version),

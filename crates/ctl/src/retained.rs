@@ -47,9 +47,11 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) ->
             progress,
             file,
         } => backup::retained::back_up(ctl, filter, file.as_deref(), Progress::new(progress.progress)),
-        RetainedCommand::Restore { progress, file } => {
-            backup::retained::restore(ctl, file.as_deref(), Progress::new(progress.progress))
-        }
+        RetainedCommand::Restore {
+            selection,
+            progress,
+            file,
+        } => backup::retained::restore(ctl, selection, file.as_deref(), *progress),
     }
 }
 

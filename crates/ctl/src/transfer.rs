@@ -13,7 +13,10 @@ use serde_json::{Value, json};
 
 use super::Ctl;
 use super::arguments::ProgressFlag;
-use super::backup::named;
+use super::backup::exact::Removals;
+use super::backup::restore::{self, RestoreFlags};
+use super::backup::scope::Scope;
+use super::backup::{Outcome, Part, is_archive, named};
 use super::backup_output::BackupOutput;
 use super::login_time;
 use super::progress::Progress;
@@ -36,8 +39,18 @@ pub(crate) struct ImportFlags {
     skip_columns: Vec<String>,
     #[command(flatten)]
     progress: ProgressFlag,
-    /// The file. Default: standard input.
+    /// The file, which may be one of `flotilla ctl backup`. Default: standard input.
     file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExactFlags {
+    /// List the users that the file lacks, and remove them. With --dry-run, only list them.
+    #[arg(long)]
+    exact: bool,
+    /// Remove only users of this tenant.
+    #[arg(long, value_name = "NAME", requires = "exact")]
+    tenant: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -53,6 +66,15 @@ pub(crate) struct ExportFlags {
 }
 
 impl ImportFlags {
+    /// The flags that restore one part, if the file is a backup.
+    fn as_restore(&self, part: Part) -> Option<RestoreFlags> {
+        let file = self.file.as_deref();
+        is_archive(file).then(|| RestoreFlags {
+            dry_run: self.dry_run,
+            ..RestoreFlags::of_part(part, file, self.progress)
+        })
+    }
+
     /// Reads and parses the file. An error begins with its name.
     fn read<T>(&self, parse: impl FnOnce(&str) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let file = named(self.file.as_deref());
@@ -80,9 +102,20 @@ fn read_text(file: Option<&Path>) -> anyhow::Result<String> {
 pub(super) fn import_users(
     ctl: &Ctl<'_>,
     flags: &ImportFlags,
+    ExactFlags { exact, tenant }: &ExactFlags,
     fast_hash: bool,
     scram: bool,
 ) -> anyhow::Result<ExitCode> {
+    if let Some(flags) = flags.as_restore(Part::Users) {
+        ensure!(tenant.is_none(), "a backup has its own scope: leave out --tenant");
+        return restore::run(
+            ctl,
+            &RestoreFlags {
+                exact: *exact,
+                ..flags
+            },
+        );
+    }
     let mut all = flags.read(|text| users::read(text, &flags.skip_columns, fast_hash))?;
     for user in all.iter_mut().filter(|_| scram) {
         let is_ascii = user.password.as_deref().is_none_or(str::is_ascii);
@@ -97,12 +130,31 @@ pub(super) fn import_users(
         eprintln!("note: {note}");
     }
     let count = all.len();
+    let mut removals = None;
+    if *exact {
+        ensure!(
+            count > 0,
+            "nothing was imported: the file has no users, so --exact would remove all"
+        );
+        let names = all.iter().map(|user| user.name.as_str()).collect();
+        let found = Removals::of_users(ctl, &Scope::of(ctl, tenant.as_deref())?, &names)?;
+        removals = Some((found.show(), found));
+    }
     let row = |user: &UserRequest| json!({"name": user.name, "password_hash": user.password_hash, "groups": user.groups});
     let batches = all.chunks_mut(BATCH).map(|batch| {
         hash_on_all_cores(batch, fast_hash)?;
         Ok(batch.iter().map(row).collect())
     });
-    send(ctl, List::Users, flags, count, batches)
+    let mut outcome = send(ctl, List::Users, flags, count, batches)?;
+    if let Some((shown, removals)) = removals {
+        outcome.json["removals"] = shown;
+        if !flags.dry_run {
+            let (line, are_gone) = removals.remove(ctl, List::Users)?;
+            outcome.text += &line;
+            outcome.is_complete = are_gone;
+        }
+    }
+    outcome.print(ctl)
 }
 
 fn hash_on_all_cores(batch: &mut [UserRequest], fast: bool) -> anyhow::Result<()> {
@@ -121,6 +173,9 @@ fn hash_on_all_cores(batch: &mut [UserRequest], fast: bool) -> anyhow::Result<()
 }
 
 pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
+    if let Some(flags) = flags.as_restore(Part::Rules) {
+        return restore::run(ctl, &flags);
+    }
     let lines = flags.read(|text| rules::read(text, &flags.skip_columns))?;
     if flags.dry_run && !lines.is_empty() {
         return check_rules(ctl, lines);
@@ -131,7 +186,7 @@ pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result
     } else {
         Some(ctl.ask(routes::rules())?)
     };
-    let code = send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])?;
+    let code = send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])?.print(ctl)?;
     if let Some(before) = &before {
         warn_of_first_rules(before);
     }
@@ -165,6 +220,9 @@ pub(super) fn warn_of_first_rules(before: &RulesView) {
 }
 
 pub(super) fn import_bans(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
+    if let Some(flags) = flags.as_restore(Part::Bans) {
+        return restore::run(ctl, &flags);
+    }
     let mut rows: Vec<Value> = Vec::new();
     // The node gets the rows as they are, since durations count from the cluster's time.
     flags.read(|text| {
@@ -183,17 +241,18 @@ pub(super) fn import_bans(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<
         flags,
         rows.len(),
         rows.chunks(BATCH).map(|batch| Ok(batch.into())),
-    )
+    )?
+    .print(ctl)
 }
 
-/// Sends JSON arrays with `count` entries in total, and prints the result.
+/// Sends JSON arrays with `count` entries in total.
 fn send(
     ctl: &Ctl<'_>,
     list: List,
     flags: &ImportFlags,
     count: usize,
     batches: impl IntoIterator<Item = anyhow::Result<Vec<Value>>>,
-) -> anyhow::Result<ExitCode> {
+) -> anyhow::Result<Outcome> {
     let name = list.as_str();
     let mut imported = 0;
     if !flags.dry_run {
@@ -207,10 +266,11 @@ fn send(
             progress.update(|| format!("importing {name}: {imported} of {count}"));
         }
     }
-    ctl.print(
-        &json!({"valid": count, "imported": imported}),
-        &format!("{name}: {count} valid, {imported} imported\n"),
-    )
+    Ok(Outcome {
+        is_complete: true,
+        json: json!({"valid": count, "imported": imported}),
+        text: format!("{name}: {count} valid, {imported} imported\n"),
+    })
 }
 
 /// Chooses the format: by `--format`, else by a known extension, else by `--output`.

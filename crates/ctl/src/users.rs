@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use super::Ctl;
 use super::arguments::{Noun, Paging};
 use super::list::fetch_all;
-use super::transfer::{self, ExportFlags, ImportFlags};
+use super::transfer::{self, ExactFlags, ExportFlags, ImportFlags};
 use access_lists::users;
 use terminal::read_password;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain};
@@ -85,6 +85,8 @@ pub(crate) enum UsersCommand {
         #[arg(long, conflicts_with = "fast_hash")]
         scram: bool,
         #[command(flatten)]
+        exact: ExactFlags,
+        #[command(flatten)]
         flags: ImportFlags,
     },
     /// Write all users with their password hashes and groups.
@@ -153,8 +155,9 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
         Some(UsersCommand::Import {
             fast_hash,
             scram,
+            exact,
             flags,
-        }) => transfer::import_users(ctl, flags, *fast_hash, *scram),
+        }) => transfer::import_users(ctl, flags, exact, *fast_hash, *scram),
         Some(UsersCommand::Export(flags)) => transfer::export(ctl, List::Users, flags),
     }
 }

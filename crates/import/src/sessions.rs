@@ -98,7 +98,7 @@ impl<'a> Backup<'a> {
             database.retained.len()
         );
         eprintln!(
-            "restore it before clients connect: flotilla ctl restore {}",
+            "start the new cluster with --await-restore, and run: flotilla ctl restore {}",
             file.display()
         );
         Ok(())

@@ -35,7 +35,7 @@ pub struct Definition {
     /// It publishes in this cluster. Every bridge does, at least its state.
     pub(crate) is_source: bool,
     /// Its backlog has only requeued dead letters, which `when` and `each` may have shaped already.
-    is_consumer: bool,
+    pub(crate) is_consumer: bool,
     pub(crate) order_by: OrderBy,
     pub(crate) batch_wait: Duration,
     pub(crate) messages_per_second_max: u32,

@@ -7,6 +7,7 @@ mod observer;
 mod offsets;
 mod producer;
 mod record;
+mod saved_offsets;
 mod settings;
 mod source;
 

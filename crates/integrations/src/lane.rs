@@ -87,7 +87,7 @@ enum Event {
 /// Runs the lane of a partition until the run stops.
 pub(crate) async fn run(run: &Run, place: usize) {
     let cluster = run.context.operator.cluster();
-    let origin = Origin::new(&cluster.cluster_id(), run.stream.id, place);
+    let origin = Origin::new(&cluster.first_id(), run.stream.id, place);
     let failures = run.history.failures.lock().remove(&place).unwrap_or_default();
     let mut lane = Lane {
         run,

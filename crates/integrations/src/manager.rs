@@ -7,7 +7,7 @@ use std::time::Duration;
 use broker::operator::Operator;
 use cluster::proto::Publication;
 use futures_util::future::BoxFuture;
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -20,7 +20,7 @@ use crate::failure::{Failure, Kind, Outcome};
 use crate::health::{Health, Source};
 use crate::message::Message;
 use crate::metrics::Counters;
-use crate::target::{Context, Target};
+use crate::target::{CommittedOffsets, Context, Target};
 
 const TRY_TIMEOUT: Duration = Duration::from_secs(15);
 const TRY_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -133,13 +133,7 @@ impl Integrations {
     ) -> BoxFuture<'a, Option<TryResult>> {
         Box::pin(async move {
             let definition = Arc::clone(&self.entries.lock().get(name)?.definition.borrow());
-            let context = Context {
-                operator: self.operator.clone(),
-                stream: None,
-                fence: None,
-                health: Arc::new(Health::new(name, Counters::new(name), 0)),
-                closing: CancellationToken::new(),
-            };
+            let context = self.context_outside_run(name);
             // Offsets of stored messages never get that high.
             let offset = u64::MAX - u64::from(self.operator.cluster().node_id().0 as u16);
             let mut id = String::new();
@@ -177,6 +171,31 @@ impl Integrations {
                 hints,
             })
         })
+    }
+
+    /// The offsets of each integration that consumes from Kafka, by its name.
+    pub async fn committed_offsets(&self) -> Vec<(String, CommittedOffsets)> {
+        let definition = |entry: &Entry| Arc::clone(&entry.definition.borrow());
+        let definitions: Vec<_> = self.entries.lock().values().map(definition).collect();
+        let mut asking = Vec::new();
+        for definition in definitions.into_iter().filter(|one| one.is_consumer) {
+            let context = self.context_outside_run(&definition.name);
+            asking.push(async move {
+                let offsets = (definition.open)().committed_offsets(&context).await;
+                (definition.name.clone(), offsets)
+            });
+        }
+        join_all(asking).await
+    }
+
+    fn context_outside_run(&self, name: &str) -> Context {
+        Context {
+            operator: self.operator.clone(),
+            stream: None,
+            fence: None,
+            health: Arc::new(Health::new(name, Counters::new(name), 0)),
+            closing: CancellationToken::new(),
+        }
     }
 
     /// Commits the positions, and hands the integrations over to other nodes.

@@ -267,6 +267,24 @@ groups:
           summary: The clocks were set back by {{ $value | humanizeDuration }}
           description: Earlier messages keep their dates, so targets and streams may hold some in the future.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDatesSetBack.md'
+      - alert: FlotillaAwaitsRestore
+        expr: max by (namespace, release) (flotilla_cluster_awaits_restore{job="flotilla"}) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The cluster waits for a restore
+          description: It admits no client, and runs no integration or timer.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaAwaitsRestore.md'
+      - alert: FlotillaBackupOverdue
+        expr: min by (namespace, release) (flotilla_backup_overdue_seconds{job="flotilla"} and flotilla_cluster_has_quorum{job="flotilla"} == 1) >= 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The next backup is overdue by {{ $value | humanizeDuration }}
+          description: A disaster would lose all changes since the last complete backup.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaBackupOverdue.md'
       - alert: FlotillaForwardingStalled
         expr: |
           sum by (namespace, release) (rate(flotilla_forwarded_messages_total{job="flotilla",direction="in"}[5m]))

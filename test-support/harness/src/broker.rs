@@ -283,7 +283,7 @@ impl Broker {
                 .collect();
             if let Some(admin) = found.get("admin")
                 && missing.is_empty()
-                && test_tools::http::get(*admin, "/readyz").is_ok()
+                && test_tools::http::get(*admin, "/readyz?exclude=open").is_ok()
             {
                 return Ok(found);
             }

@@ -422,7 +422,7 @@ impl Cluster {
 
     /// Whether the node reports that it is ready for clients.
     pub fn is_ready(&self, node: usize) -> bool {
-        self.admin_get(node, "/readyz").is_ok()
+        self.admin_get(node, "/readyz?exclude=open").is_ok()
     }
 
     /// Process id.

@@ -65,7 +65,7 @@ async fn restored_sessions_continue_in_a_new_cluster_with_their_messages() -> Re
     let restored = restore(&found, &file)?;
     ensure!(restored.status.success(), "{restored:?}");
     let told = String::from_utf8_lossy(&restored.stderr);
-    ensure!(told.contains("device-0: its session is newer"), "{told}");
+    ensure!(told.contains("device-0: it has a session here"), "{told}");
     let again: Value = serde_json::from_slice(&restore(&found, &file)?.stdout)?;
     let counts = |what: &str| (again[what]["sessions"].as_u64(), again[what]["messages"].as_u64());
     let others = CLIENTS as u64 - 1;

@@ -147,10 +147,6 @@ fn timers_are_listed_earliest_first_and_cancelled() -> Result<()> {
 async fn backup_restores_whole_timers() -> Result<()> {
     let brokers = [Broker::with_config(CONFIG)?, Broker::with_config(CONFIG)?];
     let [old, new] = brokers.each_ref().map(Broker::admin_addr);
-    ensure!(
-        ctl(old, "backup", "")?.contains("\"version\":1"),
-        "older programs can restore it"
-    );
     let mut app = Client::connect(brokers[0].mqtt_addr(), ConnectOptions::v5("app")).await?;
     let alarm = Message::new("$delayed/900/alarm", [0xff, 0])
         .qos(2)

@@ -251,7 +251,7 @@ async fn backups_of_sessions_report_their_progress_on_request() {
         assert_eq!(told, said);
     }
     // The existing session is kept, and the command must report that.
-    let stays = "flotilla: truck-7: its session is newer than the backup, and stays as it is\n";
+    let stays = "flotilla: truck-7: it has a session here, which stays as it is\n";
     assert_eq!(told(&broker, &["sessions", "restore", &file]), stays);
     assert_eq!(
         told(&broker, &["sessions", "restore", "--progress", &file]),

@@ -29,7 +29,8 @@ const CLOSED: &str = "
     GET rules/history, POST rules/preview, POST rules/rollback, GET sessions, POST sessions,
     GET streams/backup, POST streams/backup, GET streams/backup/messages, GET tenants/{tenant}/deletion,
     POST tenants/{tenant}/deletion, PUT tenants/{tenant}/suspension, DELETE tenants/{tenant}/suspension,
-    GET timers/backup, POST timers/backup, GET top, GET trace";
+    POST cluster/backups, POST cluster/open, PUT cluster/original, GET integrations/offsets,
+    POST integrations/offsets, GET timers/backup, POST timers/backup, GET top, GET trace";
 
 /// Requests without a tenant's name. Their answers show the caller's own, and no other.
 const LISTS: &str = "

@@ -119,6 +119,26 @@ pub(super) const RULES: &[Rule] = &[
         ..POSITIVE
     },
     Rule {
+        name: "awaits_restore",
+        alert: "FlotillaAwaitsRestore",
+        metric: "flotilla_cluster_awaits_restore",
+        subject: Subject::Cluster,
+        title: "The cluster waits for a restore",
+        text: "It admits no client, and runs no integration or timer. Run `flotilla ctl restore`, or \
+               `flotilla ctl cluster open`.",
+        ..POSITIVE
+    },
+    Rule {
+        name: "backup_overdue",
+        alert: "FlotillaBackupOverdue",
+        metric: "flotilla_backup_overdue_seconds",
+        subject: Subject::Cluster,
+        test: Test::AtLeast(1.0),
+        title: "The next backup is overdue by {value} s",
+        text: "Check the job that runs `flotilla ctl backup`. Its flag `--alert-after` sets the time.",
+        ..POSITIVE
+    },
+    Rule {
         name: "clients_missing",
         alert: "FlotillaConnectionsLost",
         metric: "flotilla_clients_missing",

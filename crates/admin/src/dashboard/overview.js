@@ -252,7 +252,7 @@ function shardMap({ shards, cluster }) {
   ];
 }
 
-function totalFacts({ totals, covers, nodes }) {
+function totalFacts({ totals, covers, nodes, cluster }) {
   const atLeast = nodes.some((node) => node.subscriptions === null) && 'at least ';
   return facts({
     Sessions: [link(whole(totals.sessions), 'clients'), ` (${whole(totals.connected)} connected)`],
@@ -267,6 +267,7 @@ function totalFacts({ totals, covers, nodes }) {
       link(whole(totals.retained_messages), 'retained'),
       ` (${bytes(totals.retained_bytes)})`,
     ],
+    'Last backup': cluster.backup_age_s === undefined ? 'none' : `${span(cluster.backup_age_s)} ago`,
     Incomplete: covers.shards < covers.of && `only ${covers.shards} of ${covers.of} shards responded`,
   });
 }

@@ -30,24 +30,21 @@ pub(crate) async fn cluster(this: ThisNode) -> Json<ClusterStatus> {
 
 /// The cluster as this node sees it. Empty once the node is stopping.
 pub(super) fn status(this: &Node) -> ClusterStatus {
-    let found = this.with_broker(|broker| {
-        let cluster = broker.cluster();
-        (
-            cluster.ops().status(),
-            broker.is_ready(),
-            cluster.room().missing_for_copies(),
-        )
-    });
-    let Ok((status, ready, missing)) = found else {
+    let Ok((cluster, ready)) = this.with_broker(|broker| (broker.cluster(), broker.is_ready())) else {
         return ClusterStatus {
             node: this.name(),
             ..ClusterStatus::default()
         };
     };
+    let status = cluster.ops().status();
+    let missing = cluster.room().missing_for_copies();
     let members = status.members.iter().map(|member| member_view(member, &status));
     let mut members: Vec<_> = members.collect();
     members.sort_by(|a, b| (&a.name, &a.node_id).cmp(&(&b.name, &b.node_id)));
     let mut problems = status.problems();
+    if cluster.awaits_restore() {
+        problems.push(api::AWAITS_RESTORE.to_owned());
+    }
     if !missing.is_zero() {
         problems.push(format!(
             "shards lack copies, and the nodes lack {missing} for them: delete stored data, enlarge the nodes, or add one"
@@ -57,6 +54,13 @@ pub(super) fn status(this: &Node) -> ClusterStatus {
         problems,
         warnings: status.warnings(),
         cluster_id: status.cluster_id,
+        name_id: if cluster.protocol() >= cluster::protocol::RESTORES {
+            cluster.name_id()
+        } else {
+            String::new()
+        },
+        awaits_restore: cluster.awaits_restore(),
+        backup_age_s: cluster.ops().backup_age_s(),
         node: this.name(),
         ready,
         shards: status.shards.len() as u32,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::encoding::encode;
 use api::{Message, Outcome, Page, Receipts, ReceiverReceipt, RetainedView, WAIT_MS_MAX, Watched};
-use api::{Messages, OneTopic, Outcomes, RetainedQuery, WatchQuery, limit_of};
+use api::{Messages, OneTopic, Outcomes, RetainQuery, RetainedQuery, WatchQuery, limit_of};
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::{ErrorResponse, NoContent, Response};
@@ -121,7 +121,7 @@ pub(crate) async fn delete_retained(
         topic,
         ..Message::default()
     };
-    let outcomes = retain_and_audit(&operator, vec![nothing]).await?;
+    let outcomes = retain_and_audit(&operator, vec![nothing], false).await?;
     match outcomes.into_iter().next() {
         Some(operator::Outcome::Done(_)) => Ok(Warned(Vec::new(), NoContent)),
         Some(
@@ -142,6 +142,9 @@ pub(crate) async fn publish(
 ) -> Result<OutcomeResponse, ErrorResponse> {
     let messages = checked(messages)?;
     let operator = this.ready()?;
+    if operator.cluster().awaits_restore() {
+        return Err(AdminError::unavailable(api::AWAITS_RESTORE).into());
+    }
     for message in &messages {
         if let Err(refused) = permit(&granted, &scope, operator.final_topic(&message.topic), message) {
             let published = Published::to(std::iter::once(&message.topic));
@@ -228,6 +231,7 @@ fn receipts_of(tally: ReceiptTally, scope: &Scope) -> Receipts {
 pub(crate) async fn retain(
     scope: Scope,
     this: ThisNode,
+    Query(RetainQuery { only_missing }): Query<RetainQuery>,
     Json(messages): Json<Messages>,
 ) -> Result<OutcomeResponse, AdminError> {
     let messages = checked(messages)?;
@@ -243,8 +247,13 @@ pub(crate) async fn retain(
         return Err(AdminError::invalid("`wait_ms` is only for /api/v1/publish"));
     }
     let operator = this.ready()?;
+    if only_missing && operator.cluster().protocol() < cluster::protocol::RESTORES {
+        return Err(AdminError::invalid(
+            "`only_missing` needs version 0.7.0 on all nodes",
+        ));
+    }
     let topics = topics_of(&messages);
-    let outcomes = retain_and_audit(&operator, messages).await?;
+    let outcomes = retain_and_audit(&operator, messages, only_missing).await?;
     let outcomes = topics
         .into_iter()
         .zip(outcomes)
@@ -256,12 +265,13 @@ pub(crate) async fn retain(
 async fn retain_and_audit(
     operator: &Operator,
     messages: Vec<Message>,
+    only_missing: bool,
 ) -> Result<Vec<operator::Outcome>, AdminError> {
     let deletions: Vec<Option<String>> = messages
         .iter()
         .map(|message| message.payload.is_empty().then(|| message.topic.clone()))
         .collect();
-    let outcomes = operator.retain(new_messages(messages)?).await;
+    let outcomes = operator.retain(new_messages(messages)?, only_missing).await;
     let mut topics: Vec<String> = Vec::new();
     for (topic, outcome) in deletions.into_iter().zip(&outcomes) {
         if matches!(outcome, operator::Outcome::Done(_)) {

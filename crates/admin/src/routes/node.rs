@@ -34,7 +34,7 @@ pub(super) fn view(this: &Node) -> NodeView {
         (None, _) => "stopping",
         (Some(_), Some(drain)) if drain.phase == DRAINED => DRAINED,
         (Some(_), Some(_)) => "draining",
-        (Some(broker), None) if broker.is_ready() => "ready",
+        (Some(broker), None) if broker.is_ready() && !broker.cluster().awaits_restore() => "ready",
         (Some(_), None) => "not ready",
     };
     NodeView {

@@ -28,7 +28,12 @@ pub(super) fn lifetime_s(message: &Publication, now_ms: u64) -> Option<u32> {
 
 /// The expiry time of a restored message. 0: never.
 pub(super) fn expiry_ms(lifetime_s: Option<u32>, now_ms: u64) -> u64 {
-    lifetime_s.map_or(0, |seconds| now_ms + u64::from(seconds) * 1000)
+    match lifetime_s {
+        None => 0,
+        // It has expired by the clock of any node.
+        Some(0) => 1,
+        Some(seconds) => now_ms + u64::from(seconds) * 1000,
+    }
 }
 
 /// Decodes the payload and the properties.

@@ -1,8 +1,8 @@
 //! Backup and restore of sessions for the API. A backup reads all shards one after the other,
 //! whichever node is asked.
 
-use api::encoding::encode;
-use api::{Items, SavedStreamReader, SessionsQuery};
+use api::encoding::{Encoding, decode, encode, to_base64};
+use api::{Items, SavedSessionsQuery, SavedStreamReader, SavedWill};
 use api::{
     Restore, RestoreOutcome, RestoreResult, SavedMessage, SavedSession, SavedSubscription, SessionLine,
     SessionLines,
@@ -10,10 +10,11 @@ use api::{
 use axum::Extension;
 use broker::operator::Restored;
 use cluster::proto::{
-    Publication, RestoreMessage, RestoreSession, SessionPart, SessionPlace, StreamPosition, Subscription,
-    session_part::Part,
+    Author, Publication, RestoreMessage, RestoreSession, SessionPart, SessionPlace, StreamPosition,
+    Subscription, Will, session_part::Part,
 };
 use cluster::{Date, ShardId};
+use prost::Message;
 
 use super::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
 use crate::access::Granted;
@@ -24,10 +25,10 @@ use crate::node::{Node, ThisNode};
 pub(crate) async fn save_sessions(
     this: ThisNode,
     Extension(granted): Extension<Granted>,
-    Query(query): Query<SessionsQuery>,
+    Query(query): Query<SavedSessionsQuery>,
 ) -> Reply<SessionLines> {
     let operator = this.ready()?;
-    let (shard, place) = match query.after.as_str() {
+    let (shard, mut place) = match query.after.as_str() {
         "" => (0, SessionPlace::default()),
         after => {
             let place =
@@ -35,6 +36,7 @@ pub(crate) async fn save_sessions(
             place.ok_or_else(|| AdminError::wrong_cursor("part"))?
         }
     };
+    place.with_wills = query.with_wills;
     let copies = operator
         .cluster()
         .ops()
@@ -44,6 +46,10 @@ pub(crate) async fn save_sessions(
     let now_ms = operator.now_ms();
     for reader in readers(&mut copies.parts) {
         reader.from_ms = operator.date_of(reader.from_ms).unix_ms();
+        let stream = operator.cluster().streams().find(&reader.stream_name);
+        if !query.with_offsets || stream.is_none_or(|stream| stream.id != reader.stream) {
+            reader.offsets.clear();
+        }
     }
     let next = match copies.next {
         Some(place) => Some(format_position(shard, &place)),
@@ -70,7 +76,7 @@ pub(crate) async fn restore_sessions(
 ) -> BatchReply<RestoreOutcome> {
     check_count(restore.items.len(), "lines")?;
     let items = restore_lines(&this, restore).await?;
-    // Sessions that are newer than the backup do not count as failures.
+    // Sessions that exist already do not count as failures.
     let any = |wanted| items.iter().any(|item| item.outcome == wanted);
     let status = batch_status(any(RestoreResult::Failed), any(RestoreResult::Refused));
     Ok((status, Json(Items { items })))
@@ -90,6 +96,9 @@ async fn restore_lines(this: &Node, restore: Restore) -> Result<Vec<RestoreOutco
             .cluster()
             .clock()
             .start_of(Date::from_unix_ms(reader.from_ms));
+        // No stream has the id 0, so one that is declared later is read from its start.
+        let stream = operator.cluster().streams().find(&reader.stream_name);
+        reader.stream = stream.map_or(0, |stream| stream.id);
     }
     let outcomes = operator.restore(backup, parts).await;
     let views = names
@@ -114,6 +123,7 @@ fn format_position(shard: u16, place: &SessionPlace) -> String {
         client,
         from_sequence,
         end_sequence,
+        ..
     } = place;
     format!("{shard}.{from_sequence}.{end_sequence}.{client}")
 }
@@ -125,6 +135,7 @@ fn parse_position(after: &str) -> Option<(u16, SessionPlace)> {
         from_sequence: parts.next()?.parse().ok()?,
         end_sequence: parts.next()?.parse().ok()?,
         client: parts.next()?.to_owned(),
+        with_wills: false,
     };
     Some((shard, place))
 }
@@ -140,6 +151,7 @@ fn line_of(part: Part, now_ms: u64) -> SessionLine {
             sent_before: session.sent_before,
             subscriptions: session.subscriptions.into_iter().map(saved).collect(),
             streams: session.streams.into_iter().map(saved_reader).collect(),
+            will: session.will.map(|will| saved_will(*will)),
         }),
         Part::Message(message) => {
             let publication = message.publication.unwrap_or_default();
@@ -168,6 +180,10 @@ fn line_of(part: Part, now_ms: u64) -> SessionLine {
 fn part_of(line: SessionLine, now_ms: u64) -> Result<SessionPart, String> {
     let part = match line {
         SessionLine::Session(session) => Part::Session(RestoreSession {
+            will: session
+                .will
+                .map(|will| will_of(will, &session.client_id).map(Box::new))
+                .transpose()?,
             client: session.client_id,
             user: session.user,
             session_expiry_s: session.session_expiry_s,
@@ -210,6 +226,50 @@ fn message_of(message: SavedMessage, now_ms: u64) -> Result<RestoreMessage, Stri
     })
 }
 
+fn saved_will(will: Will) -> SavedWill {
+    let publication = will.publication.unwrap_or_default();
+    let (payload, encoding) = encode(&publication.payload);
+    SavedWill {
+        properties: properties_text(&publication),
+        topic: publication.topic,
+        payload,
+        encoding,
+        qos: publication.qos as u8,
+        delay_s: will.delay_s,
+        expiry_s: will.message_expiry_s,
+        owner: publication.owner,
+        author: will.author.map(|author| to_base64(&author.encode_to_vec())),
+    }
+}
+
+fn will_of(saved: SavedWill, client: &str) -> Result<Will, String> {
+    let wrong = |reason: &str| format!("the will of `{client}`: {reason}");
+    let content = decode_content(&saved.payload, saved.encoding, saved.properties.as_deref());
+    let (payload, properties) = content.map_err(wrong)?;
+    if saved.qos > 2 {
+        return Err(wrong("`qos` must be 0, 1 or 2"));
+    }
+    let read_author = |text: String| {
+        let author = decode(&text, Encoding::Base64).and_then(|bytes| Author::decode(&bytes[..]).ok());
+        author.map(Box::new).ok_or_else(|| wrong("`author` is damaged"))
+    };
+    Ok(Will {
+        publication: Some(Publication {
+            topic: saved.topic,
+            properties,
+            payload,
+            qos: saved.qos.into(),
+            retain: true,
+            owner: saved.owner,
+            ..Publication::default()
+        }),
+        delay_s: saved.delay_s,
+        message_expiry_s: saved.expiry_s,
+        author: saved.author.map(read_author).transpose()?,
+        grace_s: 0,
+    })
+}
+
 fn saved(subscription: Subscription) -> SavedSubscription {
     SavedSubscription {
         filter: subscription.filter,
@@ -249,6 +309,8 @@ fn saved_reader(position: StreamPosition) -> SavedStreamReader {
         filter: position.filter,
         is_filtered: position.is_filtered,
         from_ms: position.from_ms,
+        saved_offsets: position.offsets,
+        offsets: Vec::new(),
     }
 }
 
@@ -260,9 +322,8 @@ fn reader_position(saved: SavedStreamReader) -> StreamPosition {
         filter: saved.filter,
         is_filtered: saved.is_filtered,
         from_ms: saved.from_ms,
-        // No stream has the id 0, so the restored one is read from its start.
         stream: 0,
-        offsets: Vec::new(),
+        offsets: saved.offsets,
     }
 }
 
@@ -295,6 +356,7 @@ mod tests {
                 client: client.to_owned(),
                 from_sequence: 7,
                 end_sequence: u64::MAX,
+                with_wills: false,
             };
             assert_eq!(parse_position(&format_position(3, &place)), Some((3, place)));
         }

@@ -330,7 +330,7 @@ fn not_found(name: &str) -> AdminError {
 }
 
 /// The response for an operation on the stream with this name that has failed.
-fn failure(name: &str, error: &StreamError) -> AdminError {
+pub(super) fn failure(name: &str, error: &StreamError) -> AdminError {
     let reason = error.to_string();
     match error {
         StreamError::NotFound => not_found(name),

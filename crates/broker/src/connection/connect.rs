@@ -236,6 +236,12 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                 LeaveState::Leaving | LeaveState::Staying => "this node is not ready",
             };
             (Rejected::NotReady, ReasonCode::ServerUnavailable, detail)
+        } else if node.cluster.awaits_restore() {
+            (
+                Rejected::NotReady,
+                ReasonCode::ServerUnavailable,
+                "the cluster waits for a restore",
+            )
         } else if node.overload.refuses() {
             (Rejected::Overload, ReasonCode::ServerBusy, SHORT_OF_MEMORY)
         } else if node.drain.is_asking() {

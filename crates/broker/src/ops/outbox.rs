@@ -110,14 +110,16 @@ struct BatchTerms {
 
 impl OutboxSender<'_> {
     async fn send_with_retry(mut self, signal: &OutboxSignal, turn: &Mutex<()>) -> Self {
-        if let Err(error) = self.send_all(turn).await {
+        // During a restore, the subscribers of its receipts and timers may not be there yet.
+        if !self.node.cluster.awaits_restore() {
+            let Err(error) = self.send_all(turn).await else {
+                return self;
+            };
             warn!(shard = self.shard.0, %error, "cannot read or store the messages of an outbox yet: retrying");
-            self.node
-                .stopping
-                .run_until_cancelled(tokio::time::sleep(RETRY_AFTER))
-                .await;
-            signal.set(self.shard);
         }
+        let pause = tokio::time::sleep(RETRY_AFTER);
+        self.node.stopping.run_until_cancelled(pause).await;
+        signal.set(self.shard);
         self
     }
 

@@ -295,6 +295,7 @@ pub(super) fn retain(
     may_sync_later: bool,
 ) -> ShardCommand {
     let retain = proto::Retain {
+        only_if_missing: false,
         may_sync_later,
         // A copy for a new subscription has no place among the publisher's messages.
         publication: Some(Position::default().stamp(publication)),

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use cluster_proto::{Member, MetaRecord, PlacementRecord, RouteRecord, ShareMemberRecord};
+use cluster_proto::{Continuity, Member, MetaRecord, PlacementRecord, RouteRecord, ShareMemberRecord};
 use mqtt_topic::TopicFilter;
 use prost::Message;
 
@@ -154,6 +154,7 @@ impl MetaState {
             streams_version: self.streams.version,
             patterns: self.patterns.all().iter().map(Pattern::encode).collect(),
             eras: self.eras.clone(),
+            continuity: (self.continuity != Continuity::default()).then(|| self.continuity.clone()),
         }
         .encode_to_vec()
     }
@@ -170,6 +171,7 @@ impl MetaState {
         let patterns = patterns.ok_or_else(|| fault(key, "invalid route pattern"))?;
         self.patterns = Arc::new(Patterns::new(patterns));
         self.eras = record.eras;
+        self.continuity = record.continuity.unwrap_or_default();
         Ok(record.routes_generation)
     }
 

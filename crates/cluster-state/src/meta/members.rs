@@ -133,6 +133,9 @@ impl MetaState {
         if command.cluster_id.is_empty() {
             return Err("the cluster id is empty");
         }
+        if command.keeps_names {
+            self.continuity.first_id = self.first_id().to_owned();
+        }
         self.cluster_id = command.cluster_id;
         self.streams.recover();
         self.dirty.cluster = true;

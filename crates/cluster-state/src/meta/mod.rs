@@ -7,6 +7,7 @@
 mod change;
 mod check;
 mod checkpoint;
+mod continuity;
 mod declaration;
 mod discovery;
 mod group_room;
@@ -21,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_proto::{
-    Era, Found, Member, MetaCommand, MetaResponse, Place, PlacementRecord, RaiseProtocol, RecordVoters,
-    ShardVoters, ShareMember, TenantSettings, meta_command::Command,
+    Continuity, Era, Found, Member, MetaCommand, MetaResponse, Place, PlacementRecord, RaiseProtocol,
+    RecordVoters, ShardVoters, ShareMember, TenantSettings, meta_command::Command,
 };
 
 pub use declaration::{PARTITIONS_MAX, declaration_problems};
@@ -112,6 +113,7 @@ pub struct MetaState {
     streams: Catalog,
     access: AccessState,
     eras: Vec<Era>,
+    continuity: Continuity,
     dirty: Dirty,
 }
 
@@ -149,6 +151,9 @@ impl MetaState {
             Some(Command::Recover(recover)) => self.recover(recover, effects),
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
             Some(Command::BeginEra(era)) => self.begin_era(era),
+            Some(Command::NoteOriginal(name_id)) => self.note_original(name_id),
+            Some(Command::OpenCluster(open)) => self.open_cluster(open),
+            Some(Command::NoteBackup(backup)) => self.note_backup(backup),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),
             Some(Command::AddPattern(pattern)) => self.add_pattern(pattern),
             Some(Command::RetirePattern(pattern)) => self.retire_pattern(&pattern),
@@ -194,6 +199,7 @@ impl MetaState {
         }
         self.cluster_id = command.cluster_id;
         self.shards = shards;
+        self.continuity.awaits_restore = command.awaits_restore;
         self.dirty.cluster = true;
         Ok(())
     }

@@ -341,6 +341,7 @@ fn changed(mut stream: Stream, change: ChangeIntegration, version: u64) -> Resul
         Field::IsKeyedByTopic(by_topic) => stream.is_keyed_by_topic = by_topic,
         Field::CopiedFilters(list) => stream.copied_filters = list.filters,
         Field::RemoteFilters(list) => stream.remote_filters = list.filters,
+        Field::RestoredOffsets(list) => stream.restored_offsets = list.offsets,
         Field::Runner(node) => {
             stream.runner = node;
             stream.runner_epoch = version;

@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use cluster_proto::{
     Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, ShardResponse,
-    Subscription, Tracking, rejected::Reason,
+    Subscription, Tracking, Will, rejected::Reason,
 };
 
 use super::answer::appended;
 use super::connect::after;
 use super::deadlines::Due;
+use super::held::{HELD_MS, released};
 use super::messages::{is_past, size_of};
 use super::queue::{DeliveryOptions, Queue};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
@@ -26,7 +27,7 @@ use super::{ApplyContext, DropReason, Effect, EndReason, MessageId, QueueItem, S
 const SEQUENCE_MAX: u64 = u64::MAX / 2;
 
 /// A session without its messages.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct SessionCopy {
     /// The client id.
     pub client: Arc<str>,
@@ -44,6 +45,8 @@ pub struct SessionCopy {
     pub sent_before: u64,
     /// The positions of subscriptions that read a stream.
     pub streams: Vec<cluster_proto::StreamPosition>,
+    /// Its retained will. The copy of a session that is not persistent has nothing else.
+    pub will: Option<Will>,
 }
 
 /// A message of a session's queue, without its body.
@@ -56,31 +59,43 @@ pub struct MessageCopy {
 }
 
 impl ShardState {
-    /// The next persistent session after a client id.
-    pub fn session_copy_after(&self, client: &str, now_ms: u64) -> Option<SessionCopy> {
-        let mut persistent = self.sessions.after(client).filter(|(_, _, session)| {
-            let ends = session.connected && session.expiry_s == 0;
-            !ends && session.is_alive(now_ms)
-        });
-        let (client, _, session) = persistent.next()?;
-        let subscriptions = session.subscriptions.iter();
-        Some(SessionCopy {
-            client: Arc::clone(client),
-            user: session.user.to_string(),
-            session_expiry_s: session.expiry_s,
-            expires_at_ms: session.expires_at_ms,
-            subscriptions: subscriptions
-                .map(|(filter, options)| options.with_filter(filter))
-                .collect(),
-            streams: session.positions(),
-            next_sequence: session.queue.next_sequence(),
-            // A connected client may have been sent any of its messages.
-            sent_before: if session.connected {
-                session.queue.next_sequence()
-            } else {
-                session.queue.sent_before()
-            },
-        })
+    /// The next persistent session after a client id. `with_wills` adds retained wills, and the
+    /// other sessions that have one.
+    pub fn session_copy_after(&self, client: &str, with_wills: bool, now_ms: u64) -> Option<SessionCopy> {
+        for (client, _, session) in self.sessions.after(client) {
+            let will = if with_wills { session.retained_will() } else { None };
+            let is_persistent = session.expiry_s != 0 && session.is_alive(now_ms);
+            if !is_persistent && will.is_none() {
+                continue;
+            }
+            let only_will = SessionCopy {
+                client: Arc::clone(client),
+                user: session.user.to_string(),
+                will,
+                ..SessionCopy::default()
+            };
+            if !is_persistent {
+                return Some(only_will);
+            }
+            let subscriptions = session.subscriptions.iter();
+            return Some(SessionCopy {
+                session_expiry_s: session.expiry_s,
+                expires_at_ms: session.expires_at_ms.map(|at_ms| released(at_ms, now_ms)),
+                subscriptions: subscriptions
+                    .map(|(filter, options)| options.with_filter(filter))
+                    .collect(),
+                streams: session.positions(),
+                next_sequence: session.queue.next_sequence(),
+                // A connected client may have been sent any of its messages.
+                sent_before: if session.connected {
+                    session.queue.next_sequence()
+                } else {
+                    session.queue.sent_before()
+                },
+                ..only_will
+            });
+        }
+        None
     }
 
     /// A session's messages from a sequence number on, up to both limits. Returns at least one
@@ -119,10 +134,7 @@ impl ShardState {
             sent_before,
             ..
         } = &command;
-        let name_fits = !client.is_empty() && client.len() <= record::NAME_BYTES_MAX;
-        let is_persistent = command.session_expiry_s != 0;
-        let numbers_fit = sent_before <= next_sequence && *next_sequence <= SEQUENCE_MAX;
-        if !name_fits || !numbers_fit || !is_persistent || *backup == 0 {
+        if !is_valid(&command) {
             return answer::malformed();
         }
         let Some(subscriptions) = parse_subscriptions(&command.subscriptions) else {
@@ -133,15 +145,16 @@ impl ShardState {
                 return self.subscribed(context, id, &subscriptions, vec![true]);
             }
             let expired = self.sessions.get(id);
-            if expired.is_some_and(|session| session.is_alive(context.now_ms)) {
+            if command.is_held || expired.is_some_and(|session| session.is_alive(context.now_ms)) {
                 return answer::rejected(Reason::SessionExists);
             }
             self.cut_grace_short(id);
             self.end(context, id, EndReason::Expired, effects);
         }
         self.last_epoch += 1;
-        let expires = command.session_expiry_s != NEVER_S;
-        let expires_at_ms = expires.then(|| after(context.now_ms, command.expires_in_s));
+        let expires = !matches!(command.session_expiry_s, 0 | NEVER_S);
+        let start_ms = if command.is_held { HELD_MS } else { context.now_ms };
+        let expires_at_ms = expires.then(|| after(start_ms, command.expires_in_s));
         let session = StoredSession {
             owner: backup_owner(*backup, self.last_epoch),
             user: command.user.as_str().into(),
@@ -166,7 +179,20 @@ impl ShardState {
         if let Some((_, session)) = self.sessions.get_mut(id) {
             session.set_positions(command.streams);
         }
+        if let Some(will) = command.will {
+            self.restore_will(id, *will);
+        }
         self.subscribed(context, id, &subscriptions, vec![false])
+    }
+
+    /// Stores a held will. It gets a grace, so that it outlasts its session and ends with a return.
+    fn restore_will(&mut self, id: SessionId, will: Will) {
+        let Some((client, session)) = self.sessions.get_mut(id) else {
+            return;
+        };
+        session.will_due_ms = Some(after(HELD_MS, will.delay_s.min(session.expiry_s)));
+        self.deadlines.set(session.will_due_ms, Due::Will, client);
+        self.sessions.replace_will(id, Some(Will { grace_s: 1, ..will }));
     }
 
     pub(super) fn restore_backup_message(
@@ -181,6 +207,8 @@ impl ShardState {
             return answer::malformed();
         }
         let found = self.sessions.find(&command.client);
+        let has_queue = |id: &SessionId| self.sessions.get(*id).is_some_and(|one| !one.is_only_will());
+        let found = found.filter(has_queue);
         let Some(id) = found.filter(|id| self.is_of_backup(*id, command.backup)) else {
             return answer::rejected(Reason::NoSession);
         };
@@ -271,6 +299,24 @@ impl ShardState {
         let session = self.sessions.get(id);
         session.is_some_and(|session| session.owner == backup_owner(backup, session.owner.epoch))
     }
+}
+
+impl StoredSession {
+    fn retained_will(&self) -> Option<Will> {
+        let will = self.will.as_ref()?.decode();
+        will.publication.as_ref()?.retain.then_some(will)
+    }
+}
+
+fn is_valid(command: &RestoreSession) -> bool {
+    let name_fits = !command.client.is_empty() && command.client.len() <= record::NAME_BYTES_MAX;
+    let numbers_fit = command.sent_before <= command.next_sequence && command.next_sequence <= SEQUENCE_MAX;
+    let is_persistent = command.session_expiry_s != 0;
+    let content_fits = match command.will {
+        Some(_) => command.is_held && (is_persistent || command.subscriptions.is_empty()),
+        None => is_persistent,
+    };
+    name_fits && numbers_fit && content_fits && command.backup != 0
 }
 
 /// Marks a session as restored by a backup. Node id 0 is never used, and the next connection

@@ -48,6 +48,12 @@ impl Deadlines {
         self.0.first().map(|(at_ms, ..)| *at_ms)
     }
 
+    /// The wills and the expiries of sessions that are due at this time or later.
+    pub(crate) fn of_sessions_from(&self, at_ms: u64) -> impl Iterator<Item = &(u64, Due, Arc<str>)> {
+        let later = self.0.range((at_ms, Due::Will, Arc::from(""))..);
+        later.filter(|(_, due, _)| matches!(due, Due::Will | Due::Expiry))
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(u64, Due, Arc<str>)> {
         self.0.iter()
     }

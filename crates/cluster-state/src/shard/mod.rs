@@ -26,6 +26,7 @@ mod end;
 mod fair_share;
 mod footprint;
 mod grace;
+mod held;
 mod inbound;
 mod messages;
 mod origins;
@@ -261,6 +262,7 @@ impl ShardState {
             Command::TrackStream(track) => self.track_stream(track),
             Command::SetTimer(set) => self.set_timer(context, set, effects),
             Command::CancelTimers(cancel) => self.cancel_timers(&cancel, effects),
+            Command::ReleaseHeld(release) => self.release_held(context, release),
             Command::CancelDeliveries(cancel) => self.cancel_deliveries(context, &cancel, effects),
             Command::Tick(tick) => self.tick(context, &tick, effects),
             Command::EndSession(end) => self.end_session(context, &end, effects),

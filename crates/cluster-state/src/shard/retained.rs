@@ -386,6 +386,11 @@ impl ShardState {
             command.source_gaps.as_deref(),
             SourceCommand::Retain,
         );
+        let present = || self.retained.topics.get(publication.topic.as_str());
+        if command.only_if_missing && present().is_some_and(|one| !is_past(one.expires_at_ms, context.now_ms))
+        {
+            return answer::existed(vec![true]);
+        }
         // An empty payload deletes the retained message. [MQTT-3.3.1-6]
         if publication.payload.is_empty() || is_past(publication.expires_at_ms, context.now_ms) {
             self.retained

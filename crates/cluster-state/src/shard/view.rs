@@ -83,11 +83,7 @@ impl SessionView {
             queued_messages: session.queue.len(),
             queued_bytes: session.queue.bytes(),
             subscriptions: session.subscriptions.len() as u64,
-            expires_at_ms: if session.is_only_will() {
-                session.will_due_ms
-            } else {
-                session.expires_at_ms
-            },
+            expires_at_ms: session.ends_at_ms(),
             expiry_s: session.expiry_s,
             sent_before: session.queue.sent_before(),
             last_disconnect: session.last_disconnect,

@@ -6,6 +6,7 @@ use prost::Message;
 
 use super::ShardState;
 use super::deadlines::Due;
+use super::held::HELD_MS;
 use super::messages::size_of;
 use super::session::SessionId;
 
@@ -73,6 +74,7 @@ impl ShardState {
             Some(at_ms) if will.grace_s == 0 => at_ms,
             _ => u64::MAX,
         };
+        let due_ms = session.will_due_ms.filter(|due_ms| *due_ms < HELD_MS);
         Some(WillFacts {
             topic: publication.topic,
             qos: publication.qos,
@@ -80,7 +82,7 @@ impl ShardState {
             delay_s: will.delay_s,
             grace_s: will.grace_s,
             payload_bytes: publication.payload.len() as u64,
-            due_ms: session.will_due_ms.map(|due_ms| due_ms.min(ends_at_ms)),
+            due_ms: due_ms.map(|due_ms| due_ms.min(ends_at_ms)),
             is_timer: publication.timer.is_some(),
         })
     }

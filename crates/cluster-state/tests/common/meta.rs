@@ -117,6 +117,7 @@ impl Meta {
 pub(crate) fn found(cluster_id: &str) -> Command {
     let cluster_id = cluster_id.into();
     Command::Found(Found {
+        awaits_restore: false,
         cluster_id,
         shards: 16,
     })
@@ -158,7 +159,11 @@ pub(crate) fn retire(node: u64) -> Command {
 
 pub(crate) fn recover(node: u64, cluster_id: &str) -> Command {
     let cluster_id = cluster_id.into();
-    Command::Recover(Recover { node, cluster_id })
+    Command::Recover(Recover {
+        node,
+        cluster_id,
+        keeps_names: false,
+    })
 }
 
 pub(crate) fn raise_protocol(version: u32) -> Command {

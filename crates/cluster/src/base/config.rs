@@ -37,6 +37,8 @@ pub struct Config {
     /// Whether `shards` is only a default. If so, the number in the data directory replaces it, and
     /// a node without a cluster takes the number of its seeds.
     pub adopts_shards: bool,
+    /// Whether a node without a cluster only founds or joins one that waits for a restore.
+    pub awaits_restore: bool,
     /// Memory for message bodies. Older bodies are read from disk when they are fetched.
     pub queue_memory_bytes: u64,
     /// The node's memory accounting. Messages that are being delivered count against
@@ -183,6 +185,7 @@ impl Default for Config {
             data_dir_wait: Duration::from_secs(30),
             shards: Self::DEFAULT_SHARDS,
             adopts_shards: false,
+            awaits_restore: false,
             queue_memory_bytes: 256 << 20,
             memory: Arc::default(),
             checkpoint_interval: Duration::from_secs(10),

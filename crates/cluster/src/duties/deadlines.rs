@@ -9,7 +9,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use cluster_proto::{OutboxDone, ShardEntry, Tick, shard_command::Command};
+use cluster_proto::{OutboxDone, ReleaseHeld, ShardEntry, Tick, shard_command::Command};
 use prost::Message;
 
 use super::shard::ShardDuties;
@@ -26,7 +26,7 @@ impl ShardDuties<'_> {
     /// Proposes a tick, which advances the shard's time, if a deadline has passed. Returns true if
     /// the tick covers only a part of the deadlines, and the next one must follow soon.
     pub(super) async fn tick(&self, slot: &Slot, group: &RaftGroup<Shard>) -> bool {
-        if !self.local.clock.is_known() {
+        if !self.local.clock.is_known() || self.meta.awaits_restore() {
             return false;
         }
         let now_ms = self.local.clock.now_ms();
@@ -39,6 +39,10 @@ impl ShardDuties<'_> {
                 propose_here(group, entry.into(), move |_| drop(permit)).await;
             }
             return false;
+        }
+        if self.local.is_ready() && group.machine.read(|state| state.has_held_sessions()) {
+            self.release_held(slot, group, now_ms).await;
+            return true;
         }
         if due.is_none_or(|due| due > now_ms) {
             return false;
@@ -80,5 +84,19 @@ impl ShardDuties<'_> {
             .await;
         }
         true
+    }
+
+    /// Starts the times of some restored sessions, now that their clients can connect.
+    async fn release_held(&self, slot: &Slot, group: &RaftGroup<Shard>, now_ms: u64) {
+        let Some(permit) = slot.try_catch_up_permit() else {
+            return;
+        };
+        let will_wait_s = self.meta.read(|state| state.continuity().will_wait_s);
+        let entry = ShardEntry {
+            commands: vec![command(Command::ReleaseHeld(ReleaseHeld { will_wait_s }))],
+            ..ShardEntry::default()
+        };
+        let entry = stamped(&Bytes::from(entry.encode_to_vec()), now_ms, None);
+        propose_here(group, entry.into(), move |_| drop(permit)).await;
     }
 }

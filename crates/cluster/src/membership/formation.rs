@@ -47,6 +47,7 @@ impl Membership {
         let peers = self.local.peer_config();
         let mut seeds = peers.map(|peers| peers.seeds.clone()).unwrap_or_default();
         seeds.sort();
+        let founded = self.meta.is_founded();
         Introduction {
             protocol_min: self.oldest_protocol(),
             protocol_max: self.local.config.protocol,
@@ -56,9 +57,14 @@ impl Membership {
             name: self.local.config.name.clone(),
             address: peers.map(|peers| peers.advertise.clone()).unwrap_or_default(),
             seeds: seeds.join(","),
-            founded: self.meta.is_founded(),
+            founded,
             shards: u32::from(self.local.config.shards),
             marks: self.local.volume.marks(),
+            awaits_restore: if founded {
+                self.meta.awaits_restore()
+            } else {
+                self.local.config.awaits_restore
+            },
         }
     }
 
@@ -149,6 +155,13 @@ impl Membership {
                 other.address, other.shards, self.local.config.shards
             ));
         }
+        if self.local.config.awaits_restore && !self.local.identity.has_cluster() && !other.awaits_restore {
+            return Err(format!(
+                "the cluster of {} does not wait for a restore, but this node does: correct cluster.seeds, or \
+                 remove cluster.await_restore to join that cluster",
+                other.address
+            ));
+        }
         let adopted = self.local.identity.adopt_cluster(&other.cluster_id);
         adopted.map_err(|error| error.to_string())?;
         self.record_hello_response(answer);
@@ -210,17 +223,8 @@ impl Membership {
                 continue;
             }
             self.local.links.record_own_address(&other);
-            if other.seeds != me.seeds {
-                return SeedAnswers::Wait(format!(
-                    "{seed} was configured with other seeds ({}) than this node ({}): configure the same cluster.seeds on all nodes",
-                    other.seeds, me.seeds
-                ));
-            }
-            if other.shards != me.shards {
-                return SeedAnswers::Wait(format!(
-                    "{seed} is configured for {} shards, this node for {}: configure the same number on all nodes",
-                    other.shards, me.shards
-                ));
+            if let Some(reason) = disagreement(seed, &other, &me) {
+                return SeedAnswers::Wait(reason);
             }
             everybody.insert(other.node_id(), other);
         }
@@ -318,6 +322,25 @@ impl Membership {
                 error.to_string()
             })
     }
+}
+
+/// The setting that keeps this node from founding a cluster with a seed, if there is one.
+fn disagreement(seed: &str, other: &Introduction, me: &Introduction) -> Option<String> {
+    if other.seeds != me.seeds {
+        return Some(format!(
+            "{seed} was configured with other seeds ({}) than this node ({}): configure the same cluster.seeds on all nodes",
+            other.seeds, me.seeds
+        ));
+    }
+    if other.shards != me.shards {
+        return Some(format!(
+            "{seed} is configured for {} shards, this node for {}: configure the same number on all nodes",
+            other.shards, me.shards
+        ));
+    }
+    (other.awaits_restore != me.awaits_restore).then(|| {
+        format!("only one of {seed} and this node waits for a restore: start all nodes with --await-restore, or none")
+    })
 }
 
 /// A random id for a new cluster.

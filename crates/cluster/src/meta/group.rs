@@ -89,6 +89,7 @@ impl MetaGroup {
         let found = cluster_proto::Found {
             cluster_id: self.local.identity.cluster_id(),
             shards: u32::from(self.local.config.shards),
+            awaits_restore: self.local.config.awaits_restore,
         };
         self.propose(Command::Found(found), within).await.map(drop)
     }
@@ -112,6 +113,11 @@ impl MetaGroup {
             );
         }
         Ok(())
+    }
+
+    /// Whether the cluster is closed until its data is restored.
+    pub(crate) fn awaits_restore(&self) -> bool {
+        self.read(|state| state.continuity().awaits_restore)
     }
 
     /// Whether the shards were placed. Until then the cluster has no data.

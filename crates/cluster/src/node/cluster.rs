@@ -45,6 +45,23 @@ impl Cluster {
         self.0.local.identity.cluster_id()
     }
 
+    /// The id with which the cluster was founded. Unlike `cluster_id`, it outlasts a recovery.
+    pub fn first_id(&self) -> String {
+        self.0.meta.read(|state| state.first_id().to_owned())
+    }
+
+    /// The id that default names at other systems follow from. It outlasts a recovery, and passes to
+    /// a cluster that replaces this one.
+    pub fn name_id(&self) -> String {
+        self.0.meta.read(|state| state.name_id().to_owned())
+    }
+
+    /// Whether the cluster waits for a restore. It then admits no client, and runs no integration or
+    /// timer.
+    pub fn awaits_restore(&self) -> bool {
+        self.0.meta.awaits_restore()
+    }
+
     /// Proposals and reads of shards.
     pub fn shards(&self) -> &Arc<Shards> {
         &self.0.shards

@@ -14,7 +14,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The reason why a change is not in force on all nodes.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// The state does not permit it. The text is one of
+    /// The state does not permit it. For users, rules and bans, the text is one of
     /// [`refusal`](cluster_state::access::refusal).
     #[error("{0}")]
     Refused(String),
@@ -50,10 +50,12 @@ impl Ops {
         }
         change.keeps_earlier_rules = true;
         change.now_ms = self.local.clock.now_ms();
-        let (index, response) = self
-            .meta
-            .propose(Command::ChangeAccess(change), COMMIT_TIMEOUT)
-            .await?;
+        self.commit_everywhere(Command::ChangeAccess(change)).await
+    }
+
+    /// Commits a command, and returns when every node that serves clients has applied it.
+    pub(super) async fn commit_everywhere(&self, command: Command) -> Result<(), ChangeError> {
+        let (index, response) = self.meta.propose(command, COMMIT_TIMEOUT).await?;
         if !response.accepted {
             return Err(ChangeError::Refused(response.reason));
         }

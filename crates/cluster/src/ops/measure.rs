@@ -94,6 +94,7 @@ impl Ops {
             let status = self.status();
             self.measure(&status, &handles, &mut leaders);
             self.measure_agreement(&status, &handles);
+            self.measure_continuity();
             handles
                 .route_patterns
                 .set(self.routes.patterns().all().len() as f64);
@@ -200,6 +201,7 @@ fn describe() {
         "Shards with too few voters up"
     );
     describe_routes();
+    super::continuity::describe();
     describe_replication();
 }
 

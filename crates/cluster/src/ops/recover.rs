@@ -244,6 +244,7 @@ impl SurvivingDisk {
         commands.push(Command::Recover(Recover {
             node: self.identity.node_id,
             cluster_id: cluster_id.clone(),
+            keeps_names: true,
         }));
         let meta = self.log.group(META_GROUP)?;
         let encode = |command| {
@@ -452,6 +453,7 @@ mod tests {
         };
         let found = cluster_proto::Found {
             cluster_id: "old".into(),
+            awaits_restore: false,
             shards: 4,
         };
         apply(&mut state, Command::Found(found));

@@ -42,6 +42,10 @@ pub(super) fn apply(flags: &ConfigFlags, draft: &mut Draft) {
     if let Some(directory) = &flags.certs {
         super::certs::apply(directory, draft);
     }
+    if flags.await_restore {
+        let origin = Origin::Flag("--await-restore");
+        draft.set_text(Target::Section("cluster"), "await_restore", "true", origin);
+    }
     if flags.insecure {
         let listeners = (0..draft.listeners.len()).map(Target::Listener);
         for target in std::iter::once(Target::Section("cluster")).chain(listeners) {

@@ -1,13 +1,16 @@
 //! The sections of a backup with rules, bans, users, and the end of anonymous access. Bans and
 //! users are lines as in an export.
 
+use std::collections::HashSet;
+
 use access_lists::export::Export;
 use anyhow::Context;
 use api::{Format, ImportQuery, List, ListQuery, NewRules, RemovalQuery, UserRequest, routes};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Outcome;
+use super::exact::{Removals, SUSPENSION};
 use super::scope::Scope;
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
@@ -18,14 +21,14 @@ use crate::{Ctl, transfer};
 const BATCH: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct SavedRules {
+#[derive(Serialize, Deserialize)]
+struct SavedRules {
     /// `None`: the cluster has no rules. An empty list allows nothing.
     rules: Option<Vec<String>>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct SavedLogin {
+#[derive(Serialize, Deserialize)]
+struct SavedLogin {
     /// Whether a user has ever had a password.
     login_required: bool,
 }
@@ -50,21 +53,15 @@ fn describe(rules: Option<&Vec<String>>) -> String {
 }
 
 /// Returns a description of what it has written.
-pub(super) fn write_rules(
-    ctl: &Ctl<'_>,
-    scope: &Scope,
-    lines: &mut BackupOutput<'_>,
-) -> anyhow::Result<String> {
-    let saved = SavedRules {
-        rules: rules(ctl)?.filter(|_| scope.is_cluster()),
-    };
+pub(super) fn write_rules(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<String> {
+    let saved = SavedRules { rules: rules(ctl)? };
     lines.write_line(&json!(saved))?;
     Ok(describe(saved.rules.as_ref()))
 }
 
-pub(super) fn write_login(ctl: &Ctl<'_>, scope: &Scope, lines: &mut BackupOutput<'_>) -> anyhow::Result<()> {
+pub(super) fn write_login(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<()> {
     lines.write_line(&json!(SavedLogin {
-        login_required: scope.is_cluster() && is_login_required(ctl)?
+        login_required: is_login_required(ctl)?
     }))
 }
 
@@ -90,10 +87,31 @@ pub(super) fn write_list(
     Ok(format!("{} {name}", export.count))
 }
 
+fn saved_rules(lines: &mut BackupLines) -> anyhow::Result<SavedRules> {
+    lines.next_line()?.context("the rules are missing")?.parse()
+}
+
+/// The lines of the cluster's rules that a restore removes.
+pub(super) fn surplus_rules(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::Result<Vec<String>> {
+    let Some(saved) = saved_rules(lines)?.rules else {
+        return Ok(Vec::new());
+    };
+    let saved: HashSet<String> = saved.into_iter().collect();
+    let mut present = rules(ctl)?.unwrap_or_default();
+    present.retain(|line| !saved.contains(line));
+    Ok(present)
+}
+
 /// A backup without rules leaves the cluster's rules, since removing them would allow everything.
-pub(super) fn restore_rules(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::Result<Outcome> {
-    let saved: SavedRules = lines.next_line()?.context("the rules are missing")?.parse()?;
-    let text = match (&saved.rules, rules(ctl)?) {
+pub(super) fn restore_rules(
+    ctl: &Ctl<'_>,
+    is_exact: bool,
+    lines: &mut BackupLines,
+) -> anyhow::Result<Outcome> {
+    let saved = saved_rules(lines)?;
+    let present = rules(ctl)?;
+    let are_equal = saved.rules.is_some() || present.is_none();
+    let text = match (&saved.rules, present) {
         (None, Some(_)) => "the backup has no rules: those of the cluster stay\n".to_owned(),
         (Some(items), present) if present.as_ref() != Some(items) => {
             ctl.send(routes::set_rules(&NewRules {
@@ -106,34 +124,55 @@ pub(super) fn restore_rules(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::R
     };
     let json = json!(saved.rules.map(|lines| lines.len()));
     Ok(Outcome {
-        is_complete: true,
+        is_complete: are_equal || !is_exact,
         json,
         text,
     })
 }
 
+/// Adds users or bans. With `exact`, saved bans also replace longer ones, and the surplus is removed.
 pub(super) fn restore_list(
     ctl: &Ctl<'_>,
     list: List,
+    exact: Option<&Removals>,
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
     let name = list.as_str();
+    let mut is_complete = true;
+    if list == List::Users
+        && let Some(removals) = exact
+    {
+        is_complete = removals.remove_passwords(ctl)? == 0;
+    }
     let mut count = 0;
     loop {
         let batch = lines.next_batch(|count, bytes| count >= BATCH || bytes >= BATCH_BYTES)?;
         if batch.is_empty() {
-            let text = format!("restored: {count} {name}\n");
-            return Ok(Outcome {
-                is_complete: true,
-                json: count.into(),
-                text,
-            });
+            break;
         }
-        ctl.send(routes::import_list(list, &ImportQuery::default(), &batch))?;
+        let replaces = |entry: &Value| exact.is_some() && list == List::Bans && entry["kind"] != SUSPENSION;
+        for entries in batch.chunk_by(|one, other| replaces(one) == replaces(other)) {
+            let query = ImportQuery {
+                replace: replaces(&entries[0]),
+                ..ImportQuery::default()
+            };
+            ctl.send(routes::import_list(list, &query, entries))?;
+        }
         count += batch.len();
         progress.update(|| format!("restoring {name}: {count}"));
     }
+    let mut text = format!("restored: {count} {name}\n");
+    if let Some(removals) = exact {
+        let (line, are_gone) = removals.remove(ctl, list)?;
+        text += &line;
+        is_complete &= are_gone;
+    }
+    Ok(Outcome {
+        is_complete,
+        json: count.into(),
+        text,
+    })
 }
 
 /// Ends anonymous access if it had ended, although no user with a password is left. Only a password

@@ -2,10 +2,11 @@
 //! length of each section and a checksum.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, BufRead, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use api::ClusterStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -14,15 +15,42 @@ use terminal::plain;
 use super::directory::timestamp;
 use crate::backup_lines::{BackupLine, BackupLines};
 use crate::backup_output::{BackupOutput, Checksum};
+use crate::sessions::head_for;
 
-/// Version of the format.
-pub(super) const VERSION: u64 = 2;
-/// Version of a backup without the section of timers, so that older programs can restore it.
-pub(super) const VERSION_WITHOUT_TIMERS: u64 = 1;
+/// Version of the format. From version 3 on, the header names the sections.
+const VERSION: u64 = 3;
+/// The version that 0.6.0 restores. A cluster is saved in it until its upgrade is complete.
+const VERSION_BEFORE_UPGRADE: u64 = 2;
+/// The key of the header.
+const HEAD_KEY: &str = "flotilla_backup";
+/// The length of a cluster's id. An import names another broker in its place.
+const CLUSTER_ID_DIGITS: usize = 32;
+
+/// The parts that an operator can choose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Part {
+    /// Stored users, and the end of anonymous access.
+    Users,
+    /// Stored access rules.
+    Rules,
+    /// Bans and suspensions.
+    Bans,
+    /// Retained messages.
+    Retained,
+    /// Sessions, streams, groups and the backlogs of integrations.
+    Sessions,
+    /// Timers.
+    Timers,
+    /// The offsets of consumers in Kafka.
+    Offsets,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Section {
-    /// Read first: the message of a timer that fires meanwhile is then in a later section. Restored
+    /// Read before all messages: those of earlier records are then in a later section.
+    Offsets,
+    /// Read early: the message of a timer that fires meanwhile is then in a later section. Restored
     /// last: overdue timers fire at once, and need their subscribers.
     Timers,
     Rules,
@@ -38,7 +66,8 @@ pub(super) enum Section {
 impl Section {
     /// The order in the file, and of a restore except for timers. Rules and bans are in force
     /// before a password works, and all of them before there is data to read.
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
+        Self::Offsets,
         Self::Timers,
         Self::Rules,
         Self::Bans,
@@ -49,18 +78,87 @@ impl Section {
     ];
 
     /// The sections of the backup with this header.
-    pub(super) fn all_of(head: &Value) -> &'static [Self] {
-        if head["version"] == VERSION_WITHOUT_TIMERS {
-            &Self::ALL[1..]
-        } else {
-            &Self::ALL
+    pub(super) fn all_of(head: &Value) -> Vec<Self> {
+        let is_named = |section: &Self| {
+            let mut names = head["sections"].as_array().into_iter().flatten();
+            names.any(|name| name == section.as_str())
+        };
+        match head["version"].as_u64() {
+            Some(1) => Self::ALL[Self::Rules as usize..].to_vec(),
+            Some(VERSION_BEFORE_UPGRADE) => Self::ALL[Self::Timers as usize..].to_vec(),
+            _ => Self::ALL.into_iter().filter(is_named).collect(),
         }
     }
 
     pub(super) fn as_str(self) -> &'static str {
         [
-            "timers", "rules", "bans", "users", "login", "retained", "sessions",
+            "offsets", "timers", "rules", "bans", "users", "login", "retained", "sessions",
         ][self as usize]
+    }
+
+    pub(super) fn part(self) -> Part {
+        match self {
+            Self::Offsets => Part::Offsets,
+            Self::Timers => Part::Timers,
+            Self::Rules => Part::Rules,
+            Self::Bans => Part::Bans,
+            Self::Users | Self::Login => Part::Users,
+            Self::Retained => Part::Retained,
+            Self::Sessions => Part::Sessions,
+        }
+    }
+
+    /// Whether the source that a header names can have this section. Older files have empty ones.
+    fn applies_to(self, head: &Value) -> bool {
+        let is_cluster = head["cluster_id"]
+            .as_str()
+            .is_some_and(|id| id.len() == CLUSTER_ID_DIGITS);
+        match self {
+            Self::Offsets | Self::Rules | Self::Login => is_cluster && head["tenant"].is_null(),
+            Self::Timers | Self::Bans | Self::Users => is_cluster,
+            Self::Retained | Self::Sessions => true,
+        }
+    }
+}
+
+/// The header of a new backup. Without `only`, it has all parts.
+pub(super) fn head(source: &ClusterStatus, tenant: Option<&str>, only: &[Part]) -> anyhow::Result<Value> {
+    let mut head = head_for(&source.cluster_id, VERSION);
+    if super::is_current(source) {
+        head["name_id"] = source.name_id.as_str().into();
+    } else if Section::Rules.applies_to(&head) && tenant.is_none() && only.is_empty() {
+        return Ok(head_for(&source.cluster_id, VERSION_BEFORE_UPGRADE));
+    }
+    if let Some(tenant) = tenant {
+        head["tenant"] = tenant.into();
+    }
+    if !only.is_empty() {
+        head["only"] = json!(only);
+    }
+    let is_wanted = |section: &Section| only.is_empty() || only.contains(&section.part());
+    let sections = Section::ALL.into_iter().filter(is_wanted);
+    let names: Vec<_> = sections
+        .filter(|one| one.applies_to(&head))
+        .map(Section::as_str)
+        .collect();
+    ensure!(!names.is_empty(), "a tenant has none of these parts");
+    head["sections"] = names.into();
+    Ok(head)
+}
+
+/// Whether a file, a directory or standard input has a backup of `flotilla ctl backup`. It takes
+/// nothing from the input, and so leaves named pipes alone.
+pub(crate) fn is_archive(path: Option<&Path>) -> bool {
+    let has_key = |start: &[u8]| {
+        let start = String::from_utf8_lossy(&start[..start.len().min(32)]);
+        start.contains(&format!("{{\"{HEAD_KEY}\":"))
+    };
+    match super::named(path) {
+        None => io::stdin().lock().fill_buf().is_ok_and(has_key),
+        Some(path) if path.is_file() => {
+            File::open(path).is_ok_and(|file| io::BufReader::new(file).fill_buf().is_ok_and(has_key))
+        }
+        Some(path) => path.is_dir(),
     }
 }
 
@@ -91,7 +189,7 @@ pub(super) struct SectionWriter<'a> {
 
 impl<'a> SectionWriter<'a> {
     pub(super) fn start(mut output: BackupOutput<'a>, head: &Value) -> anyhow::Result<Self> {
-        output.write_line(&json!({"flotilla_backup": head}))?;
+        output.write_line(&json!({HEAD_KEY: head}))?;
         Ok(Self {
             output,
             starts: Vec::new(),
@@ -193,33 +291,60 @@ impl Archive {
         let time = timestamp(&self.head).unwrap_or_default();
         let tenant = self.head["tenant"].as_str();
         let part = tenant.map_or_else(String::new, |name| format!("tenant {} of ", plain(name)));
-        format!(
-            "{}: complete backup of {part}cluster {cluster}, taken {time}",
-            self.name
-        )
+        let kind = if self.head["only"].is_null() {
+            "complete backup"
+        } else {
+            "backup of some parts"
+        };
+        format!("{}: {kind} of {part}cluster {cluster}, taken {time}", self.name)
     }
 
-    /// The lines from the first section on.
-    pub(super) fn body(&self) -> anyhow::Result<BackupLines> {
+    /// Whether it has all that its cluster, or the imported broker, has stored.
+    pub(super) fn is_whole(&self) -> bool {
+        self.head["tenant"].is_null() && self.head["only"].is_null()
+    }
+
+    /// The id that a replacement of the saved cluster takes its names from.
+    pub(super) fn original(&self) -> Option<&str> {
+        let id = self.head["name_id"].as_str().or(self.head["cluster_id"].as_str());
+        id.filter(|id| id.len() == CLUSTER_ID_DIGITS && self.head["tenant"].is_null())
+    }
+
+    pub(super) fn has(&self, part: Part) -> bool {
+        self.sections_to_restore()
+            .iter()
+            .any(|section| section.part() == part)
+    }
+
+    /// Its sections, in the order of a restore.
+    pub(super) fn sections_to_restore(&self) -> Vec<Section> {
+        let mut sections = Section::all_of(&self.head);
+        sections.retain(|section| section.applies_to(&self.head));
+        // The messages of both need their subscribers.
+        sections.sort_by_key(|section| matches!(section, Section::Offsets | Section::Timers));
+        sections
+    }
+
+    /// Opens the file at the start of a section. It seems to end with that section.
+    pub(super) fn lines_of(&self, wanted: Section) -> anyhow::Result<BackupLines> {
         let mut lines = BackupLines::open(Some(self.path()))?;
         lines.next_line()?;
+        for (section, count) in Section::all_of(&self.head).into_iter().zip(&self.lines) {
+            lines.end_after(*count);
+            if section == wanted {
+                break;
+            }
+            while lines.next_line()?.is_some() {}
+        }
         Ok(lines)
-    }
-
-    /// The sections with the number of their lines.
-    pub(super) fn sections(&self) -> impl Iterator<Item = (Section, u64)> {
-        Section::all_of(&self.head)
-            .iter()
-            .copied()
-            .zip(self.lines.clone())
     }
 }
 
 fn head_of(line: &BackupLine) -> anyhow::Result<Value> {
     let mut first: Value = line.parse().unwrap_or_default();
-    let head = first["flotilla_backup"].take();
+    let head = first[HEAD_KEY].take();
     match head["version"].as_u64() {
-        Some(VERSION_WITHOUT_TIMERS | VERSION) => Ok(head),
+        Some(1..=VERSION) => Ok(head),
         Some(version) => {
             bail!("the format has version {version}: restore it with the Flotilla that wrote it")
         }
@@ -237,7 +362,8 @@ mod tests {
     /// A backup whose sections have 0, 1, 2, … lines.
     fn written(file: &Path) -> String {
         let output = BackupOutput::open(Some(file)).unwrap();
-        let mut writer = SectionWriter::start(output, &json!({"version": VERSION})).unwrap();
+        let head = json!({"version": VERSION, "sections": Section::ALL.map(Section::as_str)});
+        let mut writer = SectionWriter::start(output, &head).unwrap();
         for (count, section) in Section::ALL.into_iter().enumerate() {
             let lines = writer.section();
             let line = json!({section.as_str(): "\u{feff}ä\u{85}\u{2028}\u{fffd}\r\n\0"});
@@ -254,9 +380,8 @@ mod tests {
         for text in [text.replace('\n', "\r\n"), text] {
             std::fs::write(file.path(), text).unwrap();
             let archive = Archive::verified(Some(file.path())).unwrap();
-            let mut lines = archive.body().unwrap();
-            for (expected, (section, count)) in archive.sections().enumerate() {
-                lines.end_after(count);
+            for (expected, section) in Section::ALL.into_iter().enumerate() {
+                let mut lines = archive.lines_of(section).unwrap();
                 let read: Vec<_> = std::iter::from_fn(|| lines.next_line().unwrap()).collect();
                 assert_eq!(read.len(), expected);
                 assert!(read.iter().all(|line| line.text.contains(section.as_str())));

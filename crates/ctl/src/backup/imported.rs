@@ -2,36 +2,33 @@
 
 use std::path::Path;
 
-use api::SessionLine;
-use serde_json::{Value, json};
+use api::{ClusterStatus, SessionLine};
+use serde_json::Value;
 
-use super::access::{SavedLogin, SavedRules};
-use super::archive::{Section, SectionWriter, VERSION_WITHOUT_TIMERS};
+use super::archive::{self, SectionWriter};
 use crate::backup_output::BackupOutput;
-use crate::sessions::{head_for, write_imported};
+use crate::sessions::write_imported;
 
 /// Writes or replaces a file for `flotilla ctl restore`, with `source` in place of a cluster id.
 /// Restoring it leaves the cluster's users, rules and bans unchanged.
 pub fn write_backup(
     file: &Path,
     source: &str,
-    mut retained: impl Iterator<Item = Value>,
+    retained: impl Iterator<Item = Value>,
     streams: &[Value],
-    mut sessions: impl Iterator<Item = SessionLine>,
+    sessions: impl Iterator<Item = SessionLine>,
 ) -> anyhow::Result<()> {
-    let source = json!(source);
-    let head = head_for(&source, VERSION_WITHOUT_TIMERS)?;
+    let status = ClusterStatus {
+        cluster_id: source.to_owned(),
+        ..ClusterStatus::default()
+    };
+    let head = archive::head(&status, None, &[])?;
     let mut writer = SectionWriter::start(BackupOutput::open(Some(file))?, &head)?;
-    for section in Section::all_of(&head) {
-        let lines = writer.section();
-        match section {
-            Section::Timers | Section::Bans | Section::Users => {}
-            Section::Rules => lines.write_line(&json!(SavedRules::default()))?,
-            Section::Login => lines.write_line(&json!(SavedLogin::default()))?,
-            Section::Retained => retained.try_for_each(|message| lines.write_line(&message))?,
-            Section::Sessions => write_imported(&source, streams, &mut sessions, lines)?,
-        }
+    let lines = writer.section();
+    for message in retained {
+        lines.write_line(&message)?;
     }
+    write_imported(source, streams, sessions, writer.section())?;
     writer.commit()
 }
 
@@ -40,7 +37,8 @@ mod tests {
     use api::{SavedMessage, SavedSession};
 
     use super::*;
-    use crate::backup::archive::Archive;
+    use crate::backup::archive::{Archive, Section};
+    use serde_json::json;
 
     #[test]
     fn an_imported_backup_is_complete_and_leaves_access_unchanged() {
@@ -67,14 +65,21 @@ mod tests {
 
         let archive = Archive::verified(Some(file.path())).unwrap();
         assert_eq!(archive.head["cluster_id"], "old");
-        let counts: Vec<_> = archive.sections().map(|(_, count)| count).collect();
-        assert_eq!(counts, [1, 0, 0, 1, 1, 5]);
-        let lines = archive.body().unwrap().next_batch(|_, _| false).unwrap();
-        assert_eq!(lines[0], json!({"rules": null}));
-        assert_eq!(lines[1], json!({"login_required": false}));
-        assert_eq!(lines[2], retained);
-        assert_eq!(lines[3]["flotilla_sessions"]["version"], 2);
-        assert_eq!(lines[7], json!({"end": {"sessions": 1, "messages": 2}}));
+        assert_eq!(
+            archive.sections_to_restore(),
+            [Section::Retained, Section::Sessions]
+        );
+        assert!(archive.is_whole() && archive.original().is_none());
+        let read = |section| {
+            archive
+                .lines_of(section)
+                .unwrap()
+                .next_batch(|_, _| false)
+                .unwrap()
+        };
+        assert_eq!(read(Section::Retained), [retained]);
+        let lines = read(Section::Sessions);
+        assert_eq!(lines[4], json!({"end": {"sessions": 1, "messages": 2}}));
         assert_eq!(json!(lines).to_string().matches(&payload).count(), 1);
     }
 }

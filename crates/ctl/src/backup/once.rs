@@ -8,7 +8,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::json;
 use text_file::{NewFileMode, StagedFile};
 
-use super::{Outcome, RestoreFlags, await_readiness, named, open_archive, restore_archive};
+use super::restore::{RestoreFlags, await_readiness, open_archive, restore_archive};
+use super::{Outcome, named};
 use crate::Ctl;
 
 /// Restores the backup, unless a restore of this name into this cluster has ended before.

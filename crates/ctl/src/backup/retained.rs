@@ -3,12 +3,17 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use api::{Encoding, RetainedQuery, Verbatim, routes};
+use anyhow::ensure;
+use api::{Encoding, RetainQuery, RetainedQuery, Verbatim, routes};
+use clap::Args;
+use mqtt_topic::{TopicFilter, TopicName};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Outcome;
+use super::restore::{self, RestoreFlags};
+use super::{Outcome, Part, expiry, is_archive, is_current};
 use crate::Ctl;
+use crate::arguments::ProgressFlag;
 use crate::backup_lines::{BackupLine, BackupLines};
 use crate::backup_output::BackupOutput;
 use crate::items;
@@ -19,14 +24,34 @@ use crate::publish::send;
 const BATCH: usize = 500;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
 /// The keys of a backup line that are restored. The others are for information only.
-const KEYS: [&str; 6] = [
+const KEYS: [&str; 7] = [
     "topic",
     "payload",
     "encoding",
     "qos",
     "properties",
     "expires_in_s",
+    "expires_at_s",
 ];
+
+/// Selects the retained messages that are restored.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct Selection {
+    /// Only the messages that match this topic filter.
+    #[arg(long, value_name = "FILTER", value_parser = |text: &str| TopicFilter::parse(text.into()))]
+    filter: Option<TopicFilter>,
+    /// Only topics that have no retained message now.
+    #[arg(long)]
+    missing: bool,
+}
+
+impl Selection {
+    fn has(&self, message: &Value) -> bool {
+        let topic = || TopicName::parse(message["topic"].as_str().unwrap_or_default().into());
+        let matches = |filter: &TopicFilter| topic().is_ok_and(|topic| filter.matches(&topic));
+        self.filter.as_ref().is_none_or(matches)
+    }
+}
 
 pub(crate) fn back_up(
     ctl: &Ctl<'_>,
@@ -59,8 +84,9 @@ pub(super) fn write(
                 full: true,
             };
             let page = ctl.ask_json(routes::retained(&query))?.json;
-            for message in items(&page) {
-                lines.write_line(message)?;
+            for mut message in items(&page).iter().cloned() {
+                expiry::add_date(&mut message);
+                lines.write_line(&message)?;
                 count += 1;
             }
             progress.update(|| format!("writing retained messages: {count}"));
@@ -71,7 +97,24 @@ pub(super) fn write(
     Ok(count)
 }
 
-pub(crate) fn restore(ctl: &Ctl<'_>, file: Option<&Path>, progress: Progress) -> anyhow::Result<ExitCode> {
+pub(crate) fn restore(
+    ctl: &Ctl<'_>,
+    selection: &Selection,
+    file: Option<&Path>,
+    progress: ProgressFlag,
+) -> anyhow::Result<ExitCode> {
+    // An older node would ignore the parameter, and replace the messages.
+    ensure!(
+        !selection.missing || is_current(&ctl.ask(routes::cluster())?),
+        "nothing was restored: --missing needs version 0.7.0 on all nodes"
+    );
+    if is_archive(file) {
+        let flags = RestoreFlags {
+            retained: selection.clone(),
+            ..RestoreFlags::of_part(Part::Retained, file, progress)
+        };
+        return restore::run(ctl, &flags);
+    }
     // A file is validated completely before anything is changed. Standard input cannot be read
     // twice.
     if let Some(path) = file.filter(|path| path.is_file()) {
@@ -80,11 +123,14 @@ pub(crate) fn restore(ctl: &Ctl<'_>, file: Option<&Path>, progress: Progress) ->
             message_of(&line)?;
         }
     }
-    restore_lines(ctl, &mut BackupLines::open(file)?, progress)?.print(ctl)
+    let progress = Progress::new(progress.progress);
+    restore_lines(ctl, selection, None, &mut BackupLines::open(file)?, progress)?.print(ctl)
 }
 
 pub(super) fn restore_lines(
     ctl: &Ctl<'_>,
+    selection: &Selection,
+    taken_at_s: Option<u64>,
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
@@ -92,20 +138,37 @@ pub(super) fn restore_lines(
     let mut bytes = 0;
     let mut tally = Tally::default();
     while let Some(line) = lines.next_line()? {
-        batch.push(message_of(&line)?);
+        let mut message = message_of(&line)?;
+        if !selection.has(&message) {
+            continue;
+        }
+        expiry::shorten_lifetime(&mut message, taken_at_s);
+        if expiry::has_expired(&message) {
+            tally.expired += 1;
+            continue;
+        }
+        batch.push(message);
         bytes += line.text.len();
         if batch.len() >= BATCH || bytes >= BATCH_BYTES {
-            tally.set(ctl, std::mem::take(&mut batch))?;
+            tally.set(ctl, std::mem::take(&mut batch), selection.missing)?;
             progress.update(|| tally.progress(&lines.percentage()));
             bytes = 0;
         }
     }
-    tally.set(ctl, batch)?;
+    tally.set(ctl, batch, selection.missing)?;
     progress.finish(|| tally.progress(&lines.percentage()));
+    let mut json = json!({"done": tally.done, "failed": tally.failed});
+    let mut text = format!("{} retained messages set, {} failed", tally.done, tally.failed);
+    for (name, count) in [("expired", tally.expired), ("present", tally.present)] {
+        if count > 0 {
+            json[name] = count.into();
+            text += &format!(", {count} {name}");
+        }
+    }
     Ok(Outcome {
         is_complete: tally.failed == 0,
-        json: json!({"done": tally.done, "failed": tally.failed}),
-        text: format!("{} retained messages set, {} failed\n", tally.done, tally.failed),
+        json,
+        text: text + "\n",
     })
 }
 
@@ -114,6 +177,9 @@ pub(super) fn restore_lines(
 struct Tally {
     done: usize,
     failed: usize,
+    expired: usize,
+    /// Their topics have kept another message.
+    present: usize,
 }
 
 impl Tally {
@@ -125,13 +191,16 @@ impl Tally {
         format!("setting retained messages: {}{failed}{percentage}", self.done)
     }
 
-    fn set(&mut self, ctl: &Ctl<'_>, batch: Vec<Value>) -> anyhow::Result<()> {
+    fn set(&mut self, ctl: &Ctl<'_>, batch: Vec<Value>, only_missing: bool) -> anyhow::Result<()> {
         if batch.is_empty() {
             return Ok(());
         }
-        let outcomes = send(ctl, routes::retain(Verbatim(json!({ "messages": batch }))))?.json;
+        let body = Verbatim(json!({ "messages": batch }));
+        let outcomes = send(ctl, routes::retain(&RetainQuery { only_missing }, body))?.json;
         for outcome in items(&outcomes) {
-            if outcome["done"] == true {
+            if outcome["done"] == true && only_missing && outcome["matched"] == false {
+                self.present += 1;
+            } else if outcome["done"] == true {
                 self.done += 1;
             } else {
                 self.failed += 1;
@@ -155,6 +224,7 @@ struct Retained {
     qos: Option<u8>,
     properties: Option<String>,
     expires_in_s: Option<u32>,
+    expires_at_s: Option<u64>,
     #[serde(default)]
     truncated: bool,
 }

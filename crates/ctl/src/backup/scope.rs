@@ -15,7 +15,7 @@ pub(crate) enum Scope {
 }
 
 impl Scope {
-    pub(super) fn of(ctl: &Ctl<'_>, tenant: Option<&str>) -> anyhow::Result<Self> {
+    pub(crate) fn of(ctl: &Ctl<'_>, tenant: Option<&str>) -> anyhow::Result<Self> {
         let Some(name) = tenant else {
             return Ok(Self::Cluster);
         };
@@ -24,10 +24,6 @@ impl Scope {
             space: TopicSpace::new(name)?,
             user_prefix: tenant.user_prefix,
         })
-    }
-
-    pub(super) fn is_cluster(&self) -> bool {
-        matches!(self, Self::Cluster)
     }
 
     /// The filters of its retained messages. The empty one stands for all topics.

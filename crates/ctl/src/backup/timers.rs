@@ -1,14 +1,12 @@
 //! Backup and restore of timers as JSON lines.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use api::{Page, RestoreResult, SessionsQuery, TimersQuery, Verbatim, routes};
+use api::{Page, RestoreResult, SessionsQuery, Verbatim, routes};
 use cluster_proto::lineage;
 use serde_json::{Value, json};
 
 use super::directory::format_time;
 use super::scope::Scope;
-use super::{Outcome, RestoreFlags};
+use super::{Outcome, expiry};
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
 use crate::backup_pace::Pace;
@@ -16,22 +14,6 @@ use crate::backup_streams::status_of;
 use crate::progress::Progress;
 use crate::publish::send;
 use crate::{Ctl, parse};
-
-/// Whether the cluster may have timers. It has none while a node's version lacks them.
-pub(super) fn exist(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
-    let query = TimersQuery {
-        limit: Some(1),
-        ..TimersQuery::default()
-    };
-    let body = ctl.send(routes::timers(&query));
-    match body.and_then(|body| parse::<Page<Value>>(&body)) {
-        Err(error) if status_of(&error) == Some(404) => Ok(false),
-        page => page.map(|page| {
-            let may_lack_some = page.covers.shards < page.covers.of;
-            !page.items.is_empty() || page.next.is_some() || may_lack_some
-        }),
-    }
-}
 
 /// Writes the timers of a scope, and returns a description of them.
 pub(super) fn write(
@@ -43,7 +25,11 @@ pub(super) fn write(
     let mut count = 0;
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let mut page: Page<Value> = parse(&ctl.send(routes::save_timers(&SessionsQuery { after }))?)?;
+        let mut page: Page<Value> = match ctl.send(routes::save_timers(&SessionsQuery { after })) {
+            // A cluster has no timers while a node's version lacks them.
+            Err(error) if status_of(&error) == Some(404) => break,
+            body => parse(&body?)?,
+        };
         page.items.retain(|timer| scope.has(&timer["topic"]));
         page.items.iter().try_for_each(|timer| lines.write_line(timer))?;
         count += page.items.len();
@@ -56,13 +42,13 @@ pub(super) fn write(
 
 pub(super) fn restore(
     ctl: &Ctl<'_>,
-    flags: &RestoreFlags,
+    all_timers: bool,
+    mut pace: Pace,
     head: &Value,
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
     let is_origin = is_origin(ctl, head)?;
-    let mut pace = Pace::new(flags.rate);
     let mut restored = 0;
     let mut known = 0;
     let mut failed = 0;
@@ -73,8 +59,8 @@ pub(super) fn restore(
             break;
         }
         pace.wait(items.len());
-        if !flags.all_timers {
-            left_out += leave_out_stale(&mut items, is_origin)?;
+        if !all_timers {
+            left_out += leave_out_stale(&mut items, is_origin);
         }
         if items.is_empty() {
             continue;
@@ -117,9 +103,8 @@ fn is_origin(ctl: &Ctl<'_>, head: &Value) -> anyhow::Result<bool> {
 }
 
 /// Removes and prints the timers that may have fired or been cancelled. Returns their number.
-fn leave_out_stale(timers: &mut Vec<Value>, is_origin: bool) -> anyhow::Result<usize> {
-    #[allow(clippy::disallowed_methods, reason = "a backup has times of the wall clock")]
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as i64;
+fn leave_out_stale(timers: &mut Vec<Value>, is_origin: bool) -> usize {
+    let now_ms = expiry::now_ms() as i64;
     let count = timers.len();
     timers.retain(|timer| {
         let due_ms = timer["due_at_ms"].as_i64().unwrap_or_default();
@@ -136,5 +121,5 @@ fn leave_out_stale(timers: &mut Vec<Value>, is_origin: bool) -> anyhow::Result<u
         eprintln!("flotilla: left out the timer for {topic:?} (key {key:?}, due {due}): {reason}");
         false
     });
-    Ok(count - timers.len())
+    count - timers.len()
 }

@@ -95,6 +95,7 @@ fn saved_session(id: &str, client: &Client<'_>, sequences: &[u64], now_s: u64) -
         sent_before: last_sent.map_or(0, |index| sequences[index] + 1),
         subscriptions,
         streams: Vec::new(),
+        will: None,
     }
 }
 

@@ -358,7 +358,7 @@ fn the_queue_of_an_imported_bridge_becomes_its_backlog() {
     ] {
         let (findings, lines) = with_bridges(&[id], "#");
         assert!(!findings.contains("warning"), "{findings}");
-        assert_eq!(values(&lines, "/flotilla_sessions/version"), [3]);
+        assert_eq!(values(&lines, "/flotilla_sessions/version"), [4]);
         assert_eq!(values(&lines, "/stream/name"), [stream]);
         assert_eq!(values(&lines, "/stream_message/topic"), ["m/1", "x", "m/2"]);
         assert_eq!(values(&lines, "/stream_message/offset"), [0, 1, 2]);

@@ -38,7 +38,7 @@ const FETCH_BYTES_MAX: u64 = 16 << 20;
 pub(super) struct Subscription {
     config: ClientConfig,
     oauth: Option<Arc<OAuth>>,
-    topics: Vec<String>,
+    pub(super) topics: Vec<String>,
     retain: bool,
     timeout: Duration,
 }
@@ -80,6 +80,15 @@ impl Subscription {
             retain: entry.retain == Some(true),
             timeout: entry.timeout.get(),
         })
+    }
+
+    /// A client that reads and commits a group's offsets without joining it.
+    pub(super) fn outsider(&self, name: &str, group: &str) -> KafkaResult<BaseConsumer<Observer>> {
+        let observer = Observer::new(name, self.oauth.clone());
+        self.config
+            .clone()
+            .set("group.id", group)
+            .create_with_context(observer)
     }
 
     /// The settings for a node with this memory budget. Those of `options` stay.

@@ -144,7 +144,7 @@ async fn backlog_of_an_undeclared_group_is_restored_into_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reader_of_a_restored_stream_starts_again() {
+async fn reader_of_a_restored_stream_resumes_unless_its_partitions_differ() {
     let old = start();
     ctl(&old, "streams declare audit orders/#");
     let mut reader = subscriber(old.mqtt_addr(), "reader", "$stream/audit").await;
@@ -156,7 +156,15 @@ async fn reader_of_a_restored_stream_starts_again() {
     let new = start();
     restore(new.admin_addr(), &ctl(&old, "sessions backup")).unwrap();
     let mut reader = connect(new.mqtt_addr(), "reader").await;
-    assert_eq!(receive(&mut reader, 2).await, ["1", "2"]);
+    assert_eq!(receive(&mut reader, 1).await, ["2"]);
+
+    // With one partition, the messages of the other three have moved.
+    publish_numbers(&old, 100);
+    let merged = start();
+    ctl(&merged, "streams declare audit orders/# --partitions 1");
+    restore(merged.admin_addr(), &ctl(&old, "sessions backup")).unwrap();
+    let mut reader = connect(merged.mqtt_addr(), "reader").await;
+    assert!(receive(&mut reader, 102).await.contains(&"2".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -315,19 +323,13 @@ async fn missing_lines_of_streams_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_without_streams_has_the_earlier_format() {
+async fn backup_without_streams_does_not_mention_them() {
     let broker = start();
     let _device = subscriber(broker.mqtt_addr(), "device", "commands").await;
     let backup = lines(&ctl(&broker, "sessions backup"));
-    assert_eq!(backup[0]["flotilla_sessions"]["version"], 2);
+    assert_eq!(backup[0]["flotilla_sessions"]["version"], 4);
     assert_eq!(backup[1]["session"].get("streams"), None);
     assert_eq!(backup[2], json!({"end": {"sessions": 1, "messages": 0}}));
-
-    ctl(&broker, "shares declare GROUP");
-    assert_eq!(
-        lines(&ctl(&broker, "sessions backup"))[0]["flotilla_sessions"]["version"],
-        3
-    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

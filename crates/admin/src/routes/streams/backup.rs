@@ -76,13 +76,14 @@ pub(crate) async fn save_stream_messages(
         !record.is_finished || record.dead_letter.is_some() || stream.keep_for_ms != 0
     };
     let kept = records.iter().filter(is_kept);
+    let first_origin = first_origin(&operator, &stream, position.partition);
     let mut items = Vec::new();
     for record in kept {
         let mut saved = saved_message(&stream, position.partition, record, &operator)?;
         // Only integrations show ids.
         if stream.integration().is_some() {
             if query.with_arrival {
-                saved.arrival = saved_arrival(record);
+                saved.arrival = saved_arrival(record, first_origin);
             } else if saved.dead_letter.is_some() {
                 saved.offset += UNUSED_OFFSETS;
             }
@@ -111,6 +112,7 @@ pub(crate) async fn restore_stream(
         return Ok(Json(StreamRestored {
             is_newer: true,
             restored: 0,
+            keeps_partitions: true,
         }));
     }
     let records = request.items.into_iter().map(|message| {
@@ -126,12 +128,16 @@ pub(crate) async fn restore_stream(
     let stream = target_of(&operator, saved, present).await?;
     // A message goes where later ones with its key will go, whatever partitions the backup had.
     let mut partitions = vec![Vec::new(); stream.shards.len()];
+    let mut keeps_partitions = true;
     for (restore, record) in records {
-        partitions[stream.restored_partition_of(&record, backup)].push((restore, record));
+        let partition = stream.restored_partition_of(&record, backup);
+        keeps_partitions &= partition as u32 == restore.series % DEAD_LETTER_SERIES;
+        partitions[partition].push((restore, record));
     }
     let restored = operator.restore_records(&stream, partitions).await;
     Ok(Json(StreamRestored {
         is_newer: false,
+        keeps_partitions,
         restored: restored.map_err(|error| failure(&saved.name, &error))?,
     }))
 }
@@ -258,18 +264,31 @@ fn saved_message(
     })
 }
 
+/// The origin of a partition's own messages after a recovery. 0: it follows from the cluster's id.
+fn first_origin(operator: &Operator, stream: &Stream, partition: usize) -> u64 {
+    let first_id = operator.cluster().first_id();
+    if first_id == operator.cluster().cluster_id() {
+        return 0;
+    }
+    cluster::partition_origin(&origin_of(&first_id, stream), partition)
+}
+
 /// The arrival of a message, unless it follows from its place.
-fn saved_arrival(stored: &OffsetRecord) -> Option<SavedArrival> {
+fn saved_arrival(stored: &OffsetRecord, first_origin: u64) -> Option<SavedArrival> {
     let record = stored.record.as_ref()?;
-    let Arrival {
-        origin,
-        offset,
-        at_ms,
-    } = record.arrival?;
-    (origin != 0 || offset != stored.offset || at_ms != record.date().unix_ms()).then_some(SavedArrival {
-        origin,
-        offset,
-        at_ms,
+    let by_place = Arrival {
+        origin: 0,
+        offset: stored.offset,
+        at_ms: record.date().unix_ms(),
+    };
+    let mut arrival = record.arrival.unwrap_or(by_place);
+    if arrival.origin == 0 {
+        arrival.origin = first_origin;
+    }
+    (arrival != by_place).then_some(SavedArrival {
+        origin: arrival.origin,
+        offset: arrival.offset,
+        at_ms: arrival.at_ms,
     })
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::proto::{self, shard_command::Command};
+use cluster::proto::{self, shard_command::Command, shard_response::Response};
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
@@ -304,14 +304,15 @@ impl Operator {
         retained_order::publish(&self.node.dispatcher, messages.collect()).await
     }
 
-    /// Sets or deletes retained messages without delivering them, for backups and clean-up.
-    pub async fn retain(&self, messages: Vec<NewMessage>) -> Vec<Outcome> {
+    /// Sets or deletes retained messages without delivering them, for backups and clean-up. With
+    /// `only_missing`, a topic keeps its message, and the outcome is `Done(false)`.
+    pub async fn retain(&self, messages: Vec<NewMessage>, only_missing: bool) -> Vec<Outcome> {
         let retained = messages.into_iter().map(|message| NewMessage {
             retain: true,
             ..message
         });
         let (live, mut outcomes) = self.validate(Source::Restore, retained.collect()).await;
-        self.store(&live, &mut outcomes).await;
+        self.store(&live, only_missing, &mut outcomes).await;
         self.fail_without_lease(&mut outcomes);
         outcomes
     }
@@ -322,7 +323,7 @@ impl Operator {
             topic: topic.clone(),
             ..NewMessage::default()
         });
-        for (topic, outcome) in topics.iter().zip(self.retain(deletions.collect()).await) {
+        for (topic, outcome) in topics.iter().zip(self.retain(deletions.collect(), false).await) {
             if let Outcome::Refused(reason) | Outcome::Failed(reason) = outcome {
                 return Err(format!(
                     "the retained message of `{topic}` was not deleted: {reason}"
@@ -474,12 +475,13 @@ impl Operator {
     }
 
     /// Stores retained messages in the shards of their topics.
-    async fn store(&self, messages: &[Option<LiveMessage>], outcomes: &mut [Outcome]) {
+    async fn store(&self, messages: &[Option<LiveMessage>], only_if_missing: bool, outcomes: &mut [Outcome]) {
         let cluster = &self.node.cluster;
         let store = |message: &LiveMessage| {
             let stored = to_owned(message, PUBLISHER, &self.owner_of(message));
             let retain = Command::Retain(proto::Retain {
                 publication: Some(cluster.shards().dated(stored)),
+                only_if_missing,
                 ..proto::Retain::default()
             });
             let command = cluster::command(retain);
@@ -494,8 +496,12 @@ impl Operator {
             let message = message.as_ref().filter(|message| message.retain)?;
             let stored = store(message);
             Some(async move {
-                if let Err(error) = stored.await {
-                    *outcome = Outcome::Failed(error.to_string());
+                match stored.await.map(|answer| answer.response) {
+                    Ok(Some(Response::Done(done))) if !done.existed.is_empty() => {
+                        *outcome = Outcome::Done(false)
+                    }
+                    Ok(_) => {}
+                    Err(error) => *outcome = Outcome::Failed(error.to_string()),
                 }
             })
         });

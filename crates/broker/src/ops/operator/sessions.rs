@@ -1,4 +1,4 @@
-//! Restores sessions from a backup. Existing newer sessions are kept, and restored subscriptions
+//! Restores sessions from a backup. Existing sessions are kept, and restored subscriptions
 //! are announced to all nodes.
 //!
 //! A backup consists of parts: each is a session or one of its queued messages. The parts of a
@@ -41,8 +41,7 @@ pub enum Restored {
     Done,
     /// Nothing to do: the part was restored before, or has expired.
     Known,
-    /// An existing session is newer than the backup, or was restored from another backup. It was
-    /// not changed.
+    /// The client has a session that this backup has not restored. It was not changed.
     Newer,
     /// The message has no session restored from this backup, or a client has connected to the
     /// session since.
@@ -185,7 +184,9 @@ impl Operator {
                 let shard = self.node.cluster.shards().shard_of_client(&session.client);
                 let session = self.session(backup, session)?;
                 let filters = session.subscriptions.iter();
-                let bytes = filters.map(|one| one.filter.len() + 16).sum();
+                let will = session.will.iter().flat_map(|will| &will.publication);
+                let will_bytes: usize = will.map(|one| one.payload.len() + one.properties.len()).sum();
+                let bytes = will_bytes + filters.map(|one| one.filter.len() + 16).sum::<usize>();
                 (shard, Command::RestoreSession(session), bytes)
             }
             Some(Part::Message(message)) => {
@@ -202,14 +203,20 @@ impl Operator {
         Ok((shard, cluster::command(command), bytes))
     }
 
-    fn session(&self, backup: u64, session: RestoreSession) -> Result<RestoreSession, String> {
+    fn session(&self, backup: u64, mut session: RestoreSession) -> Result<RestoreSession, String> {
         for subscription in &session.subscriptions {
             let filter = subscription.filter.as_str();
             SubscriptionFilter::parse(filter.into()).map_err(|error| format!("`{filter}`: {error}"))?;
         }
         let live = self.node.live();
         let limits = &live.session;
-        if limits.session_expiry_max == 0 {
+        // In an open cluster, a client may have come and gone since the backup. So its will is void.
+        let is_held = self.node.cluster.awaits_restore();
+        session.will.take_if(|_| !is_held);
+        if let Some(will) = &mut session.will {
+            will.publication = Some(self.checked_message(will.publication.take().unwrap_or_default())?);
+        }
+        if limits.session_expiry_max == 0 && session.session_expiry_s != 0 {
             return Err("this cluster keeps no sessions: raise limits.session_expiry_max".to_owned());
         }
         Ok(RestoreSession {
@@ -219,6 +226,7 @@ impl Operator {
             queue_messages_max: limits.queue_messages_max as u64,
             queue_bytes_max: limits.queue_bytes_max as u64,
             drop_oldest: limits.drop_oldest,
+            is_held,
             ..session
         })
     }

@@ -38,6 +38,7 @@ fn command(index: u64) -> Command {
     };
     match index {
         1 => Command::Found(Found {
+            awaits_restore: false,
             cluster_id: "one".into(),
             shards: 16,
         }),

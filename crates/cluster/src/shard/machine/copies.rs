@@ -30,13 +30,16 @@ impl Shard {
         let mut entry = DecodedEntry::default();
         while parts.len() < PARTS_MAX && bytes < BYTES_MAX {
             if place.from_sequence >= place.end_sequence {
-                let Some(session) = self.read(|state| state.session_copy_after(&place.client, now_ms)) else {
+                let next =
+                    self.read(|state| state.session_copy_after(&place.client, place.with_wills, now_ms));
+                let Some(session) = next else {
                     return Ok(SessionCopies { parts, next: None });
                 };
                 place = SessionPlace {
                     client: session.client.to_string(),
                     from_sequence: 0,
                     end_sequence: session.next_sequence,
+                    with_wills: place.with_wills,
                 };
                 let session = session_part(session, now_ms);
                 bytes += session.encoded_len();
@@ -111,6 +114,7 @@ fn session_part(session: SessionCopy, now_ms: u64) -> RestoreSession {
         next_sequence: session.next_sequence,
         sent_before: session.sent_before,
         streams: session.streams,
+        will: session.will.map(Box::new),
         ..RestoreSession::default()
     }
 }

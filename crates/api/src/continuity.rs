@@ -1,0 +1,68 @@
+//! The wait for a restore, the record of backups, and the saved offsets of consumers.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The explanation of a cluster that waits for a restore.
+pub const AWAITS_RESTORE: &str = "the cluster waits for a restore, and admits no client: run `flotilla ctl \
+                                  restore`, or `flotilla ctl cluster open`";
+/// The default of [`Opening::will_wait_s`].
+pub const WILL_WAIT_S: u32 = 600;
+
+/// The cluster whose backup is being restored.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Original {
+    /// `name_id` in its status, or `cluster_id` if it had none.
+    pub name_id: String,
+}
+
+/// The way in which a waiting cluster opens.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Opening {
+    /// It replaces the original: it takes its names in Kafka and at bridged brokers, and publishes
+    /// the restored wills. Otherwise it is a copy.
+    #[serde(default)]
+    pub replace: bool,
+    /// Seconds for which these wills wait for their clients. Default: 600.
+    #[schema(nullable = false)]
+    pub will_wait_s: Option<u32>,
+}
+
+/// A complete backup that has just been written.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TakenBackup {
+    /// Seconds since its start.
+    pub age_s: u32,
+    /// The age from which an alarm reports it. 0: never. Default: as before, and 26 hours at first.
+    #[schema(nullable = false)]
+    pub alert_after_s: Option<u64>,
+}
+
+/// The committed offset of an integration that consumes from Kafka.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SavedOffset {
+    /// Name of the integration.
+    pub integration: String,
+    /// Topic in Kafka.
+    pub topic: String,
+    /// Partition of that topic.
+    pub partition: u32,
+    /// The first record that was not finished.
+    pub offset: u64,
+    /// Metadata of the commit.
+    #[serde(default)]
+    pub metadata: String,
+}
+
+/// The offsets of all consumers.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct SavedOffsets {
+    /// Offsets, sorted by integration.
+    pub items: Vec<SavedOffset>,
+    /// One note for each integration whose offsets Kafka has not told.
+    pub notes: Vec<String>,
+}

@@ -1,0 +1,84 @@
+//! Opens a cluster that waits for a restore, and keeps the record of its last backup.
+
+use std::time::Duration;
+
+use cluster_proto::{LastBackup, OpenCluster, meta_command::Command};
+use metrics::{describe_gauge, gauge};
+
+use super::Ops;
+use super::access::ChangeError;
+use crate::base::protocol;
+use crate::time::Clock;
+
+impl Ops {
+    /// Records whose backup a waiting cluster gets, so that it can replace that cluster.
+    ///
+    /// # Errors
+    /// The cluster is open, or has not confirmed the change.
+    pub async fn note_original(&self, name_id: String) -> Result<(), ChangeError> {
+        self.change_continuity(Command::NoteOriginal(name_id)).await
+    }
+
+    /// Ends the wait for a restore. With a time for the restored wills, the cluster replaces the
+    /// original. Otherwise it is a copy.
+    ///
+    /// # Errors
+    /// The cluster was opened in another way, has no original, or has not confirmed the change.
+    pub async fn open(&self, will_wait_s: Option<u32>) -> Result<(), ChangeError> {
+        let open = OpenCluster { will_wait_s };
+        self.change_continuity(Command::OpenCluster(open)).await
+    }
+
+    /// Records a complete backup that began `age` ago.
+    ///
+    /// # Errors
+    /// The cluster has not confirmed the change.
+    pub async fn note_backup(&self, age: Duration, age_max_s: Option<u64>) -> Result<(), ChangeError> {
+        let at_ms = self.local.clock.now_ms().saturating_sub(age.as_millis() as u64);
+        let backup = LastBackup { at_ms, age_max_s };
+        self.change_continuity(Command::NoteBackup(backup)).await
+    }
+
+    async fn change_continuity(&self, command: Command) -> Result<(), ChangeError> {
+        if !self.meta.uses_protocol(protocol::RESTORES) {
+            let reason = "this needs version 0.7.0 on all nodes: finish the upgrade";
+            return Err(ChangeError::Refused(reason.to_owned()));
+        }
+        self.commit_everywhere(command).await
+    }
+
+    /// The seconds since the start of the last complete backup, if there was one.
+    pub fn backup_age_s(&self) -> Option<u64> {
+        let last = self.meta.read(|state| state.continuity().last_backup)?;
+        Some(self.local.clock.now_ms().saturating_sub(last.at_ms) / 1000)
+    }
+
+    pub(super) fn measure_continuity(&self) {
+        gauge!("flotilla_cluster_awaits_restore").set(u8::from(self.meta.awaits_restore()));
+        let last = self.meta.read(|state| state.continuity().last_backup);
+        let age_s = self.backup_age_s().unwrap_or(0);
+        let overdue_s = match last.unwrap_or_default().age_max_s() {
+            0 => 0,
+            age_max_s => age_s.saturating_sub(age_max_s),
+        };
+        gauge!("flotilla_backup_overdue_seconds").set(overdue_s as f64);
+        if last.is_some() {
+            gauge!("flotilla_backup_age_seconds").set(age_s as f64);
+        }
+    }
+}
+
+pub(super) fn describe() {
+    describe_gauge!(
+        "flotilla_cluster_awaits_restore",
+        "1 while the cluster waits for a restore, and admits no client"
+    );
+    describe_gauge!(
+        "flotilla_backup_age_seconds",
+        "Time since the start of the last complete backup. Absent before the first one"
+    );
+    describe_gauge!(
+        "flotilla_backup_overdue_seconds",
+        "Time by which the last complete backup is older than its `--alert-after`"
+    );
+}
