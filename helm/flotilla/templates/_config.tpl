@@ -103,6 +103,9 @@ yes
 {{- $log := mergeOverwrite (dict "format" "json") (default dict $config.log) -}}
 {{- $seed := printf "dns:%s:%d" (include "flotilla.domain" .) (int .Values.cluster.port) -}}
 {{- $cluster := mergeOverwrite (default dict $config.cluster) (dict "listen" (printf "%s:%d" .Values.bindAddress (int .Values.cluster.port)) "seeds" (list $seed) "expect" .Values.replicaCount) -}}
+{{- if and (include "flotilla.backup" . | fromJson).restore (not (include "flotilla.imageIsBefore07" .)) -}}
+{{- $_ := set $cluster "await_restore" true -}}
+{{- end -}}
 {{- if eq .Values.cluster.tls.mode "none" -}}{{- $_ := set $cluster "insecure" true -}}{{- end -}}
 {{- $admin := dict "bind" (printf "%s:%d" .Values.bindAddress (int .Values.admin.port)) -}}
 {{- if dig "tls" "existingSecret" "" .Values.admin -}}
@@ -177,11 +180,12 @@ key = "/etc/flotilla/cluster-tls/tls.key"
 {{- end -}}
 
 {{/* Checksum of the settings that a pod reads only at its start. A change restarts the pods.
-     `expect` is left out, since it only matters when the cluster is formed: scaling must not
-     restart pods. */}}
+     `expect` and `await_restore` are left out, since they only matter when the cluster is formed:
+     scaling and restoring must not restart pods. */}}
 {{- define "flotilla.configChecksum" -}}
 {{- $sections := include "flotilla.sections" . | fromJson -}}
 {{- $_ := unset $sections.cluster "expect" -}}
+{{- $_ := unset $sections.cluster "await_restore" -}}
 {{- $entries := print (include "flotilla.toml.streams" .) (include "flotilla.toml.integrations" .) -}}
 {{- /* With `watch_files = "0s"`, nodes do not reload changes by themselves, so every change has to
        restart them. */}}

@@ -8,6 +8,11 @@
 {{- if regexMatch "^v?0[.][123]([.-]|$)" (toString .Values.image.tag) -}}yes{{- end -}}
 {{- end -}}
 
+{{/* `yes` if the image is older than version 0.7, which can wait for a restore. */}}
+{{- define "flotilla.imageIsBefore07" -}}
+{{- if regexMatch "^v?0[.][1-6]([.-]|$)" (toString .Values.image.tag) -}}yes{{- end -}}
+{{- end -}}
+
 {{/* `yes` if Helm itself applies this rendering, and so runs its hooks in order. Empty for `helm
      template` and Argo CD, where a look-up returns not even an empty list. */}}
 {{- define "flotilla.isLive" -}}

@@ -59,7 +59,11 @@ spec:
       backoffLimit: 3
       activeDeadlineSeconds: {{ int $backup.timeoutSeconds }}
       template:
-        {{- include "flotilla.backupPod" (list . "backup" (list "ctl" "backup" "/backup" (printf "--keep=%d" (int $backup.keep)))) | nindent 8 }}
+        {{- $args := list "ctl" "backup" "/backup" (printf "--keep=%d" (int $backup.keep)) }}
+        {{- if $backup.alertAfter }}
+        {{- $args = append $args (print "--alert-after=" $backup.alertAfter) }}
+        {{- end }}
+        {{- include "flotilla.backupPod" (list . "backup" $args) | nindent 8 }}
 {{- end }}
 {{- if $backup.restore }}
 {{- $path := ternary "/backup" (printf "/backup/%s" $backup.restore) (eq $backup.restore "latest") }}
@@ -72,6 +76,16 @@ spec:
 {{- $args = append $args (print "--once=" (list $backup.restore $backup.restoreId | compact | join "/")) }}
 {{- if $backup.restoreAllTimers }}
 {{- $args = append $args "--all-timers" }}
+{{- end }}
+{{- end }}
+{{- if not (include "flotilla.imageIsBefore07" .) }}
+{{- if not $backup.restoreReplaces }}
+{{- $args = append $args "--copy" }}
+{{- else if $backup.restoreWillWait }}
+{{- $args = append $args (print "--will-wait=" $backup.restoreWillWait) }}
+{{- end }}
+{{- if $backup.restoreRewindsKafka }}
+{{- $args = append $args "--rewind-kafka" }}
 {{- end }}
 {{- end }}
 {{- $pod := include "flotilla.backupPod" (list . "restore" $args) }}

@@ -2,7 +2,7 @@
 {{- $full := include "flotilla.fullname" . -}}
 {{- $ordinals := default list $recover.from | toStrings -}}
 {{- if and $recover (include "flotilla.isLive" .) -}}
-{{- fail "recover: is not part of a release; use it with `helm template -s templates/recover.yaml` (docs/operation/backup.md)" -}}
+{{- fail "recover: is not part of a release; use it with `helm template -s templates/recover.yaml` (docs/operation/recovery.md)" -}}
 {{- end -}}
 {{- if hasKey $recover "into" -}}
 {{- if or (has (toString $recover.into) $ordinals) (ge (int $recover.into) (int .Values.replicaCount)) -}}

@@ -146,10 +146,10 @@ spec:
             failureThreshold: {{ .startup.failureThreshold }}
             timeoutSeconds: 2
           # Succeeds while the node can serve clients: it is a member, holds its lease, and is not
-          # stopping.
+          # stopping. The job of a restore has to reach a cluster that waits for it.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz{{ if not (include "flotilla.imageIsBefore07" $) }}?exclude=open{{ end }}
               port: admin
             periodSeconds: {{ .readiness.periodSeconds }}
             failureThreshold: {{ .readiness.failureThreshold }}

@@ -276,7 +276,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.7.0
   annotations:
-    checksum/pods: 4ac25044a0783bbb3e99764c3bc544f2f413b8dba57cf51b4c06817b147da523
+    checksum/pods: 4b01f998d3e0bf9a6b5fd9071cc2b5241511d21a3707c678ea0fb8883fcb54d5
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -378,10 +378,10 @@ spec:
             failureThreshold: 720
             timeoutSeconds: 2
           # Succeeds while the node can serve clients: it is a member, holds its lease, and is not
-          # stopping.
+          # stopping. The job of a restore has to reach a cluster that waits for it.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz?exclude=open
               port: admin
             periodSeconds: 3
             failureThreshold: 2

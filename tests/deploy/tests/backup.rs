@@ -34,7 +34,7 @@ fn the_restore_job_brings_back_what_the_cron_job_has_saved() -> Result<()> {
     )?;
     let (old, new) = (
         Broker::start(BrokerOptions::default())?,
-        Broker::start(BrokerOptions::default())?,
+        Broker::with_config("[cluster]\nawait_restore = true\n")?,
     );
     let volume = tempfile::tempdir()?;
     let volume = volume.path().to_str().context("a path in UTF-8")?;
@@ -43,6 +43,10 @@ fn the_restore_job_brings_back_what_the_cron_job_has_saved() -> Result<()> {
     let restore = job_object(&rendered, "Job", "restore")?;
     run_job(restore, &new, volume)?;
     ensure!(ctl(new.admin_addr(), "retained show lamp", "")? == "on\n");
+    let name_id = |node: &Broker| -> Result<serde_json::Value> {
+        Ok(serde_json::from_str::<serde_json::Value>(&node.admin_get("/api/v1/cluster")?)?["name_id"].take())
+    };
+    ensure!(name_id(&old)? != name_id(&new)?, "the new cluster is no copy");
     // A rollback creates the job again.
     ctl(new.admin_addr(), "publish lamp off --retain", "")?;
     run_job(restore, &new, volume)?;
@@ -67,6 +71,17 @@ fn a_restore_keeps_clients_out_and_pauses_backups_without_restarting_pods() -> R
             "{mark}"
         );
     }
+    ensure!(restoring.contains("await_restore = true") && !usual.contains("await_restore"));
+    let replacing = render(
+        &helm,
+        &[
+            "--set",
+            ENABLED,
+            "--set",
+            "backup.restore=latest,backup.restoreReplaces=true",
+        ],
+    )?;
+    ensure!(restoring.contains("- --copy") && !replacing.contains("- --copy"));
     ensure!(restoring.contains("- /backup/old.jsonl\n") && usual.contains("--keep=2"));
     for (kind, name) in [("Service", "flotilla-admin"), ("StatefulSet", "flotilla")] {
         ensure!(

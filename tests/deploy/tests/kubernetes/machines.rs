@@ -1,4 +1,5 @@
-//! The procedures of `backup.md` for a machine without Kubernetes. The test stands in for systemd.
+//! The procedures of `backup.md` and `recovery.md` for a machine without Kubernetes. The test stands
+//! in for systemd.
 
 use std::net::SocketAddr;
 
@@ -26,7 +27,7 @@ fn a_node_is_saved_restored_and_recovered() -> Result<()> {
         queue_messages(sandbox, address)?;
 
         let load = Load::start(address)?;
-        for section in ["Back up a running cluster", "Sessions", "Data directories"] {
+        for section in ["Back up a running cluster", "Data directories"] {
             let [commands] = blocks(section, "sh")?;
             follow(sandbox, &commands)?;
             load.expect_progress()?;
@@ -43,7 +44,7 @@ fn a_node_is_saved_restored_and_recovered() -> Result<()> {
 
         restore_into_an_empty_node(sandbox)?;
         expect_queued(sandbox, address)?;
-        for section in ["What a restore changes", "Retained messages"] {
+        for section in ["What a restore changes", "Restore one part"] {
             let [commands] = blocks(section, "sh")?;
             follow(sandbox, &commands)?;
         }
@@ -62,13 +63,19 @@ fn recover_from_an_export(sandbox: &Sandbox) -> Result<()> {
 
 fn restore_into_an_empty_node(sandbox: &Sandbox) -> Result<()> {
     let section = "Restore into an empty cluster";
-    let [save, steps @ ..] = blocks::<4>(section, "sh")?;
-    let [closed_listener] = blocks(section, "toml")?;
-    stop(sandbox)?;
-    sandbox.shell("mv /var/lib/flotilla /var/lib/lost")?;
-    follow(sandbox, &save)?;
-    sandbox.write(CONFIG, closed_listener)?;
-    follow(sandbox, &steps.join("\n"))
+    let [restore] = blocks(section, "sh")?;
+    let [waiting] = blocks(section, "toml")?;
+    let [rehearse] = blocks("Rehearse", "sh")?;
+    sandbox.write(
+        CONFIG,
+        format!("{waiting}\n[[listeners]]\nname = 'mqtt'\nbind = '{ADDRESS}'\n"),
+    )?;
+    for commands in [rehearse, restore] {
+        stop(sandbox)?;
+        sandbox.shell("rm -rf /var/lib/lost && mv /var/lib/flotilla /var/lib/lost")?;
+        follow(sandbox, &commands)?;
+    }
+    Ok(())
 }
 
 /// Runs commands of the manual, with its folders in the sandbox.

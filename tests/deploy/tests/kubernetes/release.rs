@@ -11,7 +11,11 @@ use crate::support::manual::code_blocks;
 use crate::support::sandbox::{self, Sandbox, eventually};
 use crate::support::{kubernetes, root};
 
-pub(super) const PAGES: [&str; 2] = ["docs/operation/kubernetes.md", "docs/operation/backup.md"];
+pub(super) const PAGES: [&str; 3] = [
+    "docs/operation/kubernetes.md",
+    "docs/operation/backup.md",
+    "docs/operation/recovery.md",
+];
 pub(super) const UPGRADE: &str = "helm upgrade flotilla helm/flotilla -n mqtt --values my.yaml";
 pub(super) const TEMPLATE: &str =
     "helm template flotilla helm/flotilla -n mqtt --values my.yaml --skip-tests";
