@@ -18,6 +18,7 @@ mod large_backup;
 mod publish;
 mod refusals;
 mod reload;
+mod restore;
 mod roles;
 mod scopes;
 mod sign_in;

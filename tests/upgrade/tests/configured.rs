@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Cluster, ClusterOptions, ctl, wait_for};
+use harness::{Cluster, ClusterOptions, Message, ctl, wait_for};
 use test_cluster::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use tokio::task::block_in_place;
 
@@ -106,5 +106,46 @@ fn check_backup_with(program: &Path, cluster: &Cluster) -> Result<()> {
         .output()?;
     let has_group = String::from_utf8_lossy(&backup.stdout).contains(SWITCHED);
     ensure!(backup.status.success() && has_group, "{backup:?}");
+    Ok(())
+}
+
+/// The old program's backup is restored by the new one. So is that of the new program by the old one,
+/// as long as the upgrade can be undone.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
+async fn backups_from_before_the_upgrade_restore_in_both_versions() -> Result<()> {
+    let (old, new) = (old_program()?, harness::program()?);
+    let start = |program: &Path, cluster_keys: &str| -> Result<Cluster> {
+        let options = ClusterOptions {
+            cluster_keys: cluster_keys.to_owned(),
+            ..ClusterOptions::of(1, "")
+        };
+        let mut cluster = Cluster::prepare_for(program, options)?;
+        block_in_place(|| cluster.launch_all(RECOVERY)).map(|()| cluster)
+    };
+    let source = start(&old, "")?;
+    let mut door = persistent(&source, 0, "door").await?;
+    subscribe(&mut door, "door", 1).await?;
+    door.disconnect().await?;
+    let command = Message::new("door", "open").qos(1).retain().expiry(3600);
+    client(&source, 0, "office").await?.publish(command).await?;
+    let file = source.files().join("backup");
+    for (writer, reader, keys) in [
+        (&old, &new, "await_restore = true"),
+        (&new, &new, ""),
+        (&new, &old, ""),
+    ] {
+        let target = start(reader, keys)?;
+        for (program, verb, cluster) in [(writer, "backup", &source), (reader, "restore", &target)] {
+            let admin = cluster.admin_addr(0).to_string();
+            let mut command = Command::new(program);
+            let output = command
+                .args(["ctl", "--admin", &admin, verb])
+                .arg(&file)
+                .output()?;
+            ensure!(output.status.success(), "{verb}: {output:?}");
+        }
+        expect_text(&mut persistent(&target, 0, "door").await?, "open").await?;
+    }
     Ok(())
 }

@@ -106,6 +106,7 @@ pub(crate) static FULL: [Part; 16] = [
             "tests/cluster::sick::",
             "tests/cluster::snapshots::",
             "tests/cluster::wiped::",
+            "tests/integrations::drill::",
             "tests/simulation::everything::elections_",
             "tests/simulation::everything::power_failures_",
             "tests/simulation::everything::the_others_serve_",

@@ -76,7 +76,7 @@ fn start_flotilla(folder: &Path) -> Result<Broker> {
     Broker::with_config(format!(
         "[[listeners]]\nname = 'mqtt'\nbind = '127.0.0.1:0'\nallow_anonymous = true\n\
          [auth]\npassword_file = '{folder}/passwd'\nwide_subscriptions = 'filter'\n\
-         [access]\nmosquitto_acl = '{folder}/acl'\n"
+         [access]\nmosquitto_acl = '{folder}/acl'\n[cluster]\nawait_restore = true\n"
     ))
 }
 

@@ -157,3 +157,42 @@ async fn another_cluster_is_read_from_the_offsets_of_the_group() -> Result<()> {
     cluster.resume(0)?;
     expect(&mut door, "new", 0..10).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
+async fn a_replacement_goes_on_in_its_group_or_back_to_the_saved_offsets() -> Result<()> {
+    let mut kafka = ApacheKafka::new(1).await?;
+    let keys = format!("[integrations.out]\n{}{CONSUME}", kafka.plain_keys());
+    let mut old = node(&keys)?;
+    let mut door = commanded_device(&old, "door").await?;
+    produce_all(&kafka.producer()?, "early", 5).await?;
+    expect(&mut door, "early", 0..5).await?;
+    door.disconnect().await?;
+    let mut backup = String::new();
+    let has_offset = async || {
+        backup = ctl(old.admin_addr(), "backup").unwrap_or_default();
+        backup.contains(r#""offset":5"#)
+    };
+    wait_for(has_offset, LIMIT).await?;
+    produce_all(&kafka.producer()?, "late", 5).await?;
+    expect(&mut resume(&old, "door").await?, "late", 0..5).await?;
+    block_in_place(|| old.stop())?;
+    produce_all(&kafka.producer()?, "outage", 5).await?;
+
+    let mut new = node(&format!("[cluster]\nawait_restore = true\n{keys}"))?;
+    block_in_place(|| harness::ctl(new.admin_addr(), "restore", &backup))?;
+    let mut door = resume(&new, "door").await?;
+    expect(&mut door, "outage", 0..5).await?;
+    block_in_place(|| harness::ctl(new.admin_addr(), "restore --only offsets", &backup))?;
+    expect(&mut door, "late", 0..5).await?;
+    expect(&mut door, "outage", 0..5).await?;
+    block_in_place(|| new.stop())?;
+
+    let third = node(&format!("[cluster]\nawait_restore = true\n{keys}"))?;
+    block_in_place(|| harness::ctl(third.admin_addr(), "restore --copy --rewind-kafka", &backup))?;
+    expect(&mut resume(&third, "door").await?, "late", 0..5).await?;
+    // A backup does not depend on Kafka.
+    kafka.kill(0);
+    ensure!(!ctl(third.admin_addr(), "backup")?.contains(r#""integration":"out""#));
+    Ok(())
+}

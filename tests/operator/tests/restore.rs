@@ -1,0 +1,252 @@
+//! A cluster that waits for its restore, restores of one part, and the age of the last backup.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use harness::{Broker, Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
+use serde_json::{Value, json};
+
+const WAITING: &str = "[cluster]\nawait_restore = true\n";
+const TENANTS: &str = "[tenants]\nfrom = ['user']\n";
+const LIMIT: Duration = Duration::from_secs(30);
+
+fn node(config: &str) -> Result<Broker> {
+    Broker::start(harness::BrokerOptions {
+        config: Some(config.to_owned()),
+        ..harness::BrokerOptions::alone()
+    })
+}
+
+fn ctl(node: &Broker, line: &str) -> Result<String> {
+    harness::ctl(node.admin_addr(), line, "")
+}
+
+fn ctl_json(node: &Broker, line: &str, input: &str) -> Result<Value> {
+    let text = harness::ctl(node.admin_addr(), &format!("{line} --output json"), input)?;
+    Ok(serde_json::from_str(&text)?)
+}
+
+fn refusal(node: &Broker, line: &str, input: &str) -> String {
+    harness::ctl(node.admin_addr(), line, input)
+        .unwrap_err()
+        .to_string()
+}
+
+fn status(node: &Broker) -> Result<Value> {
+    Ok(serde_json::from_str(&node.admin_get("/api/v1/cluster")?)?)
+}
+
+/// One key of all entries of a list.
+fn column(node: &Broker, list: &str, key: &str) -> Result<Value> {
+    let page: Value = serde_json::from_str(&node.admin_get(&format!("/api/v1/{list}"))?)?;
+    Ok(page["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|entry| entry[key].clone())
+        .collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_full_restore_opens_a_waiting_cluster_and_passes_its_names_on() -> Result<()> {
+    let old = node("")?;
+    ctl(&old, "publish lamp on --retain")?;
+    let backup = ctl(&old, "backup")?;
+    ensure!(refusal(&old, "restore --keep-closed", &backup).contains("this one is open"));
+
+    let mut new = node(WAITING)?;
+    ensure!(refusal(&new, "cluster open --replace", "").contains("no original"));
+    for line in ["restore --only retained", "restore --keep-closed"] {
+        ensure!(ctl_json(&new, line, &backup)?["cluster"] == "closed");
+    }
+    new.kill9();
+    new.restart()?;
+    ensure!(new.admin_get("/readyz").is_err() && status(&new)?["name_id"] != status(&old)?["name_id"]);
+    Client::expect_turned_away(new.mqtt_addr(), ConnectOptions::v5("early")).await?;
+    ensure!(refusal(&new, "publish lamp off", "").contains("waits for a restore"));
+
+    ensure!(ctl_json(&new, "restore", &backup)?["cluster"] == "replacement");
+    new.kill9();
+    new.restart()?;
+    Client::connect(new.mqtt_addr(), ConnectOptions::v5("late")).await?;
+    ensure!(status(&new)?["name_id"] == status(&old)?["name_id"]);
+    ensure!(refusal(&new, "cluster open", "").contains("open already"));
+
+    // The names pass on again, but not to a copy.
+    for (line, is_same) in [("restore", true), ("restore --copy", false)] {
+        let third = node(WAITING)?;
+        ctl_json(&third, line, &ctl(&new, "backup")?)?;
+        ensure!(
+            (status(&third)?["name_id"] == status(&old)?["name_id"]) == is_same,
+            "{line}"
+        );
+        third.admin_get("/readyz")?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_of_another_backup_keep_a_waiting_cluster_closed() -> Result<()> {
+    let old = node("")?;
+    Client::connect(old.mqtt_addr(), ConnectOptions::v5("door").persistent()).await?;
+    let new = node(WAITING)?;
+    ctl_json(&new, "restore --keep-closed", &ctl(&old, "backup")?)?;
+    ensure!(refusal(&new, "restore", &ctl(&old, "backup")?).contains("sessions of another backup"));
+    ensure!(status(&new)?["awaits_restore"] == true);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_expire_while_the_cluster_is_closed_and_sessions_only_afterwards() -> Result<()> {
+    let old = node("")?;
+    let options = || ConnectOptions::v5("door").resume().session_expiry(2);
+    let mut door = Client::connect(old.mqtt_addr(), options()).await?;
+    let mut office = Client::connect(old.mqtt_addr(), ConnectOptions::v5("office")).await?;
+    door.subscribe("door", 1).await?;
+    office
+        .publish(Message::new("code", "4711").qos(1).retain().expiry(8))
+        .await?;
+    let backup = ctl(&old, "backup")?;
+
+    let new = node(WAITING)?;
+    ctl_json(&new, "restore --keep-closed", &backup)?;
+    wait_for(async || ctl(&new, "retained show code").is_err(), LIMIT).await?;
+    wait_for(
+        async || {
+            ctl_json(&new, "retained restore", &backup).is_ok_and(|told| told["retained"]["expired"] == 1)
+        },
+        LIMIT,
+    )
+    .await?;
+    ensure!(column(&new, "clients", "client_id")? == json!(["door"]));
+    ctl(&new, "cluster open")?;
+    wait_for(
+        async || column(&new, "clients", "client_id").is_ok_and(|ids| ids == json!([])),
+        LIMIT,
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_waiting_node_joins_no_open_cluster() -> Result<()> {
+    let mut cluster = Cluster::start(ClusterOptions::default())?;
+    let config = std::fs::read_to_string(cluster.config_path(2))?;
+    std::fs::write(cluster.config_path(2), config.replace("[cluster]\n", WAITING))?;
+    // With its data, it ignores the key.
+    cluster.stop(2)?;
+    cluster.restart(2)?;
+    cluster.admin_get(2, "/readyz")?;
+    cluster.stop(2)?;
+    cluster.wipe(2)?;
+    cluster.launch(2)?;
+    wait_for(
+        async || cluster.log(2).contains("does not wait for a restore"),
+        LIMIT,
+    )
+    .await?;
+    ensure!(!cluster.is_ready(2));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_messages_come_back_from_a_full_backup_by_filter_and_where_missing() -> Result<()> {
+    let node = node("")?;
+    for topic in ["a/1", "a/2", "b/1"] {
+        ctl(&node, &format!("publish {topic} saved --retain"))?;
+    }
+    ctl(&node, "users add contractor --no-password")?;
+    let backup = ctl(&node, "backup")?;
+    for line in [
+        "users remove contractor",
+        "retained delete --filter #",
+        "publish a/2 newer --retain",
+    ] {
+        ctl(&node, line)?;
+    }
+    let told = ctl_json(&node, "retained restore --filter a/# --missing", &backup)?;
+    ensure!(
+        told["retained"] == json!({"done": 1, "failed": 0, "present": 1}),
+        "{told}"
+    );
+    ensure!(column(&node, "retained", "payload")? == json!(["saved", "newer"]));
+    ensure!(column(&node, "users", "name")? == json!([]));
+
+    let part = ctl(&node, "backup --only retained")?;
+    for line in [
+        "restore --only users",
+        "users import --exact",
+        "restore --exact",
+        "sessions restore",
+    ] {
+        ensure!(
+            refusal(&node, line, &part).contains("nothing was restored"),
+            "{line}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exact_restore_removes_within_its_scope_and_opens_nothing() -> Result<()> {
+    let node = node(TENANTS)?;
+    let add = |name: &str| harness::ctl(node.admin_addr(), &format!("users add {name}"), "correct horse\n");
+    let empty = ctl(&node, "backup")?;
+    add("acme.anna")?;
+    ctl(&node, "users add acme.device --no-password")?;
+    ctl(&node, "bans add --client acme/old --for 1h")?;
+    let (whole, acme) = (ctl(&node, "backup")?, ctl(&node, "backup --tenant acme")?);
+    add("acme.guest")?;
+    add("beta.bob")?;
+    harness::ctl(node.admin_addr(), "users passwd acme.device", "correct horse\n")?;
+    for line in [
+        "bans add --client acme/old",
+        "bans add --client beta/new",
+        "tenants suspend beta",
+    ] {
+        ctl(&node, line)?;
+    }
+
+    let preview = ctl_json(&node, "restore --exact --dry-run", &acme)?;
+    let removals = json!({"rules": [], "bans": [], "users": ["acme.guest"], "passwords": ["acme.device"]});
+    ensure!(preview["removals"] == removals, "{preview}");
+    ensure!(column(&node, "users", "name")?[2] == "acme.guest");
+    ensure!(refusal(&node, "restore --exact --only rules", &acme).contains("lacks the part `rules`"));
+    ctl_json(&node, "restore --exact", &acme)?;
+    ensure!(column(&node, "users", "name")? == json!(["acme.anna", "acme.device", "beta.bob"]));
+    ensure!(column(&node, "users", "hash")?[1].is_null());
+    ensure!(column(&node, "bans", "expires_in_s")?[0].is_u64());
+
+    ctl_json(&node, "restore --exact --only bans", &whole)?;
+    ensure!(column(&node, "bans", "value")? == json!(["acme/old", "beta"]));
+    ctl_json(&node, "users import --exact --tenant acme", "name\nacme.anna\n")?;
+    ensure!(column(&node, "users", "name")? == json!(["acme.anna", "beta.bob"]));
+    ensure!(refusal(&node, "users import --exact", "name\n").contains("nothing was imported"));
+
+    ctl(&node, "rules add 'allow all #'")?;
+    ensure!(refusal(&node, "restore --exact", &empty).contains("exit status: 3"));
+    let is_enabled = |list: &str| {
+        node.admin_get(&format!("/api/v1/{list}"))
+            .is_ok_and(|text| text.contains(r#""enabled":true"#))
+    };
+    ensure!(column(&node, "users", "name")? == json!([]) && is_enabled("users") && is_enabled("rules"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_complete_backup_has_an_age_and_becomes_overdue() -> Result<()> {
+    let node = node("")?;
+    ctl(&node, "backup --only users")?;
+    ensure!(status(&node)?["backup_age_s"].is_null());
+    let is_overdue = || {
+        node.admin_get("/api/v1/overview")
+            .is_ok_and(|text| text.contains("backup_overdue"))
+    };
+    ctl(&node, "backup --alert-after 1s")?;
+    // The cluster remembers the time.
+    ctl(&node, "backup")?;
+    wait_for(async || is_overdue(), LIMIT).await?;
+    ensure!(node.metric("flotilla_backup_age_seconds")? > 1.0);
+    ensure!(ctl(&node, "overview")?.contains("last complete backup: "));
+    ctl(&node, "backup --alert-after 0")?;
+    wait_for(async || !is_overdue(), LIMIT).await
+}
