@@ -20,7 +20,8 @@ Try harder
   simulate, crash, upgrade, fuzz, hostile, budget
 
 Measure
-  compare, field, fleet, growth, scale, storm, streams, integrations, users
+  compare, field, fleet, growth, scale, storm, streams, integrations, users,
+  restore
 
 Run and ship
   cluster       runs three nodes and HAProxy on this machine
@@ -85,6 +86,9 @@ integrations [--flotilla FILE]
 
 users [--flotilla FILE]
   Imports a million users into three nodes, exports them, and replaces a node.
+
+restore [--flotilla FILE]
+  Restores a million sessions into three waiting nodes, and backs them up.
 
 release [--only archive,deb,image,chart] [--out FOLDER]
     [--compression 1..9] [--tag vVERSION]

@@ -48,6 +48,12 @@ pub(crate) fn users(args: &[String]) -> Result<()> {
     check::show(&["tests/cluster::many_users::"], &env)
 }
 
+/// `cargo xtask restore`: a million sessions go into three nodes, and are backed up again.
+pub(crate) fn restore(args: &[String]) -> Result<()> {
+    let env = [("FLOTILLA_TEST_PROGRAM", measured_program(args, "")?.into())];
+    check::show(&["a_million_sessions_are_restored"], &env)
+}
+
 /// `cargo xtask integrations`: the rate of each kind of target.
 pub(crate) fn integrations(args: &[String]) -> Result<()> {
     let needed = "mosquitto postgresql c++ cmake pkg-config libssl kcat openssl javac apache-kafka";

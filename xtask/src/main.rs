@@ -63,6 +63,7 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         task if measure::TASKS.contains(&task) => measure::run(task, rest),
         "integrations" => loads::integrations(rest),
         "users" => loads::users(rest),
+        "restore" => loads::restore(rest),
         "pgo" => release::pgo(rest),
         "release" => release::run(rest),
         "help" | "-h" | "--help" => help::run(rest),

@@ -1,7 +1,13 @@
-//! Backup and restore of messages that exceed the body limit of ordinary requests.
+//! Backup and restore of large messages, and of many sessions.
+
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::path::Path;
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use harness::{Broker, Client, ConnectOptions, Message, ctl};
+use harness::{Broker, Client, Cluster, ClusterOptions, ConnectOptions, Message, ctl};
+use serde_json::json;
 
 use crate::support::Api;
 
@@ -64,5 +70,65 @@ async fn a_retained_message_of_the_largest_size_is_restored() -> Result<()> {
     let mut reader = Client::connect(new.mqtt_addr(), ConnectOptions::v311("reader")).await?;
     reader.subscribe("t", 1).await?;
     assert_eq!(reader.receive().await?.publication.payload_slice(), payload);
+    Ok(())
+}
+
+/// Each device has two filters of its own, a retained will and a queued command.
+fn write_fleet(file: &Path, devices: usize) -> Result<()> {
+    let mut lines = BufWriter::new(File::create(file)?);
+    writeln!(
+        lines,
+        r#"{{"flotilla_sessions":{{"version":4,"backup":"00ff"}}}}"#
+    )?;
+    for number in 0..devices {
+        let id = format!("device-{number}");
+        let session = json!({
+            "client_id": id, "session_expiry_s": 86_400, "expires_in_s": 86_400, "next_sequence": 1, "sent_before": 0,
+            "subscriptions": [{"filter": format!("commands/{id}"), "qos": 1}, {"filter": format!("settings/{id}/#"), "qos": 1}],
+            "will": {"topic": format!("status/{id}"), "payload": "offline", "qos": 1},
+        });
+        let message = json!({
+            "client_id": id, "sequence": 0, "topic": format!("commands/{id}"), "payload": "report", "published_qos": 1, "qos": 1,
+        });
+        writeln!(
+            lines,
+            "{}\n{}",
+            json!({"session": session}),
+            json!({"message": message})
+        )?;
+    }
+    writeln!(
+        lines,
+        "{}",
+        json!({"end": {"sessions": devices, "messages": devices}})
+    )?;
+    Ok(lines.flush()?)
+}
+
+#[test]
+#[ignore = "a measurement: cargo xtask restore"]
+fn a_million_sessions_are_restored_into_a_waiting_cluster() -> Result<()> {
+    const DEVICES: usize = 1_000_000;
+    let cluster = Cluster::start(ClusterOptions {
+        cluster_keys: "await_restore = true".to_owned(),
+        ..ClusterOptions::default()
+    })?;
+    let file = cluster.files().join("sessions.jsonl");
+    write_fleet(&file, DEVICES)?;
+    let began = Instant::now();
+    let told = ctl(
+        cluster.admin_addr(0),
+        &format!("sessions restore {}", file.display()),
+        "",
+    )?;
+    println!("restore: {:.0?}", began.elapsed());
+    ensure!(
+        told == format!("restored: {DEVICES} sessions, {DEVICES} messages\n"),
+        "{told}"
+    );
+    ctl(cluster.admin_addr(0), "cluster open", "")?;
+    let began = Instant::now();
+    ctl(cluster.admin_addr(0), &format!("backup {}", file.display()), "")?;
+    println!("backup: {:.0?}", began.elapsed());
     Ok(())
 }

@@ -58,7 +58,11 @@ pub(crate) const ON_AARCH64: &str = "on aarch64";
 const BROKEN_VARIANTS: &str = "tests/simulation::*_caught";
 
 /// The tests that run an older program beside this one.
-pub(crate) const UPGRADES: &[&str] = &["tests/upgrade::*one_by_one", "tests/upgrade::queries::"];
+pub(crate) const UPGRADES: &[&str] = &[
+    "tests/upgrade::*one_by_one",
+    "tests/upgrade::queries::",
+    "tests/upgrade::configured::backups_",
+];
 
 /// The tests of plain `cargo test`: those of the default members in `Cargo.toml`.
 static TEST: Part = Part {
