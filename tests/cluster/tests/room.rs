@@ -227,13 +227,14 @@ impl SmallCluster {
         Ok(())
     }
 
-    /// Waits until no node refuses anything or is about to, and stores some items.
+    /// Waits until all nodes have got much of their room back, and stores some items. The first
+    /// megabytes are not enough, since freeing the rest takes room for a moment.
     async fn store_again(&self, kind: Kind) -> Result<()> {
         let cluster = &self.cluster;
         let has_room = |node| {
             let left = cluster.metric(node, "flotilla_room_left_bytes{resource=\"disk\"}");
             cluster.metric(node, "flotilla_room_refusing").ok() == Some(0.0)
-                && left.is_ok_and(|bytes| bytes > (100 * ITEM) as f64)
+                && left.is_ok_and(|bytes| bytes > (STORED_MIN / 2) as f64)
         };
         let is_free = wait_for(async || cluster.all().into_iter().all(has_room), WITHIN).await;
         is_free.with_context(|| self.ctl("overview").unwrap_or_default())?;

@@ -76,7 +76,7 @@ async fn a_new_node_copies_a_backlog_in_parts_and_resumes_after_a_break() -> Res
         let peak = resident_peak(cluster.pid(node))? >> 20;
         println!("{}: {before} MiB, then at most {peak} MiB", cluster.name(node));
         ensure!(
-            peak - before < 256,
+            peak < before + 256,
             "{}: from {before} to {peak} MiB",
             cluster.name(node)
         );
