@@ -1122,9 +1122,8 @@ pub mod meta_command {
         /// Records a change of the wall clock. Since protocol 7.
         #[prost(message, tag = "19")]
         BeginEra(super::Era),
-        /// Sets `Continuity.name_id` while the cluster waits for a restore. Since protocol 9.
-        #[prost(string, tag = "20")]
-        NoteOriginal(::prost::alloc::string::String),
+        #[prost(message, tag = "20")]
+        NoteOriginal(super::NoteOriginal),
         #[prost(message, tag = "21")]
         OpenCluster(super::OpenCluster),
         #[prost(message, tag = "22")]
@@ -1149,6 +1148,17 @@ pub struct Found {
     #[prost(bool, tag = "3")]
     pub awaits_restore: bool,
 }
+/// Records the backup whose sessions a waiting cluster gets. Refused if it has begun with another
+/// one. The fields are those of `Continuity`. Since protocol 9.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NoteOriginal {
+    #[prost(string, tag = "1")]
+    pub name_id: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "2")]
+    pub restored_backup: u64,
+    #[prost(message, optional, tag = "3")]
+    pub last_backup: ::core::option::Option<LastBackup>,
+}
 /// Ends the wait for a restore. Since protocol 9.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenCluster {
@@ -1172,8 +1182,12 @@ pub struct Continuity {
     /// The time that restored wills wait for their clients. Absent: they are discarded.
     #[prost(uint32, optional, tag = "4")]
     pub will_wait_s: ::core::option::Option<u32>,
+    /// A replacement begins with that of the original.
     #[prost(message, optional, tag = "5")]
     pub last_backup: ::core::option::Option<LastBackup>,
+    /// The id of the backup that the cluster has waited for. 0: none.
+    #[prost(fixed64, tag = "6")]
+    pub restored_backup: u64,
 }
 /// The last complete backup. Since protocol 9.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -15,6 +15,10 @@ pub const WILL_WAIT_S: u32 = 600;
 pub struct Original {
     /// `name_id` in its status, or `cluster_id` if it had none.
     pub name_id: String,
+    /// Id of the backup, 16 hexadecimal digits. A waiting cluster takes only one.
+    pub backup: String,
+    /// The age of the backup. A replacement counts it as its last one.
+    pub taken: TakenBackup,
 }
 
 /// The way in which a waiting cluster opens.
@@ -30,7 +34,7 @@ pub struct Opening {
     pub will_wait_s: Option<u32>,
 }
 
-/// A complete backup that has just been written.
+/// The age of a complete backup.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TakenBackup {

@@ -60,7 +60,7 @@ pub struct SavedSession {
     /// Details of the subscriptions that read a stream.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub streams: Vec<SavedStreamReader>,
-    /// Its retained will. Only a cluster that waits for a restore takes it.
+    /// The retained will. Only a cluster that waits for a restore takes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub will: Option<SavedWill>,
@@ -106,7 +106,7 @@ pub struct SavedStreamReader {
     pub is_filtered: bool,
     /// Time of its first message, in milliseconds since the Unix epoch.
     pub from_ms: u64,
-    /// Its first unread offset in each partition of the saved stream. A restore ignores it, since
+    /// The first unread offset in each partition of the saved stream. A restore ignores it, since
     /// restored messages have other offsets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub saved_offsets: Vec<u64>,

@@ -39,6 +39,10 @@ pub struct SavedStream {
     /// request has `with_in_flight_max`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_flight_max: Option<u32>,
+    /// Whether the integration is paused. It stays so in a cluster that waits for its restore. Absent
+    /// if not, and unless the request has `with_paused`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
 }
 
 /// Selects the optional fields of the definitions in a backup.
@@ -51,6 +55,9 @@ pub struct SavedStreamsQuery {
     /// Includes `in_flight_max`. It is absent by default, because `flotilla ctl` 0.5.0 refuses it.
     #[serde(default)]
     pub with_in_flight_max: bool,
+    /// Includes `is_paused`. It is absent by default, because `flotilla ctl` 0.6.0 refuses it.
+    #[serde(default)]
+    pub with_paused: bool,
 }
 
 /// Selects a part of the messages of a stream or group.

@@ -18,7 +18,7 @@ mod timers;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use api::{ClusterStatus, List, SavedStreamsQuery, TakenBackup, routes};
@@ -89,10 +89,17 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         is_whole || folder.is_none(),
         "--tenant and --only need the name of a file, not a directory"
     );
-    let begun = Instant::now();
     let scope = Scope::of(ctl, flags.tenant.as_deref())?;
     let status = ctl.ask(routes::cluster())?;
-    let head = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
+    // A scheduled job would replace the good backup by it.
+    ensure!(
+        !status.awaits_restore,
+        "nothing was saved: the cluster waits for a restore, so it may lack data"
+    );
+    let mut head = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
+    if let Some(time) = flags.alert_after {
+        head["alert_after_s"] = time.as_secs().into();
+    }
     let is_old_node = is_old_node(ctl)?;
     let file = match folder {
         Some(folder) => Some(folder.join(directory::file_name(&head)?)),
@@ -116,7 +123,7 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
     let name = file.as_deref().unwrap_or(Path::new("standard output"));
     eprintln!("written to {}: {}", name.display(), parts.join(", "));
     if is_whole && is_current(&status) {
-        note_backup(ctl, begun.elapsed(), flags.alert_after);
+        note_backup(ctl, &head);
     }
     if is_old_node {
         eprintln!(
@@ -134,13 +141,18 @@ pub(super) fn is_current(status: &ClusterStatus) -> bool {
     !status.name_id.is_empty()
 }
 
+/// The present age of the backup with this header.
+fn age_of(head: &Value) -> TakenBackup {
+    let taken_at_s = head["taken_at_s"].as_u64().unwrap_or_default();
+    TakenBackup {
+        age_s: (expiry::now_ms() / 1000).saturating_sub(taken_at_s) as u32,
+        alert_after_s: head["alert_after_s"].as_u64(),
+    }
+}
+
 /// Tells the cluster of a complete backup. The file is good even if that fails.
-fn note_backup(ctl: &Ctl<'_>, age: Duration, alert_after: Option<Duration>) {
-    let backup = TakenBackup {
-        age_s: age.as_secs() as u32,
-        alert_after_s: alert_after.map(|time| time.as_secs()),
-    };
-    if let Err(error) = ctl.send(routes::note_backup(&backup)) {
+fn note_backup(ctl: &Ctl<'_>, head: &Value) {
+    if let Err(error) = ctl.send(routes::note_backup(&age_of(head))) {
         eprintln!("flotilla: the backup is complete, but the cluster has not recorded its time: {error:#}");
     }
 }

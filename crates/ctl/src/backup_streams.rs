@@ -49,9 +49,13 @@ pub(super) fn status_of(error: &anyhow::Error) -> Option<u16> {
 }
 
 /// The definitions of all streams and groups.
-pub(super) fn definitions(ctl: &Ctl<'_>) -> anyhow::Result<Vec<SavedStream>> {
-    let path = "/api/v1/streams/backup?with_raise_qos_0=true&with_in_flight_max=true";
-    match ctl.get::<api::Items<SavedStream>>(path) {
+pub(super) fn definitions(ctl: &Ctl<'_>, with_paused: bool) -> anyhow::Result<Vec<SavedStream>> {
+    let query = api::SavedStreamsQuery {
+        with_raise_qos_0: true,
+        with_in_flight_max: true,
+        with_paused,
+    };
+    match ctl.ask(routes::save_streams(&query)) {
         // A cluster has no streams while one of its nodes is too old for this path.
         Err(error) if status_of(&error) == Some(404) => Ok(Vec::new()),
         answer => Ok(answer?.items),

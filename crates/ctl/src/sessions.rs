@@ -112,10 +112,10 @@ pub(super) fn write(
     lines: &mut BackupOutput<'_>,
     mut progress: Progress,
 ) -> anyhow::Result<Vec<String>> {
-    let mut definitions = backup_streams::definitions(ctl)?;
-    definitions.retain(|stream| scope.has_stream(stream));
     let status = ctl.ask(routes::cluster())?;
     let is_current = backup::is_current(&status);
+    let mut definitions = backup_streams::definitions(ctl, is_current)?;
+    definitions.retain(|stream| scope.has_stream(stream));
     let version = if is_current {
         VERSION
     } else {

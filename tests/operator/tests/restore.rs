@@ -55,10 +55,13 @@ async fn only_a_full_restore_opens_a_waiting_cluster_and_passes_its_names_on() -
     ensure!(refusal(&old, "restore --keep-closed", &backup).contains("this one is open"));
 
     let mut new = node(WAITING)?;
-    ensure!(refusal(&new, "cluster open --replace", "").contains("no original"));
-    for line in ["restore --only retained", "restore --keep-closed"] {
-        ensure!(ctl_json(&new, line, &backup)?["cluster"] == "closed");
+    ensure!(refusal(&new, "backup", "").contains("nothing was saved"));
+    let part = ctl(&old, "backup --only sessions")?;
+    for (line, file) in [("restore --only retained", &backup), ("restore", &part)] {
+        ensure!(ctl_json(&new, line, file)?["cluster"] == "closed");
+        ensure!(refusal(&new, "cluster open --replace", "").contains("no original"));
     }
+    ensure!(ctl_json(&new, "restore --keep-closed", &backup)?["cluster"] == "closed");
     new.kill9();
     new.restart()?;
     ensure!(new.admin_get("/readyz").is_err() && status(&new)?["name_id"] != status(&old)?["name_id"]);
@@ -81,19 +84,28 @@ async fn only_a_full_restore_opens_a_waiting_cluster_and_passes_its_names_on() -
             "{line}"
         );
         third.admin_get("/readyz")?;
+        ensure!(status(&third)?["backup_age_s"].is_u64() == is_same, "{line}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_of_another_backup_keep_a_waiting_cluster_closed() -> Result<()> {
-    let old = node("")?;
+async fn a_waiting_cluster_takes_one_backup_and_keeps_its_paused_integrations_paused() -> Result<()> {
+    let hook = "[integrations.out]\nkind = 'http'\nfrom = ['a']\nurl = 'http://127.0.0.1:9/'\n";
+    let old = node(hook)?;
+    ctl(&old, "integrations pause out")?;
     Client::connect(old.mqtt_addr(), ConnectOptions::v5("door").persistent()).await?;
-    let new = node(WAITING)?;
+    let new = node(&format!("{WAITING}{hook}"))?;
     ctl_json(&new, "restore --keep-closed", &ctl(&old, "backup")?)?;
+    ctl(&old, "publish lamp on --retain")?;
     ensure!(refusal(&new, "restore", &ctl(&old, "backup")?).contains("sessions of another backup"));
-    ensure!(status(&new)?["awaits_restore"] == true);
-    Ok(())
+    ensure!(status(&new)?["awaits_restore"] == true && column(&new, "retained", "topic")? == json!([]));
+    ctl(&new, "cluster open")?;
+    wait_for(
+        async || ctl(&new, "integrations").is_ok_and(|list| list.contains("paused")),
+        LIMIT,
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -191,8 +203,9 @@ async fn an_exact_restore_removes_within_its_scope_and_opens_nothing() -> Result
     let node = node(TENANTS)?;
     let add = |name: &str| harness::ctl(node.admin_addr(), &format!("users add {name}"), "correct horse\n");
     let empty = ctl(&node, "backup")?;
-    add("acme.anna")?;
     ctl(&node, "users add acme.device --no-password")?;
+    let without_passwords = ctl(&node, "backup")?;
+    add("acme.anna")?;
     ctl(&node, "bans add --client acme/old --for 1h")?;
     let (whole, acme) = (ctl(&node, "backup")?, ctl(&node, "backup --tenant acme")?);
     add("acme.guest")?;
@@ -223,12 +236,17 @@ async fn an_exact_restore_removes_within_its_scope_and_opens_nothing() -> Result
     ensure!(refusal(&node, "users import --exact", "name\n").contains("nothing was imported"));
 
     ctl(&node, "rules add 'allow all #'")?;
-    ensure!(refusal(&node, "restore --exact", &empty).contains("exit status: 3"));
+    ensure!(refusal(&node, "restore --exact", &empty).contains("would remove all"));
+    ensure!(refusal(&node, "restore --exact", &without_passwords).contains("exit status: 3"));
     let is_enabled = |list: &str| {
         node.admin_get(&format!("/api/v1/{list}"))
             .is_ok_and(|text| text.contains(r#""enabled":true"#))
     };
-    ensure!(column(&node, "users", "name")? == json!([]) && is_enabled("users") && is_enabled("rules"));
+    ensure!(
+        column(&node, "users", "name")? == json!(["acme.device"])
+            && is_enabled("users")
+            && is_enabled("rules")
+    );
     Ok(())
 }
 

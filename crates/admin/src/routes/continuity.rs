@@ -1,15 +1,17 @@
 //! The wait for a restore, the record of backups, and the saved offsets of consumers.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use api::{Items, Opening, Original, SavedOffset, SavedOffsets, TakenBackup, WILL_WAIT_S};
 use axum::response::NoContent;
 use cluster::access::ChangeError;
-use cluster::proto::{ConsumerOffset, ConsumerOffsets, Stream, change_integration::Field};
+use cluster::proto::{
+    ConsumerOffset, ConsumerOffsets, LastBackup, NoteOriginal, Stream, change_integration::Field,
+};
 use cluster::protocol;
 use tracing::info;
 
+use super::saved::parse_backup_id;
 use super::streams::failure;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Reply};
@@ -18,12 +20,17 @@ use crate::node::ThisNode;
 /// The length of a cluster's id.
 const NAME_ID_BYTES: usize = 32;
 
-pub(crate) async fn set_original(this: ThisNode, Json(Original { name_id }): Json<Original>) -> Done {
-    if name_id.len() != NAME_ID_BYTES {
+pub(crate) async fn set_original(this: ThisNode, Json(original): Json<Original>) -> Done {
+    if original.name_id.len() != NAME_ID_BYTES {
         return Err(AdminError::invalid("`name_id` is not the id of a cluster"));
     }
     let operator = this.ready()?;
-    confirmed(operator.cluster().ops().note_original(name_id).await)
+    let original = NoteOriginal {
+        restored_backup: parse_backup_id(&original.backup)?,
+        last_backup: Some(last_backup(&original.taken, operator.now_ms())),
+        name_id: original.name_id,
+    };
+    confirmed(operator.cluster().ops().note_original(original).await)
 }
 
 pub(crate) async fn open_cluster(this: ThisNode, Json(opening): Json<Opening>) -> Done {
@@ -38,14 +45,15 @@ pub(crate) async fn open_cluster(this: ThisNode, Json(opening): Json<Opening>) -
 
 pub(crate) async fn note_backup(this: ThisNode, Json(backup): Json<TakenBackup>) -> Done {
     let operator = this.ready()?;
-    let age = Duration::from_secs(backup.age_s.into());
-    confirmed(
-        operator
-            .cluster()
-            .ops()
-            .note_backup(age, backup.alert_after_s)
-            .await,
-    )
+    let backup = last_backup(&backup, operator.now_ms());
+    confirmed(operator.cluster().ops().note_backup(backup).await)
+}
+
+fn last_backup(taken: &TakenBackup, now_ms: u64) -> LastBackup {
+    LastBackup {
+        at_ms: now_ms.saturating_sub(u64::from(taken.age_s) * 1000),
+        age_max_s: taken.alert_after_s,
+    }
 }
 
 fn confirmed(result: Result<(), ChangeError>) -> Done {

@@ -4,7 +4,7 @@
 //! A cluster that waits for a restore is *closed*. It opens once: as the *replacement* of the
 //! original, whose names at other systems it takes, or as a *copy* with names of its own.
 
-use cluster_proto::{Continuity, LastBackup, OpenCluster};
+use cluster_proto::{Continuity, LastBackup, NoteOriginal, OpenCluster};
 
 use super::MetaState;
 
@@ -33,13 +33,16 @@ impl MetaState {
         &self.continuity.name_id
     }
 
-    pub(super) fn note_original(&mut self, name_id: String) -> Result<(), &'static str> {
+    pub(super) fn note_original(&mut self, command: NoteOriginal) -> Result<(), &'static str> {
         if !self.continuity.awaits_restore {
             return Err("the cluster is open, and keeps its names");
         }
-        self.continuity.name_id = name_id;
-        self.dirty.cluster = true;
-        Ok(())
+        if ![0, command.restored_backup].contains(&self.continuity.restored_backup) {
+            return Err("the cluster has the sessions of another backup: start again with empty nodes");
+        }
+        self.continuity.name_id = command.name_id;
+        self.continuity.restored_backup = command.restored_backup;
+        self.note_backup(command.last_backup.unwrap_or_default())
     }
 
     pub(super) fn open_cluster(&mut self, command: OpenCluster) -> Result<(), &'static str> {
@@ -53,6 +56,7 @@ impl MetaState {
         }
         if command.will_wait_s.is_none() {
             continuity.name_id.clear();
+            continuity.last_backup = None;
         } else if continuity.name_id.is_empty() {
             return Err("no backup of a whole cluster was restored, so there is no original to replace");
         }

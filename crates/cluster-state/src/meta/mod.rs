@@ -151,7 +151,7 @@ impl MetaState {
             Some(Command::Recover(recover)) => self.recover(recover, effects),
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
             Some(Command::BeginEra(era)) => self.begin_era(era),
-            Some(Command::NoteOriginal(name_id)) => self.note_original(name_id),
+            Some(Command::NoteOriginal(original)) => self.note_original(original),
             Some(Command::OpenCluster(open)) => self.open_cluster(open),
             Some(Command::NoteBackup(backup)) => self.note_backup(backup),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),

@@ -45,7 +45,7 @@ pub struct SessionCopy {
     pub sent_before: u64,
     /// The positions of subscriptions that read a stream.
     pub streams: Vec<cluster_proto::StreamPosition>,
-    /// Its retained will. The copy of a session that is not persistent has nothing else.
+    /// The retained will. The copy of a session that is not persistent has nothing else.
     pub will: Option<Will>,
 }
 

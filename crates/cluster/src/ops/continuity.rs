@@ -1,8 +1,6 @@
 //! Opens a cluster that waits for a restore, and keeps the record of its last backup.
 
-use std::time::Duration;
-
-use cluster_proto::{LastBackup, OpenCluster, meta_command::Command};
+use cluster_proto::{LastBackup, NoteOriginal, OpenCluster, meta_command::Command};
 use metrics::{describe_gauge, gauge};
 
 use super::Ops;
@@ -14,9 +12,9 @@ impl Ops {
     /// Records whose backup a waiting cluster gets, so that it can replace that cluster.
     ///
     /// # Errors
-    /// The cluster is open, or has not confirmed the change.
-    pub async fn note_original(&self, name_id: String) -> Result<(), ChangeError> {
-        self.change_continuity(Command::NoteOriginal(name_id)).await
+    /// The cluster is open, has begun with another backup, or has not confirmed the change.
+    pub async fn note_original(&self, original: NoteOriginal) -> Result<(), ChangeError> {
+        self.change_continuity(Command::NoteOriginal(original)).await
     }
 
     /// Ends the wait for a restore. With a time for the restored wills, the cluster replaces the
@@ -29,13 +27,11 @@ impl Ops {
         self.change_continuity(Command::OpenCluster(open)).await
     }
 
-    /// Records a complete backup that began `age` ago.
+    /// Records a complete backup.
     ///
     /// # Errors
     /// The cluster has not confirmed the change.
-    pub async fn note_backup(&self, age: Duration, age_max_s: Option<u64>) -> Result<(), ChangeError> {
-        let at_ms = self.local.clock.now_ms().saturating_sub(age.as_millis() as u64);
-        let backup = LastBackup { at_ms, age_max_s };
+    pub async fn note_backup(&self, backup: LastBackup) -> Result<(), ChangeError> {
         self.change_continuity(Command::NoteBackup(backup)).await
     }
 

@@ -21,6 +21,7 @@ use crate::sessions::head_for;
 const VERSION: u64 = 3;
 /// The version that 0.6.0 restores. A cluster is saved in it until its upgrade is complete.
 const VERSION_BEFORE_UPGRADE: u64 = 2;
+const GZIP_START: [u8; 2] = [0x1f, 0x8b];
 /// The key of the header.
 const HEAD_KEY: &str = "flotilla_backup";
 /// The length of a cluster's id. An import names another broker in its place.
@@ -255,6 +256,14 @@ impl Archive {
             }
             None => Source::copy(io::stdin()).with_context(copying)?,
         };
+        let mut start = [0; 2];
+        let is_read = File::open(source.path())
+            .and_then(|mut file| file.read_exact(&mut start))
+            .is_ok();
+        ensure!(
+            !is_read || start != GZIP_START,
+            "{name} is compressed: pass it through `gunzip`"
+        );
         let mut input = BackupLines::open(Some(source.path()))?;
         let mut last = input.next_line()?.with_context(|| format!("{name} is empty"))?;
         let head = head_of(&last).with_context(|| name.clone())?;
@@ -307,7 +316,7 @@ impl Archive {
     /// The id that a replacement of the saved cluster takes its names from.
     pub(super) fn original(&self) -> Option<&str> {
         let id = self.head["name_id"].as_str().or(self.head["cluster_id"].as_str());
-        id.filter(|id| id.len() == CLUSTER_ID_DIGITS && self.head["tenant"].is_null())
+        id.filter(|id| id.len() == CLUSTER_ID_DIGITS && self.is_whole())
     }
 
     pub(super) fn has(&self, part: Part) -> bool {
@@ -316,7 +325,7 @@ impl Archive {
             .any(|section| section.part() == part)
     }
 
-    /// Its sections, in the order of a restore.
+    /// The sections, in the order of a restore.
     pub(super) fn sections_to_restore(&self) -> Vec<Section> {
         let mut sections = Section::all_of(&self.head);
         sections.retain(|section| section.applies_to(&self.head));

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use anyhow::ensure;
 use api::{BanRequest, List, RemovalQuery, routes};
 use serde_json::{Value, json};
 use terminal::plain;
@@ -62,6 +63,10 @@ impl Removals {
                     Some(_) => {}
                 }
             })?;
+            ensure!(
+                !has_password.is_empty() || removals.users.is_empty(),
+                "the backup has no users, so --exact would remove all"
+            );
         }
         if sections.contains(&Section::Bans) {
             let target = |ban: &Value| (text(ban, "kind"), text(ban, "value"));

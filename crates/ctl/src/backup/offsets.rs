@@ -1,7 +1,7 @@
 //! The section of a backup with the offsets that integrations have committed in Kafka.
 
 use api::{Items, SavedOffset, routes};
-use serde_json::json;
+use serde_json::{Value, json};
 use terminal::plain;
 
 use super::Outcome;
@@ -15,6 +15,7 @@ pub(super) fn write(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Resu
     let saved = ctl.ask(routes::save_offsets())?;
     for note in &saved.notes {
         eprintln!("flotilla: {}", plain(note));
+        lines.write_line(&json!({ "note": note }))?;
     }
     for offset in &saved.items {
         lines.write_line(&json!(offset))?;
@@ -27,8 +28,14 @@ pub(super) fn write(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Resu
 
 pub(super) fn restore(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::Result<Outcome> {
     let mut offsets: Vec<SavedOffset> = Vec::new();
+    let mut lacks_some = false;
     while let Some(line) = lines.next_line()? {
-        offsets.push(line.parse()?);
+        if let Some(note) = line.parse::<Value>()?["note"].as_str() {
+            eprintln!("flotilla: the backup says: {}", plain(note));
+            lacks_some = true;
+        } else {
+            offsets.push(line.parse()?);
+        }
     }
     let mut restored = 0;
     for own in offsets.chunk_by(|one, other| one.integration == other.integration) {
@@ -42,11 +49,8 @@ pub(super) fn restore(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::Result<
             answer => restored += answer.map(|_| own.len())?,
         }
     }
-    if offsets.is_empty() {
-        eprintln!("flotilla: the backup has no offsets: it had no consumer, or Kafka did not answer");
-    }
     Ok(Outcome {
-        is_complete: restored == offsets.len(),
+        is_complete: restored == offsets.len() && !lacks_some,
         json: restored.into(),
         text: format!("restored: {restored} offsets in Kafka\n"),
     })

@@ -45,20 +45,32 @@ pub(crate) fn run(ctl: &Ctl<'_>, flags: &OpenFlags) -> anyhow::Result<ExitCode> 
     ctl.print(&serde_json::json!({"cluster": state}), text)
 }
 
-/// Checks the cluster's state before a restore, and tells a waiting one whose backup it gets.
+/// Checks the cluster's state before a restore. A waiting one is told whose sessions it gets.
 pub(super) fn prepare(
     ctl: &Ctl<'_>,
     flags: &OpeningFlags,
     archive: &Archive,
     is_closed: bool,
+    has_sessions: bool,
 ) -> anyhow::Result<()> {
     ensure!(
         is_closed || !flags.keep_closed,
         "--keep-closed needs a new cluster that was started with --await-restore, and this one is open"
     );
-    if is_closed && let Some(name_id) = archive.original() {
-        let name_id = name_id.to_owned();
-        ctl.send(routes::set_original(&Original { name_id }))?;
+    if !is_closed && (flags.copy || flags.will_wait.is_some()) {
+        eprintln!(
+            "flotilla: the cluster is open already: it keeps its names, and the backup is added to its data"
+        );
+    }
+    if is_closed
+        && has_sessions
+        && let Some(name_id) = archive.original()
+    {
+        ctl.send(routes::set_original(&Original {
+            name_id: name_id.to_owned(),
+            backup: archive.head["backup"].as_str().unwrap_or_default().to_owned(),
+            taken: super::age_of(&archive.head),
+        }))?;
     }
     Ok(())
 }

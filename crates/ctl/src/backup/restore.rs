@@ -134,7 +134,14 @@ pub(super) fn restore_archive(
         return Ok(all);
     }
     let is_closed = ctl.ask(routes::cluster())?.awaits_restore;
-    opening::prepare(ctl, &flags.opening, archive, is_closed).context("nothing was restored")?;
+    opening::prepare(
+        ctl,
+        &flags.opening,
+        archive,
+        is_closed,
+        flags.wants(Part::Sessions),
+    )
+    .context("nothing was restored")?;
     for section in sections {
         let name = section.as_str();
         let outcome = restore_section(ctl, flags, archive, section, &removals, is_closed)

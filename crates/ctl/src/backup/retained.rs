@@ -178,7 +178,7 @@ struct Tally {
     done: usize,
     failed: usize,
     expired: usize,
-    /// Their topics have kept another message.
+    /// Messages whose topics have kept another one.
     present: usize,
 }
 

@@ -193,6 +193,12 @@ async fn a_replacement_goes_on_in_its_group_or_back_to_the_saved_offsets() -> Re
     expect(&mut resume(&third, "door").await?, "late", 0..5).await?;
     // A backup does not depend on Kafka.
     kafka.kill(0);
-    ensure!(!ctl(third.admin_addr(), "backup")?.contains(r#""integration":"out""#));
+    let backup = ctl(third.admin_addr(), "backup")?;
+    let refusal =
+        block_in_place(|| harness::ctl(third.admin_addr(), "restore --only offsets", &backup)).unwrap_err();
+    ensure!(
+        refusal.to_string().contains("the offsets of out are missing"),
+        "{refusal}"
+    );
     Ok(())
 }

@@ -8,7 +8,9 @@ use api::{Items, PartitionKey, RestoreStream, StreamMessages, StreamMessagesQuer
 use api::{SavedArrival, SavedFailure, SavedStream, SavedStreamMessage, SavedStreamsQuery};
 use broker::operator::Operator;
 use cluster::Date;
-use cluster::proto::{Arrival, ReadDeadLetters, ReadRecords, RestoreRecord, Stream};
+use cluster::proto::{
+    Arrival, ReadDeadLetters, ReadRecords, RestoreRecord, Stream, change_integration::Field,
+};
 use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication, StreamRecord};
 
 use super::{failure, find, key_of, message_of, not_found, settings_of_kind};
@@ -47,6 +49,7 @@ pub(crate) async fn save_streams(
             raise_qos_0: query.with_raise_qos_0 && stream.raises_qos_0,
             in_flight_max: (query.with_in_flight_max && stream.in_flight_max > 0)
                 .then_some(stream.in_flight_max),
+            is_paused: query.with_paused && stream.is_paused,
         }
     };
     let items = operator
@@ -126,6 +129,13 @@ pub(crate) async fn restore_stream(
     });
     let records = records.collect::<Result<Vec<_>, _>>()?;
     let stream = target_of(&operator, saved, present).await?;
+    if saved.is_paused && !stream.is_paused && operator.cluster().awaits_restore() {
+        let pausing = operator
+            .cluster()
+            .streams()
+            .change_integration(&saved.name, Field::IsPaused(true));
+        pausing.await.map_err(|error| failure(&saved.name, &error))?;
+    }
     // A message goes where later ones with its key will go, whatever partitions the backup had.
     let mut partitions = vec![Vec::new(); stream.shards.len()];
     let mut keeps_partitions = true;
