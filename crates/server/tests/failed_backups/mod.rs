@@ -6,6 +6,10 @@ use std::process::Stdio;
 
 use super::{Running, flotilla, wait_for};
 
+/// Both a page of a list and the status of a cluster, with which a backup of sessions begins.
+const FIRST_ANSWER: &str = r#"{"items": [], "next": "more",
+    "cluster_id": "c", "node": "n", "ready": true, "shards": 1, "members": []}"#;
+
 /// Accepts the next request of `ctl`, and reads its head.
 fn next_request(api: &TcpListener) -> TcpStream {
     let (stream, _) = wait_for("a request", || api.accept().ok());
@@ -45,7 +49,7 @@ fn assert_previous_file_stays(fail: impl Fn(&mut Running, TcpStream)) {
                 .unwrap(),
         );
 
-        answer(next_request(&api), "200 OK", r#"{"items": [], "next": "more"}"#);
+        answer(next_request(&api), "200 OK", FIRST_ANSWER);
         fail(&mut ctl, next_request(&api));
         assert!(!wait_for("the exit", || ctl.0.try_wait().unwrap()).success());
         assert_eq!(
