@@ -11,7 +11,7 @@ use crate::placement::hash_of;
 
 /// The time for which a bar holds.
 const BAR_MS: u64 = 24 * 3600 * 1000;
-/// Beyond this number, a shard forgets its oldest bar.
+/// The most bars that a shard keeps. A further bar replaces the oldest one.
 const BARS_MAX: usize = 10_000;
 
 #[derive(Default, Debug)]

@@ -17,7 +17,7 @@ const LETTER_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Fate {
     Published,
-    /// Its absent receivers have no room, and it is a dead letter.
+    /// The message becomes a dead letter, because its offline receivers have no room.
     SetAside(String),
     /// It cannot be published. It is a dead letter, unless it is too old or the reason says otherwise.
     Skipped(String),
@@ -27,7 +27,7 @@ pub(super) enum Fate {
 
 /// A message of a record after an attempt. A record that has none because it is skipped has one row.
 pub(super) struct Row {
-    /// Its place among the record's messages.
+    /// The position of the message among those of its record.
     pub(super) index: usize,
     pub(super) topic: String,
     pub(super) fate: Fate,
@@ -119,7 +119,8 @@ impl<'a> Batch<'a> {
                 Err(Skip::Unfit(reason)) => Fate::Skipped(reason.clone()),
                 Ok(message) => {
                     let outcome = outcomes.next().expect("each message has an outcome");
-                    // Its dead letter must not replace the values that follow it.
+                    // The message is retained already. Clear the flag, so that a requeue of its
+                    // dead letter does not replace a newer retained value.
                     message.retain &= !matches!(outcome, Published::OnlyRetained { .. });
                     // The dead letters of a topic keep their order.
                     let fate = Fate::of(outcome, waiting_topics.contains(&message.topic));

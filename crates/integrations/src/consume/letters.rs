@@ -16,7 +16,7 @@ use super::Record;
 use crate::message::Message;
 
 const ID_PROPERTY: &str = "receipt-id";
-/// Its value is percent-encoded, and empty if the record has no key.
+/// The property that holds the record's key, percent-encoded. Empty if the record has no key.
 const KEY_PROPERTY: &str = "kafka-key";
 
 /// The content of a dead letter.

@@ -22,9 +22,9 @@ pub type Partition = (Arc<str>, i32);
 
 /// A record, with the message that templates see.
 pub struct Record {
-    /// Its partition.
+    /// The partition from which the record was read.
     pub partition: Partition,
-    /// Its time in milliseconds since the Unix epoch, if it has one.
+    /// The record's timestamp in milliseconds since the Unix epoch, if it has one.
     pub(crate) time_ms: Option<u64>,
     /// The date at which it was read, in the same form.
     #[cfg_attr(

@@ -24,11 +24,11 @@ pub enum Feed {
 /// An integration as a publisher.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Runner<'a> {
-    /// Its kind.
+    /// The kind of the integration.
     pub feed: Feed,
-    /// Its name as a publisher. A stream with this name does not get the messages.
+    /// The name under which it publishes. A stream with this name does not get the messages.
     pub publisher: &'a str,
-    /// Its fencing token, once the cluster has such tokens.
+    /// The fencing token. `None` until the cluster supports such tokens.
     pub fence: Option<Fence>,
 }
 

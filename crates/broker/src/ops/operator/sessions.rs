@@ -210,7 +210,8 @@ impl Operator {
         }
         let live = self.node.live();
         let limits = &live.session;
-        // In an open cluster, a client may have come and gone since the backup. So its will is void.
+        // Restore the will only while the cluster refuses clients. Otherwise the client may have
+        // connected since the backup, which cancels its will.
         let is_held = self.node.cluster.awaits_restore();
         session.will.take_if(|_| !is_held);
         if let Some(will) = &mut session.will {
