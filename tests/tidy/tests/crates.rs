@@ -9,7 +9,8 @@ use anyhow::{Context, Result};
 use crate::support::{self, root};
 
 /// Crates without tokio, clocks, randomness and files. Their dev-dependencies are not restricted.
-const PURE: [&str; 6] = [
+const PURE: [&str; 7] = [
+    "fair-queue",
     "mqtt-topic",
     "access",
     "mqtt-codec",

@@ -25,7 +25,7 @@ use super::queue::Queue;
 use super::record::{self, Kind};
 use super::session::{Options, QueueLimits, SessionId, StoredSession, Sweep};
 use super::sources::Sources;
-use super::turns::TenantKey;
+use super::tenant_key::TenantKey;
 use super::will::StoredWill;
 use crate::Fences;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of};
@@ -122,8 +122,8 @@ impl ShardState {
             unannounced_at: announcements.withdrawn_at(),
             streams_version: partitions.version,
             receipts: deferred.next_number() - 1,
-            last_receipt_turn: receipt_turns.last.0,
-            last_timer_turn: timers.turns.last.0,
+            last_receipt_turn: receipt_turns.last_served.0,
+            last_timer_turn: timers.turns.last_served.0,
         };
         (vec![Kind::Shard.letter()], Some(record.encode_to_vec()))
     }
@@ -243,8 +243,8 @@ impl RecordsByKind {
             state.restore_outbox(&key, item)?;
         }
         state.restore_receipt_turns();
-        state.receipt_turns.last = TenantKey(shard.last_receipt_turn);
-        state.timers.turns.last = TenantKey(shard.last_timer_turn);
+        state.receipt_turns.last_served = TenantKey(shard.last_receipt_turn);
+        state.timers.turns.last_served = TenantKey(shard.last_timer_turn);
         for (key, timer) in timers {
             state.restore_timer(&key, timer)?;
         }

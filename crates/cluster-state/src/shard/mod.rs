@@ -47,10 +47,10 @@ mod small_map;
 mod sources;
 mod subscribe;
 mod surplus;
+mod tenant_key;
 mod tenants;
 mod tick;
 mod timers;
-mod turns;
 mod view;
 mod waiting;
 mod will;
@@ -75,8 +75,8 @@ pub use outbox::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks};
 pub use partition::{Block, DeadLetters, Partition};
 pub use receipts::Receipt;
 pub use surplus::{QueueLengths, REFERENCE_BYTES, Surplus, WorkLimit};
+pub use tenant_key::TenantKey;
 pub use timers::PendingTimer;
-pub use turns::TenantKey;
 pub use view::{OwnedSession, QueueItem, SessionView};
 
 use announce::Announcements;
@@ -94,7 +94,6 @@ use sources::Sources;
 pub use sources::source_number;
 use subscribe::Subscribers;
 use timers::Timers;
-use turns::Turns;
 
 /// The log position and time of a command, the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -139,7 +138,7 @@ pub struct ShardState {
     /// Receipts (events about deliveries) that wait for room in the outbox.
     deferred: Outbox,
     /// The numbers in `deferred`, by the tenant of the receiver.
-    receipt_turns: Turns<u64>,
+    receipt_turns: fair_queue::FairQueue<TenantKey, u64>,
     /// The receipts of the current append, until they are sorted. `None` between commands.
     held_receipts: Option<Vec<Receipt>>,
     timers: Timers,

@@ -101,7 +101,7 @@ impl ShardState {
     fn queue_receipt(&mut self, receipt: Receipt, effects: &mut Vec<Effect>) {
         if !self.outbox.has_room_for_receipt() {
             self.receipt_turns
-                .insert(receipt.tenant(), self.deferred.next_number());
+                .insert(receipt.tenant(), self.deferred.next_number(), ());
         }
         self.deferred.push(OutboxBody::Receipt(Box::new(receipt)), "");
         self.forward_receipts(false, effects);
@@ -111,8 +111,10 @@ impl ShardState {
     /// order, and without `takes_turns` all do.
     pub(super) fn forward_receipts(&mut self, takes_turns: bool, effects: &mut Vec<Effect>) {
         while self.outbox.has_room_for_receipt() {
-            let turn = takes_turns.then(|| self.receipt_turns.next(|_| true));
-            let number = turn.flatten().unwrap_or(self.deferred.passed() + 1);
+            let turn = takes_turns.then(|| self.receipt_turns.next(|_, _| true));
+            let number = turn
+                .flatten()
+                .map_or(self.deferred.passed() + 1, |(_, number)| number);
             let Some(body) = self.deferred.remove(number) else {
                 break;
             };
@@ -127,13 +129,15 @@ impl ShardState {
     pub(super) fn restore_receipt_turns(&mut self) {
         for item in self.deferred.after(0) {
             if let OutboxBody::Receipt(receipt) = &item.body {
-                self.receipt_turns.insert(receipt.tenant(), item.number);
+                self.receipt_turns.insert(receipt.tenant(), item.number, ());
             }
         }
     }
 
     /// The number of receipts that wait for room in the outbox, by the tenant of their receiver.
     pub fn deferred_receipts(&self) -> impl Iterator<Item = (TenantKey, u64)> {
-        self.receipt_turns.lengths()
+        self.receipt_turns
+            .lengths()
+            .map(|(tenant, count)| (tenant, count as u64))
     }
 }

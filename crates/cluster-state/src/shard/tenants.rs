@@ -124,7 +124,7 @@ impl ShardState {
     }
 
     fn pending_in_outbox(&self, tenant: &str) -> Amount {
-        let count = self.receipt_turns.length(TenantKey::of(Some(tenant)));
+        let count = self.receipt_turns.length(TenantKey::of(Some(tenant))) as u64;
         let bytes = count * RECEIPT_BYTES;
         self.messages.charged.of(tenant) + Amount { count, bytes }
     }

@@ -17,8 +17,8 @@ use prost::Message;
 use super::connect::after;
 use super::messages::size_of;
 use super::sources::SourceCommand;
+use super::tenant_key::TenantKey;
 use super::tenants::{OWNER_PREFIX, Tally};
-use super::turns::{TenantKey, Turns};
 use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState, answer, record};
 use crate::encoding::{Changes, RestoreError, fault};
 
@@ -121,7 +121,7 @@ pub(crate) struct Timers {
     by_id: BTreeMap<TimerId, StoredTimer>,
     by_time: BTreeSet<PendingTimer>,
     /// The timers up to `in_turns_to`, which moves on only while due timers wait for their turns.
-    pub(crate) turns: Turns<PendingTimer>,
+    pub(crate) turns: fair_queue::FairQueue<TenantKey, PendingTimer>,
     in_turns_to: Option<PendingTimer>,
     accounts: BTreeMap<Arc<Account>, Amount>,
     /// The timers for a tenant's topics that have another owner.
@@ -146,7 +146,7 @@ impl Timers {
             tenant,
         };
         if Some(timer) <= self.in_turns_to {
-            self.turns.insert(stored.turn(), timer);
+            self.turns.insert(stored.turn(), timer, ());
         }
         if let Some(strays) = self.strays.get_mut() {
             strays.add(stored.stray_of(), bytes);
@@ -160,12 +160,13 @@ impl Timers {
         let start = self.in_turns_to.map_or(Bound::Unbounded, Bound::Excluded);
         let later = self.by_time.range((start, Bound::Unbounded));
         for timer in later.take_while(|timer| timer.due_ms <= now_ms) {
-            self.turns.insert(self.by_id[&timer.id].turn(), *timer);
+            self.turns.insert(self.by_id[&timer.id].turn(), *timer, ());
             self.in_turns_to = Some(*timer);
         }
         // An entry can have an earlier time than the one before. A restarted replica would not have
         // the later timers in its lines, and must make the same choice.
-        self.turns.next(|timer| timer.due_ms <= now_ms)
+        let (_, timer) = self.turns.next(|_, timer| timer.due_ms <= now_ms)?;
+        Some(timer)
     }
 
     /// Changes every amount that includes the timers of an account.
@@ -377,6 +378,14 @@ impl ShardState {
             .take(max)
             .copied()
             .collect()
+    }
+
+    /// The tenant of a timer's topic, if that is known.
+    pub fn tenant_of_timer(&self, timer: &PendingTimer) -> TenantKey {
+        self.timers
+            .by_id
+            .get(&timer.id)
+            .map_or(TenantKey::NONE, StoredTimer::turn)
     }
 
     /// The timer with this id.

@@ -3,52 +3,59 @@
 //! If all are taken, a tenant gets one from the tenant that holds the most. A watch that loses its
 //! place ends. A waiting request has published its messages, so it gets the receipts so far.
 
+use std::cmp::Reverse;
+use std::sync::Arc;
+
 use cluster::TenantKey;
+use fair_queue::FairQueue;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Operator;
 
-/// The holders of the places, oldest first. A cancelled token stands for a free place.
 #[derive(Default)]
-pub(super) struct Places(Mutex<Vec<Holder>>);
+pub(super) struct Places(Mutex<Holders>);
 
-struct Holder {
-    tenant: TenantKey,
-    ended: CancellationToken,
+#[derive(Default)]
+struct Holders {
+    /// By their numbers, so that a tenant's oldest place is its last.
+    lines: FairQueue<TenantKey, Reverse<u64>, CancellationToken>,
+    last_number: u64,
 }
 
 /// The right to wait or watch, until this is dropped or another tenant needs it.
-#[derive(Debug)]
 pub struct WaitingPlace {
     pub(super) ended: CancellationToken,
+    places: Arc<Places>,
+    tenant: TenantKey,
+    number: Reverse<u64>,
 }
 
 impl Drop for WaitingPlace {
     fn drop(&mut self) {
-        self.ended.cancel();
+        self.places.0.lock().lines.remove(self.tenant, self.number);
     }
 }
 
 impl Places {
-    pub(super) fn take(&self, tenant: TenantKey, max: usize) -> Option<WaitingPlace> {
+    pub(super) fn take(self: &Arc<Self>, tenant: TenantKey, max: usize) -> Option<WaitingPlace> {
         let mut holders = self.0.lock();
-        holders.retain(|holder| !holder.ended.is_cancelled());
-        if holders.len() >= max {
-            let held_by = |tenant| holders.iter().filter(|holder| holder.tenant == tenant).count();
-            let oldest_last = holders.iter().rev();
-            let largest = oldest_last.max_by_key(|holder| held_by(holder.tenant))?;
-            if held_by(largest.tenant) <= held_by(tenant) + 1 {
+        if holders.lines.len() >= max {
+            if !holders.lines.would_displace(tenant) {
                 return None;
             }
-            largest.ended.cancel();
+            holders.lines.drop_from_longest()?.cancel();
         }
+        holders.last_number += 1;
+        let number = Reverse(holders.last_number);
         let ended = CancellationToken::new();
-        holders.push(Holder {
+        holders.lines.insert(tenant, number, ended.clone());
+        Some(WaitingPlace {
+            ended,
+            places: Arc::clone(self),
             tenant,
-            ended: ended.clone(),
-        });
-        Some(WaitingPlace { ended })
+            number,
+        })
     }
 }
 
@@ -66,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_tenant_gets_places_from_the_largest_holder_until_they_are_level() {
-        let places = Places::default();
+        let places = Arc::<Places>::default();
         let take = |tenant| places.take(TenantKey(tenant), 4);
         let greedy: Vec<_> = (0..5).map_while(|_| take(1)).collect();
         assert_eq!(greedy.len(), 4);
