@@ -5,6 +5,8 @@
 //! - Turn away early what would wait too long. The queue measures its rate, and keeps only the
 //!   waiters that it can serve in time.
 //! - Do nothing for a client that is gone. Dropping the future of a turn leaves the queue.
+//!
+//! Within a priority, tenants share the slots and the waiting places by the rule of `fair_queue`.
 
 mod rate;
 #[cfg(test)]
@@ -14,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fair_queue::FairQueue;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -29,8 +32,11 @@ pub const HANDSHAKE_WAIT: Duration = Duration::from_secs(2);
 /// The longest expected wait once a waiter has given up, or the overload lasts. In a longer queue,
 /// each turn could go to the client that gives up next.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
+/// From this many slots on, the last free one is kept for a tenant that has none. So slow work of
+/// one tenant does not make the next one wait.
+const RESERVE_FROM: usize = 16;
 
-/// The order of waiters, from first to last. Those of one priority are served as they arrive.
+/// The order of waiters, from first to last. Those of one priority and tenant are served as they arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     /// The renewal of a permission that a connected client uses.
@@ -49,21 +55,28 @@ pub enum Priority {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TurnedAway;
 
+/// The name of a tenant. Its default stands for work without one.
+pub trait Tenant: Ord + Copy + Default {}
+
+impl<T: Ord + Copy + Default> Tenant for T {}
+
 /// A number of slots, and the waiters for them. Clones refer to the same queue.
 #[derive(Clone)]
-pub struct Queue(Arc<Mutex<State>>);
+pub struct Queue<T = ()>(Arc<Mutex<State<T>>>);
 
 /// The use of a slot. Dropping it passes the slot on.
-pub struct Turn(Queue);
+pub struct Turn<T: Tenant = ()>(Queue<T>, T);
 
-/// A waiter's priority and its number in the order of arrival.
-type Position = (Priority, u64);
+/// Waiters by their numbers in the order of arrival. Dropping a sender turns its waiter away.
+type Waiters<T> = FairQueue<T, u64, oneshot::Sender<()>>;
 
-struct State {
+struct State<T> {
     slots: usize,
     turns: usize,
-    /// Empty while a slot is free. Dropping a sender turns its waiter away.
-    waiting: BTreeMap<Position, oneshot::Sender<()>>,
+    /// The number of slots that each tenant uses.
+    turns_of: BTreeMap<T, usize>,
+    /// Only the priorities that have waiters.
+    waiting: BTreeMap<Priority, Waiters<T>>,
     waiting_max: usize,
     expected_wait_max: Duration,
     next_number: u64,
@@ -75,18 +88,21 @@ struct State {
     is_short: bool,
 }
 
-struct Waiter<'a> {
-    queue: &'a Queue,
-    position: Position,
+struct Waiter<'a, T: Tenant> {
+    queue: &'a Queue<T>,
+    priority: Priority,
+    tenant: T,
+    number: u64,
     granted: oneshot::Receiver<()>,
 }
 
-impl Queue {
+impl<T: Tenant> Queue<T> {
     /// Creates a queue that gives `slots` turns at a time.
     pub fn new(slots: usize, waiting_max: usize, expected_wait_max: Duration) -> Self {
         Self(Arc::new(Mutex::new(State {
             slots,
             turns: 0,
+            turns_of: BTreeMap::new(),
             waiting: BTreeMap::new(),
             waiting_max,
             expected_wait_max,
@@ -98,40 +114,56 @@ impl Queue {
     }
 
     /// Takes a slot if one is free.
-    pub fn try_turn(&self) -> Option<Turn> {
+    pub fn try_turn(&self, tenant: T) -> Option<Turn<T>> {
         let mut state = self.0.lock();
-        if state.turns >= state.slots {
+        if !state.has_slot_for(tenant) {
             return None;
         }
-        state.turns += 1;
-        Some(Turn(self.clone()))
+        state.begin_turn(tenant);
+        Some(Turn(self.clone(), tenant))
     }
 
     /// Waits for a slot.
     ///
     /// # Errors
     /// The wait is, or would be, too long.
-    pub async fn turn(&self, priority: Priority) -> Result<Turn, TurnedAway> {
-        if let Some(turn) = self.try_turn() {
+    pub async fn turn(&self, tenant: T, priority: Priority) -> Result<Turn<T>, TurnedAway> {
+        if let Some(turn) = self.try_turn(tenant) {
             return Ok(turn);
         }
-        let mut waiter = self.join(priority);
+        let mut waiter = self.join(tenant, priority);
         match timeout(PATIENCE, &mut waiter.granted).await {
-            Ok(Ok(())) => Ok(Turn(self.clone())),
+            Ok(Ok(())) => Ok(Turn(self.clone(), tenant)),
             _ => Err(TurnedAway),
         }
     }
 
-    fn join(&self, priority: Priority) -> Waiter<'_> {
+    /// Waits for a slot beyond [`PATIENCE`]. The caller has to limit the duration of each turn.
+    ///
+    /// # Errors
+    /// The queue is full.
+    pub async fn patient_turn(&self, tenant: T) -> Result<Turn<T>, TurnedAway> {
+        if let Some(turn) = self.try_turn(tenant) {
+            return Ok(turn);
+        }
+        let mut waiter = self.join(tenant, Priority::Begun);
+        (&mut waiter.granted).await.map_err(|_| TurnedAway)?;
+        Ok(Turn(self.clone(), tenant))
+    }
+
+    fn join(&self, tenant: T, priority: Priority) -> Waiter<'_, T> {
         let (sender, granted) = oneshot::channel();
         let mut state = self.0.lock();
         state.next_number += 1;
-        let position = (priority, state.next_number);
-        state.waiting.insert(position, sender);
+        let number = state.next_number;
+        let waiters = state.waiting.entry(priority).or_default();
+        waiters.insert(tenant, number, sender);
         state.settle();
         Waiter {
             queue: self,
-            position,
+            priority,
+            tenant,
+            number,
             granted,
         }
     }
@@ -145,7 +177,14 @@ impl Queue {
 
     /// The number of waiters.
     pub fn waiting(&self) -> usize {
-        self.0.lock().waiting.len()
+        self.0.lock().length()
+    }
+
+    /// Whether a new client of this tenant would get the waiting place of another tenant's.
+    pub fn would_displace(&self, tenant: T) -> bool {
+        let state = self.0.lock();
+        let waiters = state.waiting.get(&Priority::New);
+        waiters.is_some_and(|waiters| waiters.would_displace(tenant))
     }
 
     /// Turns a new client away before it asks for a turn, if it would wait too long.
@@ -154,7 +193,7 @@ impl Queue {
     /// The queue is full.
     pub fn check_room(&self) -> Result<(), TurnedAway> {
         let mut state = self.0.lock();
-        if state.waiting.len() < state.length_max(Priority::New) {
+        if state.length() < state.length_max(Priority::New) {
             return Ok(());
         }
         state.note_full();
@@ -169,20 +208,63 @@ impl Queue {
     }
 }
 
-impl State {
+impl<T: Tenant> State<T> {
+    fn length(&self) -> usize {
+        self.waiting.values().map(FairQueue::len).sum()
+    }
+
+    fn has_slot_for(&self, tenant: T) -> bool {
+        let leaves_reserve = self.slots >= RESERVE_FROM && self.turns_of.contains_key(&tenant);
+        self.turns + usize::from(leaves_reserve) < self.slots
+    }
+
+    fn begin_turn(&mut self, tenant: T) {
+        self.turns += 1;
+        if tenant != T::default() {
+            *self.turns_of.entry(tenant).or_default() += 1;
+        }
+    }
+
+    fn end_turn(&mut self, tenant: T) {
+        self.turns -= 1;
+        if let Some(turns) = self.turns_of.remove(&tenant)
+            && turns > 1
+        {
+            self.turns_of.insert(tenant, turns - 1);
+        }
+    }
+
+    /// Takes the next waiter that gets a slot out of the queue. Tenants with less than an equal part
+    /// of the slots go first, since one with slow work would otherwise collect all of them.
+    fn next_waiter(&mut self) -> Option<(T, oneshot::Sender<()>)> {
+        let is_last_slot = self.slots >= RESERVE_FROM && self.turns + 1 == self.slots;
+        let turns_of = |tenant| self.turns_of.get(&tenant).copied().unwrap_or(0);
+        self.waiting.values_mut().find_map(|waiters| {
+            let part = self.slots.div_ceil(waiters.lengths().len().max(1));
+            let turns_max = if is_last_slot { 1 } else { part };
+            let (tenant, number) = waiters.next(|tenant, _| turns_of(tenant) < turns_max)?;
+            Some((tenant, waiters.remove(tenant, number)?))
+        })
+    }
+
     /// Gives free slots to the first waiters, and turns away the last ones if there are too many.
     fn settle(&mut self) {
         while self.turns < self.slots
-            && let Some((_, waiter)) = self.waiting.pop_first()
+            && let Some((tenant, waiter)) = self.next_waiter()
         {
             if waiter.send(()).is_ok() {
-                self.turns += 1;
+                self.begin_turn(tenant);
             }
         }
-        while let Some((&(priority, _), _)) = self.waiting.last_key_value()
-            && self.waiting.len() > self.length_max(priority)
-        {
-            self.waiting.pop_last();
+        loop {
+            self.waiting.retain(|_, waiters| !waiters.is_empty());
+            let Some((&last, _)) = self.waiting.last_key_value() else {
+                break;
+            };
+            if self.length() <= self.length_max(last) {
+                break;
+            }
+            self.waiting.entry(last).or_default().drop_from_longest();
             self.note_full();
         }
         if self.waiting.is_empty() {
@@ -211,11 +293,11 @@ impl State {
     }
 }
 
-impl Drop for Turn {
+impl<T: Tenant> Drop for Turn<T> {
     fn drop(&mut self) {
-        let Self(queue) = self;
+        let Self(queue, tenant) = self;
         let mut state = queue.0.lock();
-        state.turns -= 1;
+        state.end_turn(*tenant);
         if !state.waiting.is_empty() {
             state.rate.record(Instant::now());
             state.settle();
@@ -223,14 +305,15 @@ impl Drop for Turn {
     }
 }
 
-impl Drop for Waiter<'_> {
+impl<T: Tenant> Drop for Waiter<'_, T> {
     fn drop(&mut self) {
         let mut state = self.queue.0.lock();
-        if state.waiting.remove(&self.position).is_some() {
+        let waiters = state.waiting.get_mut(&self.priority);
+        if waiters.is_some_and(|waiters| waiters.remove(self.tenant, self.number).is_some()) {
             state.is_short = true;
         } else if self.granted.try_recv().is_ok() {
             // It was given a slot, but has not taken it.
-            state.turns -= 1;
+            state.end_turn(self.tenant);
         }
         state.settle();
     }

@@ -32,7 +32,7 @@ async fn overload_does_not_lower_the_rate_whatever_the_patience() {
     for load in [1, 3, 10] {
         for patience in [2, 4, 5, 10, 30].map(Duration::from_secs) {
             let queue = Queue::new(1, 10_000, CONNECT_WAIT);
-            let share = useful_share(load, patience, async || queue.turn(Priority::New).await.ok()).await;
+            let share = useful_share(load, patience, async || queue.turn((), Priority::New).await.ok()).await;
             assert!(share > 0.95, "{load} times the capacity, {patience:?}: {share}");
         }
     }
@@ -51,7 +51,7 @@ async fn turns_go_by_priority_and_the_last_waiter_makes_room() {
     let queue = Queue::new(1, 5, CONNECT_WAIT);
     let served = Mutex::new(Vec::new());
     let client = async |(number, priority)| {
-        if let Ok(_turn) = queue.turn(priority).await {
+        if let Ok(_turn) = queue.turn((), priority).await {
             served.lock().push(number);
             sleep(WORK).await;
         }
@@ -71,7 +71,7 @@ async fn only_new_work_is_turned_away_early() {
         let queue = Queue::new(1, 1000, CONNECT_WAIT);
         let begun = Instant::now();
         let client = async |_| {
-            let turn = queue.turn(priority).await;
+            let turn = queue.turn((), priority).await;
             assert!(turn.is_ok() || begun.elapsed() < Duration::from_secs(2));
             sleep(WORK).await;
             turn.ok().map(drop)
@@ -84,11 +84,57 @@ async fn only_new_work_is_turned_away_early() {
 #[tokio::test(start_paused = true)]
 async fn a_slot_that_was_given_to_a_gone_waiter_is_passed_on() {
     let queue = Queue::new(0, 10, CONNECT_WAIT);
-    let mut gone = Box::pin(queue.turn(Priority::New));
+    let mut gone = Box::pin(queue.turn((), Priority::New));
     assert!((&mut gone).now_or_never().is_none());
     queue.set_slots(1);
-    assert!(queue.try_turn().is_none());
+    assert!(queue.try_turn(()).is_none());
     drop(gone);
-    let turn = queue.try_turn();
-    assert!(turn.is_some() && queue.try_turn().is_none());
+    let turn = queue.try_turn(());
+    assert!(turn.is_some() && queue.try_turn(()).is_none());
+}
+
+/// The waits of 100 clients that come four times a second, while `flood` gives the tenants of 200
+/// others a second, whose work takes `slow`. Clients that are turned away are missing.
+async fn waits_beside(slots: usize, slow: Duration, flood: fn(u32) -> u32) -> Vec<Duration> {
+    let queue = Queue::new(slots, 10_000, CONNECT_WAIT);
+    let client = async |tenant, arrival, work| {
+        sleep(arrival).await;
+        let arrived = Instant::now();
+        let _turn = queue.turn(tenant, Priority::New).await.ok()?;
+        let waited = arrived.elapsed();
+        sleep(work).await;
+        Some(waited)
+    };
+    let others = (0..6000).map(|number| client(flood(number), WORK * number / 10, slow));
+    let modest = (0..100).map(|number| client(MODEST, WORK * (5 * number + 40), WORK));
+    let (_, waits) = tokio::join!(join_all(others), join_all(modest));
+    waits.into_iter().flatten().collect()
+}
+
+const MODEST: u32 = 1;
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_passes_the_flood_of_another() {
+    let waits = waits_beside(1, WORK, |_| 2).await;
+    assert_eq!(waits.len(), 100);
+    assert!(waits.iter().all(|wait| *wait <= 2 * WORK), "{waits:?}");
+    let in_one_line = waits_beside(1, WORK, |_| MODEST).await;
+    assert!(in_one_line.len() < 100 || in_one_line.iter().any(|wait| *wait > 2 * WORK));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_work_of_other_tenants_leaves_a_slot() {
+    for flood in [|_| 2, |number| 2 + number % 3] {
+        let waits = waits_beside(RESERVE_FROM, 60 * WORK, flood).await;
+        assert_eq!(waits, [Duration::ZERO; 100]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_that_is_alone_uses_all_slots_but_the_reserve() {
+    for (tenant, slots, expected) in [(0, 32, 32), (1, 32, 31), (1, 2, 2)] {
+        let queue = Queue::new(slots, 100, CONNECT_WAIT);
+        let turns = Vec::from_iter(std::iter::from_fn(|| queue.try_turn(tenant)));
+        assert_eq!(turns.len(), expected);
+    }
 }

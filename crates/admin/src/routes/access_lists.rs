@@ -11,15 +11,18 @@ mod timers;
 mod transfer;
 mod users;
 
+use std::sync::LazyLock;
+use std::time::Duration;
+
 use access_lists::review::{Affected, Review, Surroundings};
+use admission::Queue;
 use api::{ListPage, ListQuery, Role, limit_of};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::response::NoContent;
 use cluster::access::{ChangeError, refusal};
 use cluster::proto::ChangeAccess;
-use cluster::{Clock, Cluster};
-use tokio::sync::Semaphore;
+use cluster::{Clock, Cluster, TenantKey};
 use tracing::{info, warn};
 
 pub(super) use bans::ban_view;
@@ -35,7 +38,7 @@ pub(super) use self::{bans::*, retire::*, rules::*, tenant_deletion::*, tenants:
 const SEARCHED_MAX: usize = 20_000;
 /// Threads that parse files and hash passwords for operators. The admin listener limits the number
 /// of waiting requests.
-static WORKERS: Semaphore = Semaphore::const_new(2);
+static WORKERS: LazyLock<Queue<TenantKey>> = LazyLock::new(|| Queue::new(2, usize::MAX, Duration::MAX));
 
 /// The result of a handler that changes a list.
 type Changed = Result<Warned<NoContent>, AdminError>;
@@ -173,7 +176,15 @@ fn invalid(error: anyhow::Error) -> AdminError {
 async fn on_worker<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> Result<T, AdminError> {
-    let permit = WORKERS.acquire().await;
+    on_worker_for(TenantKey::NONE, work).await
+}
+
+/// Like `on_worker`, in the line of a tenant.
+async fn on_worker_for<T: Send + 'static>(
+    tenant: TenantKey,
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> Result<T, AdminError> {
+    let permit = WORKERS.patient_turn(tenant).await;
     let done = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         work().map_err(invalid)

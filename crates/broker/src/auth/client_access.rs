@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use access::rules::{Coverage, Permissions, Verdict};
+use cluster::TenantKey;
 use cluster::proto::Amount;
 use cluster::proto::words;
 use config::{Limits, WideSubscriptions};
@@ -68,6 +69,10 @@ impl ClientAccess {
             judges_each: false,
             grants: None,
         }
+    }
+
+    pub(crate) fn tenant_key(&self) -> TenantKey {
+        TenantKey::of(self.tenant.as_deref().map(Tenant::name))
     }
 
     /// The authenticated user name.

@@ -52,6 +52,8 @@ pub struct Login {
     pub password: Option<Secret>,
     /// Clean Start in the CONNECT packet.
     pub clean_start: bool,
+    /// The tenant in whose line the login waits. It is only a claim, and decides nothing else.
+    pub tenant: cluster::TenantKey,
 }
 
 impl Login {
@@ -66,6 +68,7 @@ impl Login {
             username: None,
             password: None,
             clean_start: false,
+            tenant: cluster::TenantKey::NONE,
         }
     }
 

@@ -7,6 +7,7 @@ use admission::Priority;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use cluster::TenantKey;
 use serde_json::json;
 use template::{Placeholder, Value, Values};
 use tokio::time::Instant;
@@ -33,6 +34,8 @@ impl QuestionKind {
 pub struct Question {
     pub(crate) wish: QuestionKind,
     pub(crate) priority: Priority,
+    /// The tenant in whose line it waits for the service.
+    pub(crate) tenant: TenantKey,
     /// The client. Its user name is not verified yet if the question is about a login.
     pub(crate) principal: Principal,
     /// Whether the superuser check failed at the login, so that a denial has to repeat it.
@@ -75,6 +78,7 @@ impl Question {
         Self {
             wish,
             priority,
+            tenant: TenantKey::NONE,
             principal,
             port,
             may_be_superuser: false,

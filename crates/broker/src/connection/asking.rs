@@ -28,6 +28,7 @@ pub(super) type Wanted = (SubscriptionFilter, u8);
 
 fn question_of(wish: QuestionKind, access: &ClientAccess, origin: &Origin, priority: Priority) -> Question {
     Question {
+        tenant: access.tenant_key(),
         may_be_superuser: access.admission.may_be_superuser,
         ..Question::new(
             wish,

@@ -315,6 +315,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             method => {
                 login.username = connect.username.as_ref().map(ToString::to_string);
                 login.clean_start = connect.clean_start;
+                login.tenant = self.node.tenants().line_of(&login);
                 let authenticator = &self.node.authenticator;
                 let judging = if method.is_some() {
                     let token = connect.properties.authentication_data.clone();

@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock};
 use access::{NameSource, Principal};
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
-use cluster::Cluster;
 use cluster::proto::{Amount, TenantSettings};
+use cluster::{Cluster, TenantKey};
 use config::{self, CertificateName, Section, TenantSource, WithoutTenant};
 use foldhash::HashMap;
 use mqtt_codec::{Limit, Publication, ReasonCode};
@@ -20,6 +20,7 @@ use mqtt_session::ProtocolError;
 use mqtt_topic::{SubscriptionFilter, TopicName, TopicSpace};
 use parking_lot::Mutex;
 
+use crate::auth::Login;
 use crate::limits::owner::Owner;
 use crate::limits::rate_limiter::RateLimiter;
 use crate::limits::refusal::Limited;
@@ -409,6 +410,17 @@ impl Tenants {
     /// The tenant that a refused client has asked for. It creates no tenant.
     pub(crate) fn claimed_space(&self, claimed: &Principal) -> Option<TopicSpace> {
         TopicSpace::new(&self.name_of(claimed).ok()??).ok()
+    }
+
+    /// The tenant in whose line a login waits. A claim counts only for a tenant that this node knows.
+    /// Otherwise a stranger would get a line for each name that he invents.
+    pub(crate) fn line_of(&self, login: &Login) -> TenantKey {
+        if !self.is_on() {
+            return TenantKey::NONE;
+        }
+        let claimed = self.claimed_space(&login.principal(login.username.clone()));
+        let name = claimed.as_ref().map(TopicSpace::name);
+        TenantKey::of(name.filter(|name| self.known.lock().by_name.contains_key(*name)))
     }
 
     /// Whether a client id in the cluster's view belongs to a tenant's client.

@@ -123,7 +123,7 @@ impl Handshakes {
         limit: Duration,
         header: impl Future<Output = T>,
     ) -> Option<T> {
-        let place = self.lobby.try_turn();
+        let place = self.lobby.try_turn(());
         let limit = if place.is_some() {
             limit
         } else {
@@ -135,8 +135,8 @@ impl Handshakes {
     /// Gives a connection time for its first bytes, if no slot is free. A device that is slow to
     /// begin would otherwise get a slot only to be evicted by the next one.
     pub(crate) async fn await_first_bytes(&self, stream: &TcpStream) {
-        let is_full = self.slots.try_turn().is_none();
-        if is_full && let Some(_place) = self.lobby.try_turn() {
+        let is_full = self.slots.try_turn(()).is_none();
+        if is_full && let Some(_place) = self.lobby.try_turn(()) {
             // If the socket has failed, the first read will notice.
             let _ = timeout(HANDSHAKE_WAIT, stream.peek(&mut [0])).await;
         }
@@ -154,7 +154,7 @@ impl Handshakes {
         };
         let turn = tokio::select! {
             biased;
-            turn = self.slots.turn(Priority::New) => turn?,
+            turn = self.slots.turn((), Priority::New) => turn?,
             never = searching => never,
         };
         let id = (None, self.next.fetch_add(1, Ordering::Relaxed));

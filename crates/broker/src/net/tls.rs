@@ -151,7 +151,7 @@ impl ListenerTls {
     ) -> io::Result<(TlsStream<HandshakeSocket>, Option<PeerCertificate>)> {
         let hello = client_hello::read(stream).await?;
         let turn = turns
-            .turn(Priority::New)
+            .turn((), Priority::New)
             .await
             .map_err(|_| io::ErrorKind::ResourceBusy)?;
         // Other tasks run first. Further handshakes then wait in `turns`, not in front of them.

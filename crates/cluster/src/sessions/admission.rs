@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{CONNECT_WAIT, Priority, Queue, Turn};
+use cluster_state::shard::TenantKey;
 use metrics::{Gauge, gauge};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -44,7 +45,7 @@ pub enum NotAdmitted {
 
 /// The CONNECTs of this node for one shard.
 pub(super) struct ConnectQueue {
-    queue: Queue,
+    queue: Queue<TenantKey>,
     state: Mutex<State>,
     tickets_max: usize,
     long_work: Arc<LongWork>,
@@ -66,13 +67,14 @@ struct State {
 /// One of a shard's unanswered CONNECTs. Hold it until the client is answered.
 pub struct ConnectTicket {
     connects: Arc<ConnectQueue>,
+    tenant: TenantKey,
 }
 
 /// Permission to propose a CONNECT. Dropping it passes the turn on.
 pub struct ConnectTurn<'a> {
     connects: &'a ConnectQueue,
     begun: Instant,
-    _turn: Turn,
+    _turn: Turn<TenantKey>,
 }
 
 /// Counts a CONNECT as waiting until this is dropped.
@@ -87,8 +89,8 @@ impl Sessions {
     ///
     /// # Errors
     /// Too many CONNECTs wait for the shard.
-    pub fn connect_ticket(&self, client: &str) -> Result<ConnectTicket, NotAdmitted> {
-        self.connect_queue_of(client).ticket()
+    pub fn connect_ticket(&self, client: &str, tenant: TenantKey) -> Result<ConnectTicket, NotAdmitted> {
+        self.connect_queue_of(client).ticket(tenant)
     }
 
     /// Counts a SUBSCRIBE of a client that has just connected.
@@ -130,9 +132,10 @@ impl ConnectQueue {
         (0..shards).map(new).collect()
     }
 
-    fn ticket(self: &Arc<Self>) -> Result<ConnectTicket, NotAdmitted> {
+    fn ticket(self: &Arc<Self>, tenant: TenantKey) -> Result<ConnectTicket, NotAdmitted> {
         let mut state = self.state.lock();
-        if state.tickets >= self.tickets_max || self.queue.check_room().is_err() {
+        let is_full = state.tickets >= self.tickets_max || self.queue.check_room().is_err();
+        if is_full && !self.queue.would_displace(tenant) {
             return Err(state.refusal());
         }
         if state.tickets == 0 {
@@ -141,6 +144,7 @@ impl ConnectQueue {
         state.tickets += 1;
         Ok(ConnectTicket {
             connects: Arc::clone(self),
+            tenant,
         })
     }
 
@@ -176,7 +180,7 @@ impl ConnectTicket {
         let connects = &*self.connects;
         connects.waiting.increment(1.0);
         let _counted = CountedWait(&connects.waiting);
-        let turn = connects.queue.turn(priority).await;
+        let turn = connects.queue.turn(self.tenant, priority).await;
         let turn = turn.map_err(|_| connects.state.lock().refusal())?;
         let is_storm = connects.queue.waiting() > 0;
         if is_storm {

@@ -13,7 +13,7 @@ use cluster::shown_user;
 use tracing::info;
 
 use super::super::warned::Warned;
-use super::{Changed, Lists, on_worker, page, permit_hashes, refuse_objections, timers};
+use super::{Changed, Lists, on_worker_for, page, permit_hashes, refuse_objections, timers};
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
@@ -107,7 +107,7 @@ pub(crate) async fn add_user(
         is_full,
         &format!("give a tenant more than {TENANT_USERS_MAX} users"),
     )?;
-    store(&lists, user, false).await
+    store(&lists, &scope, user, false).await
 }
 
 pub(crate) async fn change_user(
@@ -121,7 +121,7 @@ pub(crate) async fn change_user(
     if !user.name.is_empty() && user.name != name {
         return Err(AdminError::invalid("a user cannot be renamed: add a new one"));
     }
-    store(&lists, UserRequest { name, ..user }, true).await
+    store(&lists, &scope, UserRequest { name, ..user }, true).await
 }
 
 /// A tenant changes only its own users, and nothing about the logins of others.
@@ -146,9 +146,10 @@ fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest
 }
 
 /// Changes a user that `exists`, or adds one that does not.
-async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Changed {
+async fn store(lists: &Lists, scope: &Scope, mut user: UserRequest, exists: bool) -> Changed {
     let had_scram = find(lists, &user.name).is_ok_and(|old| old.scram);
-    let change = on_worker(move || {
+    let tenant = cluster::TenantKey::of(scope.tenant().map(|space| space.name()));
+    let change = on_worker_for(tenant, move || {
         users::check(&user)?;
         let scram = *user.scram.get_or_insert(had_scram);
         ensure!(

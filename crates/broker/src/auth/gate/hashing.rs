@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use access::password::{ArgonCost, PasswordFile, PasswordHash, VerifiedPasswords};
 use admission::{CONNECT_WAIT, Priority, Queue, Turn, TurnedAway};
+use cluster::TenantKey;
 use parking_lot::Mutex;
 
 use super::login_queue::{Attempt, Progress};
@@ -12,7 +13,7 @@ use crate::auth::Secret;
 use crate::limits::capacity::Capacity;
 
 pub(super) struct Hashing {
-    pub(super) threads: Queue,
+    pub(super) threads: Queue<TenantKey>,
     verified: Mutex<VerifiedPasswords>,
 }
 
@@ -39,7 +40,7 @@ impl Hashing {
             return Ok(true);
         }
         attempt.set(Progress::Hashing);
-        let turn = self.threads.turn(attempt.priority).await?;
+        let turn = self.threads.turn(attempt.tenant, attempt.priority).await?;
         let check = file.check(user);
         let hashing = Arc::clone(self);
         let attempt = Arc::clone(attempt);
@@ -60,13 +61,13 @@ impl Hashing {
     /// Hashes a password with argon2id, when no login waits.
     pub(super) async fn hash(&self, password: Secret) -> Result<PasswordHash, TurnedAway> {
         let hash = move || PasswordHash::argon2id(&password.0, rand::random(), ArgonCost::default());
-        run(self.threads.turn(Priority::Last).await?, hash).await
+        run(self.threads.turn(TenantKey::NONE, Priority::Last).await?, hash).await
     }
 }
 
 /// Completes work on another thread, even if the caller stops waiting.
 async fn run<T: Send + 'static>(
-    turn: Turn,
+    turn: Turn<TenantKey>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, TurnedAway> {
     let done = tokio::task::spawn_blocking(move || {

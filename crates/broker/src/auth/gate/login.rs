@@ -72,6 +72,7 @@ impl GateState {
     async fn authenticate(&self, login: &Login, order: &[AuthMethod]) -> Result<AcceptedLogin, Refusal> {
         let has_credentials = login.username.is_some() || login.password.is_some();
         let mut attempt = Attempt::new(&self.login_queue, self.keys(login));
+        attempt.tenant = login.tenant;
         if has_credentials && self.knows_users() {
             attempt.wait_for_slots().await?;
         }
@@ -251,6 +252,7 @@ impl GateState {
         let question = |wish, priority| Question {
             password: login.password.clone(),
             clean_start: login.clean_start,
+            tenant: login.tenant,
             ..Question::new(
                 wish,
                 login.principal(login.username.clone()),

@@ -22,7 +22,7 @@ use access::RecentMap;
 use access::backoff::{Backoff, BackoffPolicy, Key};
 use access::failure_budget::FailureBudget;
 use admission::{CONNECT_WAIT, Priority, Queue, Turn};
-use cluster::Clock;
+use cluster::{Clock, TenantKey};
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
@@ -125,7 +125,7 @@ impl QueueState {
 /// waits longer than `limits.connect_timeout`.
 struct KeyQueue {
     count: usize,
-    slots: Queue,
+    slots: Queue<TenantKey>,
     /// Successes since the last failure.
     successes: u32,
 }
@@ -135,7 +135,7 @@ struct QueueSlot {
     login_queue: Arc<LoginQueue>,
     key: Key,
     /// The right to be checked, or `None` while the entry is waiting.
-    turn: Option<Turn>,
+    turn: Option<Turn<TenantKey>>,
 }
 
 /// Locked access to the counts of failures.
@@ -179,7 +179,12 @@ impl LoginQueue {
         self.inner.lock().queues.is_empty()
     }
 
-    async fn wait_for_slot(self: &Arc<Self>, key: Key, priority: Priority) -> Result<QueueSlot, Refusal> {
+    async fn wait_for_slot(
+        self: &Arc<Self>,
+        key: Key,
+        tenant: TenantKey,
+        priority: Priority,
+    ) -> Result<QueueSlot, Refusal> {
         let slots = {
             let LockedFailures { mut inner, now } = self.lock_failures();
             let concurrent_max = inner.concurrent_max(&key, now);
@@ -196,7 +201,7 @@ impl LoginQueue {
             key,
             turn: None,
         };
-        slot.turn = Some(slots.turn(priority).await.map_err(|_| Refusal::busy())?);
+        slot.turn = Some(slots.turn(tenant, priority).await.map_err(|_| Refusal::busy())?);
         Ok(slot)
     }
 }

@@ -67,7 +67,7 @@ pub(super) struct Service {
     hasher: RandomState,
     /// The limit on concurrent requests. Its queue needs no bound, since each connection has a
     /// limited number of open questions.
-    pub(super) request_slots: Queue,
+    pub(super) request_slots: Queue<cluster::TenantKey>,
     /// The number of request slots, which `adapt_slots` changes in fractions.
     concurrency: Mutex<f64>,
     outage: Outage,
@@ -163,7 +163,7 @@ impl Service {
         }
         let slot = cluster::timeout_despite_stall(
             self.settings.timeout.get(),
-            self.request_slots.turn(question.priority),
+            self.request_slots.turn(question.tenant, question.priority),
         );
         let Ok(Ok(slot)) = slot.await else {
             return Err(ServiceError::Busy);

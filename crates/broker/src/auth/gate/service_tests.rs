@@ -575,7 +575,7 @@ async fn timeouts_lower_the_number_of_requests() {
         assert_eq!(login(&gate, "carl", "x").await, UNAVAILABLE);
     }
     let slots = &gate.inner.service.as_ref().unwrap().request_slots;
-    let turns: Vec<_> = std::iter::from_fn(|| slots.try_turn()).collect();
+    let turns: Vec<_> = std::iter::from_fn(|| slots.try_turn(cluster::TenantKey::NONE)).collect();
     assert_eq!(turns.len(), 5);
 }
 

@@ -93,6 +93,7 @@ impl<A: Authenticator> Judge for A {
 
 pub(super) fn from(address: &str, credentials: Option<(&str, &str)>) -> Login {
     Login {
+        tenant: cluster::TenantKey::NONE,
         clean_start: true,
         address: SocketAddr::new(address.parse().unwrap(), 1),
         listener: "mqtt".into(),
@@ -481,7 +482,12 @@ async fn full_hashing_queue_refuses_with_server_busy() {
     world.config.auth.hashing_threads = 1;
     world.config.auth.hashing_waiting_max = 1;
     let gate = world.gate();
-    let held = gate.inner.hashing.threads.try_turn().unwrap();
+    let held = gate
+        .inner
+        .hashing
+        .threads
+        .try_turn(cluster::TenantKey::NONE)
+        .unwrap();
     let waiting = login(&gate, "anna", "secret");
     tokio::pin!(waiting);
     // Polled once, so that it takes the only waiting place.

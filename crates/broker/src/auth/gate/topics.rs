@@ -20,12 +20,15 @@ impl GateState {
     /// Returns the service's decision, or `None` if the service has failed.
     pub(super) async fn ask_about_topic(&self, question: Question) -> Option<TopicAnswer> {
         let about_superuser = question.may_be_superuser.then(|| {
-            Box::new(Question::new(
-                QuestionKind::Superuser,
-                question.principal.clone(),
-                question.port,
-                question.priority,
-            ))
+            Box::new(Question {
+                tenant: question.tenant,
+                ..Question::new(
+                    QuestionKind::Superuser,
+                    question.principal.clone(),
+                    question.port,
+                    question.priority,
+                )
+            })
         });
         let mut answer = self.ask_by_preset(question).await?;
         if let Some(question) = about_superuser.filter(|_| !answer.is_allowed) {

@@ -79,7 +79,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         if asks_service {
             Box::pin(self.ask_before_claim(&mut connect)).await?;
         }
-        let ticket = node.cluster.sessions().connect_ticket(&connect.client);
+        let tenant = connect.access.tenant_key();
+        let ticket = node.cluster.sessions().connect_ticket(&connect.client, tenant);
         let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;

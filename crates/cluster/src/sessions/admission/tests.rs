@@ -14,7 +14,9 @@ fn connect_queue() -> Arc<ConnectQueue> {
 }
 
 fn tickets(connect_queue: &Arc<ConnectQueue>, count: usize) -> Vec<ConnectTicket> {
-    (0..count).map(|_| connect_queue.ticket().unwrap()).collect()
+    (0..count)
+        .map(|_| connect_queue.ticket(TenantKey::NONE).unwrap())
+        .collect()
 }
 
 /// The turns that these tickets get without a wait.
@@ -29,7 +31,9 @@ fn free_turns(tickets: &[ConnectTicket]) -> Vec<ConnectTurn<'_>> {
 async fn storm(count: usize, commit: impl Fn(usize) -> Duration) -> Vec<Result<Duration, Duration>> {
     let (connect_queue, begun) = (connect_queue(), Instant::now());
     let connect = async |number| {
-        let ticket = connect_queue.ticket().map_err(|_| begun.elapsed())?;
+        let ticket = connect_queue
+            .ticket(TenantKey::NONE)
+            .map_err(|_| begun.elapsed())?;
         let turn = ticket.turn(Priority::New).await.map_err(|_| begun.elapsed())?;
         let waited = begun.elapsed();
         sleep(commit(number)).await;
@@ -105,7 +109,7 @@ async fn only_a_storm_waits_for_an_overdue_renewal() {
     connect_queue.long_work.hold_during(begun..begun + overdue_for);
     let slots = connect_queue.state.lock().slots();
     let connects = (0..3 * slots).map(async |_| {
-        let ticket = connect_queue.ticket().unwrap();
+        let ticket = connect_queue.ticket(TenantKey::NONE).unwrap();
         let _turn = ticket.turn(Priority::New).await.unwrap();
         let waited = begun.elapsed();
         tokio::time::sleep(Duration::from_millis(1)).await;

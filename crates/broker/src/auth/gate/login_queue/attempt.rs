@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use access::backoff::Key;
 use admission::Priority;
+use cluster::TenantKey;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
@@ -26,6 +27,7 @@ pub(in crate::auth::gate) struct Attempt {
     slots: Vec<QueueSlot>,
     /// The priority for a password hash or the login service.
     pub(in crate::auth::gate) priority: Priority,
+    pub(in crate::auth::gate) tenant: TenantKey,
     progress: Mutex<Progress>,
 }
 
@@ -47,6 +49,7 @@ impl Attempt {
             keys,
             slots: Vec::new(),
             priority: Priority::New,
+            tenant: TenantKey::NONE,
             progress: Mutex::new(Progress::Open),
         }
     }
@@ -84,7 +87,10 @@ impl Attempt {
 
     async fn pass(&mut self, queues: Vec<Key>) -> Result<(), Refusal> {
         for key in queues {
-            let slot = self.login_queue.wait_for_slot(key, self.priority).await?;
+            let slot = self
+                .login_queue
+                .wait_for_slot(key, self.tenant, self.priority)
+                .await?;
             self.slots.push(slot);
         }
         // Logins checked in the meantime may have failed.
