@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cluster::TenantKey;
 use config::OrderBy;
 use tokio::time::Instant;
 
@@ -20,6 +21,14 @@ pub(crate) fn order_key(message: &Message, order_by: OrderBy) -> u32 {
     }
 }
 
+/// The tenant of a message's order key. So the order never makes one tenant wait for another.
+pub(crate) fn tenant_of_key(message: &Message, order_by: OrderBy) -> TenantKey {
+    match order_by {
+        OrderBy::Publisher => TenantKey::of_topic(&message.publication.publisher),
+        OrderBy::Topic => TenantKey::of_topic(&message.publication.topic),
+    }
+}
+
 /// Messages in the order of their offsets.
 pub(crate) struct Batch {
     pub(crate) messages: Vec<Arc<Message>>,
@@ -32,7 +41,8 @@ pub(crate) struct Batch {
     pub(crate) worked_at: Option<Instant>,
 }
 
-/// A class of messages that may share a batch. Each track has at most one batch in flight.
+/// A class of messages that may share a batch. Each track has at most one batch in flight,
+/// except that the main track can have one for each tenant.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Track {
     /// Messages that have failed.

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use cluster::{Clock, SystemClock};
+use admission::Queue;
+use cluster::{Clock, SystemClock, TenantKey};
 use config::{Integration, OrderBy};
 use foldhash::HashMap;
 use futures_util::future::{BoxFuture, join_all};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, RETRY_AFTER};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -58,7 +58,8 @@ struct Http {
     client: HttpClient,
     token: TokenCache,
     abandoned: CancellationToken,
-    requests: Semaphore,
+    stopped: CancellationToken,
+    requests: Queue<TenantKey>,
     clock: SystemClock,
 }
 
@@ -90,6 +91,10 @@ impl Target for Http {
 
     fn joins_messages(&self) -> bool {
         self.endpoint.content.batch_max > 1
+    }
+
+    fn serves_tenants_apart(&self) -> bool {
+        !self.joins_messages() || self.endpoint.has_varying_head
     }
 
     /// The requests of one order key follow each other. Batches mix keys, so all of them do.
@@ -124,7 +129,7 @@ impl Target for Http {
     }
 
     fn stop_sending(&self) {
-        self.requests.close();
+        self.stopped.cancel();
     }
 
     fn abandon(&self) {
@@ -149,7 +154,8 @@ impl Target for Http {
 impl Http {
     fn new(endpoint: Arc<Endpoint>, order_by: OrderBy) -> Self {
         Self {
-            requests: Semaphore::new(endpoint.requests_max),
+            requests: Queue::new(endpoint.requests_max, usize::MAX, Duration::MAX),
+            stopped: CancellationToken::new(),
             client: HttpClient::new(&endpoint.tls, endpoint.timeout),
             token: TokenCache::default(),
             abandoned: CancellationToken::new(),
@@ -212,8 +218,9 @@ impl Http {
             body,
         } in chain
         {
-            let slot = self.requests.acquire().await;
-            if slot.is_err() || is_failing.load(Relaxed) {
+            let waiting = self.requests.patient_turn(batch[places[0]].tenant);
+            let _slot = self.stopped.run_until_cancelled(waiting).await;
+            if self.stopped.is_cancelled() || is_failing.load(Relaxed) {
                 break;
             }
             let body = self.endpoint.content.body(body);

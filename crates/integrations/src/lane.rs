@@ -22,7 +22,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::attempt::{Attempt, Track};
+use crate::attempt::{Attempt, Track, tenant_of_key};
 use crate::failure::Kind;
 use crate::health::Source;
 use crate::message::{Message, Origin};
@@ -73,6 +73,8 @@ struct Lane<'a> {
     /// Whether the last attempt tried no message, as when the target is not connected. Borrowing
     /// more would then only take memory.
     is_stalled: bool,
+    /// Whether messages get their tenants. It never changes, since an order key must stay with one.
+    names_tenants: bool,
 }
 
 /// News from the partition.
@@ -112,6 +114,7 @@ pub(crate) async fn run(run: &Run, place: usize) {
         makes_room_at: Instant::now(),
         next_batch_at: Instant::now(),
         is_stalled: false,
+        names_tenants: run.serves_tenants_apart(),
     };
     while lane.step().await {}
     run.history
@@ -172,10 +175,7 @@ impl Lane<'_> {
 
     /// The next time at which the lane has to wake up even without an event.
     fn next_due(&self, now: Instant) -> Option<Instant> {
-        let tick = self
-            .scheduler
-            .has_recent_failures()
-            .then_some(now + RETRY_INTERVAL);
+        let tick = self.scheduler.needs_upkeep().then_some(now + RETRY_INTERVAL);
         let ready_at = self.scheduler.ready_at();
         [tick, ready_at, Some(self.resumes_at())]
             .into_iter()
@@ -197,7 +197,7 @@ impl Lane<'_> {
     /// Gives *parked* messages back once they can be sent, so that the partition lends them again.
     /// The scheduler has dropped them from memory while they waited behind a failing message.
     fn return_parked(&mut self, now: Instant) {
-        if !self.scheduler.has_recent_failures() || now < self.makes_room_at {
+        if !self.scheduler.needs_upkeep() || now < self.makes_room_at {
             return;
         }
         self.makes_room_at = now + RETRY_INTERVAL;
@@ -249,7 +249,10 @@ impl Lane<'_> {
         let batch_wait = self.run.batch_wait(now);
         for lent in answer.page.records {
             match Message::new(self.origin, lent.offset, lent.record.unwrap_or_default()) {
-                Ok(message) if definition.selects(&message) => {
+                Ok(mut message) if definition.selects(&message) => {
+                    if self.names_tenants {
+                        message.tenant = tenant_of_key(&message, definition.order_by);
+                    }
                     definition.observe(&message, true);
                     let age = Duration::from_millis(now_ms.saturating_sub(message.record.stored_at_ms));
                     self.scheduler.add(message, now + batch_wait.saturating_sub(age));
@@ -280,8 +283,11 @@ impl Lane<'_> {
             }
             self.expire();
             let breaker = run.history.breaker.lock();
-            if let Some(batch) = self.scheduler.next_batch(track, count_max, now, &breaker) {
+            while let Some(batch) = self.scheduler.next_batch(track, count_max, now, &breaker) {
                 self.attempts.push(Box::pin(run.attempt(batch)));
+                if !self.scheduler.may_send(track, count_max, now, &breaker) {
+                    break;
+                }
             }
         }
     }

@@ -24,6 +24,8 @@ pub struct Message {
     pub(crate) offset: u64,
     /// The key of a record from Kafka.
     pub(crate) key: Option<Bytes>,
+    /// The tenant in whose line it waits, if the target serves tenants apart.
+    pub(crate) tenant: cluster::TenantKey,
     origin: Origin,
 }
 
@@ -63,6 +65,7 @@ impl Message {
                 record,
                 offset,
                 key: None,
+                tenant: cluster::TenantKey::NONE,
                 origin,
             }),
             Err(_) => Err(record),
@@ -76,6 +79,7 @@ impl Message {
             publication,
             offset,
             key: None,
+            tenant: cluster::TenantKey::NONE,
             origin: Origin::default(),
         }
     }

@@ -174,6 +174,13 @@ impl Run {
         message.has_expired(now_ms) || self.target.is_outdated(message, is_replaced, now_ms)
     }
 
+    /// Whether each tenant gets batches of its own.
+    pub(crate) fn serves_tenants_apart(&self) -> bool {
+        let cluster = self.context.operator.cluster();
+        fault!(cluster.faults(), mixes_tenants => return false);
+        cluster.has_tenants() && self.target.serves_tenants_apart()
+    }
+
     pub(crate) fn batch_max(&self) -> usize {
         self.target.batch_max().min(self.pace.batch_max())
     }

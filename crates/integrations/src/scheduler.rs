@@ -9,6 +9,9 @@
 //! on the main track, while `a1` is repeated on the retry track. `a2` waits until `a1` is delivered
 //! or becomes a dead letter.
 //!
+//! A target may be slow for one tenant alone. So if messages name their tenants, the main track has
+//! a batch in flight for each tenant.
+//!
 //! Invariants:
 //! - A batch has a message only together with all earlier unfinished messages of its key.
 //! - A message is in at most one batch in flight.
@@ -24,6 +27,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::TenantKey;
 use config::OrderBy;
 use foldhash::{HashMap, HashSet};
 use tokio::time::Instant;
@@ -41,6 +45,8 @@ use settling::Suspect;
 const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(60);
 /// The most messages in a retry batch while the whole target may be down.
 const PROBE_MESSAGES_MAX: usize = 8;
+/// The most tenants that have a batch in flight on the main track.
+const TENANTS_IN_FLIGHT_MAX: usize = 64;
 
 /// The messages to retry, by offset. A configuration reload keeps them, with their failure counts.
 pub(crate) type Failures = BTreeMap<u64, RetryState>;
@@ -61,11 +67,14 @@ struct HeldKeys(HashSet<u32>);
 
 #[derive(Default)]
 struct TrackState {
-    is_in_flight: bool,
+    /// The start of each batch in flight, by the tenant of its first message.
+    in_flight: BTreeMap<TenantKey, Instant>,
     /// The reduced batch size after a failure. It grows again with each success.
     limit: Option<usize>,
     /// The end of the track's last attempt, if that attempt failed.
     failed_at: Option<Instant>,
+    /// The only tenant whose attempts have failed since the last success. The others need no back-off.
+    failing_tenant: Option<TenantKey>,
 }
 
 pub(crate) struct BatchScheduler {
@@ -82,6 +91,8 @@ pub(crate) struct BatchScheduler {
     suspects: HashMap<u32, Suspect>,
     /// Whether any entry may belong to [`Track::Quarantine`]. This saves a search when none does.
     has_quarantined: bool,
+    /// Whether any message has named a tenant.
+    has_tenants: bool,
     tracks: [TrackState; Track::ALL.len()],
     parking: Parking,
     overtaking: Overtaking,
@@ -98,6 +109,7 @@ impl BatchScheduler {
             inherited,
             suspects: HashMap::default(),
             has_quarantined: false,
+            has_tenants: false,
             tracks: Default::default(),
             parking: Parking::default(),
             overtaking: Overtaking::default(),
@@ -124,6 +136,7 @@ impl BatchScheduler {
 
     /// Adds a message, unless it is here already or has to wait outside memory (see `parking`).
     pub(crate) fn add(&mut self, message: Message, ready_at: Instant) {
+        self.has_tenants |= message.tenant != TenantKey::NONE;
         let offset = message.offset;
         let follows_topic = self.has_one_order && message.publication.retain;
         let entry = Entry {
@@ -158,7 +171,12 @@ impl BatchScheduler {
             Track::Quarantine => is_ready && self.has_quarantined,
             Track::Retry => self.failures.values().any(|retry| retry.due <= now),
         };
-        has_work && !state.is_in_flight && breaker.admits(state.failed_at, now)
+        let is_admitted = breaker.admits(state.failed_at, now);
+        if track == Track::Main && self.has_tenants {
+            let has_room = state.in_flight.len() < TENANTS_IN_FLIGHT_MAX;
+            return has_work && has_room && (is_admitted || state.failing_tenant.is_some());
+        }
+        has_work && state.in_flight.is_empty() && is_admitted
     }
 
     /// Chooses a track's next batch, and marks it as in flight. Call [`Self::may_send`] first.
@@ -176,9 +194,14 @@ impl BatchScheduler {
                 Some(places) => (places, true),
                 None => (self.next_retries(count_max, now, breaker)?, false),
             },
-            _ => (self.next_untried(track, count_max, now)?, false),
+            Track::Main if self.has_tenants => {
+                let tenant = self.next_tenant(now, breaker)?;
+                (self.next_untried(track, Some(tenant), count_max, now)?, false)
+            }
+            _ => (self.next_untried(track, None, count_max, now)?, false),
         };
-        self.tracks[track as usize].is_in_flight = true;
+        let tenant = self.entries[places[0]].message.tenant;
+        self.tracks[track as usize].in_flight.insert(tenant, now);
         let mut messages = Vec::with_capacity(places.len());
         for place in places {
             self.entries[place].is_in_flight = true;
@@ -192,17 +215,37 @@ impl BatchScheduler {
         })
     }
 
+    /// The tenant with the oldest message for the main track, of those that may send a batch.
+    fn next_tenant(&self, now: Instant, breaker: &Breaker) -> Option<TenantKey> {
+        let main = &self.tracks[Track::Main as usize];
+        let is_backing_off = !breaker.admits(main.failed_at, now);
+        let may_send = |tenant| {
+            !(main.in_flight.contains_key(&tenant) || is_backing_off && main.failing_tenant == Some(tenant))
+        };
+        let first = self.select_among(may_send, 1, |_, entry| self.is_untried(entry, Track::Main));
+        Some(self.entries[*first.first()?].message.tenant)
+    }
+
+    fn is_untried(&self, entry: &Entry, track: Track) -> bool {
+        self.is_quarantined(entry) == (track == Track::Quarantine) && self.retry_of(entry).is_none()
+    }
+
     /// The places of the next messages without a pending retry, once their batch is full or due.
-    fn next_untried(&self, track: Track, count_max: usize, now: Instant) -> Option<Vec<usize>> {
+    fn next_untried(
+        &self,
+        track: Track,
+        tenant: Option<TenantKey>,
+        count_max: usize,
+        now: Instant,
+    ) -> Option<Vec<usize>> {
         // A bridge may have lost its connection. The message that failed with it must go first, so
         // all others wait for its first three attempts.
         let is_recent = |retry: &RetryState| retry.failure.kind == Kind::RetryableError && retry.attempts < 3;
         if self.has_one_order && self.failures.values().next().is_some_and(is_recent) {
             return None;
         }
-        let places = self.select(count_max, |_, entry| {
-            self.is_quarantined(entry) == (track == Track::Quarantine) && self.retry_of(entry).is_none()
-        });
+        let is_of_tenant = |other| tenant.is_none_or(|tenant| tenant == other);
+        let places = self.select_among(is_of_tenant, count_max, |_, entry| self.is_untried(entry, track));
         let has_waited = self.entries[*places.first()?].ready_at <= now;
         (has_waited || places.len() == count_max || self.room() == 0).then_some(places)
     }
@@ -237,14 +280,27 @@ impl BatchScheduler {
 
     /// The places of the first wanted messages that wait for no message outside the selection.
     fn select(&self, count_max: usize, is_wanted: impl Fn(usize, &Entry) -> bool) -> Vec<usize> {
+        self.select_among(|_| true, count_max, is_wanted)
+    }
+
+    /// Like `select`, for some tenants. The messages of the others have other order keys.
+    fn select_among(
+        &self,
+        has_tenant: impl Fn(TenantKey) -> bool,
+        count_max: usize,
+        is_wanted: impl Fn(usize, &Entry) -> bool,
+    ) -> Vec<usize> {
         let mut held = HeldKeys::default();
-        let free = self.entries.iter().enumerate().filter(|(place, entry)| {
-            let is_free = !entry.is_in_flight && !held.holds(entry) && is_wanted(*place, entry);
-            if !is_free {
-                held.add(entry);
-            }
-            is_free
-        });
+        let entries = self.entries.iter().enumerate();
+        let free = entries
+            .filter(|(_, entry)| has_tenant(entry.message.tenant))
+            .filter(|(place, entry)| {
+                let is_free = !entry.is_in_flight && !held.holds(entry) && is_wanted(*place, entry);
+                if !is_free {
+                    held.add(entry);
+                }
+                is_free
+            });
         free.map(|(place, _)| place).take(count_max).collect()
     }
 

@@ -29,6 +29,11 @@ pub trait Target: Send + Sync {
         true
     }
 
+    /// Whether it can be slow for one tenant alone. Each tenant then gets batches of its own.
+    fn serves_tenants_apart(&self) -> bool {
+        false
+    }
+
     /// Whether a message has waited too long for this target. It then counts as expired.
     /// `is_replaced`: it is retained, and a later retained message of its topic waits too.
     fn is_outdated(&self, _message: &Message, _is_replaced: bool, _now_ms: u64) -> bool {

@@ -9,7 +9,9 @@ use cluster::Cluster;
 use futures_util::future::BoxFuture;
 use mqtt_topic::TopicName;
 
-pub(crate) struct RulesOnly(pub(crate) Gate);
+use crate::load::{Hashing, SEPARATOR};
+
+pub(crate) struct RulesOnly(pub(crate) Gate, pub(crate) Hashing);
 
 impl Authenticator for RulesOnly {
     fn login(&self, login: Login) -> BoxFuture<'_, Judgement> {
@@ -20,7 +22,12 @@ impl Authenticator for RulesOnly {
             .and_then(|name| name.strip_prefix("tenant:"));
         let claim = tenant.map(|tenant| ("tenant".to_owned(), vec![tenant.to_owned()]));
         Box::pin(async move {
+            let hashed = login.username.clone().filter(|name| name.contains(SEPARATOR));
+            if let Some(user) = &hashed {
+                self.1.hash(user, login.tenant).await;
+            }
             let mut accepted = Anonymous.login(login).await?;
+            accepted.principal.user = hashed.or(accepted.principal.user);
             accepted.principal.claims.extend(claim);
             Ok(accepted)
         })

@@ -54,6 +54,7 @@ pub(crate) use sources::{ORDERS, Upstream};
 use streams::Streams;
 use tenants::Tenants;
 pub(crate) use tenants::configure_tenants;
+pub(crate) use tenants::pools::{Hashing, Pools, SEPARATOR};
 use twins::Twins;
 use visits::Visits;
 pub(crate) use visits::{STEP_TIMEOUT, visit_all};

@@ -29,7 +29,9 @@ use crate::authenticator::RulesOnly;
 use crate::clock::SimulatedClock;
 use crate::digest::Digested;
 use crate::firewall::Firewall;
-use crate::load::{ORDERS, Upstream, Warehouse, configure_commands, configure_tenants, configure_wills};
+use crate::load::{
+    ORDERS, Pools, Upstream, Warehouse, configure_commands, configure_tenants, configure_wills,
+};
 use crate::net::SimulatedNet;
 use crate::simulation::{MachineSize, Options};
 use crate::slow_line;
@@ -105,6 +107,7 @@ pub(crate) struct Machine {
     options: Options,
     warehouse: Arc<Warehouse>,
     upstream: Arc<Upstream>,
+    pools: Arc<Pools>,
     pub(crate) setup: Mutex<Setup>,
     pub(crate) jobs: Mutex<Vec<Job>>,
     disk: Mutex<SimulatedDisk>,
@@ -138,6 +141,7 @@ impl Machine {
         elapsed_ms: Arc<AtomicU64>,
         warehouse: Arc<Warehouse>,
         upstream: Arc<Upstream>,
+        pools: Arc<Pools>,
     ) -> Self {
         let machine = Self {
             number,
@@ -145,6 +149,7 @@ impl Machine {
             options: options.clone(),
             warehouse,
             upstream,
+            pools,
             setup: Mutex::new(Setup::first(number, options)),
             jobs: Mutex::default(),
             disk: Mutex::new(SimulatedDisk::new(0)),
@@ -324,6 +329,9 @@ impl Machine {
         if self.options.features.sources {
             definitions.extend(self.upstream.definitions());
         }
+        if self.options.features.tenants {
+            definitions.push(self.pools.definition());
+        }
         definitions
     }
 
@@ -368,7 +376,7 @@ impl Machine {
         let clock = self.clock.clone();
         let gate = Gate::open(&config, clock.clone())
             .map_err(|problems| BrokerError::Access(format!("{problems:?}")))?;
-        let authenticator = Arc::new(RulesOnly(gate));
+        let authenticator = Arc::new(RulesOnly(gate, self.pools.hashing(self.options.mixes_logins)));
         let open = |config, clock: Arc<dyn Clock>, observer: Arc<dyn Observer>| {
             let observer: Arc<dyn Observer> = match self.options.deaf {
                 true => Arc::new(Deaf(observer)),

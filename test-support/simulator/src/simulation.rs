@@ -85,6 +85,8 @@ pub struct Options {
     pub forgets_suspension: bool,
     /// Fault injection: the greedy tenant has no quota.
     pub forgets_quota: bool,
+    /// Fault injection: the logins of all tenants wait in one line.
+    pub mixes_logins: bool,
     /// Fault injection: the target of the integration confirms messages that it loses.
     pub lying_target: bool,
     /// Further fault injection.
@@ -136,6 +138,7 @@ impl Options {
             deaf: false,
             forgets_suspension: false,
             forgets_quota: false,
+            mixes_logins: false,
             lying_target: false,
             faults: FaultInjection::default(),
         }

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::Fault;
-use crate::load::{Upstream, Warehouse};
+use crate::load::{Pools, Upstream, Warehouse};
 use crate::machine::{Machine, Setup};
 use crate::simulation::Options;
 
@@ -30,6 +30,7 @@ pub struct World {
     pub(crate) elapsed_ms: Arc<AtomicU64>,
     pub(crate) warehouse: Arc<Warehouse>,
     pub(crate) upstream: Arc<Upstream>,
+    pub(crate) pools: Arc<Pools>,
     /// Faults that take effect at the end of the current millisecond.
     pub(crate) faults: Mutex<VecDeque<Fault>>,
     pub(crate) log: Mutex<Vec<String>>,
@@ -50,6 +51,7 @@ impl World {
             rows: Mutex::default(),
         });
         let upstream = Arc::new(Upstream::new(elapsed_ms.clone()));
+        let pools = Arc::<Pools>::default();
         let machine = |number| {
             Arc::new(Machine::new(
                 number,
@@ -57,6 +59,7 @@ impl World {
                 elapsed_ms.clone(),
                 warehouse.clone(),
                 upstream.clone(),
+                pools.clone(),
             ))
         };
         Self {
@@ -65,6 +68,7 @@ impl World {
             elapsed_ms: elapsed_ms.clone(),
             warehouse: warehouse.clone(),
             upstream: upstream.clone(),
+            pools: pools.clone(),
             faults: Mutex::default(),
             log: Mutex::default(),
             digests: Mutex::default(),

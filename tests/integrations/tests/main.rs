@@ -14,6 +14,7 @@ mod ids;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod measure;
+mod neighbours;
 mod oauth;
 mod operations;
 mod postgres;

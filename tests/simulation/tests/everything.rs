@@ -373,6 +373,20 @@ fn a_tenant_that_waits_behind_a_greedy_one_is_caught() {
 }
 
 #[test]
+fn logins_that_take_no_turns_are_caught() {
+    catches("the modest tenant's logins wait", tenants, &[], |options| {
+        options.mixes_logins = true
+    });
+}
+
+#[test]
+fn a_tenant_that_waits_for_the_slow_target_of_another_is_caught() {
+    catches("wait for the slow target", tenants, &[], |options| {
+        options.faults.mixes_tenants = true
+    });
+}
+
+#[test]
 fn a_tenant_beyond_its_quota_is_caught() {
     catches("the greedy tenant stores", tenants, &[], |options| {
         options.forgets_quota = true

@@ -191,6 +191,8 @@ flags! {
     halves_delays,
     /// Timers wait in one line, whatever their tenant.
     forgets_tenants,
+    /// The batches of a webhook mix the messages of tenants.
+    mixes_tenants,
     /// The messages that a connection has sent count as unsent once it has ended.
     forgets_sent,
     /// A timer does not replace or cancel the one with its key.

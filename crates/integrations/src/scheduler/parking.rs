@@ -9,6 +9,8 @@
 //! memory and the rest are parked, so other publishers' messages behind them are reached. Once the
 //! 4,096 are finished, the parked ones go back to the partition, which lends them again.
 //!
+//! The messages of a tenant whose batch takes more than a second are stuck too, but never parked.
+//!
 //! Invariants:
 //! - Once a message is parked, all later messages of its key are parked too.
 //! - A message in flight is never parked.
@@ -20,6 +22,7 @@ use foldhash::HashSet;
 use tokio::time::Instant;
 
 use super::{BatchScheduler, Entry, HeldKeys};
+use crate::attempt::Track;
 use crate::failure::Kind;
 
 /// The budget in messages and in bytes. It applies once to stuck messages, and once to the others.
@@ -81,9 +84,12 @@ impl BatchScheduler {
         MESSAGES_MAX - messages
     }
 
-    /// Whether recent failures make it necessary to call `make_room` from time to time.
-    pub(crate) fn has_recent_failures(&self) -> bool {
-        !(self.suspects.is_empty() && self.failures.is_empty() && self.parking.offsets.is_empty())
+    /// Whether recent failures or a slow tenant make it necessary to call `make_room` now and then.
+    pub(crate) fn needs_upkeep(&self) -> bool {
+        let is_sending = !self.tracks[Track::Main as usize].in_flight.is_empty();
+        let may_have_slow_tenant = self.has_tenants && (is_sending || self.parking.stuck_messages > 0);
+        may_have_slow_tenant
+            || !(self.suspects.is_empty() && self.failures.is_empty() && self.parking.offsets.is_empty())
     }
 
     /// Forgets old failures, and parks stuck messages. Once a parked message is next for its key,
@@ -101,6 +107,13 @@ impl BatchScheduler {
             return Offsets::default();
         }
         std::mem::take(&mut self.parking).offsets
+    }
+
+    fn has_slow_tenant(&self, entry: &Entry, now: Instant) -> bool {
+        let began = self.tracks[Track::Main as usize]
+            .in_flight
+            .get(&entry.message.tenant);
+        self.has_tenants && began.is_some_and(|began| now >= *began + STUCK_AFTER)
     }
 
     fn park_stuck(&mut self, now: Instant) {
@@ -121,6 +134,10 @@ impl BatchScheduler {
                 .get(&entry.key)
                 .and_then(|suspect| suspect.streak);
             if !stuck.holds(entry) && !retry.or(streak).is_some_and(is_lasting) {
+                if scheduler.has_slow_tenant(entry, now) {
+                    scheduler.parking.stuck_messages += 1;
+                    scheduler.parking.stuck_bytes += entry.message.size();
+                }
                 return true;
             }
             stuck.add(entry);

@@ -288,7 +288,12 @@ impl TrackState {
     /// Sets the size of the next batch: one after a failure of the target, half after a failure
     /// that several messages share, and half as much again after a success.
     fn end(&mut self, attempt: &Attempt, settled: &Settled) {
-        self.is_in_flight = false;
+        let tenant = attempt.batch.messages[0].tenant;
+        self.in_flight.remove(&tenant);
+        let is_first_or_again = self.failed_at.is_none() || self.failing_tenant == Some(tenant);
+        let is_own_failure = |failure: &Arc<Failure>| !failure.kind.is_target_wide();
+        let fails_alone = is_first_or_again && settled.failure.as_ref().is_some_and(is_own_failure);
+        self.failing_tenant = fails_alone.then_some(tenant);
         self.failed_at = settled.failure.is_some().then_some(attempt.ended);
         let shared = attempt
             .failures()

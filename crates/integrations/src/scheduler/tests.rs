@@ -61,7 +61,7 @@ impl Rig {
     }
 
     fn borrow(&mut self) {
-        if self.scheduler.has_recent_failures() && self.now >= self.makes_room_at {
+        if self.scheduler.needs_upkeep() && self.now >= self.makes_room_at {
             self.makes_room_at = self.now + TICK;
             self.unlent
                 .extend(self.scheduler.make_room(self.now).ranges().flatten());

@@ -2,6 +2,7 @@
 //! tenant's timer must pass the flood, and only the greedy tenant may meet the quota.
 
 mod deletion;
+pub(crate) mod pools;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Turns tenants on. The clients of the other loads have none.
 pub(crate) fn configure_tenants(config: &mut Config, options: &Options) {
-    config.tenants.from = vec![TenantSource::Claim];
+    config.tenants.from = vec![TenantSource::Claim, TenantSource::User];
+    config.tenants.user_separator = pools::SEPARATOR.to_owned();
     config.tenants.without = WithoutTenant::Allow;
     if !options.forgets_quota {
         config.tenants.stored_bytes_max = ByteSize::from_bytes(STORED_BYTES_MAX);
@@ -42,6 +44,7 @@ pub(super) struct Tenants {
     modest: String,
     due_at: Instant,
     hoarding: JoinSet<()>,
+    storm: JoinSet<()>,
     deletion: Deletion,
 }
 
@@ -56,6 +59,7 @@ impl Tenants {
         Ok(Self {
             due_at: Instant::now() + Duration::from_secs(DUE_S),
             hoarding: JoinSet::from_iter([hoard(world.clone(), greedy.clone())]),
+            storm: pools::start_storm(world, &greedy),
             deletion: Deletion::start(world, format!("leaving-{name}")).await?,
             world: world.clone(),
             greedy,
@@ -84,6 +88,8 @@ impl Tenants {
             .publish(Message::new("state", "on").qos(1).retain())
             .await?;
         ensure!(!answer.is_error(), "the modest tenant is refused: {answer:?}");
+        pools::judge(world, &self.modest).await?;
+        self.storm.shutdown().await;
         self.hoarding.shutdown().await;
         let measure = [Measure::stored(greedy)];
         let counting = async move |cluster: cluster::Cluster| cluster.ops().amounts(&measure).await.remove(0);
