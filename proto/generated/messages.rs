@@ -133,6 +133,9 @@ pub enum BanKind {
     Address = 2,
     /// All clients of a tenant. Since protocol 8.
     Tenant = 3,
+    /// Tokens of a deleted tenant: `TENANT/DIGEST` for a static one, and `TENANT/jwt` for the JWTs that
+    /// were issued before the ban. Since protocol 9.
+    Token = 4,
 }
 impl BanKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -145,6 +148,7 @@ impl BanKind {
             Self::User => "BAN_KIND_USER",
             Self::Address => "BAN_KIND_ADDRESS",
             Self::Tenant => "BAN_KIND_TENANT",
+            Self::Token => "BAN_KIND_TOKEN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -154,6 +158,7 @@ impl BanKind {
             "BAN_KIND_USER" => Some(Self::User),
             "BAN_KIND_ADDRESS" => Some(Self::Address),
             "BAN_KIND_TENANT" => Some(Self::Tenant),
+            "BAN_KIND_TOKEN" => Some(Self::Token),
             _ => None,
         }
     }
@@ -578,6 +583,9 @@ pub struct OpenGroup {
     /// The partitions are spread over the nodes. Since protocol 7.
     #[prost(bool, tag = "5")]
     pub spreads: bool,
+    /// Refused if the group's tenant has this many streams and groups. 0: no quota. Since protocol 9.
+    #[prost(uint32, tag = "6")]
+    pub tenant_streams_max: u32,
 }
 /// Creates a stream or a group, or changes it. The fields are those of `Stream`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2928,9 +2936,12 @@ pub struct TenantQuery {
     /// A node first forgets the stories and refusals of the tenant `first`, which is deleted.
     #[prost(bool, tag = "4")]
     pub forgets_clients: bool,
+    /// A node answers with only the API tokens that are bound to the tenant `first`. Since protocol 9.
+    #[prost(bool, tag = "5")]
+    pub lists_tokens: bool,
 }
 /// A shard's or a node's part of what a tenant uses.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TenantUsage {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -2954,6 +2965,18 @@ pub struct TenantUsage {
     /// Wills, QoS 2 messages and receipts that are not published yet. Since protocol 9.
     #[prost(message, optional, tag = "10")]
     pub pending: ::core::option::Option<Amount>,
+    #[prost(message, repeated, tag = "11")]
+    pub tokens: ::prost::alloc::vec::Vec<BoundToken>,
+}
+/// A static token of the API that is bound to a tenant. Since protocol 9.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BoundToken {
+    /// The value of the ban that would revoke it.
+    #[prost(string, tag = "1")]
+    pub ban: ::prost::alloc::string::String,
+    /// Empty if it has none.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
 }
 /// Lists one level of the tree of retained topics, in order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3135,6 +3158,9 @@ pub struct SessionQuery {
     /// Only sessions connected to this node.
     #[prost(uint64, optional, tag = "6")]
     pub node: ::core::option::Option<u64>,
+    /// Only sessions whose subscriptions are all within this tenant. Empty: any. Since protocol 9.
+    #[prost(string, tag = "7")]
+    pub tenant: ::prost::alloc::string::String,
 }
 /// Lists the ids of the clients that are connected to a node from a CIDR block, in order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3167,6 +3193,9 @@ pub struct SubscriptionQuery {
     pub client_part: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub filter_part: ::prost::alloc::string::String,
+    /// As in `SessionQuery`. Since protocol 9.
+    #[prost(string, tag = "6")]
+    pub tenant: ::prost::alloc::string::String,
 }
 /// Asks which persistent sessions store messages of a topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3175,6 +3204,9 @@ pub struct KeepersOf {
     pub topic: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub listed_max: u64,
+    /// Only sessions whose client ids begin with this. Since protocol 9.
+    #[prost(string, tag = "3")]
+    pub prefix: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TotalsOf {}

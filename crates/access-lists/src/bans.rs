@@ -26,18 +26,24 @@ pub fn kind_name(kind: BanKind) -> &'static str {
         BanKind::User => "user",
         BanKind::Address => "address",
         BanKind::Tenant => "tenant",
+        BanKind::Token => "token",
     }
 }
 
 /// Checks a request, and makes the ban that begins now.
 pub fn checked(request: &BanRequest, now_ms: u64) -> anyhow::Result<Ban> {
     let is_named = |kind: &BanKind| kind_name(*kind).eq_ignore_ascii_case(&request.kind);
-    let Some(kind) = [BanKind::Client, BanKind::User, BanKind::Address, BanKind::Tenant]
-        .into_iter()
-        .find(is_named)
-    else {
+    let Some(kind) = [
+        BanKind::Client,
+        BanKind::User,
+        BanKind::Address,
+        BanKind::Tenant,
+        BanKind::Token,
+    ]
+    .into_iter()
+    .find(is_named) else {
         bail!(
-            "{:?} is not a kind of ban: write client, user, address or tenant",
+            "{:?} is not a kind of ban: write client, user, address, tenant or token",
             request.kind
         );
     };

@@ -12,19 +12,22 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use broker::auth::revoked_tokens::{revoked_ms, static_token_ban};
+use broker::operator::Operator;
+use cluster::proto::BoundToken;
+use futures_util::{Stream, StreamExt};
 use mqtt_topic::{TopicFilter, TopicName, TopicSpace};
 use tokio::sync::watch;
 use tracing::{Instrument, Span, info_span};
 
 use crate::error::AdminError;
+use crate::node::NodeCell;
 use crate::sign_in::SignIn;
 
 /// Minimum length of a token.
 pub const TOKEN_BYTES_MIN: usize = 32;
 /// Headers in which a proxy names its client.
 const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
-/// The header in which oauth2-proxy passes an access token on.
-const FORWARDED_TOKEN: &str = "x-forwarded-access-token";
 /// Interval at which a long-running request is checked again, since its JWT expires.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -58,6 +61,8 @@ pub(crate) struct Granted {
     pub(crate) person: Option<String>,
     /// The tenant that the role is bound to. `scope` enforces it.
     pub(crate) tenant: Option<TopicSpace>,
+    /// The ban that would revoke a bound role, and the date at which its token was issued.
+    pub(crate) revocable: Option<(String, u64)>,
     /// The topics of the role `Publish`.
     filters: Vec<TopicFilter>,
 }
@@ -71,12 +76,27 @@ impl Granted {
             name: None,
             person: None,
             tenant: None,
+            revocable: None,
             filters: Vec::new(),
         }
     }
 
     pub(crate) fn tenant_name(&self) -> Option<&str> {
         self.tenant.as_ref().map(TopicSpace::name)
+    }
+
+    /// Checks that the token is not from before a deletion of its tenant.
+    pub(crate) fn check_not_revoked(&self, operator: &Operator) -> Result<(), AdminError> {
+        match &self.revocable {
+            Some((ban, issued_ms)) if revoked_ms(operator.cluster(), ban) >= Some(*issued_ms) => {
+                Err(AdminError::Unauthorized(
+                    "the deletion of its tenant has revoked this token: ask the operator for a new one. A \
+                     JWT needs a later `iat`"
+                        .to_owned(),
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that the role permits a request.
@@ -125,7 +145,8 @@ pub(crate) struct CurrentAccess(Arc<watch::Sender<Arc<Access>>>);
 #[derive(Clone)]
 pub(crate) struct AccessWatch {
     access: watch::Receiver<Arc<Access>>,
-    tenant: Option<TopicSpace>,
+    granted: Granted,
+    node: NodeCell,
     peer: Peer,
     headers: HeaderMap,
 }
@@ -139,6 +160,12 @@ impl CurrentAccess {
 
     pub(crate) fn has_tokens(&self) -> bool {
         self.0.borrow().has_tokens()
+    }
+
+    /// Lets other nodes ask for the tokens of a tenant. A restarted broker needs this again.
+    pub(crate) fn report_to(&self, operator: &Operator) {
+        let current = self.clone();
+        operator.report_bound_tokens(move |tenant| current.0.borrow().bound_to(tenant));
     }
 
     pub(crate) fn set(&self, access: Access) {
@@ -156,8 +183,21 @@ impl fmt::Debug for CurrentAccess {
 }
 
 impl AccessWatch {
-    /// Returns when the request would be refused now.
-    pub(crate) async fn revoked(mut self) {
+    /// Whether a deletion has revoked the token. The next customer may begin at any moment.
+    fn is_of_deleted_tenant(&self) -> bool {
+        let node = self.granted.revocable.as_ref().and(self.node.get());
+        let operator = node.and_then(|node| node.operator().ok());
+        operator.is_some_and(|operator| self.granted.check_not_revoked(&operator).is_err())
+    }
+
+    /// Passes events on until the request would be refused.
+    pub(crate) fn guard<T>(self, events: impl Stream<Item = T>) -> impl Stream<Item = T> {
+        let watch = self.clone();
+        let events = events.take_while(move |_| std::future::ready(!watch.is_of_deleted_tenant()));
+        events.take_until(self.revoked())
+    }
+
+    async fn revoked(mut self) {
         loop {
             if let Ok(Err(_)) = tokio::time::timeout(RECHECK_INTERVAL, self.access.changed()).await {
                 // The listener has stopped.
@@ -165,7 +205,9 @@ impl AccessWatch {
             }
             let access = Arc::clone(&self.access.borrow_and_update());
             let checked = access.check(self.peer, &self.headers).await;
-            if !checked.is_ok_and(|granted| granted.role >= Role::Read && granted.tenant == self.tenant) {
+            let is_same =
+                |granted: Granted| granted.role >= Role::Read && granted.tenant == self.granted.tenant;
+            if !checked.is_ok_and(is_same) || self.is_of_deleted_tenant() {
                 return;
             }
         }
@@ -204,6 +246,18 @@ impl Access {
         !(self.read.is_empty() && self.write.is_empty() && self.publish.is_empty() && self.sign_in.is_none())
     }
 
+    fn bound_to(&self, tenant: &str) -> Vec<BoundToken> {
+        let bound = self.tenants.iter().filter(|(_, space)| space.name() == tenant);
+        let describe = |(token, _): (&String, _)| {
+            let named = self.names.iter().find(|(known, _)| known == token);
+            BoundToken {
+                ban: static_token_ban(tenant, token),
+                name: named.map(|(_, name)| name.clone()).unwrap_or_default(),
+            }
+        };
+        bound.map(describe).collect()
+    }
+
     /// Determines the role of a request, or the reason for refusing it.
     async fn check(&self, peer: Peer, headers: &HeaderMap) -> Result<Granted, AdminError> {
         if self.has_tokens() {
@@ -220,7 +274,11 @@ impl Access {
     }
 
     async fn check_token(&self, headers: &HeaderMap) -> Result<Granted, AdminError> {
-        let Some(token) = credential(headers) else {
+        let jwt = self
+            .sign_in
+            .as_ref()
+            .and_then(|sign_in| sign_in.token_in(headers));
+        let Some(token) = jwt.or_else(|| bearer(headers)) else {
             let reason = "a token is required: Authorization: Bearer TOKEN";
             return Err(AdminError::Unauthorized(reason.to_owned()));
         };
@@ -253,9 +311,11 @@ impl Access {
             (false, false) => Role::Publish,
         };
         let named = self.names.iter().find(|(known, _)| is_it(known));
+        let tenant = self.tenants.get(token);
         Some(Granted {
             name: named.map(|(_, name)| name.clone()),
-            tenant: self.tenants.get(token).cloned(),
+            tenant: tenant.cloned(),
+            revocable: tenant.map(|space| (static_token_ban(space.name(), token), 0)),
             filters,
             ..Granted::new(role, "token")
         })
@@ -264,7 +324,7 @@ impl Access {
 
 /// Middleware that checks the access of each request.
 pub(crate) async fn guard(
-    State(current): State<CurrentAccess>,
+    State((current, node)): State<(CurrentAccess, NodeCell)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
@@ -285,12 +345,12 @@ pub(crate) async fn guard(
             info_span!(target: "audit", "request", token_name, person, of_tenant)
         }
     };
-    let tenant = granted.tenant.clone();
-    request.extensions_mut().insert(granted);
+    request.extensions_mut().insert(granted.clone());
     if !changes {
         let watch = AccessWatch {
             access: current.0.subscribe(),
-            tenant,
+            granted,
+            node,
             peer,
             headers: request.headers().clone(),
         };
@@ -348,11 +408,7 @@ fn check_local(peer: Peer, headers: &HeaderMap) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn credential(headers: &HeaderMap) -> Option<&str> {
-    bearer(headers).or_else(|| headers.get(FORWARDED_TOKEN)?.to_str().ok())
-}
-
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())

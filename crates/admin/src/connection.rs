@@ -2,19 +2,21 @@
 //!
 //! Health checks use the same listener, and a node that does not respond to them is restarted. So a
 //! new connection is never refused: if there are too many, it replaces the one that has been idle
-//! for the longest time.
+//! for the longest time, of the tenant that has the most.
 
+use std::cmp::Reverse;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
+use fair_queue::FairQueue;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -47,13 +49,15 @@ pub(crate) struct Caller {
     pub(crate) opening: Arc<Opening>,
 }
 
-/// Facts about the bytes before a connection's first request.
+/// Facts about a connection that its bytes reveal.
 #[derive(Debug, Default)]
 pub(crate) struct Opening {
     /// The listener has a certificate, and the connection has made no TLS handshake.
     pub(crate) lacks_tls: AtomicBool,
     /// The connection began with a PROXY protocol header. The address in it is not trusted.
     pub(crate) is_proxied: AtomicBool,
+    /// The `TenantKey` of its last request. 0: not known yet, or the cluster has no tenants.
+    pub(crate) tenant: AtomicU32,
 }
 
 /// Reads the bytes before the first request. Load balancers that send a PROXY protocol header to
@@ -92,6 +96,7 @@ pub(crate) struct LimitedListener {
 struct Slot {
     /// Time of the last transfer, in milliseconds since the start of the listener.
     active_ms: Arc<AtomicU64>,
+    opening: Arc<Opening>,
     /// Dropping it closes the connection.
     keep_open: oneshot::Sender<()>,
 }
@@ -106,25 +111,32 @@ impl LimitedListener {
         }
     }
 
-    fn track(&mut self, stream: TcpStream) -> Connection {
+    /// Closes a connection if there is no slot for a further one.
+    fn make_room(&mut self) {
         self.slots.retain(|slot| !slot.keep_open.is_closed());
-        let active_ms = |slot: &Slot| slot.active_ms.load(Ordering::Relaxed);
-        while self.slots.len() >= CONNECTIONS_MAX {
-            let most_idle = self
-                .slots
-                .iter()
-                .enumerate()
-                .min_by_key(|(_, slot)| active_ms(slot));
-            let Some((most_idle, _)) = most_idle else { break };
-            self.slots.swap_remove(most_idle);
+        if self.slots.len() < CONNECTIONS_MAX {
+            return;
         }
+        let mut lines = FairQueue::default();
+        for (index, slot) in self.slots.iter().enumerate() {
+            let idleness = Reverse((slot.active_ms.load(Ordering::Relaxed), index));
+            lines.insert(slot.opening.tenant.load(Ordering::Relaxed), idleness, index);
+        }
+        if let Some(index) = lines.drop_from_longest() {
+            self.slots.swap_remove(index);
+        }
+    }
+
+    fn track(&mut self, stream: TcpStream) -> Connection {
+        self.make_room();
+        let opening = Arc::new(Opening::default());
         let active_ms = Arc::new(AtomicU64::new(self.started.elapsed().as_millis() as u64));
         let (keep_open, replaced) = oneshot::channel();
         self.slots.push(Slot {
             active_ms: Arc::clone(&active_ms),
+            opening: Arc::clone(&opening),
             keep_open,
         });
-        let opening = Arc::new(Opening::default());
         opening.lacks_tls.store(self.tls.is_some(), Ordering::Relaxed);
         Connection {
             stream: maybe_done(Box::pin(open(stream, self.tls.clone(), Arc::clone(&opening)))),

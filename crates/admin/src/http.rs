@@ -10,7 +10,6 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, NoContent, Response};
 use bytes::Bytes;
-use futures_util::StreamExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
@@ -99,7 +98,7 @@ pub(crate) fn stream<T: Serialize + Send + 'static>(
     let events = futures_util::stream::unfold(receiver, |mut receiver| async move {
         Some((Ok::<_, Infallible>(event(&mut receiver).await?), receiver))
     });
-    let events = events.take_until(access.revoked());
+    let events = access.guard(events);
     let head = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),

@@ -137,8 +137,8 @@ impl Admin {
             build,
             started: Instant::now(),
         };
-        let upkeep = tokio::spawn(run_upkeep(shared.clone()));
         let access = access::CurrentAccess::new(access);
+        let upkeep = tokio::spawn(run_upkeep(shared.clone(), access.clone()));
         let api = routes::all()
             .route("/api/{*path}", any(routes::unknown))
             .with_state(Arc::clone(&node))
@@ -150,7 +150,10 @@ impl Admin {
             .layer(DefaultBodyLimit::max(http::BODY_BYTES_MAX))
             .layer(middleware::from_fn_with_state(Arc::clone(&node), scope::guard))
             .layer(middleware::from_fn_with_state(Arc::default(), audit::log))
-            .layer(middleware::from_fn_with_state(access.clone(), access::guard));
+            .layer(middleware::from_fn_with_state(
+                (access.clone(), Arc::clone(&node)),
+                access::guard,
+            ));
         let router = router(shared, access.clone())
             .merge(api)
             .merge(runbooks::routes(build.manual))
@@ -185,6 +188,9 @@ impl Admin {
     /// directory until shutdown. Call it once.
     pub fn serve(&self, node: Node) {
         let node = Arc::clone(self.node.get_or_init(|| Arc::new(node)));
+        if let Ok(operator) = node.operator() {
+            self.access.report_to(&operator);
+        }
         let file = node.config.node.data_dir.join("history.jsonl");
         let history = self.history.clone();
         let recording = async move { history.record(&node, file).await };
@@ -223,7 +229,7 @@ fn router(shared: Shared, access: access::CurrentAccess) -> Router {
         .with_state(shared)
 }
 
-async fn run_upkeep(shared: Shared) {
+async fn run_upkeep(shared: Shared, access: access::CurrentAccess) {
     let mut monitor = None;
     let mut ticks = tokio::time::interval(UPKEEP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -233,6 +239,7 @@ async fn run_upkeep(shared: Shared) {
         let Some(operator) = shared.operator() else {
             continue;
         };
+        access.report_to(&operator);
         let monitor = monitor.get_or_insert_with(|| alarms::Monitor::new(operator.node_name()));
         let text = shared.render();
         let mut conditions = monitor.check(&text, shared.started.elapsed().as_secs());

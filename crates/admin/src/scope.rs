@@ -5,19 +5,22 @@
 //! before anything is looked up, so the answer does not tell whether it exists.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 
 use api::Page;
 use axum::Extension;
-use axum::extract::{FromRequestParts, MatchedPath, Request, State};
+use axum::extract::{ConnectInfo, FromRequestParts, MatchedPath, Request, State};
 use axum::http::Method;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
 use broker::operator::Operator;
-use cluster::proto::{BanKind, Stream};
+use cluster::TenantKey;
+use cluster::proto::{BanKind, Stream, Subscription};
 use mqtt_topic::{TopicSpace, expand_queue};
 
 use crate::access::Granted;
+use crate::connection::Caller;
 use crate::error::AdminError;
 use crate::http::BODY_BYTES_MAX;
 use crate::node::NodeCell;
@@ -26,14 +29,21 @@ use crate::node::NodeCell;
 pub(crate) async fn guard(
     State(node): State<NodeCell>,
     Extension(granted): Extension<Granted>,
+    ConnectInfo(caller): ConnectInfo<Caller>,
     request: Request,
     next: Next,
 ) -> Result<Response, AdminError> {
+    let operator = node.get().and_then(|node| node.operator().ok());
+    if operator.is_some_and(|operator| operator.cluster().has_tenants()) {
+        // Operators count as one more tenant, apart from the connections without a request so far.
+        let key = TenantKey::of(Some(granted.tenant_name().unwrap_or_default()));
+        caller.opening.tenant.store(key.0, Ordering::Relaxed);
+    }
     let Some(tenant) = granted.tenant_name() else {
         return Ok(next.run(request).await);
     };
     let route = request.extensions().get().map_or("", MatchedPath::as_str);
-    permit(&node, tenant, request.method(), route)?;
+    permit(&node, &granted, tenant, request.method(), route)?;
     // Some routes have a higher limit, which is only for restores.
     let (head, body) = request.into_parts();
     let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
@@ -45,7 +55,13 @@ pub(crate) async fn guard(
     Ok(next.run(Request::from_parts(head, body.into())).await)
 }
 
-fn permit(node: &NodeCell, tenant: &str, method: &Method, route: &str) -> Result<(), AdminError> {
+fn permit(
+    node: &NodeCell,
+    granted: &Granted,
+    tenant: &str,
+    method: &Method,
+    route: &str,
+) -> Result<(), AdminError> {
     let method = if method == Method::HEAD {
         "GET"
     } else {
@@ -66,6 +82,7 @@ fn permit(node: &NodeCell, tenant: &str, method: &Method, route: &str) -> Result
         let reason = "a role that is bound to a tenant needs `tenants.from`";
         return Err(AdminError::forbidden(reason));
     }
+    granted.check_not_revoked(&operator)?;
     // Otherwise its back end would bring back what a deletion removes.
     let now_ms = operator.now_ms();
     if method != "GET"
@@ -126,6 +143,26 @@ impl Scope {
 
     pub(crate) fn check_client(&self, client: &str) -> Result<(), AdminError> {
         self.check(self.has_client(client), client, "client ids begin with `TENANT/`")
+    }
+
+    /// Whether a session with these subscriptions is in the scope, given that its client id is. One
+    /// from before tenants were turned on can have any id.
+    pub(crate) fn has_subscriptions(&self, subscriptions: &[Subscription]) -> bool {
+        let mut filters = subscriptions.iter().map(|one| &one.filter);
+        self.tenant()
+            .is_none_or(|space| filters.all(|filter| space.owns_subscription(filter)))
+    }
+
+    /// Like `check_client`, but also refuses a session that is the operator's.
+    pub(crate) async fn check_session(&self, operator: &Operator, client: &str) -> Result<(), AdminError> {
+        self.check_client(client)?;
+        if self.tenant().is_none() {
+            return Ok(());
+        }
+        let session = operator.cluster().ops().session(client, 0).await;
+        let session = session.map_err(|_| AdminError::unavailable("the session's shard did not respond"))?;
+        let is_own = session.is_none_or(|session| self.has_subscriptions(&session.subscriptions));
+        self.check(is_own, client, "sessions subscribe only to its own topics")
     }
 
     pub(crate) fn check_topic(&self, topic: &str) -> Result<(), AdminError> {

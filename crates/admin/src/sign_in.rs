@@ -3,12 +3,17 @@
 
 use access::jwt::{TokenError, ValidToken};
 use api::Role;
+use axum::http::HeaderMap;
 use broker::auth::gate::TokenVerifier;
+use broker::auth::revoked_tokens::{issued_ms, jwt_ban};
 use broker::config::{Admin, Problem};
 use mqtt_topic::TopicSpace;
 
-use crate::access::Granted;
+use crate::access::{Granted, bearer};
 use crate::error::AdminError;
+
+/// The header in which oauth2-proxy passes an access token on.
+const FORWARDED_TOKEN: &str = "x-forwarded-access-token";
 
 /// The identity provider of `admin.jwt_*`.
 pub struct SignIn {
@@ -30,6 +35,15 @@ impl SignIn {
 
     pub(crate) fn start(&self, predecessor: Option<&Self>) {
         self.verifier.start(predecessor.map(|old| &old.verifier));
+    }
+
+    /// The JWT of a request. A proxy's own header goes first, since the proxy may pass on the token
+    /// with which the caller has signed in to it.
+    pub(crate) fn token_in<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        let value_of = |name: &str| headers.get(name)?.to_str().ok();
+        let named = self.settings.jwt_header.as_deref().and_then(value_of);
+        let named = named.map(|value| value.strip_prefix("Bearer ").unwrap_or(value));
+        named.or(bearer(headers)).or(value_of(FORWARDED_TOKEN))
     }
 
     pub(crate) async fn grant(&self, token: &str) -> Result<Granted, AdminError> {
@@ -54,7 +68,12 @@ fn grant(settings: &Admin, token: ValidToken) -> Result<Granted, AdminError> {
             return Err(AdminError::Forbidden(reason));
         }
     };
-    let is_in = |groups: &[String]| groups.iter().any(|group| token.groups.contains(group));
+    // `token.groups` has the words of a text, which would make "platform interns" part of "platform".
+    let own_groups = token
+        .claims
+        .get(&settings.jwt_groups_claim)
+        .map_or(&[][..], Vec::as_slice);
+    let is_in = |groups: &[String]| groups.iter().any(|group| own_groups.contains(group));
     let has_tenant = tenant.is_some();
     let role = if is_in(&settings.jwt_write_groups) || has_tenant && is_in(&settings.jwt_tenant_write_groups)
     {
@@ -66,13 +85,22 @@ fn grant(settings: &Admin, token: ValidToken) -> Result<Granted, AdminError> {
             "{person:?} has a role only within a tenant, but the token lacks the claim {claim:?}"
         )));
     } else {
+        let correction = if token.groups == own_groups {
+            ""
+        } else {
+            ". Since version 0.7.0 its text is one group, also with spaces: list that whole text, or let \
+             the identity provider send a list"
+        };
         return Err(AdminError::Forbidden(format!(
-            "{person:?} has no role: the claim {:?} has no group that admin.jwt_*_groups list",
+            "{person:?} has no role: the claim {:?} has no group that admin.jwt_*_groups list{correction}",
             settings.jwt_groups_claim
         )));
     };
     let mut granted = Granted::new(role, "jwt");
     granted.person = Some(person);
+    granted.revocable = tenant
+        .as_ref()
+        .map(|space| (jwt_ban(space.name()), issued_ms(&token.claims)));
     granted.tenant = tenant;
     Ok(granted)
 }

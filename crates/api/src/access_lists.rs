@@ -5,7 +5,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::ListPage;
 
-names!(BanKind: ["client", "user", "address", "tenant"]);
+names!(BanKind: ["client", "user", "address", "tenant", "token"]);
 
 /// A list that can be imported and exported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -87,6 +87,9 @@ pub struct TenantQuotas {
     pub retained_max: Volume,
     /// Timers.
     pub timers_max: Volume,
+    /// Streams and groups.
+    #[serde(default)]
+    pub streams_max: u64,
     /// The bytes of `queued`, `pending`, `retained`, `timers` and `streams` together.
     pub stored_bytes_max: u64,
 }
@@ -119,6 +122,9 @@ pub struct Belongings {
 pub struct DeletionPreview {
     /// What is removed.
     pub removes: Belongings,
+    /// The tokens that stop working, each with the value of its ban.
+    #[serde(default)]
+    pub revokes: Vec<String>,
     /// The places that may hold the tenant's data, but belong to the operator.
     pub leaves: Vec<String>,
 }

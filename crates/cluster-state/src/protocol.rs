@@ -10,7 +10,9 @@ pub const PATTERN_RETIREMENT: u32 = 5;
 pub const RUNS: u32 = 6;
 /// A will can wait for its client to return, also with a clean session.
 pub const WILL_GRACE: u32 = 9;
-/// The meta group records when a tenant was deleted.
+/// The meta group checks a tenant's quota of streams.
+pub const STREAM_QUOTAS: u32 = 9;
+/// The meta group records when a tenant was deleted, and bans its tokens.
 pub const TENANT_DELETIONS: u32 = 9;
 /// Integrations that publish in the cluster have fencing tokens, and can set records aside.
 /// Cancellations hold for their repeats.

@@ -117,6 +117,18 @@ impl Admin {
             }
             return;
         }
+        let is_name = |name: &String| {
+            !name.is_empty()
+                && name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        };
+        if !self.jwt_header.as_ref().is_none_or(is_name) {
+            report(
+                "admin.jwt_header",
+                "is not the name of a header: write it without a colon, such as \"Cf-Access-Jwt-Assertion\"",
+            );
+        }
         if audience.is_none() {
             let message = "is missing: set it to the `aud` of the JWTs for the API, such as the client id of your proxy";
             report("admin.jwt_audience", message);

@@ -487,10 +487,15 @@ section! {
         /// `auth.jwt_audience`, so that no device's token passes.
         #[marks(Reloadable)]
         jwt_audience: Option<String> = None;
+        /// Header in which a proxy passes the JWT on, such as `Cf-Access-Jwt-Assertion`. Without it,
+        /// a node reads `Authorization`, and then `X-Forwarded-Access-Token`.
+        #[marks(Reloadable)]
+        jwt_header: Option<String> = None;
         /// Claim that names the person in the audit log. JWTs without it are refused.
         #[marks(Reloadable)]
         jwt_user_claim: String = String::from("email");
         /// Claim with the person's groups. Dots reach nested claims, as in `realm_access.roles`.
+        /// A text is one group, except in `scope` and `scp`.
         #[marks(Reloadable)]
         jwt_groups_claim: String = String::from("groups");
         /// Claim with the person's tenant. If a JWT has it, any role is bound to that tenant.

@@ -72,6 +72,11 @@ section! {
         /// Bytes of the messages of one tenant's timers. 0B: no limit.
         #[marks(Reloadable)]
         timer_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
+        /// Streams and stored groups of one tenant. Beyond it, its declarations are refused, and its
+        /// further groups queue in their members' sessions. Operators can declare more. 0: as many
+        /// as remain free of the cluster's 1,000.
+        #[marks(Reloadable)]
+        streams_max: u32 = 0, 0 => 1000;
         /// Bytes of all messages that one tenant stores in the whole cluster: in queues, as wills,
         /// retained, in timers, and in its streams and groups. Beyond it, messages from the tenant
         /// that would be stored are refused with 0x97 (quota exceeded). 0B: no limit.
@@ -106,6 +111,8 @@ pub struct TenantQuotas {
     pub timers_max: Option<u32>,
     /// See `tenants.timer_bytes_max`.
     pub timer_bytes_max: Option<ByteSize>,
+    /// See `tenants.streams_max`.
+    pub streams_max: Option<u32>,
     /// See `tenants.stored_bytes_max`.
     pub stored_bytes_max: Option<ByteSize>,
 }
@@ -150,6 +157,7 @@ impl Tenants {
             retained_bytes_max: own.retained_bytes_max.unwrap_or(self.retained_bytes_max),
             timers_max: own.timers_max.unwrap_or(self.timers_max),
             timer_bytes_max: own.timer_bytes_max.unwrap_or(self.timer_bytes_max),
+            streams_max: own.streams_max.unwrap_or(self.streams_max),
             stored_bytes_max: own.stored_bytes_max.unwrap_or(self.stored_bytes_max),
             ..Self::default()
         }

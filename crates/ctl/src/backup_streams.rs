@@ -10,6 +10,7 @@ use terminal::plain;
 
 use super::backup::expiry;
 use super::backup::readers::Places;
+use super::backup::scope::Scope;
 use super::backup_lines::BackupLine;
 use super::backup_output::BackupOutput;
 use super::backup_pace::Pace;
@@ -65,6 +66,7 @@ pub(super) fn definitions(ctl: &Ctl<'_>, with_paused: bool) -> anyhow::Result<Ve
 /// Writes a stream or group with its messages. `with_dates` adds the dates at which they expire.
 pub(super) fn back_up(
     ctl: &Ctl<'_>,
+    scope: &Scope,
     stream: SavedStream,
     with_dates: bool,
     output: &mut BackupOutput<'_>,
@@ -87,7 +89,8 @@ pub(super) fn back_up(
             }
             part => part?,
         };
-        for message in part.items {
+        // The stream may have had wider filters.
+        for message in part.items.into_iter().filter(|message| scope.has(&message.topic)) {
             let mut line = json!(StreamLine::StreamMessage(message));
             if with_dates {
                 expiry::add_date(&mut line["stream_message"]);

@@ -61,6 +61,9 @@ pub(crate) struct Target {
     /// IP address or CIDR block.
     #[arg(long, value_name = "ADDRESS")]
     address: Option<String>,
+    /// Tokens of a deleted tenant, as `flotilla ctl bans` lists them.
+    #[arg(long, value_name = "TENANT/TOKEN")]
+    revoked: Option<String>,
 }
 
 impl Target {
@@ -69,6 +72,7 @@ impl Target {
             ("client", &self.client),
             ("user", &self.user),
             ("address", &self.address),
+            ("token", &self.revoked),
         ];
         let given = all
             .into_iter()

@@ -130,11 +130,11 @@ pub(super) fn write(
     let (declared, undeclared): (Vec<_>, Vec<_>) = definitions.into_iter().partition(|one| one.is_declared);
     let mut streams = StreamCount::default();
     for stream in declared {
-        backup_streams::back_up(ctl, stream, is_current, lines, &mut streams, &mut progress)?;
+        backup_streams::back_up(ctl, scope, stream, is_current, lines, &mut streams, &mut progress)?;
     }
     let count = write_sessions(ctl, scope, query, is_current, lines, &mut progress)?;
     for group in undeclared {
-        backup_streams::back_up(ctl, group, is_current, lines, &mut streams, &mut progress)?;
+        backup_streams::back_up(ctl, scope, group, is_current, lines, &mut streams, &mut progress)?;
     }
     lines.write_line(&json!({ "end": end_of(&count, &streams) }))?;
     progress.finish(|| format!("writing {}", count.summary()));
@@ -194,11 +194,18 @@ fn write_sessions(
 ) -> anyhow::Result<Count> {
     let mut count = Count::default();
     let mut written = Written::default();
+    // The messages of a session follow it.
+    let mut has_session = false;
     loop {
         let part = ctl.ask_json(routes::save_sessions(&query))?.json;
-        let is_wanted =
-            |line: &&Value| scope.has(&line.get("session").unwrap_or(&line["message"])["client_id"]);
-        for line in items(&part).iter().filter(is_wanted) {
+        for line in items(&part) {
+            if let Some(session) = line.get("session") {
+                has_session = scope.has_session(session);
+            }
+            let message = line.get("message");
+            if !has_session || message.is_some_and(|message| !scope.has_field(&message["topic"])) {
+                continue;
+            }
             let mut line = line.clone();
             if with_dates && let Some(message) = line.get_mut("message") {
                 expiry::add_date(message);

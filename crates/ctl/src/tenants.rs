@@ -127,6 +127,7 @@ fn details(tenant: &TenantView) -> String {
         ),
         row("sessions", Some(tenant.sessions), quotas.sessions_max, ""),
         row("subscriptions", None, quotas.subscriptions_max, " on each node"),
+        row("streams and groups", None, quotas.streams_max, ""),
         row(
             "stored bytes",
             Some(tenant.stored_bytes()),
@@ -172,11 +173,17 @@ fn details(tenant: &TenantView) -> String {
 fn delete(ctl: &Ctl<'_>, tenant: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
     warn_if_unknown(ctl, tenant);
     let preview = ctl.ask(routes::preview_tenant_deletion(tenant))?;
-    let lines = preview.leaves.iter().map(|place| format!("  {}\n", plain(place)));
-    let leaves = format!(
+    let mut leaves = format!(
         "These are the operator's, and stay:\n{}",
-        lines.collect::<String>()
+        indented(&preview.leaves)
     );
+    if !preview.revokes.is_empty() {
+        leaves += &format!(
+            "The deletion revokes these tokens. `flotilla ctl bans remove --revoked {}/...` revives them:\n{}",
+            plain(tenant),
+            indented(&preview.revokes)
+        );
+    }
     if !is_confirmed {
         let text = format!(
             "would delete {}{leaves}Nothing has changed. To delete, add --yes.\n",
@@ -207,8 +214,11 @@ fn delete(ctl: &Ctl<'_>, tenant: &str, is_confirmed: bool) -> anyhow::Result<Exi
     }
 }
 
+fn indented(items: &[String]) -> String {
+    items.iter().map(|item| format!("  {}\n", plain(item))).collect()
+}
+
 fn summary(owned: &Belongings) -> String {
-    let streams = owned.streams.iter().map(|name| format!("  {}\n", plain(name)));
     format!(
         "{} users, {} sessions, {} retained messages, {} timers, and {} streams and groups\n{}",
         owned.users,
@@ -216,6 +226,6 @@ fn summary(owned: &Belongings) -> String {
         owned.retained,
         owned.timers,
         owned.streams.len(),
-        streams.collect::<String>()
+        indented(&owned.streams)
     )
 }

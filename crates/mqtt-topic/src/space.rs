@@ -70,6 +70,12 @@ impl TopicSpace {
         name.contains(&*self.prefix) && Self::of_stream(name, filters).as_ref() == Some(self)
     }
 
+    /// Whether the text of a global subscription, shared or not, stays within this space.
+    pub fn owns_subscription(&self, text: &str) -> bool {
+        let shared = text.strip_prefix("$share/").and_then(|rest| rest.split_once('/'));
+        self.contains(shared.map_or(text, |(_, filter)| filter))
+    }
+
     /// The beginnings of all its global topics. Its client ids begin with the first.
     pub fn prefixes(&self) -> [String; 2] {
         [self.prefix.to_string(), format!("{DOLLAR_BRANCH}{}", self.prefix)]

@@ -46,6 +46,7 @@ tenants:
   - retained_bytes_max
   - timers_max
   - timer_bytes_max
+  - streams_max
   - stored_bytes_max
   - quotas
 queues:
@@ -82,6 +83,7 @@ admin:
   - jwt_algorithms
   - jwt_issuer
   - jwt_audience
+  - jwt_header
   - jwt_user_claim
   - jwt_groups_claim
   - jwt_tenant_claim

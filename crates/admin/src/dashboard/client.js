@@ -42,7 +42,7 @@ export function clientPage(page, id) {
   const path = `clients/${encodeURIComponent(id)}`;
   const [state, actions, trace] = [h('span'), h('div', { class: 'row' }), traceCard(id)];
   /** @type {any[]} */
-  const sections = Array.from({ length: 6 }, () => h('div', { class: 'optional' }));
+  const sections = Array.from({ length: 5 }, () => h('div', { class: 'optional' }));
   const story = storyCards(id);
   page.append(
     h('a', { href: '#/clients', class: 'back small' }, icon('back'), 'All clients'),
@@ -66,7 +66,6 @@ export function clientPage(page, id) {
       ban && banNotice(ban),
       error ? unavailable(error) : summary(client),
       refusalCard(refusals, id),
-      isOperator() && tenantLoginsHint(id),
       session && subscriptionCard(client),
       session && queueCard(client),
     ];
@@ -103,18 +102,6 @@ function readClient(path, id) {
     itemsOf('refusals', { client: id, limit: 20 }),
     isOperator() ? itemsOf('bans', { filter: id }) : [],
   ]);
-}
-
-/// Links to refused logins instead of listing them: several tenants may use the same short id.
-function tenantLoginsHint(id) {
-  const shortId = id.match(/^[^/]+\/(.+)/s)?.[1];
-  return (
-    shortId &&
-    hint(
-      'If this client belongs to a tenant, its refused logins are listed without the prefix. ',
-      link('Search for them', 'refusals', { filter: shortId }),
-    )
-  );
 }
 
 export function statePill({ connected, expires_in_s, is_last_known }) {

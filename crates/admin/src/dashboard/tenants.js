@@ -103,7 +103,7 @@ function resume({ name }) {
 }
 
 async function remove({ name }) {
-  const { removes, leaves } = await ask(pathOf(name, 'deletion'));
+  const { removes, revokes, leaves } = await ask(pathOf(name, 'deletion'));
   const lines = [
     counted(removes.users, 'user'),
     counted(removes.sessions, 'session'),
@@ -116,6 +116,7 @@ async function remove({ name }) {
     text: 'This suspends the tenant, and deletes all that it owns. It cannot be undone.',
     content: [
       h('pre', { class: 'w6' }, lines.join('\n')),
+      revokes.length > 0 && h('p', { class: 'soft w6' }, prose(`It revokes ${revokes.join('; ')}.`)),
       h('p', { class: 'soft w6' }, prose(`These are the operator's, and stay: ${leaves.join('; ')}.`)),
       field('Type its name to confirm', 'w6', input('confirmed', { required: true })),
     ],

@@ -20,7 +20,7 @@ pub(crate) async fn subscribe_client(
     Path(client): Path<String>,
     Json(request): Json<NewSubscription>,
 ) -> Result<Warned<NoContent>, AdminError> {
-    scope.check_client(&client)?;
+    scope.check_session(&this.operator()?, &client).await?;
     let qos = request.qos.unwrap_or(1);
     if qos > 2 {
         return Err(AdminError::invalid("`qos` must be 0, 1 or 2"));
@@ -39,7 +39,7 @@ pub(crate) async fn unsubscribe_client(
     Path(client): Path<String>,
     Query(query): Query<OneSubscription>,
 ) -> Done {
-    scope.check_client(&client)?;
+    scope.check_session(&this.operator()?, &client).await?;
     change(&this, &scope, &client, &query.filter, None).await?;
     info!(target: "audit", event = "client unsubscribed", client_id = ?client, filter = ?query.filter);
     Ok(NoContent)

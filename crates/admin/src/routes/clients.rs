@@ -48,6 +48,7 @@ pub(crate) async fn clients(
         user: query.user,
         connected: query.connected,
         node: node.map(|node| node.0),
+        tenant: scope.tenant_name(),
     };
     let mut found = match &query.address {
         Some(address) => sessions_at(&this, &session_query, address, limit).await?,
@@ -168,7 +169,12 @@ pub(crate) async fn client(scope: Scope, this: ThisNode, Path(client): Path<Stri
             "no node with a replica of shard {shard}, which stores the session of `{client}`, responded"
         ))
     })?;
-    let session = session.ok_or_else(|| unknown_client(&client))?;
+    let session = session.filter(|session| scope.has_subscriptions(&session.subscriptions));
+    let mut session = session.ok_or_else(|| unknown_client(&client))?;
+    session
+        .queue
+        .retain(|item| item.topic.as_ref().is_none_or(|topic| scope.has_topic(topic)));
+    session.will.take_if(|will| !scope.has_topic(&will.topic));
     let session_facts = session.facts;
     let node = connected_to(&session_facts);
     let connection_facts = match node {
@@ -225,8 +231,8 @@ pub(crate) async fn disconnect(
     Path(client): Path<String>,
     Query(query): Query<DisconnectQuery>,
 ) -> Done {
-    scope.check_client(&client)?;
     let operator = this.ready()?;
+    scope.check_session(&operator, &client).await?;
     match operator
         .disconnect(&client, query.session == SessionAction::End)
         .await
@@ -255,7 +261,11 @@ pub(crate) async fn delete_sessions(
     let mut client_ids = Vec::new();
     let mut outcome = Ok(());
     for some in request.client_ids.chunks(LOOKUPS_AT_ONCE) {
-        let results = join_all(some.iter().map(|client| delete_if_offline(&operator, client))).await;
+        let delete = async |client: &String| {
+            scope.check_session(&operator, client).await?;
+            delete_if_offline(&operator, client).await
+        };
+        let results = join_all(some.iter().map(delete)).await;
         for (client, result) in some.iter().zip(results) {
             match result {
                 Ok(true) => client_ids.push(client),

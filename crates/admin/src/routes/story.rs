@@ -10,13 +10,17 @@ use cluster::{NodeId, proto};
 use super::clients::disconnect_view;
 use super::streams::dead_letters_of;
 use super::tree::tenant_advice;
+use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::{MemberNames, ThisNode};
 use crate::scope::Scope;
 
 pub(crate) async fn client_story(scope: Scope, this: ThisNode, Path(client): Path<String>) -> Reply<Story> {
-    scope.check_client(&client)?;
     let operator = this.operator()?;
+    // The story is also wanted while the session's shard is down.
+    if let Err(refusal @ AdminError::Forbidden(_)) = scope.check_session(&operator, &client).await {
+        return Err(refusal);
+    }
     let names = MemberNames::of(&operator);
     let (stories, (dead_letters, is_complete)) = tokio::join!(
         operator.cluster().ops().stories(&client),

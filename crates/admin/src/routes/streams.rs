@@ -129,10 +129,12 @@ fn check_tenants_declaration(
     let partitions = present.as_ref().map(|stream| stream.shards.len() as u32);
     let changes_partitions = request.partitions.is_some() && request.partitions != partitions;
     scope.forbid(changes_partitions, "choose the number of partitions")?;
-    match streams.group_room().limit_of(tenant.name()) {
-        Some(_) if present.is_none() => Err(AdminError::Conflict(
-            "the tenant has its share of the cluster's streams and groups: delete one first".to_owned(),
-        )),
+    let quota = operator.tenant_settings().of(tenant.name()).streams_max;
+    match streams.group_room().limit_of(tenant.name(), quota) {
+        Some(limit) if present.is_none() => Err(AdminError::Conflict(format!(
+            "{name:?} was not declared, because {}: delete a stream or group first",
+            limit.as_str()
+        ))),
         _ => Ok(()),
     }
 }

@@ -194,6 +194,7 @@ fn quotas_view(quotas: &config::Tenants) -> TenantQuotas {
         ),
         retained_max: volume(quotas.retained_messages_max, quotas.retained_bytes_max),
         timers_max: volume(quotas.timers_max, quotas.timer_bytes_max),
+        streams_max: quotas.streams_max.into(),
         stored_bytes_max: quotas.stored_bytes_max.get(),
     }
 }

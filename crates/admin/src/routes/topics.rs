@@ -37,6 +37,7 @@ pub(crate) async fn subscriptions(
         limit: limit as u64 + 1,
         client_part: query.client.clone(),
         filter_part: query.filter.clone(),
+        tenant: scope.tenant_name(),
     };
     let cluster = operator.cluster();
     // Shards store those of persistent sessions. The others are known only to their nodes.

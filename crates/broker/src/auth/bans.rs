@@ -55,6 +55,7 @@ fn describe(ban: &Ban) -> String {
         BanKind::User => "the user is banned".to_owned(),
         BanKind::Address => format!("{} is banned", ban.value),
         BanKind::Tenant => "the tenant is suspended".to_owned(),
+        BanKind::Token => "the token is revoked".to_owned(),
     };
     match ban.reason.as_str() {
         "" => fact,

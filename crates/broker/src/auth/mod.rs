@@ -11,6 +11,7 @@ pub(crate) mod http_client;
 pub mod question;
 pub(crate) mod receive_filter;
 mod reversals;
+pub mod revoked_tokens;
 pub(crate) mod service_grants;
 
 use std::future::Future;

@@ -29,7 +29,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use crate::auth::client_access::ClientAccess;
-use crate::auth::{AcceptedLogin, Login, Secret, Step, TOKEN_METHODS, bans};
+use crate::auth::revoked_tokens::is_jwt_revoked;
+use crate::auth::{AcceptedLogin, AdmittedBy, Login, Secret, Step, TOKEN_METHODS, bans};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
@@ -356,6 +357,12 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let tenants = self.node.tenants();
         let tenant = tenants.of(&admission.principal, self.node.steady_ms());
         let tenant = tenant.map_err(|detail| refuse(ReasonCode::NotAuthorized, detail))?;
+        if let Some(tenant) = tenant.as_ref().filter(|_| admission.by == AdmittedBy::Jwt)
+            && is_jwt_revoked(&self.node.cluster, tenant.name(), &admission.principal)
+        {
+            let detail = "the token has no `iat` after the deletion of its tenant";
+            return Err(refuse(ReasonCode::NotAuthorized, detail));
+        }
         let bytes_max = self.live.session.client_id_bytes_max;
         let client = tenants.client_id(tenant.as_deref(), &handshake.client_id, bytes_max);
         let client = client.map_err(|detail| refuse(ReasonCode::ClientIdentifierNotValid, detail))?;

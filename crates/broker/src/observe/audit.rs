@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::proto::AlarmCondition;
+use cluster::proto::{AlarmCondition, BoundToken};
 use cluster::{Clock, RefusalKind};
 use mqtt_codec::ReasonCode;
 use parking_lot::Mutex;
@@ -35,6 +35,9 @@ const TAKEOVERS_BURST: u32 = 50;
 const DOUBTS_INTERVAL: Duration = Duration::from_secs(60);
 const DOUBTS_BURST: u32 = 10;
 
+/// Lists the API tokens that are bound to a tenant on this node.
+pub(crate) type TokenLister = Box<dyn Fn(&str) -> Vec<BoundToken> + Send>;
+
 pub(crate) struct Audit {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
@@ -45,6 +48,7 @@ pub(crate) struct Audit {
     pub(crate) traces: Arc<Traces>,
     /// The alarm conditions that this node's metrics currently meet.
     pub(crate) conditions: Mutex<Vec<AlarmCondition>>,
+    pub(crate) bound_tokens: Mutex<TokenLister>,
     pub(crate) denials: LogLimit,
     /// Limits log lines about refused connections. The authenticator logs wrong credentials itself.
     connect_refusals: LogLimit,
@@ -68,6 +72,7 @@ impl Audit {
             tenants: TenantCounts::default(),
             traces: Arc::new(Traces::new(metrics.trace_lines_lost.clone())),
             conditions: Mutex::default(),
+            bound_tokens: Mutex::new(Box::new(|_| Vec::new())),
             ending_certificates: EndingCertificates::default(),
             clock,
             metrics,

@@ -19,11 +19,15 @@ impl RefusalPage {
     pub(crate) fn search<'a>(&mut self, query: &RefusalQuery, list: impl IntoIterator<Item = &'a Refusal>) {
         let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
         let matches = list.into_iter().filter(|one| {
-            is(&query.client, &one.client)
+            // A refused login has the id that its CONNECT had, and the tenant that it claimed.
+            let has_claim = one.action == "connect" && !one.tenant.is_empty();
+            let claimed = has_claim.then(|| format!("{}/{}", one.tenant, one.client));
+            let claimed = claimed.as_ref().unwrap_or(&one.client);
+            (is(&query.client, &one.client) || is(&query.client, claimed))
                 && (query.tenant.is_empty() || query.tenant == one.tenant)
                 && is(&query.user, &one.user)
                 && is(&query.address, &one.address)
-                && [&one.client, &one.user, &one.address]
+                && [claimed, &one.user, &one.address]
                     .iter()
                     .any(|text| text.contains(&query.part))
         });

@@ -1,11 +1,12 @@
 //! Recent refusals of this node, for troubleshooting: refused connections and packets, and
 //! connections that the node closed. They contain no passwords, tokens or payloads.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use cluster::proto::{Refusal, RefusalQuery};
-use cluster::{Clock, RefusalKind};
+use cluster::{Clock, RefusalKind, TenantKey};
+use fair_queue::FairQueue;
 use mqtt_codec::ReasonCode;
 use parking_lot::Mutex;
 
@@ -14,7 +15,7 @@ use crate::net::Origin;
 use crate::observe::cause::Cause;
 use crate::observe::refusal_page::RefusalPage;
 
-/// Maximum number of refusals kept of each kind; the oldest are dropped.
+/// Maximum number of refusals kept of each kind. The tenant with the most loses its oldest.
 const REFUSALS_MAX: usize = 1000;
 /// Number of recent refusals that are searched for an equal one, whose count is then increased.
 const SEARCHED_MAX: usize = 16;
@@ -29,7 +30,8 @@ pub struct Refused {
     pub action: &'static str,
     /// Client id; empty if it was not known yet.
     pub client_id: String,
-    /// The tenant that a refused CONNECT names; empty for none. `None`: the client id tells it.
+    /// The client's tenant, or the one that a refused CONNECT names; empty for none. `None`: only
+    /// the client id tells it.
     pub claimed_tenant: Option<String>,
     /// User name: as claimed by the client for `connect`, authenticated otherwise. Empty for
     /// anonymous clients.
@@ -86,6 +88,7 @@ impl Refused {
         Self {
             action,
             client_id: client.client_id_in_cluster_view(),
+            claimed_tenant: client.tenant.as_ref().map(|tenant| tenant.name().to_owned()),
             user: client.user().unwrap_or_default().to_owned(),
             address: principal.address.to_canonical().to_string(),
             listener: principal.listener.as_deref().unwrap_or_default().to_owned(),
@@ -98,7 +101,14 @@ impl Refused {
 /// does not displace the others.
 pub(crate) struct Refusals {
     clock: Arc<dyn Clock>,
-    by_kind: [Mutex<VecDeque<Refusal>>; RefusalKind::ALL.len()],
+    by_kind: [Mutex<Recent>; RefusalKind::ALL.len()],
+}
+
+#[derive(Default)]
+struct Recent {
+    /// By their numbers, so that a tenant's newest refusal is its first.
+    lines: FairQueue<TenantKey, Reverse<u64>, Refusal>,
+    last_number: u64,
 }
 
 impl Refusals {
@@ -117,22 +127,26 @@ impl Refusals {
     /// Like `note`, for several occurrences.
     pub(crate) fn note_times(&self, refused: Refused, count: u64) {
         let list = &self.by_kind[refused.cause.kind as usize];
+        let tenant = TenantKey::of(refused.claimed_tenant.as_deref().filter(|name| !name.is_empty()));
         let mut new = to_proto(refused, count, self.clock.now_ms());
-        let mut recent = list.lock();
-        let found = recent
-            .iter()
+        let Recent { lines, last_number } = &mut *list.lock();
+        let found = lines
+            .line(tenant)
             .take(SEARCHED_MAX)
-            .position(|one| is_repeated(one, &new));
-        if let Some(equal) = found.and_then(|index| recent.remove(index)) {
+            .find_map(|(number, one)| is_repeated(one, &new).then_some(*number));
+        if let Some(equal) = found.and_then(|number| lines.remove(tenant, number)) {
             new.count += equal.count;
         }
-        recent.truncate(REFUSALS_MAX - 1);
-        recent.push_front(new);
+        *last_number += 1;
+        lines.insert(tenant, Reverse(*last_number), new);
+        if lines.len() > REFUSALS_MAX {
+            lines.drop_from_longest();
+        }
     }
 
-    pub(crate) fn forget_tenant(&self, tenant: &str) {
+    pub(crate) fn forget(&self, is_forgotten: impl Fn(&Refusal) -> bool) {
         for list in &self.by_kind {
-            list.lock().retain(|refusal| refusal.tenant != tenant);
+            list.lock().lines.retain(|refusal| !is_forgotten(refusal));
         }
     }
 
@@ -140,7 +154,10 @@ impl Refusals {
     pub(crate) fn newest(&self, query: &RefusalQuery) -> RefusalPage {
         let mut page = RefusalPage::default();
         for list in &self.by_kind {
-            page.search(query, list.lock().iter());
+            let lines = &list.lock().lines;
+            for (tenant, _) in lines.lengths() {
+                page.search(query, lines.line(tenant).map(|(_, refusal)| refusal));
+            }
             page.keep_newest(query);
         }
         page
@@ -275,6 +292,24 @@ mod tests {
         });
         assert_eq!(found.items[0].reason, "rare");
         assert_eq!((found.counts["tls"], found.counts["login"]), (1, 1000));
+    }
+
+    #[test]
+    fn a_flood_of_one_tenant_leaves_the_others() {
+        let refusals = Refusals::new(Arc::new(Ticks::default()));
+        let note = |tenant: &str, client: &str| {
+            refusals.note(Refused {
+                claimed_tenant: Some(tenant.to_owned()),
+                ..of(client)
+            });
+        };
+        note("globex", "door");
+        (0..3 * REFUSALS_MAX).for_each(|number| note("acme", &number.to_string()));
+        let all = refusals.newest(&query(u64::MAX)).items;
+        assert_eq!(
+            (all.len(), all[REFUSALS_MAX - 1].client.as_str()),
+            (REFUSALS_MAX, "door")
+        );
     }
 
     #[test]

@@ -82,8 +82,20 @@ pub(crate) fn without_backlog(node: &Node) -> Vec<(Arc<str>, Option<GroupLimit>)
     let room = streams.group_room();
     groups
         .iter()
-        .map(|group| (group.name.clone(), room.limit_for(&group.name)))
+        .map(|group| {
+            (
+                group.name.clone(),
+                room.limit_for(&group.name, streams_max(node, &group.name)),
+            )
+        })
         .collect()
+}
+
+/// The quota of streams for the tenant of a group. 0: there is none, or older nodes would ignore it.
+pub(crate) fn streams_max(node: &Node, group: &str) -> u32 {
+    let space = mqtt_topic::TopicSpace::of_stream(group, &[]);
+    let space = space.filter(|_| node.cluster.protocol() >= cluster::protocol::STREAM_QUOTAS);
+    space.map_or(0, |space| node.tenants().config().of(space.name()).streams_max)
 }
 
 /// Logs the first group that a limit keeps from its backlog. Returns false if there is none.
@@ -107,7 +119,9 @@ fn warn_of_limits(lacking: &[(Arc<str>, Option<GroupLimit>)]) -> bool {
 async fn open(node: &Node, lacking: &[(Arc<str>, Option<GroupLimit>)]) -> Result<(), StreamError> {
     let streams = node.cluster.streams();
     for (group, _) in lacking.iter().filter(|(_, limit)| limit.is_none()) {
-        streams.open_group(group, opening(&node.dispatcher, 0)).await?;
+        let mut open = opening(&node.dispatcher, 0);
+        open.tenant_streams_max = streams_max(node, group);
+        streams.open_group(group, open).await?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use cluster::proto::inspect::Question;
-use cluster::proto::{Author, Inspected, RefusalCount, RefusalQuery};
+use cluster::proto::{Author, Inspected, RefusalCount, RefusalQuery, Story, TenantUsage};
 
 use crate::auth::author;
 use crate::net::certificates::now_s;
@@ -53,11 +53,19 @@ pub(super) fn answer(node: &Node, expired: &ExpiredSessions, question: &Question
         Question::Slowest(ranking) => {
             found.slowest = registry.slowest(ranking.limit.min(RANKED_MAX) as usize)
         }
-        Question::Story(of) => found.story = Some(Box::new(node.audit.stories.of(&of.client))),
+        Question::Story(of) => found.story = Some(Box::new(story(node, &of.client))),
+        Question::TenantsTraffic(query) if query.lists_tokens => {
+            found.tenants.push(TenantUsage {
+                tokens: node.audit.bound_tokens.lock()(&query.first),
+                ..TenantUsage::default()
+            });
+        }
         Question::TenantsTraffic(query) => {
             if query.forgets_clients {
                 node.audit.stories.forget_prefix(&format!("{}/", query.first));
-                node.audit.refusals.forget_tenant(&query.first);
+                node.audit
+                    .refusals
+                    .forget(|refusal| refusal.tenant == query.first);
             }
             found.tenants = operator::tenant_traffic(node, &query.first, query.limit as usize);
         }
@@ -91,6 +99,24 @@ fn author_of(registry: &Registry, client: &str) -> Option<Author> {
 }
 
 /// The clients and messages that this node has recently refused or dropped.
+/// Whether a time is before the deletion of a tenant. A node that was away then has not forgotten
+/// the tenant's clients.
+fn precedes_deletion(node: &Node, tenant: &str, time_ms: u64) -> bool {
+    let deleted_ms = node.cluster.read_access(|state| state.deleted_ms(tenant));
+    deleted_ms.is_some_and(|deleted_ms| node.cluster.clock().date_of(time_ms).unix_ms() <= deleted_ms)
+}
+
+fn story(node: &Node, client: &str) -> Story {
+    let mut story = node.audit.stories.of(client);
+    if let Some((tenant, _)) = client.split_once('/') {
+        story.connections.retain(|past| {
+            let known_ms = past.began_ms.unwrap_or(past.ending.unwrap_or_default().at_ms);
+            !precedes_deletion(node, tenant, known_ms)
+        });
+    }
+    story
+}
+
 fn refusals(node: &Node, expired: &ExpiredSessions, query: &RefusalQuery) -> RefusalPage {
     let streams = node.cluster.streams().all();
     let name_of = |id: u64| match streams.iter().find(|stream| stream.id == id) {
@@ -104,7 +130,9 @@ fn refusals(node: &Node, expired: &ExpiredSessions, query: &RefusalQuery) -> Ref
         None => format!("$stream/{id} (deleted)"),
     };
     let now_ms = node.clock.now_ms();
-    let mut page = node.audit.refusals.newest(query);
+    let refusals = &node.audit.refusals;
+    refusals.forget(|refusal| precedes_deletion(node, &refusal.tenant, refusal.at_ms));
+    let mut page = refusals.newest(query);
     page.search(query, &node.metrics.drops.refusals(now_ms, stream_name));
     page.search(query, &expired.refusals(now_ms));
     page.search(query, &node.audit.ending_certificates.refusals(now_ms, now_s()));

@@ -16,6 +16,8 @@ pub enum GroupLimit {
     Cluster,
     /// The group's tenant has as many streams and groups as remain free for the others.
     Tenant,
+    /// The group's tenant has reached `tenants.streams_max`.
+    Quota,
 }
 
 impl GroupLimit {
@@ -24,6 +26,7 @@ impl GroupLimit {
         match self {
             Self::Cluster => "the cluster has 1,000 streams and groups",
             Self::Tenant => "its tenant has as many streams and groups as remain for the other tenants",
+            Self::Quota => "its tenant has reached tenants.streams_max",
         }
     }
 }
@@ -38,16 +41,19 @@ pub struct GroupRoom {
 
 impl GroupRoom {
     /// The limit that a new backlog for this shared subscription would exceed.
-    pub fn limit_for(&self, group: &str) -> Option<GroupLimit> {
-        self.limit_of(tenant_of(&group_filter(group).unwrap_or_default()))
+    pub fn limit_for(&self, group: &str, quota: u32) -> Option<GroupLimit> {
+        self.limit_of(tenant_of(&group_filter(group).unwrap_or_default()), quota)
     }
 
-    /// The limit that one more stream or group of a tenant would exceed.
-    pub fn limit_of(&self, tenant: &str) -> Option<GroupLimit> {
+    /// The limit that one more stream or group of a tenant would exceed. A `quota` of 0 is none.
+    pub fn limit_of(&self, tenant: &str, quota: u32) -> Option<GroupLimit> {
         if self.free == 0 {
             return Some(GroupLimit::Cluster);
         }
         let used = self.by_tenant.get(tenant)?;
+        if quota > 0 && *used >= quota as usize {
+            return Some(GroupLimit::Quota);
+        }
         (*used >= self.free).then_some(GroupLimit::Tenant)
     }
 }

@@ -202,7 +202,7 @@ impl MetaState {
         group_filter(name).ok_or("the name is not that of a shared subscription")?;
         if open.obeys_tenant_share
             && known.is_none()
-            && let Some(limit) = self.group_room().limit_for(name)
+            && let Some(limit) = self.group_room().limit_for(name, open.tenant_streams_max)
         {
             return Err(limit.as_str());
         }

@@ -186,11 +186,12 @@ impl Ops {
     }
 
     /// The sessions in a shard that would keep a message of this topic: their number, and the first
-    /// of them. Returns `None` if no replica answered.
-    pub async fn keepers(&self, shard: ShardId, topic: &str, max: usize) -> Option<Keepers> {
+    /// of them. Only client ids with `prefix` count. Returns `None` if no replica answered.
+    pub async fn keepers(&self, shard: ShardId, topic: &str, prefix: &str, max: usize) -> Option<Keepers> {
         let question = Question::Keepers(KeepersOf {
             topic: topic.to_owned(),
             listed_max: max as u64,
+            prefix: prefix.to_owned(),
         });
         self.ask_shard(shard, question).await?.keepers
     }

@@ -71,9 +71,9 @@ impl Streams {
     ) -> Result<Option<Arc<Stream>>, StreamError> {
         open.spreads = true;
         if self.find(name).is_none() {
-            match self.group_room().limit_for(name) {
+            match self.group_room().limit_for(name, open.tenant_streams_max) {
                 Some(GroupLimit::Cluster) => return Ok(None),
-                Some(GroupLimit::Tenant) if open.obeys_tenant_share => return Ok(None),
+                Some(GroupLimit::Tenant | GroupLimit::Quota) if open.obeys_tenant_share => return Ok(None),
                 _ => {}
             }
         }

@@ -35,12 +35,29 @@ impl Scope {
     }
 
     /// Whether it has a topic or a client id.
-    pub(crate) fn has(&self, name: &Value) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         let Self::Tenant { space, .. } = self else {
             return true;
         };
-        let name = name.as_str().unwrap_or_default();
         space.prefixes().iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    /// Like `has`, for a field of a saved item.
+    pub(crate) fn has_field(&self, name: &Value) -> bool {
+        self.has(name.as_str().unwrap_or_default())
+    }
+
+    /// Whether it has a saved session. One from before tenants were turned on can have any id.
+    pub(crate) fn has_session(&self, session: &Value) -> bool {
+        let Self::Tenant { space, .. } = self else {
+            return true;
+        };
+        let is_own = |one: &Value| space.owns_subscription(one["filter"].as_str().unwrap_or_default());
+        let mut subscriptions = session["subscriptions"].as_array().into_iter().flatten();
+        let will = session["will"].get("topic");
+        self.has_field(&session["client_id"])
+            && subscriptions.all(is_own)
+            && will.is_none_or(|topic| self.has_field(topic))
     }
 
     pub(crate) fn has_stream(&self, stream: &SavedStream) -> bool {
@@ -64,7 +81,7 @@ impl Scope {
         match entry["kind"].as_str() {
             None => has_user(&entry["name"]),
             Some("user") => has_user(&entry["value"]),
-            Some("client") => self.has(&entry["value"]),
+            Some("client") => self.has_field(&entry["value"]),
             Some(_) => false,
         }
     }

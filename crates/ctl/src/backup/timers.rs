@@ -30,7 +30,7 @@ pub(super) fn write(
             Err(error) if status_of(&error) == Some(404) => break,
             body => parse(&body?)?,
         };
-        page.items.retain(|timer| scope.has(&timer["topic"]));
+        page.items.retain(|timer| scope.has_field(&timer["topic"]));
         page.items.iter().try_for_each(|timer| lines.write_line(timer))?;
         count += page.items.len();
         progress.update(|| format!("writing timers: {count}"));

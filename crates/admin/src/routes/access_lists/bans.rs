@@ -74,7 +74,7 @@ async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
     let ops = lists.cluster.ops();
     let name = &ban.value;
     match ban.kind() {
-        BanKind::Address | BanKind::Tenant => false,
+        BanKind::Address | BanKind::Tenant | BanKind::Token => false,
         BanKind::Client => matches!(ops.session(name, 0).await, Ok(None)),
         BanKind::User => {
             let is_in_file = lists
@@ -134,7 +134,7 @@ fn stored_forms(lists: &Lists, wanted: Ban) -> Vec<Ban> {
 pub(super) fn shown_value(ban: &Ban) -> Cow<'_, str> {
     match ban.kind() {
         BanKind::User => shown_user(&ban.value),
-        BanKind::Client | BanKind::Address | BanKind::Tenant => Cow::Borrowed(&ban.value),
+        BanKind::Client | BanKind::Address | BanKind::Tenant | BanKind::Token => Cow::Borrowed(&ban.value),
     }
 }
 

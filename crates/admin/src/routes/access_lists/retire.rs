@@ -24,7 +24,7 @@ pub(crate) async fn retire(
     Json(mut request): Json<Retire>,
 ) -> Reply<Retired> {
     let operator = this.ready()?;
-    scope.check_client(&client)?;
+    scope.check_session(&operator, &client).await?;
     request
         .user
         .iter()

@@ -1,9 +1,13 @@
 //! Previews and deletes what a tenant owns.
 
+use std::collections::BTreeMap;
+
 use api::{Belongings, DeletionPreview, DeletionStep};
 use axum::extract::Path;
+use broker::auth::revoked_tokens::jwt_ban;
 use broker::config::Config;
 use broker::operator::{self, Operator};
+use cluster::proto::{Ban, BanKind, ChangeAccess};
 use mqtt_topic::TopicSpace;
 use tracing::info;
 
@@ -11,7 +15,7 @@ use super::Lists;
 use super::tenants::{suspend, suspension};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
-use crate::node::ThisNode;
+use crate::node::{MemberNames, ThisNode};
 use crate::routes::tenants::space_of;
 use crate::routes::topics::may_overlap;
 
@@ -27,8 +31,63 @@ pub(crate) async fn preview_tenant_deletion(
             .await
             .map_err(AdminError::Unavailable)?,
     );
-    let leaves = other_holders(&operator, &this.config, &space);
-    Ok(Json(DeletionPreview { removes, leaves }))
+    let mut leaves = other_holders(&operator, &this.config, &space);
+    let (tokens, silent) = tokens_of(&operator, &name).await;
+    leaves.extend(silent);
+    let mut revokes: Vec<_> = tokens
+        .iter()
+        .map(|(ban, text)| format!("{text} ({ban})"))
+        .collect();
+    if !can_revoke(&operator) {
+        let advice = "since only a cluster with version 0.7.0 on all nodes revokes tokens";
+        leaves.extend(revokes.drain(..).map(|token| format!("{token}, {advice}")));
+    }
+    Ok(Json(DeletionPreview {
+        removes,
+        revokes,
+        leaves,
+    }))
+}
+
+fn can_revoke(operator: &Operator) -> bool {
+    operator.cluster().protocol() >= cluster::protocol::TENANT_DELETIONS
+}
+
+/// Describes a tenant's tokens, by the values of their bans. Also names the nodes that are silent.
+async fn tokens_of(operator: &Operator, tenant: &str) -> (BTreeMap<String, String>, Vec<String>) {
+    let bound = operator.cluster().ops().bound_tokens(tenant).await;
+    let mut tokens = BTreeMap::from([(jwt_ban(tenant), "the JWTs from before the deletion".to_owned())]);
+    for token in bound.found {
+        let text = match token.name.as_str() {
+            "" => "a static token without a name".to_owned(),
+            name => format!("the static token `{name:.64}`"),
+        };
+        tokens.insert(token.ban, text);
+    }
+    let names = MemberNames::of(operator);
+    let silent = bound.missing.into_iter().map(|node| {
+        format!(
+            "the tokens that only {} has, since it does not respond",
+            names.get(node)
+        )
+    });
+    (tokens, silent.collect())
+}
+
+async fn revoke_tokens(operator: &Operator, lists: &Lists, tenant: &str) -> Result<(), AdminError> {
+    let (tokens, _) = tokens_of(operator, tenant).await;
+    let ban = |(value, reason)| Ban {
+        kind: BanKind::Token.into(),
+        value,
+        reason,
+        since_ms: lists.now_ms(),
+        until_ms: None,
+    };
+    let change = ChangeAccess {
+        bans: tokens.into_iter().map(ban).collect(),
+        ..ChangeAccess::default()
+    };
+    lists.propose(change).await
 }
 
 pub(crate) async fn delete_tenant(
@@ -40,6 +99,9 @@ pub(crate) async fn delete_tenant(
     let space = space_of(&operator, &name)?;
     if suspension(&lists, &name).is_none_or(|ban| ban.until_ms.is_some()) {
         suspend(&lists, &name, "deleted".to_owned()).await?;
+    }
+    if can_revoke(&operator) {
+        revoke_tokens(&operator, &lists, &name).await?;
     }
     let mut removed = operator::Belongings::default();
     let step = operator.remove_belongings(&space, &mut removed).await;
@@ -99,6 +161,14 @@ fn other_holders(operator: &Operator, config: &Config, space: &TopicSpace) -> Ve
         (
             settings.quotas.contains_key(space.name()),
             "its entry in `tenants.quotas`",
+        ),
+        (
+            config.admin.jwt_settings().has_tokens() || config.auth.has_tokens(),
+            "its claim at the identity provider: drop it there, or new JWTs open the next tenant of this name",
+        ),
+        (
+            settings.from.contains(&broker::config::TenantSource::Certificate),
+            "the certificates that name it: revoke them before you give its name to another customer",
         ),
         (
             true,

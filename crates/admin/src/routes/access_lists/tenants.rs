@@ -3,6 +3,7 @@
 use access_lists::bans;
 use api::{BanRequest, Suspend};
 use axum::extract::Path;
+use broker::auth::revoked_tokens::{jwt_ban, revoked_ms};
 use cluster::proto::{Ban, BanKind, ChangeAccess};
 use tracing::info;
 
@@ -48,8 +49,13 @@ pub(crate) async fn resume_tenant(lists: Lists, Path(tenant): Path<String>) -> C
         lifted_bans: vec![suspension],
         ..ChangeAccess::default()
     };
-    let changed = lists.commit(change).await?;
+    let mut changed = lists.commit(change).await?;
     info!(target: "audit", event = "tenant resumed", ?tenant);
+    if revoked_ms(&lists.cluster, &jwt_ban(&tenant)).is_some() {
+        changed.0.push(format!(
+            "the tokens from before its deletion stay revoked: `flotilla ctl bans --filter {tenant}/` lists them"
+        ));
+    }
     Ok(changed)
 }
 

@@ -38,7 +38,7 @@ pub(crate) async fn dead_letters(
 ) -> Reply<Page<DeadLetterView>> {
     let operator = this.ready()?;
     let group = find_group(&operator, &scope, &query.name)?;
-    let search = Search::by_publisher(query.publisher).with_topic(&query.topic)?;
+    let search = Search::new(&scope, query.publisher).with_topic(&query.topic)?;
     let wall_ms = operator.date().unix_ms();
     let search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
     let start = match query.after.as_str() {
@@ -67,7 +67,7 @@ pub(in crate::routes) async fn dead_letters_of(
 }
 
 async fn first_letters_of(operator: &Operator, scope: &Scope, client: &str) -> (Vec<GroupDeadLetter>, bool) {
-    let search = Search::by_publisher(Some(client.to_owned()));
+    let search = Search::new(scope, Some(client.to_owned()));
     let all = stream_status(operator).await;
     let deadline = Instant::now() + PAGE_DURATION;
     let mut letters = Vec::new();
@@ -153,6 +153,9 @@ pub(crate) async fn dead_letter(
     let record = records.first().filter(|record| record.offset == offset);
     let record = record.ok_or_else(|| no_dead_letter(&group, &query.id))?;
     let (letter, message) = letter_view(&operator, &group, partition, record)?;
+    if !scope.has_topic(&message.topic) {
+        return Err(no_dead_letter(&group, &query.id));
+    }
     let (payload, encoding) = encode(&message.payload);
     Ok(Json(DeadLetterDetail {
         letter,

@@ -37,7 +37,7 @@ pub(crate) async fn stored_messages(
     let operator = this.ready()?;
     let stream = find(&operator, &scope, &query.name)?;
     let deadline = Instant::now() + PAGE_DURATION;
-    let search = Search::by_publisher(query.publisher).with_topic(&query.topic)?;
+    let search = Search::new(&scope, query.publisher).with_topic(&query.topic)?;
     let wall_ms = operator.date().unix_ms();
     let search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
     let ends = ends_of(&query.after, &stream)?.into_iter().enumerate();

@@ -14,12 +14,15 @@ use time::format_description::well_known::Rfc3339;
 use crate::error::AdminError;
 use crate::routes::topics::may_overlap;
 use crate::routes::tree::tenant_advice;
+use crate::scope::Scope;
 
 /// A page ends after this time, even if it is empty. The next one continues the search.
 pub(super) const PAGE_DURATION: Duration = Duration::from_millis(600);
 
 /// The conditions of a search.
 pub(super) struct Search {
+    /// A stream may have had wider filters, so each message is judged by its own topic.
+    scope: Scope,
     topic: Option<TopicFilter>,
     publisher: Option<String>,
     /// Dates in milliseconds since the Unix epoch.
@@ -27,8 +30,9 @@ pub(super) struct Search {
 }
 
 impl Search {
-    pub(super) fn by_publisher(publisher: Option<String>) -> Self {
+    pub(super) fn new(scope: &Scope, publisher: Option<String>) -> Self {
         Self {
+            scope: scope.clone(),
             topic: None,
             publisher,
             stored_ms: 0..u64::MAX,
@@ -110,6 +114,7 @@ impl Search {
             TopicName::parse(message.topic.as_str().into()).is_ok_and(|topic| filter.matches(&topic))
         };
         self.stored_ms.contains(&stored_at_ms)
+            && self.scope.has_topic(&message.topic)
             && self
                 .publisher
                 .as_ref()

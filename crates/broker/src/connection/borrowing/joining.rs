@@ -176,7 +176,10 @@ impl Joining {
         let cluster = &borrower.node.cluster;
         let streams = cluster.streams();
         match step {
-            Step::Open(name, open) => streams.open_group(&name, open).await.map(drop),
+            Step::Open(name, mut open) => {
+                open.tenant_streams_max = crate::ops::groups::streams_max(&borrower.node, &name);
+                streams.open_group(&name, open).await.map(drop)
+            }
             Step::Close(stream) => match streams.close(&stream).await {
                 // A persistent member has joined meanwhile.
                 Err(StreamError::Conflict(_)) => Ok(()),

@@ -154,9 +154,9 @@ impl Operator {
         let began = tokio::time::Instant::now();
         let waits: Vec<_> = messages
             .iter()
-            .map(|message| (message.wait, message.wait_for.clone()))
+            .map(|message| (message.wait, message.wait_for.clone(), message.tenant.clone()))
             .collect();
-        if waits.iter().any(|(wait, _)| wait.is_some())
+        if waits.iter().any(|(wait, ..)| wait.is_some())
             && let Err(error) = self.subscribe_to_receipts().await
         {
             let failed = Published {
@@ -169,7 +169,7 @@ impl Operator {
         }
         let (live, outcomes) = self.validate(Source::Api, messages).await;
         let mut pending = Vec::new();
-        for (message, (wait, receiver)) in live.iter().map(Option::as_ref).zip(waits) {
+        for (message, (wait, receiver, tenant)) in live.iter().map(Option::as_ref).zip(waits) {
             let tracked = message.filter(|message| self.node.dispatcher.tracked.covers(message));
             let id = tracked.and_then(|message| id_of(&message.publication));
             let timer = message
@@ -177,7 +177,7 @@ impl Operator {
                 .map(|timer| timer.id.clone());
             let waiter = match (tracked, &id, wait) {
                 (Some(message), Some(id), Some(wait)) => Some((
-                    self.waiter(id.clone(), message.publication.topic().clone(), receiver),
+                    self.waiter(id.clone(), message.publication.topic().clone(), receiver, tenant),
                     began + wait,
                 )),
                 _ => None,

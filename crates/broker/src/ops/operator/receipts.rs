@@ -12,7 +12,7 @@ use std::time::Duration;
 use cluster::proto::{Keepers, Subscription};
 use foldhash::HashMap;
 use futures_util::future::join_all;
-use mqtt_topic::{SubscriptionFilter, TopicName};
+use mqtt_topic::{SubscriptionFilter, TopicName, TopicSpace};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
@@ -65,6 +65,8 @@ struct ReceiptFields {
 struct TallySender {
     /// The only receiver that counts.
     receiver: Option<String>,
+    /// The beginning of the client ids that count: those of the caller's tenant.
+    prefix: String,
     tally: watch::Sender<ReceiptTally>,
 }
 
@@ -95,7 +97,7 @@ impl Waiters {
         };
         let prefix = tenant.map(|tenant| tenant + "/").unwrap_or_default();
         let receiver = prefix + &receiver;
-        if sender.receiver.is_some_and(|named| named != receiver) {
+        if sender.receiver.is_some_and(|named| named != receiver) || !receiver.starts_with(&sender.prefix) {
             return;
         }
         sender.tally.send_modify(|tally| {
@@ -138,6 +140,7 @@ pub(super) struct Waiter {
     topic: TopicName,
     /// The only receiver that counts.
     receiver: Option<String>,
+    prefix: String,
     /// Whether the session of `receiver` queues the message, once its shard has answered.
     is_subscribed: Option<bool>,
     tally: watch::Receiver<ReceiptTally>,
@@ -163,10 +166,18 @@ impl Operator {
     }
 
     /// Begins to collect the receipts of a message that is about to be published.
-    pub(super) fn waiter(&self, id: String, topic: TopicName, receiver: Option<String>) -> Waiter {
+    pub(super) fn waiter(
+        &self,
+        id: String,
+        topic: TopicName,
+        receiver: Option<String>,
+        tenant: Option<TopicSpace>,
+    ) -> Waiter {
+        let prefix = tenant.map(|space| space.to_global_text("")).unwrap_or_default();
         let (sender, tally) = watch::channel(ReceiptTally::default());
         let sender = TallySender {
             receiver: receiver.clone(),
+            prefix: prefix.clone(),
             tally: sender,
         };
         self.receipts.by_id.lock().insert(id.clone(), sender);
@@ -175,6 +186,7 @@ impl Operator {
             id,
             topic,
             receiver,
+            prefix,
             is_subscribed: None,
             tally,
         }
@@ -211,7 +223,7 @@ impl Operator {
         let shards = route
             .shards
             .iter()
-            .map(|shard| ops.keepers(*shard, topic.as_str(), LISTED_MAX));
+            .map(|shard| ops.keepers(*shard, topic.as_str(), &waiter.prefix, LISTED_MAX));
         join_all(shards).await.into_iter().collect()
     }
 

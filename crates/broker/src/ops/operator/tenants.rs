@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::proto::{Amount, TenantUsage};
+use cluster::proto::{Amount, BoundToken, TenantUsage};
 use mqtt_topic::TopicSpace;
 
 use super::{NewMessage, Operator};
@@ -19,6 +19,11 @@ impl Operator {
     /// The settings and quotas in force on this node.
     pub fn tenant_settings(&self) -> Arc<config::Tenants> {
         self.node.tenants().config()
+    }
+
+    /// Tells how to find this node's API tokens of a tenant, so that a deletion at any node revokes them.
+    pub fn report_bound_tokens(&self, list: impl Fn(&str) -> Vec<BoundToken> + Send + 'static) {
+        *self.node.audit.bound_tokens.lock() = Box::new(list);
     }
 
     /// Whether several messages together exceed a second of the tenant's publish rate. Its devices

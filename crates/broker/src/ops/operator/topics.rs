@@ -245,7 +245,7 @@ impl Operator {
         let keeper = async |shard: &ShardId| MatchingShard {
             shard: *shard,
             takes: is_stored,
-            sessions: node.cluster.ops().keepers(*shard, topic, LISTED_MAX).await,
+            sessions: node.cluster.ops().keepers(*shard, topic, "", LISTED_MAX).await,
         };
         let this_node = node.cluster.node_id();
         let group = |route: &GroupRoute| {

@@ -8,8 +8,9 @@ use cluster_proto::{
     ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, SessionFacts,
     SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason,
 };
-use cluster_state::SessionView;
+use cluster_state::{SessionView, ShardState};
 use futures_util::future::BoxFuture;
+use mqtt_topic::TopicSpace;
 
 use super::super::Ops;
 use crate::base::{Observer, searched_user, simulation_env};
@@ -146,14 +147,14 @@ impl Ops {
 pub(super) async fn visit_sessions(
     slot: &Slot,
     behind: &str,
-    mut visit: impl FnMut(&str, SessionView) -> ControlFlow<()>,
+    mut visit: impl FnMut(&ShardState, &str, SessionView) -> ControlFlow<()>,
 ) -> Option<()> {
     let mut behind = Some(behind.to_owned());
     while let Some(from) = behind.take() {
         let mut seen = 0;
         slot.replica()?.machine.read(|state| {
             state.sessions_after(&from, &mut |client, view| {
-                visit(client, view)?;
+                visit(state, client, view)?;
                 seen += 1;
                 if seen < SLICE {
                     return ControlFlow::Continue(());
@@ -169,12 +170,29 @@ pub(super) async fn visit_sessions(
     Some(())
 }
 
+/// Whether a session has a client id of the tenant, but subscribes to topics outside of it. It is
+/// then the operator's, from before tenants were turned on.
+fn is_foreign(state: &ShardState, client: &str, tenant: Option<&TopicSpace>) -> bool {
+    let owner = client.split_once('/').map(|(name, _)| name);
+    tenant
+        .filter(|space| owner == Some(space.name()))
+        .is_some_and(|space| {
+            let subscriptions = state.subscriptions(client);
+            subscriptions
+                .iter()
+                .any(|one| !space.owns_subscription(&one.filter))
+        })
+}
+
 async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
     let mut found = Inspected::default();
     let mut room = PageBudget::new(query.limit);
-    let add = |client: &str, view: SessionView| {
+    let space = TopicSpace::new(&query.tenant).ok();
+    let add = |state: &ShardState, client: &str, view: SessionView| {
         let user = searched_user(&view.user, query.user.as_deref());
-        if query.selects(client, &user, view.connected.then_some(view.owner.node)) {
+        if query.selects(client, &user, view.connected.then_some(view.owner.node))
+            && !is_foreign(state, client, space.as_ref())
+        {
             room.take(client.len() + view.user.len() + 64);
             found.sessions.push(facts(client, view));
         }
@@ -192,7 +210,7 @@ async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
 async fn longest_queues(slot: &Slot, limit: u64) -> Option<Inspected> {
     let limit = clamp_items(limit);
     let mut sessions: Vec<SessionFacts> = Vec::new();
-    let rank = |client: &str, view: SessionView| {
+    let rank = |_: &ShardState, client: &str, view: SessionView| {
         let place = sessions.partition_point(|longer| longer.queued_messages >= view.queued_messages);
         if view.queued_messages > 0 && place < limit {
             sessions.insert(place, facts(client, view));
@@ -271,9 +289,13 @@ fn add_subscriptions(
     if !client.contains(&query.client_part) {
         return Some(());
     }
-    let kept = slot.replica()?.machine.read(|state| state.subscriptions(client));
+    let space = TopicSpace::new(&query.tenant).ok();
+    let kept = slot.replica()?.machine.read(|state| {
+        let is_shown = !is_foreign(state, client, space.as_ref());
+        is_shown.then(|| state.subscriptions(client))
+    });
     let behind = (&*query.behind_client, &*query.behind_filter);
-    for subscription in kept {
+    for subscription in kept.into_iter().flatten() {
         let filter = &*subscription.filter;
         if room.is_full() {
             break;
@@ -317,6 +339,7 @@ fn keepers(slot: &Slot, of: &KeepersOf) -> Option<Inspected> {
     slot.replica()?.machine.read(|state| {
         state.keepers(&of.topic, &mut |client| clients.push(client.clone()));
     });
+    clients.retain(|client| client.starts_with(&of.prefix));
     // Sort outside the shard's lock: a broadcast topic has all sessions of the shard.
     clients.sort_unstable();
     clients.dedup();

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{Amount, Inspected, TenantQuery, TenantUsage};
+use cluster_proto::{Amount, BoundToken, Inspected, TenantQuery, TenantUsage};
 use cluster_state::{SessionView, ShardState};
 
 use super::super::Ops;
@@ -39,6 +39,17 @@ impl Ops {
         })
     }
 
+    /// The API tokens that are bound to a tenant on any node.
+    pub async fn bound_tokens(&self, tenant: &str) -> Gathered<Vec<BoundToken>> {
+        let question = Question::TenantsTraffic(TenantQuery {
+            first: tenant.to_owned(),
+            lists_tokens: true,
+            ..TenantQuery::default()
+        });
+        let answers = self.ask_nodes(question, |answer| answer.tenants).await;
+        answers.map(|found| found.into_iter().flat_map(|(_, usage)| usage.tokens).collect())
+    }
+
     pub(super) async fn tenants_here(&self, slot: &Arc<Slot>, query: &TenantQuery) -> Option<Inspected> {
         if query.awaits_outbox {
             let index = self.shards.read_index(slot.id, READ_TIMEOUT).await.ok()?;
@@ -65,7 +76,7 @@ impl Ops {
 /// The messages in the queues of the clients whose ids have this prefix.
 async fn queued(slot: &Slot, prefix: &str) -> Option<Amount> {
     let mut queued = Amount::default();
-    let add = |client: &str, view: SessionView| {
+    let add = |_: &ShardState, client: &str, view: SessionView| {
         if !client.starts_with(prefix) {
             return ControlFlow::Break(());
         }

@@ -1,6 +1,7 @@
 //! Lists and fires timers. A timer is a message that a shard stores in order to publish it later.
 
 use cluster_proto::{ListedTimer, Publication, Timer, TimerPage, TimerQuery};
+use cluster_state::shard::{PendingTimer, TenantKey};
 use mqtt_topic::{TopicFilter, TopicName, TopicSpace};
 use prost::Message;
 use storage::StorageError;
@@ -35,19 +36,38 @@ fn has_author(query: &TimerQuery, publication: &Publication) -> bool {
 }
 
 impl Shard {
+    /// The timers that a page has to check, and at least one more if there is any. Those of other
+    /// tenants are left out, so that no cursor names them.
+    fn next_timers(&self, query: &TimerQuery) -> Vec<PendingTimer> {
+        let tenant = TenantKey::of(Some(&*query.tenant).filter(|name| !name.is_empty()));
+        let mut timers = Vec::new();
+        let mut after = Some(query.after.to_vec());
+        while let Some(place) = after.filter(|_| timers.len() <= CHECKED_MAX) {
+            after = self.read(|state| {
+                let slice = state.timers_after(&place, query.by_id, CHECKED_MAX + 1);
+                let may_be_own = |timer: &&PendingTimer| {
+                    tenant == TenantKey::NONE
+                        || [tenant, TenantKey::NONE].contains(&state.tenant_of_timer(timer))
+                };
+                timers.extend(slice.iter().filter(may_be_own));
+                slice.get(CHECKED_MAX).map(|last| last.place(query.by_id))
+            });
+        }
+        timers
+    }
+
     /// A page of timers with their messages. Blocks.
     ///
     /// # Errors
     /// A message cannot be read.
     pub(crate) fn timer_page(&self, query: &TimerQuery) -> Result<TimerPage, StorageError> {
         let filter = TopicFilter::parse(query.filter.as_str().into()).ok();
-        let timers = self.read(|state| {
-            if query.ids.is_empty() {
-                return state.timers_after(&query.after, query.by_id, CHECKED_MAX + 1);
-            }
+        let timers = if query.ids.is_empty() {
+            self.next_timers(query)
+        } else {
             let later = query.ids.iter().filter(|id| **id > query.after);
-            later.filter_map(|id| state.timer_with(id)).collect()
-        });
+            self.read(|state| later.filter_map(|id| state.timer_with(id)).collect())
+        };
         let mut page = TimerPage::default();
         let mut entry = DecodedEntry::default();
         let mut bytes = 0;

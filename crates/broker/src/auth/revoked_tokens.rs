@@ -1,0 +1,43 @@
+//! The tokens that the deletion of a tenant revokes. They must not open the next tenant of its name.
+//!
+//! Each revocation is a ban of the kind `token`. So it is listed, backed up and lifted like others.
+
+use std::collections::BTreeMap;
+
+use access::Principal;
+use aws_lc_rs::digest::{SHA256, digest};
+use cluster::proto::BanKind;
+use cluster::{Clock, Cluster};
+
+/// The value of the ban of a tenant's static token.
+pub fn static_token_ban(tenant: &str, secret: &str) -> String {
+    let mut beginning = [0; 16];
+    beginning.copy_from_slice(&digest(&SHA256, secret.as_bytes()).as_ref()[..16]);
+    format!("{tenant}/{:032x}", u128::from_be_bytes(beginning))
+}
+
+/// The value of the ban of all JWTs for a tenant that were issued before that ban.
+pub fn jwt_ban(tenant: &str) -> String {
+    format!("{tenant}/jwt")
+}
+
+/// The date of a token's ban, in milliseconds since the Unix epoch.
+pub fn revoked_ms(cluster: &Cluster, ban: &str) -> Option<u64> {
+    let clock = cluster.clock();
+    let now_ms = clock.now_ms();
+    let since_ms = cluster.read_access(|state| Some(state.bans().get(BanKind::Token, ban, now_ms)?.since_ms));
+    Some(clock.date_of(since_ms?).unix_ms())
+}
+
+/// The claim `iat` in milliseconds since the Unix epoch. A JWT without it counts as very old.
+pub fn issued_ms(claims: &BTreeMap<String, Vec<String>>) -> u64 {
+    let seconds = claims
+        .get("iat")
+        .and_then(|values| values.first()?.parse::<f64>().ok());
+    (seconds.unwrap_or(0.0) * 1000.0) as u64
+}
+
+/// Whether a client's JWT is from before the deletion of its tenant.
+pub(crate) fn is_jwt_revoked(cluster: &Cluster, tenant: &str, client: &Principal) -> bool {
+    revoked_ms(cluster, &jwt_ban(tenant)).is_some_and(|revoked_ms| issued_ms(&client.claims) <= revoked_ms)
+}
