@@ -15,6 +15,7 @@ mod five_nodes;
 mod host;
 mod insight;
 mod large_backup;
+mod neighbours;
 mod publish;
 mod refusals;
 mod reload;

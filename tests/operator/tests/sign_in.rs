@@ -1,7 +1,7 @@
 //! People use the API with the JWTs of their identity provider.
 
 use anyhow::{Result, ensure};
-use harness::{Broker, BrokerOptions, LIMIT, wait_for};
+use harness::{Broker, BrokerOptions, Client, ConnectOptions, LIMIT, wait_for};
 use serde_json::{Value, json};
 
 use crate::support::Api;
@@ -11,8 +11,17 @@ use crate::support::provider::Provider;
 const LEEWAY_S: i64 = 30;
 
 async fn start() -> Result<(Provider, Broker)> {
+    start_with(|_| String::new()).await
+}
+
+/// `more` continues the section `[admin]`.
+async fn start_with(more: fn(&Provider) -> String) -> Result<(Provider, Broker)> {
     let provider = Provider::start().await?;
-    let config = format!("[tenants]\nfrom = ['user']\n{}", provider.config());
+    let config = format!(
+        "[tenants]\nfrom = ['claim']\n{}{}",
+        provider.config(),
+        more(&provider)
+    );
     let options = BrokerOptions {
         config: Some(config),
         ..BrokerOptions::alone()
@@ -58,6 +67,12 @@ async fn claims_select_the_role_and_the_tenant() -> Result<()> {
             "platform",
             json!({"tenant": {"name": "a"}}),
             Err((403, "one tenant")),
+        ),
+        ("", json!({"groups": "platform"}), Ok(json!(["write", null]))),
+        (
+            "",
+            json!({"groups": "platform interns"}),
+            Err((403, "its text is one group")),
         ),
         ("visitors", json!({}), Err((403, "has no role"))),
         (
@@ -133,4 +148,56 @@ async fn a_watch_ends_when_its_token_expires() -> Result<()> {
         .follow("/api/v1/watch?filter=%23")?;
     let reader = std::thread::spawn(|| events.count());
     wait_for(async || reader.is_finished(), LIMIT).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_named_header_goes_first_and_scopes_are_words() -> Result<()> {
+    let more =
+        |_: &Provider| "jwt_header = 'Cf-Access-Jwt-Assertion'\njwt_groups_claim = 'scope'\n".to_owned();
+    let (provider, broker) = start_with(more).await?;
+    let token = provider
+        .issuer
+        .sign(&member_of("", json!({"scope": "openid support"})), 600);
+    let api = Api::at(broker.admin_addr()).token("for.the.proxy");
+    let api = api.with(&format!("cf-access-jwt-assertion: {token}"));
+    ensure!(api.get("/api/v1/access")?["role"] == "read");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_revokes_the_earlier_jwts_of_people_and_devices() -> Result<()> {
+    let for_devices = |provider: &Provider| {
+        let url = provider.issuer.url();
+        format!("[auth]\njwt_keys_url = '{url}/keys'\njwt_algorithms = ['ES256']\njwt_audience = 'devices'\n")
+    };
+    let (provider, broker) = start_with(for_devices).await?;
+    let as_person = |claims: &Value| Api::at(broker.admin_addr()).token(&provider.issuer.sign(claims, 600));
+    let operator = as_person(&member_of("platform", json!({})));
+    let preview = operator.get("/api/v1/tenants/acme/deletion")?;
+    ensure!(
+        preview["leaves"].to_string().contains("identity provider"),
+        "{preview}"
+    );
+    let accepted = async |tenant: &str, issued_s: Option<u64>| {
+        let mut claims = member_of("customers", json!({"tenant": tenant, "iat": issued_s}));
+        let person = as_person(&claims).ask("GET", "/api/v1/access", None)?;
+        claims["aud"] = "devices".into();
+        let token = provider.issuer.sign(&claims, 600);
+        let options = ConnectOptions::v5("meter").credentials("meter", token.as_bytes());
+        let device = Client::probe(broker.mqtt_addr(), options).await?;
+        Ok::<_, anyhow::Error>([person.status == 200, !device.is_error()])
+    };
+    ensure!(accepted("acme", None).await? == [true; 2]);
+    let delete = || operator.post("/api/v1/tenants/acme/deletion", &json!({}));
+    wait_for(async || delete().is_ok_and(|step| step["is_done"] == true), LIMIT).await?;
+    operator
+        .ask("DELETE", "/api/v1/tenants/acme/suspension", None)?
+        .good()?;
+    let bans = operator.get("/api/v1/bans?filter=acme/jwt")?;
+    let deleted_s = bans["items"][0]["since_ms"].as_u64().unwrap_or_default() / 1000;
+    ensure!(accepted("acme", Some(deleted_s)).await? == [false; 2]);
+    ensure!(accepted("acme", None).await? == [false; 2]);
+    ensure!(accepted("acme", Some(deleted_s + 1)).await? == [true; 2]);
+    ensure!(accepted("globex", None).await? == [true; 2]);
+    Ok(())
 }

@@ -1,0 +1,281 @@
+//! An operator's ordinary work opens no tenant to another, and a busy tenant leaves the others
+//! their places.
+
+use std::net::TcpStream;
+
+use anyhow::{Context, Result, ensure};
+use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Cut, LIMIT, Message};
+use harness::{ctl, wait_for};
+use serde_json::json;
+use tokio::task::block_in_place;
+
+use crate::scopes::{CUSTOMER, OPERATOR, OWN, PASSWORD, add_user, connect, start, start_with};
+use crate::support::Api;
+
+const OTHER: &str = "globex";
+
+fn operate(admin: std::net::SocketAddr, line: &str) -> Result<String> {
+    block_in_place(|| ctl(admin, &format!("--token {OPERATOR} {line}"), ""))
+}
+
+fn backup(broker: &Broker, flags: &str) -> Result<String> {
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("backup.jsonl");
+    operate(broker.admin_addr(), &format!("backup {flags} {}", file.display()))?;
+    Ok(std::fs::read_to_string(file)?)
+}
+
+fn status(api: &Api) -> Result<u16> {
+    Ok(api.ask("GET", "/api/v1/retained", None)?.status)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_revokes_static_tokens_until_they_are_revived_also_after_a_restore() -> Result<()> {
+    let (broker, operator, customer) = start("")?;
+    let admin = broker.admin_addr();
+    let watch = customer.follow("/api/v1/watch?filter=%23")?;
+    let preview = operate(admin, "tenants delete acme")?;
+    ensure!(
+        preview.contains("the static token `shop`") && status(&customer)? == 200,
+        "{preview}"
+    );
+    operate(admin, "tenants delete acme --yes")?;
+    operate(admin, "tenants resume acme")?;
+    operator.post(
+        "/api/v1/publish",
+        &json!({"topic": "acme/code", "payload": "4711", "qos": 1}),
+    )?;
+    ensure!(status(&customer)? == 401);
+    ensure!(
+        block_in_place(|| watch.count()) == 0,
+        "the old watch sees the next customer"
+    );
+
+    let (restored, _, old_customer) = start("")?;
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("backup.jsonl");
+    std::fs::write(&file, backup(&broker, "")?)?;
+    operate(restored.admin_addr(), &format!("restore {}", file.display()))?;
+    ensure!(status(&old_customer)? == 401);
+
+    let bans = operator.get("/api/v1/bans?filter=shop")?;
+    let ban = bans["items"][0]["value"].as_str().context("no ban")?;
+    operate(admin, &format!("bans remove --revoked {ban}"))?;
+    ensure!(status(&customer)? == 200);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_reaches_the_tokens_of_other_nodes_and_the_memory_of_one_that_is_away() -> Result<()> {
+    let config =
+        |more: &str| format!("[tenants]\nfrom = ['user']\n[admin]\nwrite_tokens = ['{OPERATOR}'{more}]\n");
+    let mut cluster = Cluster::prepare(ClusterOptions {
+        links: true,
+        ..ClusterOptions::of(3, config(""))
+    })?;
+    let own = std::fs::read_to_string(cluster.config_path(1))?;
+    let more = format!("'{OPERATOR}', 'tenant={OWN} {CUSTOMER}'");
+    std::fs::write(
+        cluster.config_path(1),
+        own.replace(&format!("'{OPERATOR}'"), &more),
+    )?;
+    block_in_place(|| cluster.launch_all(3 * LIMIT))?;
+    let operator = Api::at(cluster.admin_addr(0)).token(OPERATOR);
+    let customer = Api::at(cluster.admin_addr(1)).token(CUSTOMER);
+    add_user(&operator, OWN)?;
+    let login = |password: &str| ConnectOptions::v5("meter").credentials("acme.ida", password.as_bytes());
+    let meter = Client::connect(cluster.mqtt_addr(2), login(PASSWORD)).await?;
+    meter.disconnect().await?;
+    ensure!(
+        Client::probe(cluster.mqtt_addr(2), login("wrong"))
+            .await?
+            .is_error()
+    );
+    let paths = [
+        "/api/v1/clients/acme%2Fmeter/story",
+        "/api/v1/refusals?client=acme/meter",
+    ];
+    let answer = |path| operator.get(path).unwrap_or_default();
+    let names_the_user = |path| answer(path).to_string().contains("acme.ida");
+    wait_for(async || paths.into_iter().all(names_the_user), LIMIT).await?;
+    ensure!(status(&customer)? == 200);
+
+    cluster.isolate(2, Cut::Silent);
+    let delete = || operator.post("/api/v1/tenants/acme/deletion", &json!({}));
+    wait_for(
+        async || delete().is_ok_and(|step| step["is_done"] == true),
+        6 * LIMIT,
+    )
+    .await?;
+    cluster.heal_all();
+    let all_answer = || answer("/api/v1/refusals")["notes"] == json!([]);
+    wait_for(async || cluster.is_ready(2) && all_answer(), 6 * LIMIT).await?;
+    wait_for(
+        async || !paths.into_iter().any(names_the_user) && all_answer(),
+        LIMIT,
+    )
+    .await?;
+    ensure!(status(&customer)? == 401);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_narrowed_stream_shows_and_saves_only_the_tenants_messages() -> Result<()> {
+    let (broker, operator, customer) = start("")?;
+    operate(broker.admin_addr(), "streams declare acme/meters +/meters/#")?;
+    for tenant in [OWN, OTHER] {
+        let message = json!({"topic": format!("{tenant}/meters/1"), "payload": "x", "qos": 1});
+        operator.post("/api/v1/publish", &message)?;
+    }
+    operate(broker.admin_addr(), "streams declare acme/meters acme/meters/#")?;
+    let path = "/api/v1/streams/messages?name=acme/meters";
+    ensure!(operator.get(path)?.to_string().contains(OTHER) && backup(&broker, "")?.contains(OTHER));
+    for seen in [customer.get(path)?.to_string(), backup(&broker, "--tenant acme")?] {
+        ensure!(seen.contains("acme/meters/1") && !seen.contains(OTHER), "{seen}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_operators_older_sessions_are_neither_shown_nor_counted_nor_saved() -> Result<()> {
+    let (broker, operator, customer) = start_with("receipts = ['+/commands/#']", "")?;
+    add_user(&operator, OWN)?;
+    let mut valve = connect(&broker, OWN, ConnectOptions::v5("valve").persistent()).await?;
+    valve.subscribe("$share/g/jobs", 1).await?;
+    let session = |client: &str, filter: &str| {
+        json!({"session": {"client_id": client, "session_expiry_s": 3600, "expires_in_s": 3600,
+            "next_sequence": 1, "sent_before": 0, "subscriptions": [{"filter": filter, "qos": 1}]}})
+    };
+    let older = [session("archive", "#"), session("acme/archive", "+/state")];
+    operator.post("/api/v1/sessions", &json!({"items": older}))?;
+    for path in ["/api/v1/clients", "/api/v1/subscriptions"] {
+        let seen = customer.get(path)?.to_string();
+        ensure!(seen.contains("acme/valve") && !seen.contains("archive"), "{seen}");
+        ensure!(operator.get(path)?.to_string().contains("acme/archive"));
+    }
+    let saved = backup(&broker, "--tenant acme")?;
+    ensure!(
+        saved.contains("acme/valve") && !saved.contains("archive"),
+        "{saved}"
+    );
+    let path = "/api/v1/clients/acme%2Farchive";
+    ensure!(customer.ask("GET", path, None)?.status == 404);
+    for (path, body) in [
+        (format!("{path}/disconnect?session=end"), json!({})),
+        (format!("{path}/retire"), json!({})),
+        (format!("{path}/subscriptions"), json!({"filter": "acme/more"})),
+        (
+            "/api/v1/sessions/delete".to_owned(),
+            json!({"client_ids": ["acme/archive"]}),
+        ),
+    ] {
+        ensure!(customer.ask("POST", &path, Some(&body))?.status == 403, "{path}");
+    }
+
+    let command = json!({"topic": "acme/commands/valve", "qos": 1, "wait_ms": 1});
+    let waiting = |api: &Api| {
+        Ok::<_, anyhow::Error>(
+            api.post("/api/v1/publish", &command)?["items"][0]["receipts"]["waiting"].take(),
+        )
+    };
+    ensure!(waiting(&operator)? == 1 && waiting(&customer)? == 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cursor_names_no_timer_of_another_tenant() -> Result<()> {
+    let (_broker, operator, customer) = start("")?;
+    let timers = |topic: &str, count| json!({"messages": vec![json!({"topic": topic, "qos": 1}); count]});
+    for _ in 0..3 {
+        operator.post("/api/v1/publish", &timers("$delayed/600/globex/a", 1000))?;
+    }
+    operator.post("/api/v1/publish", &timers("$delayed/3600/acme/a", 2))?;
+    let page = customer.get("/api/v1/timers?limit=1")?;
+    let (id, next) = (page["items"][0]["id"].as_str(), page["next"].as_str());
+    ensure!(
+        id.zip(next).is_some_and(|(id, next)| next.ends_with(id)),
+        "{page}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_has_a_quota_for_declared_streams_and_for_groups() -> Result<()> {
+    let (broker, operator, customer) = start("streams_max = 2")?;
+    let declare = |api: &Api, name: &str| {
+        api.ask(
+            "POST",
+            "/api/v1/streams",
+            Some(&json!({"name": name, "filters": ["acme/a"]})),
+        )
+    };
+    declare(&customer, "acme/first")?.good()?;
+    add_user(&operator, OWN)?;
+    let mut worker = connect(&broker, OWN, ConnectOptions::v5("worker").persistent()).await?;
+    for group in ["$share/a/jobs", "$share/b/jobs"] {
+        ensure!(!worker.subscribe(group, 1).await?.is_error());
+    }
+    ensure!(
+        customer.get("/api/v1/streams")?["streams"]
+            .as_array()
+            .map(Vec::len)
+            == Some(2)
+    );
+    let refused = declare(&customer, "acme/second")?;
+    ensure!(
+        refused.status == 409 && refused.body.contains("tenants.streams_max"),
+        "{refused:?}"
+    );
+    declare(&operator, "acme/second")?.good().map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_connections_to_the_api_leaves_a_tenants_watch() -> Result<()> {
+    let (broker, operator, customer) = start("")?;
+    let mut watch = customer.follow("/api/v1/watch?filter=%23")?;
+    let flood = (0..400).map(|_| TcpStream::connect(broker.admin_addr()));
+    let _flood = flood.collect::<Result<Vec<_>, _>>()?;
+    operator.post("/api/v1/publish", &json!({"topic": "acme/a", "qos": 1}))?;
+    ensure!(block_in_place(|| watch.next()).is_some(), "the watch has ended");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_passes_the_waiting_logins_of_another_tenant() -> Result<()> {
+    const STORM: usize = 40;
+    let options = BrokerOptions {
+        config: Some(
+            "[tenants]\nfrom = ['user']\n[auth]\nhashing_threads = 1\nfailures_free = 100\n".to_owned(),
+        ),
+        ..BrokerOptions::alone()
+    };
+    let broker = block_in_place(|| Broker::start(options))?;
+    let operator = Api::at(broker.admin_addr());
+    add_user(&operator, OWN)?;
+    add_user(&operator, OTHER)?;
+    let mut known = connect(&broker, OWN, ConnectOptions::v5("known")).await?;
+    known.publish(Message::new("a", "x")).await?;
+    let hash = operator.get("/api/v1/users?hashes=true")?["items"][0]["password_hash"].take();
+    for number in 0..STORM {
+        operator.post(
+            "/api/v1/users",
+            &json!({"name": format!("acme.{number}"), "password_hash": hash}),
+        )?;
+    }
+    let mut storm = Vec::new();
+    for number in 0..STORM {
+        let mut client = Client::open(broker.mqtt_addr()).await?;
+        let options = ConnectOptions::v5(number.to_string());
+        client
+            .send_connect(options.credentials(&format!("acme.{number}"), PASSWORD.as_bytes()))
+            .await?;
+        storm.push(client);
+    }
+    connect(&broker, OTHER, ConnectOptions::v5("door")).await?;
+    let connections = operator.get("/api/v1/tenants/acme")?["connections"].as_u64();
+    ensure!(
+        connections < Some(STORM as u64 * 3 / 4),
+        "it has waited for {connections:?} logins"
+    );
+    Ok(())
+}
