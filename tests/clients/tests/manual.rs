@@ -191,7 +191,7 @@ fn time_series_run() -> Result<()> {
     )
 }
 
-/// The page assumes a server, which the mock cluster of `kcat` stands in for.
+/// The pages assume a server, which the mock cluster of `kcat` stands in for.
 #[test]
 #[cfg(feature = "kafka")]
 #[cfg_attr(
@@ -199,11 +199,12 @@ fn time_series_run() -> Result<()> {
     ignore = "needs namespaces and kcat"
 )]
 fn kafka_runs() -> Result<()> {
-    let commands = commands_of("docs/guides/kafka.md")?.replace("localhost:9092", "127.0.0.1:20000");
-    run_commands(
-        "docs/guides/kafka.md",
-        &(std::fs::read_to_string(script("kafka.sh"))? + &commands),
-    )
+    let server = std::fs::read_to_string(script("kafka.sh"))?;
+    for page in ["docs/guides/kafka.md", "docs/guides/kafka-to-devices.md"] {
+        let commands = commands_of(page)?.replace("localhost:9092", "127.0.0.1:20000");
+        run_commands(page, &(server.clone() + &commands))?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -241,6 +242,7 @@ fn recipes_run() -> Result<()> {
         "docs/guides/auto-subscribe.md",
         "docs/guides/commands.md",
         "docs/guides/timers.md",
+        "docs/guides/marker.md",
     ]
     .into_iter()
     .try_for_each(run)
