@@ -25,3 +25,12 @@ scrape_configs:
     #   - names: [flotilla-nodes.example.org]
     #     type: A
     #     port: 9100
+
+  # Usage by tenant, for bills and the dashboard. It needs a read token of the API.
+  # - job_name: flotilla-tenants
+  #   metrics_path: /api/v1/metrics/tenants
+  #   authorization: {credentials_file: flotilla-read-token}
+  #   scheme: https
+  #   tls_config: {ca_file: flotilla-ca.pem}
+  #   static_configs:
+  #     - targets: [node-1:9100, node-2:9100, node-3:9100]
