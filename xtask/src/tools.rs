@@ -9,12 +9,11 @@ use test_tools::catalog::{self, Source, TOOLS};
 use crate::step;
 
 /// Servers that Debian starts when it installs them. They would occupy their ports.
-const SERVICES: [&str; 10] = [
+const SERVICES: [&str; 9] = [
     "clickhouse-server",
     "haproxy",
     "influxdb",
     "mosquitto",
-    "nats-server",
     "nginx",
     "pgbouncer",
     "postgresql",
@@ -119,6 +118,7 @@ fn in_own_folder(name: &str) -> Result<()> {
         Source::Conda(package) => conda_package(package, &folder),
         Source::Maven(artifacts) => maven_artifacts(artifacts, &folder),
         Source::Go(packages) => go_packages(packages, &folder),
+        Source::GoProgram(module) => go_program(module, &folder),
     };
     if result.is_err() {
         std::fs::remove_dir_all(&folder).ok();
@@ -198,6 +198,12 @@ fn maven_artifacts(artifacts: &str, folder: &Path) -> Result<()> {
     maven.args(["--batch-mode", "--quiet", "-DoutputDirectory=jars"]);
     maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies");
     step::run(artifacts, maven.current_dir(folder))
+}
+
+fn go_program(module: &str, folder: &Path) -> Result<()> {
+    let mut go = Command::new(installed("go")?);
+    step::run(module, go.args(["install", module]).env("GOBIN", folder))
+        .context("if the module needs a newer Go, name that in GOTOOLCHAIN")
 }
 
 fn go_packages(packages: &str, folder: &Path) -> Result<()> {

@@ -23,7 +23,7 @@ use rounds::Figures;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Another broker: `mosquitto`, `rabbitmq`, or NAME=COMMAND. May be repeated.
+    /// Another broker: `mosquitto`, `rabbitmq`, `nats`, or NAME=COMMAND. May be repeated.
     #[arg(long = "peer", value_name = "PEER", value_parser = Peer::parse)]
     peers: Vec<Peer>,
     /// Names of loads, separated by commas.
@@ -62,7 +62,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     ensure!(
         options.peers.iter().all(|peer| peer.product == Product::Custom),
-        "the peer `rabbitmq` needs --habits"
+        "the peers `rabbitmq` and `nats` need --habits"
     );
     ensure!(
         !options.cluster || options.peers.len() <= 1,

@@ -29,6 +29,8 @@ pub enum Source {
     Maven(&'static str),
     /// Go packages, separated by spaces. The tool's folder becomes a module that requires them.
     Go(&'static str),
+    /// A Go program, which is built from its module.
+    GoProgram(&'static str),
 }
 
 /// All tools. Newer releases of ESLint and Node-RED need a newer Node.js than Debian's.
@@ -60,7 +62,6 @@ pub const TOOLS: &[Tool] = &[
     debian("mosquitto", "mosquitto"),
     debian("mosquitto_pub", "mosquitto-clients"),
     debian("mvn", "maven"),
-    debian("nats-server", "nats-server"),
     debian("nginx", "nginx-light"),
     debian("node", "nodejs"),
     debian("npm", "npm"),
@@ -112,6 +113,7 @@ pub const TOOLS: &[Tool] = &[
     tool("java-clients", "jars", Source::Maven(
         "com.hivemq:hivemq-mqtt-client:1.4.2 org.eclipse.paho:org.eclipse.paho.client.mqttv3:1.2.5 \
          org.eclipse.paho:org.eclipse.paho.mqttv5.client:1.2.5")),
+    tool("nats-server", "nats-server", Source::GoProgram("github.com/nats-io/nats-server/v2@v2.15.4")),
     tool("paho-go", "go.sum", Source::Go(
         "github.com/eclipse/paho.golang/autopaho@v0.24.0 github.com/eclipse/paho.mqtt.golang@v1.5.2")),
 ];

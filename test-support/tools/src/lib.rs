@@ -108,7 +108,7 @@ pub fn find(name: &str, tools: &Path) -> Option<PathBuf> {
         Source::Python(_) | Source::Npm(_) | Source::Conda(_) => {
             in_path(name).filter(|program| name != "helm" || is_helm_4(program))
         }
-        Source::MicroPython(_) | Source::Maven(_) | Source::Go(_) => None,
+        Source::MicroPython(_) | Source::Maven(_) | Source::Go(_) | Source::GoProgram(_) => None,
     }
 }
 

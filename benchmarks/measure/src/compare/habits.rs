@@ -5,6 +5,7 @@ mod chart;
 mod clients;
 mod curve;
 mod load;
+mod nats;
 mod rabbitmq;
 mod results;
 
@@ -30,7 +31,7 @@ const COMPARED_NODES: usize = 3;
 #[derive(clap::Args)]
 #[group(skip)]
 pub(super) struct Options {
-    /// Measures a fleet's habits: all, or those named. Peers are `rabbitmq` and other Flotillas.
+    /// Measures a fleet's habits: all, or those named. Peers are `rabbitmq`, `nats` and other Flotillas.
     #[arg(long, num_args = 0.., value_delimiter = ',', conflicts_with_all = ["only", "cluster"])]
     habits: Option<Vec<Habit>>,
     /// Sizes of the clusters for --habits, separated by commas.

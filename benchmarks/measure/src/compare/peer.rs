@@ -20,6 +20,7 @@ pub(super) enum Product {
     /// A broker that is given by its command. In a cluster, it is a version of Flotilla.
     Custom,
     RabbitMq,
+    Nats,
 }
 
 /// A broker, and how to start it.
@@ -58,7 +59,16 @@ impl Peer {
                 ..peer
             });
         }
-        let advice = "expected `mosquitto`, `rabbitmq` or NAME=COMMAND";
+        if text == "nats" {
+            let program = programs::installed("nats-server")?;
+            let version = programs::output(Command::new(&program).arg("--version"))?;
+            let peer = Self::new(&version.replace("nats-server: v", "NATS "), &program, "");
+            return Ok(Self {
+                product: Product::Nats,
+                ..peer
+            });
+        }
+        let advice = "expected `mosquitto`, `rabbitmq`, `nats` or NAME=COMMAND";
         let (name, command) = text.split_once('=').context(advice)?;
         let (program, arguments) = command.trim().split_once(' ').context(advice)?;
         Ok(Self::new(name, Path::new(program), arguments))

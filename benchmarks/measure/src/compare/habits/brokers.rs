@@ -10,7 +10,7 @@ use harness::{Cluster, free_address};
 use tempfile::TempDir;
 
 use super::load::Habit;
-use super::rabbitmq;
+use super::{nats, rabbitmq};
 use crate::compare::peer::{Peer, Product};
 use crate::nodes::Nodes;
 use crate::server::Server;
@@ -36,6 +36,9 @@ impl Product {
     pub(super) fn differences(self) -> Option<&'static str> {
         match self {
             Self::Custom => None,
+            Self::Nats => {
+                Some("speaks MQTT 3.1.1 to one subscriber, with three replicas and `sync_interval: always`.")
+            }
             Self::RabbitMq => {
                 Some("has quorum queues and one subscriber. It does not replicate retained messages.")
             }
@@ -77,6 +80,7 @@ impl Running {
     pub(super) fn start(peer: &Peer, config: &str, count: usize) -> Result<Self> {
         match peer.product {
             Product::RabbitMq => rabbitmq::start(&peer.program, count).map(Self::Other),
+            Product::Nats => nats::start(&peer.program, count).map(Self::Other),
             Product::Custom => {
                 let nodes = Nodes::start(&peer.program, count, config)?;
                 let deadline = Instant::now() + BALANCE_TIMEOUT;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures_util::future::{join_all, try_join_all};
 use harness::{ConnectOptions, Message, wait_for};
+use mqtt_codec::ProtocolVersion;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -78,6 +79,7 @@ pub(super) struct Pace {
 pub(super) struct Fleet {
     runtime: Rc<Runtime>,
     addresses: Vec<SocketAddr>,
+    version: ProtocolVersion,
     devices: Vec<ClientTask>,
     /// The application, and then the workers.
     backends: Vec<ClientTask>,
@@ -98,6 +100,10 @@ impl Fleet {
         let mut fleet = Self {
             runtime: Rc::new(Builder::new_current_thread().enable_all().build()?),
             addresses: addresses.to_vec(),
+            version: match product {
+                Product::Nats => ProtocolVersion::V3_1_1,
+                Product::Custom | Product::RabbitMq => ProtocolVersion::V5,
+            },
             devices: Vec::new(),
             backends: Vec::new(),
             order: Vec::from_iter(0..devices as usize),
@@ -111,14 +117,16 @@ impl Fleet {
     }
 
     async fn connect_all(&mut self, product: Product) -> Result<()> {
-        let application = self.client(0, ConnectOptions::v5("application"), None).await?;
+        let application = self
+            .client(0, ConnectOptions::new(self.version, "application"), None)
+            .await?;
         self.backends.push(self.spawn(async { Ok(application) }));
         let (workers, filter) = match product {
             Product::Custom => (WORKERS, "$share/workers/devices/+/report"),
-            Product::RabbitMq => (1, "devices/+/report"),
+            Product::RabbitMq | Product::Nats => (1, "devices/+/report"),
         };
         for number in 0..workers {
-            let options = ConnectOptions::v5(format!("worker{number}")).persistent();
+            let options = ConnectOptions::new(self.version, format!("worker{number}")).persistent();
             let worker = self.client(number, options, Some(filter.to_owned())).await?;
             self.backends.push(self.spawn(async { Ok(worker) }));
         }
@@ -240,7 +248,9 @@ impl Fleet {
         let will = Message::new(&format!("devices/d{device}/status"), "off")
             .qos(1)
             .retain();
-        let options = ConnectOptions::v5(format!("d{device}")).persistent().will(will);
+        let options = ConnectOptions::new(self.version, format!("d{device}"))
+            .persistent()
+            .will(will);
         self.client(node, options, Some(format!("devices/d{device}/command")))
     }
 
