@@ -74,6 +74,12 @@ pub fn run(arguments: &ImportArguments, check: Check) -> anyhow::Result<ExitCode
             "note: some defaults always differ, such as the limits of queues, topics and sessions: see \
              `docs/reference/import.md#defaults-that-differ`"
         );
+        if matches!(arguments.from, ImportFrom::Emqx { .. }) {
+            eprintln!(
+                "note: EMQX keeps QoS 0 messages for absent sessions, and Flotilla does not: publish and \
+                 subscribe with QoS 1 wherever an absent client must not miss a message"
+            );
+        }
     }
     write(&mut imported, target, check)?;
     if imported.findings.worst() == Some(Severity::Warning) {

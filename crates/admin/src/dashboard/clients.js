@@ -28,13 +28,13 @@ const COLUMNS = [
 
 /// A client without a session is in no list, but may have a story.
 function storyLink(id) {
-  return id && h('p', {}, 'If this is a whole client id, see the last connections of ', clientLink(id), '.');
+  return id && h('p', { class: 'soft' }, 'If this is a whole client id, see the last connections of ', clientLink(id), '.');
 }
 
 export function clients(page, query, clientId) {
   if (clientId) return clientPage(page, clientId);
   const [welcome, refused] = [h('div', { class: 'optional' }), h('div', { class: 'optional' })];
-  const behind = h('div', { class: 'optional' });
+  const [behind, story] = [h('div', { class: 'optional' }), h('div', { class: 'optional' })];
   const members = live.overview?.cluster.members ?? [];
   let latestSearch;
 
@@ -43,6 +43,7 @@ export function clients(page, query, clientId) {
     else if (isOperator() && !items.length && !welcome.firstChild) show(welcome, connectCard());
     latestSearch = search;
     const { user, address } = search;
+    update(story, !items.some((one) => one.client_id === search.filter) && storyLink(search.filter));
     // Refusals are found by any part of their address, but not by a CIDR block.
     const filter = search.filter || (address?.includes('/') ? undefined : address);
     const found =
@@ -81,7 +82,7 @@ export function clients(page, query, clientId) {
     columns: COLUMNS,
     nothing: (isSearch) =>
       isSearch
-        ? empty('No session matches', [storyLink(list.form.elements['filter'].value.trim()), unnamedRefusalsHint()], 'search')
+        ? empty('No session matches', unnamedRefusalsHint(), 'search')
         : empty('No clients', 'No client is connected, and none has a persistent session.', 'clients'),
     loaded,
   });
@@ -90,6 +91,7 @@ export function clients(page, query, clientId) {
     welcome,
     behind,
     list.element,
+    story,
     refused,
   );
   // A search is about particular clients.

@@ -85,7 +85,7 @@ export function rules(page, query) {
     );
     show(
       state,
-      enabled ? pill('good', 'enforced') : pill('warn', 'off'),
+      statePill(enabled, file),
       mayWrite() && [
         button('Edit as text', change(editAll)),
         current.revision > 0 && button('History', change(goBack)),
@@ -111,6 +111,11 @@ export function rules(page, query) {
     testCard(),
   );
   load().catch((error) => show(rows, empty('Cannot load the rules', error.message, 'warn')));
+}
+
+function statePill(enabled, file) {
+  if (enabled) return pill('good', 'enforced');
+  return file ? pill('good', 'enforced from a file') : pill('warn', 'off');
 }
 
 function syntaxLink() {
