@@ -133,8 +133,8 @@ pub enum BanKind {
     Address = 2,
     /// All clients of a tenant. Since protocol 8.
     Tenant = 3,
-    /// Tokens of a deleted tenant: `TENANT/DIGEST` for a static one, and `TENANT/jwt` for the JWTs that
-    /// were issued before the ban. Since protocol 9.
+    /// Tokens of a deleted tenant: `TENANT/DIGEST` for a static one, and `TENANT/jwt` for the JWTs
+    /// that were issued before the ban. Since protocol 9.
     Token = 4,
 }
 impl BanKind {
@@ -3085,6 +3085,9 @@ pub struct SharedSettings {
     /// The keys that have changed in its file, but need a restart.
     #[prost(string, repeated, tag = "3")]
     pub needs_restart: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether its files have changed, but could not be loaded. Since protocol 9.
+    #[prost(bool, tag = "4")]
+    pub has_failed_reload: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SharedSetting {
@@ -3193,7 +3196,7 @@ pub struct SubscriptionQuery {
     pub client_part: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub filter_part: ::prost::alloc::string::String,
-    /// As in `SessionQuery`. Since protocol 9.
+    /// Selects sessions like `SessionQuery.tenant`. Since protocol 9.
     #[prost(string, tag = "6")]
     pub tenant: ::prost::alloc::string::String,
 }
@@ -3204,7 +3207,7 @@ pub struct KeepersOf {
     pub topic: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub listed_max: u64,
-    /// Only sessions whose client ids begin with this. Since protocol 9.
+    /// Only the sessions of the tenant whose client ids begin with this. Since protocol 9.
     #[prost(string, tag = "3")]
     pub prefix: ::prost::alloc::string::String,
 }
@@ -4103,7 +4106,7 @@ pub struct TrimSlice {
     #[prost(uint64, tag = "3")]
     pub last_ms: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberLoans {
     #[prost(string, tag = "1")]
     pub client: ::prost::alloc::string::String,
@@ -4113,6 +4116,12 @@ pub struct MemberLoans {
     /// Messages that its rules or packet size have forbidden, since this leader has known it.
     #[prost(uint64, tag = "3")]
     pub declined: u64,
+    /// Messages that it has finished in a second, over the last five to ten. Since protocol 9.
+    #[prost(double, tag = "4")]
+    pub finished_per_second: f64,
+    /// The cluster's time at which it got its oldest unfinished message. 0: none. Since protocol 9.
+    #[prost(uint64, tag = "5")]
+    pub oldest_lent_ms: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -463,7 +463,7 @@ mod tests {
         let member = |number: u64| MemberLoans {
             client: format!("w\"{number}"),
             unfinished: number,
-            declined: 0,
+            ..MemberLoans::default()
         };
         let partitions = [5, 2].map(|shard| PartitionFacts {
             members: (1..=35).map(member).collect(),

@@ -155,6 +155,12 @@ pub struct GroupMemberView {
     /// wait for other members.
     #[serde(default)]
     pub declined: u64,
+    /// Messages that it has finished in a second, over the last five to ten.
+    #[serde(default)]
+    pub finished_per_second: f64,
+    /// Time for which it has had its oldest unfinished message. `None`: it has none.
+    #[serde(default)]
+    pub oldest_unfinished_seconds: Option<u64>,
 }
 
 /// A stream or group to create or change. An omitted key keeps its present value.

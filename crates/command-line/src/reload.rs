@@ -153,6 +153,8 @@ impl Reloader {
             Err(problems) => {
                 self.metrics.failed.increment(1);
                 self.metrics.successful.set(0.0);
+                self.broker
+                    .with(|broker| broker.cluster().ops().share_failed_reload());
                 warn!(
                     target: "audit",
                     event = "reload failed",
@@ -338,6 +340,7 @@ fn share(broker: &SharedBroker, config: &Config, values: Vec<SharedSetting>, nee
         values,
         may_differ: config.cluster.may_differ.clone(),
         needs_restart,
+        has_failed_reload: false,
     };
     broker.with(|broker| broker.cluster().ops().share_settings(settings));
 }

@@ -17,15 +17,30 @@ pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
                 pending.keys.join(", ")
             )) + "\n"
         });
-        differences(comparison) + &pending.collect::<String>()
+        failed_reloads(comparison) + &differences(comparison) + &pending.collect::<String>()
     })?;
     print_notes(&comparison.notes);
-    Ok(exit_code(comparison.differences.iter().all(|one| one.is_exempt)))
+    let are_equal = comparison.differences.iter().all(|one| one.is_exempt);
+    Ok(exit_code(are_equal && comparison.failed_reloads.is_empty()))
+}
+
+fn failed_reloads(comparison: &ConfigComparison) -> String {
+    if comparison.failed_reloads.is_empty() {
+        return String::new();
+    }
+    format!(
+        "the changed files could not be loaded on: {}\n\
+         The previous settings are in use there. `flotilla ctl config reload` on such a node shows the mistakes.\n",
+        plain(&comparison.failed_reloads.join(", "))
+    )
 }
 
 fn differences(comparison: &ConfigComparison) -> String {
     if let [only] = &comparison.nodes[..] {
         return format!("there is no other node to compare {} with\n", plain(only));
+    }
+    if comparison.differences.is_empty() && !comparison.failed_reloads.is_empty() {
+        return String::new();
     }
     if comparison.differences.is_empty() {
         return format!(

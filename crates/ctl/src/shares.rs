@@ -1,5 +1,6 @@
 //! `flotilla ctl shares`: the groups of shared subscriptions that have a backlog.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
@@ -19,7 +20,8 @@ use super::streams::{rate, storage_facts, timestamp, total, whole_seconds};
 pub(crate) enum SharesCommand {
     /// List groups, sorted by name.
     List(StreamFlags),
-    /// Show one group: backlog, rates, settings, and the unfinished messages of each member.
+    /// Show one group: backlog, rates, settings, and its members, with the oldest unfinished
+    /// message first.
     Show(GroupName),
     /// List or search the stored messages, newest first. Finished ones stay only for `keep_for`.
     #[command(visible_alias = "search")]
@@ -163,14 +165,25 @@ fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
     let subscribed = subscriptions.iter().filter(|one| one.filter == group.name);
     let mut members: BTreeMap<_, _> = subscribed.map(|one| (&one.client_id, None)).collect();
     members.extend(group.members.iter().map(|one| (&one.client_id, Some(one))));
+    let mut members = Vec::from_iter(members);
+    members.sort_by_key(|(_, member)| Reverse(member.map(|member| member.oldest_unfinished_seconds)));
     let rows = members.into_iter().map(|(client, member)| {
         let state = member.map_or("offline", |_| "connected");
         let unfinished = member.map(|member| member.unfinished);
         let declined = member.map(|member| member.declined);
-        [cell(client), state.to_owned(), cell(&unfinished), cell(&declined)]
+        let rate = member.map(|member| format!("{:.1}", member.finished_per_second));
+        let oldest = span(member.and_then(|member| member.oldest_unfinished_seconds));
+        [
+            cell(client),
+            state.to_owned(),
+            cell(&unfinished),
+            cell(&declined),
+            cell(&rate),
+            oldest,
+        ]
     });
     Ok(table(
-        ["MEMBER", "STATE", "UNFINISHED", "DECLINED"],
+        ["MEMBER", "STATE", "UNFINISHED", "DECLINED", "DONE/S", "OLDEST"],
         rows.collect(),
     ))
 }

@@ -141,6 +141,19 @@ async fn a_difference_is_named_until_it_is_exempt(cluster: &Cluster) -> Result<(
     )?;
     until(cluster, "overview", |overview| !has_alarm(overview)).await?;
     ensure!(ctl(cluster.admin_addr(0), "config compare", "")?.contains("queues.messages_max (exempt)"));
+
+    let correct = std::fs::read_to_string(&path)?;
+    for (text, failed, code) in [
+        ("mistyped = 1\n", json!([cluster.name(2)]), 3),
+        ("", json!([]), 0),
+    ] {
+        std::fs::write(&path, correct.clone() + text)?;
+        until(cluster, "config/compare", |compared| {
+            compared["failed_reloads"] == failed
+        })
+        .await?;
+        ensure!(Member(cluster, 4).ctl(&["config", "compare"])?.status.code() == Some(code));
+    }
     Ok(())
 }
 

@@ -448,8 +448,8 @@ pub(super) const RULES: &[Rule] = &[
         subject: Subject::Label("stream"),
         test: Test::OlderThan(60.0),
         title: "A message has waited in {subject} for {value} s",
-        text: "Its workers are absent, too slow, or do not acknowledge. An integration is failing, \
-               paused or too slow.",
+        text: "Its workers are absent, too slow, or do not acknowledge: the group's page lists the worst \
+               one first. An integration is failing, paused or too slow.",
         ..POSITIVE
     },
     Rule {

@@ -18,10 +18,13 @@ export function settings(page) {
   const content = h('div', { class: 'stack' });
   const manual = documentLink('Manual', '/docs/nodes-that-differ');
   page.append(heading('Compare nodes', 'The settings and access files that are in use.', manual), content);
-  return watch('config/compare', {}, null, ({ error, nodes, differences, needs_restart: pending, notes }) => {
+  return watch('config/compare', {}, null, (comparison) => {
+    const { error, nodes, differences, needs_restart: pending, failed_reloads: failed, notes } = comparison;
     if (error) return update(content, banner('bad', error.message));
     return update(
       content,
+      failed?.length > 0 &&
+        banner('bad', `${failed.join(', ')} could not load the changed files. The previous settings are in use.`),
       notes.map((note) => banner('warn', note)),
       card(
         'Differences',

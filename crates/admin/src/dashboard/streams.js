@@ -55,6 +55,8 @@ const STREAM_COLUMNS = [
 ];
 const MEMBER_COLUMNS = [
   ['Client', (member) => clientLink(member.client_id), 'text'],
+  ['Oldest', (member) => span(member.oldest_unfinished_seconds), 'num'],
+  ['Done/s', (member) => short(member.finished_per_second ?? 0), 'num'],
   ['Unfinished', (member) => whole(member.unfinished), 'num'],
   ['Declined', (member) => whole(member.declined ?? 0), 'num'],
 ];
@@ -276,14 +278,15 @@ function tile([label, value, note]) {
 function detailCards(one) {
   const settings = card('Details', null, body(facts(storageFacts(one))));
   if (one.kind === 'stream') return settings;
-  const members = one.members.toSorted((a, b) => b.unfinished - a.unfinished);
+  const age = (member) => member.oldest_unfinished_seconds ?? -1;
+  const members = one.members.toSorted((a, b) => age(b) - age(a) || b.unfinished - a.unfinished);
   const nobody = empty('No connected members', 'The backlog waits for the next one.', 'clients');
   return h(
     'div',
     { class: 'half' },
     card(
       'Members',
-      hint('most unfinished messages first'),
+      hint('oldest unfinished message first'),
       one.suggestion && body(banner('warn', prose(one.suggestion))),
       rows(MEMBER_COLUMNS, members, nobody),
     ),

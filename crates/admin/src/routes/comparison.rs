@@ -23,10 +23,12 @@ pub(crate) async fn compare_config(this: ThisNode) -> Reply<ConfigComparison> {
         notes.push(format!("{} {reason}.", names.get(*node)));
     }
     let differences = comparison.differences.iter();
+    let failed = comparison.nodes.iter().filter(|(_, one)| one.has_failed_reload);
     Ok(Json(ConfigComparison {
         nodes: sorted_names(&names, comparison.nodes.keys()),
         differences: differences.map(|one| difference_view(&names, one)).collect(),
         needs_restart: pending_keys(&names, &comparison),
+        failed_reloads: sorted_names(&names, failed.map(|(node, _)| node)),
         notes,
     }))
 }

@@ -209,16 +209,24 @@ fn settings_of_kind(stream: &Stream) -> (Vec<String>, u32) {
 }
 
 /// The members of a group, summed over its partitions.
-fn member_views<'a>(partitions: impl Iterator<Item = &'a PartitionFacts>) -> Vec<GroupMemberView> {
+fn member_views<'a>(
+    partitions: impl Iterator<Item = &'a PartitionFacts>,
+    now_ms: u64,
+) -> Vec<GroupMemberView> {
     let mut views = BTreeMap::new();
     for member in partitions.flat_map(|facts| &facts.members) {
         let view = views.entry(&member.client).or_insert_with(|| GroupMemberView {
             client_id: member.client.clone(),
             unfinished: 0,
             declined: 0,
+            finished_per_second: 0.0,
+            oldest_unfinished_seconds: None,
         });
         view.unfinished += member.unfinished;
         view.declined += member.declined;
+        view.finished_per_second += member.finished_per_second;
+        let age = (member.oldest_lent_ms > 0).then(|| now_ms.saturating_sub(member.oldest_lent_ms) / 1000);
+        view.oldest_unfinished_seconds = view.oldest_unfinished_seconds.max(age);
     }
     views.into_values().collect()
 }
@@ -255,7 +263,7 @@ fn stream_view(status: &StreamStatus, config_differences: Vec<ConfigDifference>,
         dropped_total: sum(|facts| facts.dropped_total),
         appended_per_second: rate(|facts| facts.appended_per_second),
         finished_per_second: rate(|facts| facts.finished_per_second),
-        members: member_views(answered()),
+        members: member_views(answered(), now_ms),
         config_differences,
         suggestion: None,
     }
@@ -374,7 +382,7 @@ mod tests {
             members: vec![MemberLoans {
                 client: "worker".to_owned(),
                 unfinished,
-                declined: 0,
+                ..MemberLoans::default()
             }],
             ..PartitionFacts::default()
         };
@@ -395,7 +403,7 @@ mod tests {
             let member = |(unfinished, client): (u64, &str)| MemberLoans {
                 client: client.to_owned(),
                 unfinished,
-                declined: 0,
+                ..MemberLoans::default()
             };
             let facts = PartitionFacts {
                 backlog,

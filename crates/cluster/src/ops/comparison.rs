@@ -57,6 +57,14 @@ impl Ops {
         known.own_digest = digest;
     }
 
+    /// Shows the other nodes that this one has kept its settings, although its files have changed.
+    pub fn share_failed_reload(&self) {
+        self.share_settings(SharedSettings {
+            has_failed_reload: true,
+            ..self.shared_settings()
+        });
+    }
+
     /// The digest of this node's settings. 0 until they are shared.
     pub fn settings_digest(&self) -> u64 {
         self.settings.lock().own_digest

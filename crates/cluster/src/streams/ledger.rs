@@ -15,6 +15,7 @@
 
 mod keys;
 mod member;
+mod progress;
 mod roster;
 #[cfg(test)]
 mod tests;
@@ -118,6 +119,7 @@ impl Ledger {
         let ended = member.loans.without(&held);
         let returned = ended.without(finished);
         member.loans.subtract(&ended);
+        member.progress.finished += ended.len() - returned.len();
         member.transferred = member.loans.common(finished).len();
         self.keyed.forget(member, &ended.without(&returned));
         self.roster.update(member);
@@ -375,15 +377,18 @@ impl Ledger {
     }
 
     /// Frees the entries of finished messages, and returns each member's counts for operators.
-    pub(super) fn compact_and_count_loans(&mut self, finished: &Offsets) -> Vec<MemberLoans> {
+    pub(super) fn compact_and_count_loans(&mut self, finished: &Offsets, now_ms: u64) -> Vec<MemberLoans> {
         self.waiting.remove(0..finished.next_missing(0));
         let mut loans = Vec::with_capacity(self.members.len());
         for (id, member) in &mut self.members {
             member.join_declined(finished);
+            let unfinished = member.loans.without(finished);
             loans.push(MemberLoans {
                 client: id.client.clone(),
-                unfinished: member.loans.without(finished).len() + member.transferred,
+                unfinished: unfinished.len() + member.transferred,
                 declined: member.declined_count,
+                finished_per_second: member.progress.sample_rate(now_ms),
+                oldest_lent_ms: member.progress.sample_oldest(unfinished, now_ms).unwrap_or(0),
             });
         }
         loans

@@ -490,9 +490,11 @@ impl Lender {
 
     /// Updates the facts that other tasks read, and frees the memory of finished messages.
     fn update_facts(&mut self) {
+        let now_ms = self.streams.local.clock.now_ms();
         self.replica.machine.read(|state| {
             if let Some(partition) = state.partition(self.stream) {
-                self.facts.lock().member_loans = self.ledger.compact_and_count_loans(partition.finished());
+                self.facts.lock().member_loans =
+                    self.ledger.compact_and_count_loans(partition.finished(), now_ms);
                 self.cache.remove_finished(partition.finished());
             }
         });

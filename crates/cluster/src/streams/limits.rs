@@ -1,7 +1,7 @@
 //! Decides which partitions have to shrink or to refuse messages. Disks differ between nodes, so
 //! replicas cannot decide this while they apply. One node computes `Trim` commands for all of them.
 //!
-//! Three limits apply: a stream's own `bytes_max`, its fair share of each node's disk budget, and
+//! Three limits apply: a stream's own `bytes_max`, its part of each node's disk budget, and
 //! the *ceiling*. The ceiling matters only if full groups refuse new messages instead of dropping
 //! old ones. For example, one group fills a budget of 100 GB and keeps all of it, while a second
 //! may still grow to its share of 50 GB. At 125 GB, the node is at its ceiling. From then on, a

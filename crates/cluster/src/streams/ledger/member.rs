@@ -12,6 +12,7 @@ use cluster_state::Offsets;
 use cluster_state::placement::key_of;
 
 use super::keys::{KeyedMessages, MemberKeys};
+use super::progress::Progress;
 use super::roster::RosterEntry;
 
 #[derive(Default)]
@@ -30,6 +31,7 @@ pub(super) struct Member {
     /// The declined messages, and the finished ones that `join_declined` has added.
     pub(super) declined: Offsets,
     pub(super) declined_count: u64,
+    pub(super) progress: Progress,
     pub(super) keys: MemberKeys,
     pub(super) in_roster: RosterEntry,
     /// Whether the member may get new messages. It may not after unsubscribing, or with QoS 0

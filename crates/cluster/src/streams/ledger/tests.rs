@@ -55,6 +55,29 @@ fn members_get_messages_in_turn_while_they_have_credit() {
 }
 
 #[test]
+fn a_hung_member_has_no_rate_and_the_oldest_message() {
+    let mut ledger = Ledger::default();
+    let hung = report(&mut ledger, request("hung", 1, 2, &[]), &[]);
+    add(&mut ledger, 0..100, 1);
+    take(&mut ledger, &hung);
+    let mut finished = Vec::new();
+    let mut facts = Vec::new();
+    for second in 1..=20 {
+        let busy = report(&mut ledger, request("busy", second, 2, &[]), &finished);
+        let lent = take(&mut ledger, &busy);
+        facts = ledger.compact_and_count_loans(&finished.iter().copied().collect(), second * 1000);
+        finished.extend(lent);
+    }
+    let shown = facts
+        .iter()
+        .map(|one| (&*one.client, one.finished_per_second, one.oldest_lent_ms));
+    assert_eq!(
+        Vec::from_iter(shown),
+        [("busy", 2.0, 20_000), ("hung", 0.0, 1000)]
+    );
+}
+
+#[test]
 fn messages_of_a_lost_answer_are_lent_again_first() {
     let mut ledger = Ledger::default();
     let id = report(&mut ledger, request("a", 1, 3, &[]), &[]);
@@ -172,7 +195,7 @@ impl Model {
         }
         let lent = take(&mut self.ledger, &id);
         self.held.entry(member).or_default().extend(lent);
-        self.ledger.compact_and_count_loans(&self.finished);
+        self.ledger.compact_and_count_loans(&self.finished, 0);
     }
 
     fn leave(&mut self, member: u64) {
