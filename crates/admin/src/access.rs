@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use broker::auth::revoked_tokens::{revoked_ms, static_token_ban};
 use broker::operator::Operator;
 use cluster::proto::BoundToken;
+use cluster::{Clock, SystemClock};
 use futures_util::{Stream, StreamExt};
 use mqtt_topic::{TopicFilter, TopicName, TopicSpace};
 use tokio::sync::watch;
@@ -330,7 +331,7 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Response {
     let access = Arc::clone(&current.0.borrow());
-    let granted = match access.check(peer, request.headers()).await {
+    let mut granted = match access.check(peer, request.headers()).await {
         Ok(granted) => granted,
         Err(refused) => return refused.into_response(),
     };
@@ -347,6 +348,10 @@ pub(crate) async fn guard(
     };
     request.extensions_mut().insert(granted.clone());
     if !changes {
+        // A later deletion ends the request, also if the clock of the token's issuer is ahead.
+        if let Some((_, issued_ms)) = &mut granted.revocable {
+            *issued_ms = SystemClock::default().wall_ms().min(*issued_ms);
+        }
         let watch = AccessWatch {
             access: current.0.subscribe(),
             granted,

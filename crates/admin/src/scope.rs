@@ -15,8 +15,8 @@ use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
 use broker::operator::Operator;
-use cluster::TenantKey;
-use cluster::proto::{BanKind, Stream, Subscription};
+use cluster::proto::{BanKind, Stream};
+use cluster::{SessionDetails, TenantKey};
 use mqtt_topic::{TopicSpace, expand_queue};
 
 use crate::access::Granted;
@@ -42,16 +42,18 @@ pub(crate) async fn guard(
     let Some(tenant) = granted.tenant_name() else {
         return Ok(next.run(request).await);
     };
-    let route = request.extensions().get().map_or("", MatchedPath::as_str);
-    permit(&node, &granted, tenant, request.method(), route)?;
-    // Some routes have a higher limit, which is only for restores.
     let (head, body) = request.into_parts();
+    let route = head.extensions.get().map_or("", MatchedPath::as_str);
+    permit(&node, &granted, tenant, &head.method, route)?;
+    // Some routes have a higher limit, which is only for restores.
     let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
         let limit = BODY_BYTES_MAX >> 20;
         AdminError::TooLarge(format!(
             "the body is larger than {limit} MiB: split it into several requests"
         ))
     })?;
+    // The tenant may have been suspended or deleted while the body arrived.
+    permit(&node, &granted, tenant, &head.method, route)?;
     Ok(next.run(Request::from_parts(head, body.into())).await)
 }
 
@@ -145,12 +147,18 @@ impl Scope {
         self.check(self.has_client(client), client, "client ids begin with `TENANT/`")
     }
 
-    /// Whether a session with these subscriptions is in the scope, given that its client id is. One
-    /// from before tenants were turned on can have any id.
-    pub(crate) fn has_subscriptions(&self, subscriptions: &[Subscription]) -> bool {
-        let mut filters = subscriptions.iter().map(|one| &one.filter);
-        self.tenant()
-            .is_none_or(|space| filters.all(|filter| space.owns_subscription(filter)))
+    /// Whether a session is in the scope, given that its client id is. One from before tenants were
+    /// turned on can have any id.
+    pub(crate) fn has_session(&self, session: &SessionDetails) -> bool {
+        let mut filters = session.subscriptions.iter().map(|one| &one.filter);
+        let has_will = session
+            .will
+            .as_ref()
+            .is_none_or(|will| self.has_topic(&will.topic));
+        has_will
+            && self
+                .tenant()
+                .is_none_or(|space| filters.all(|filter| space.owns_subscription(filter)))
     }
 
     /// Like `check_client`, but also refuses a session that is the operator's.
@@ -161,8 +169,8 @@ impl Scope {
         }
         let session = operator.cluster().ops().session(client, 0).await;
         let session = session.map_err(|_| AdminError::unavailable("the session's shard did not respond"))?;
-        let is_own = session.is_none_or(|session| self.has_subscriptions(&session.subscriptions));
-        self.check(is_own, client, "sessions subscribe only to its own topics")
+        let is_own = session.is_none_or(|session| self.has_session(&session));
+        self.check(is_own, client, "sessions use only its own topics")
     }
 
     pub(crate) fn check_topic(&self, topic: &str) -> Result<(), AdminError> {

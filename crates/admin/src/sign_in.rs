@@ -7,6 +7,7 @@ use axum::http::HeaderMap;
 use broker::auth::gate::TokenVerifier;
 use broker::auth::revoked_tokens::{issued_ms, jwt_ban};
 use broker::config::{Admin, Problem};
+use cluster::{Clock, SystemClock};
 use mqtt_topic::TopicSpace;
 
 use crate::access::{Granted, bearer};
@@ -68,7 +69,8 @@ fn grant(settings: &Admin, token: ValidToken) -> Result<Granted, AdminError> {
             return Err(AdminError::Forbidden(reason));
         }
     };
-    // `token.groups` has the words of a text, which would make "platform interns" part of "platform".
+    // `token.groups` has the words of a text, which would make "platform interns" part of
+    // "platform".
     let own_groups = token
         .claims
         .get(&settings.jwt_groups_claim)
@@ -98,9 +100,12 @@ fn grant(settings: &Admin, token: ValidToken) -> Result<Granted, AdminError> {
     };
     let mut granted = Granted::new(role, "jwt");
     granted.person = Some(person);
-    granted.revocable = tenant
-        .as_ref()
-        .map(|space| (jwt_ban(space.name()), issued_ms(&token.claims)));
+    granted.revocable = tenant.as_ref().map(|space| {
+        (
+            jwt_ban(space.name()),
+            issued_ms(&token.claims, SystemClock::default().wall_ms()),
+        )
+    });
     granted.tenant = tenant;
     Ok(granted)
 }

@@ -32,11 +32,12 @@ pub const HANDSHAKE_WAIT: Duration = Duration::from_secs(2);
 /// The longest expected wait once a waiter has given up, or the overload lasts. In a longer queue,
 /// each turn could go to the client that gives up next.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
-/// From this many slots on, the last free one is kept for a tenant that has none. So slow work of
-/// one tenant does not make the next one wait.
+/// The number of slots from which the last free one is kept for a tenant that has none. So slow
+/// work of one tenant does not make the next one wait.
 const RESERVE_FROM: usize = 16;
 
-/// The order of waiters, from first to last. Those of one priority and tenant are served as they arrive.
+/// The order of waiters, from first to last. Those of one priority and tenant are served as they
+/// arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     /// The renewal of a permission that a connected client uses.
@@ -234,8 +235,8 @@ impl<T: Tenant> State<T> {
         }
     }
 
-    /// Takes the next waiter that gets a slot out of the queue. Tenants with less than an equal part
-    /// of the slots go first, since one with slow work would otherwise collect all of them.
+    /// Takes the next waiter that gets a slot out of the queue. Tenants with less than an equal
+    /// part of the slots go first, since one with slow work would otherwise collect all of them.
     fn next_waiter(&mut self) -> Option<(T, oneshot::Sender<()>)> {
         let is_last_slot = self.slots >= RESERVE_FROM && self.turns + 1 == self.slots;
         let turns_of = |tenant| self.turns_of.get(&tenant).copied().unwrap_or(0);

@@ -295,7 +295,7 @@ section! {
         #[marks(NeedsRestart, PerNode)]
         node_bytes_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_mib(1) => ByteSize::from_gib(1024);
         /// Disk space for all streams and backlogs of shared subscriptions on this node. 0: half of
-        /// the volume. Beyond it, those above their fair share lose messages as `when_full` says.
+        /// the volume. Beyond it, those above their part of it lose messages as `when_full` says.
         /// If other files take over an eighth of the volume, 0 means half of what they leave, and
         /// backlogs refuse new messages beyond it.
         #[marks(PerNode)]
@@ -487,8 +487,8 @@ section! {
         /// `auth.jwt_audience`, so that no device's token passes.
         #[marks(Reloadable)]
         jwt_audience: Option<String> = None;
-        /// Header in which a proxy passes the JWT on, such as `Cf-Access-Jwt-Assertion`. Without it,
-        /// a node reads `Authorization`, and then `X-Forwarded-Access-Token`.
+        /// Header in which a proxy passes the JWT on, such as `Cf-Access-Jwt-Assertion`. Without
+        /// it, a node reads `Authorization`, and then `X-Forwarded-Access-Token`.
         #[marks(Reloadable)]
         jwt_header: Option<String> = None;
         /// Claim that names the person in the audit log. JWTs without it are refused.

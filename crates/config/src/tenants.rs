@@ -72,9 +72,9 @@ section! {
         /// Bytes of the messages of one tenant's timers. 0B: no limit.
         #[marks(Reloadable)]
         timer_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
-        /// Streams and stored groups of one tenant. Beyond it, its declarations are refused, and its
-        /// further groups queue in their members' sessions. Operators can declare more. 0: as many
-        /// as remain free of the cluster's 1,000.
+        /// Streams and stored groups of one tenant. Beyond it, its declarations are refused, and
+        /// its further groups queue in their members' sessions. Operators can declare more. 0: as
+        /// many as remain free of the cluster's 1,000.
         #[marks(Reloadable)]
         streams_max: u32 = 0, 0 => 1000;
         /// Bytes of all messages that one tenant stores in the whole cluster: in queues, as wills,

@@ -61,14 +61,15 @@ pub(super) fn recent(ctl: &Ctl<'_>, query: RefusalQuery) -> Vec<Value> {
 /// Formats refusals as a section below other output. Empty if there are none.
 pub(super) fn section(refusals: &[Value]) -> anyhow::Result<String> {
     let refusals: Vec<RefusalView> = refusals.iter().map(typed).collect::<Result<_, _>>()?;
+    Ok(titled("Latest refusals", &refusals))
+}
+
+/// Like `section`, with another title.
+pub(super) fn titled(title: &str, refusals: &[RefusalView]) -> String {
     if refusals.is_empty() {
-        return Ok(String::new());
+        return String::new();
     }
-    Ok(format!(
-        "\nLatest refusals:\n{}{}",
-        refusal_table(&refusals),
-        advice(&refusals)
-    ))
+    format!("\n{title}:\n{}{}", refusal_table(refusals), advice(refusals))
 }
 
 fn refusal_table(refusals: &[RefusalView]) -> String {

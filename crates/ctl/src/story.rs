@@ -11,7 +11,9 @@ use super::streams::timestamp;
 use super::{Ctl, typed};
 
 pub(super) fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
-    ctl.show(routes::client_story(client), text)?;
+    ctl.show(routes::client_story(client), |story| {
+        text(story) + &super::refusals::titled("Refused logins", &story.refused_logins)
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 

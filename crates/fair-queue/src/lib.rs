@@ -1,9 +1,9 @@
 //! The rule for a pool that tenants share: they take turns, and a full pool drops an item of the
 //! tenant that has the most.
 //!
-//! Each tenant has a line of items, sorted by key. With the lines `a1 a2 a3` and `b1`, the items are
-//! served in the order `a1 b1 a2 a3`, and `a3` is dropped first. With one line, this is an ordinary
-//! queue. No tenant has a fixed share, so one that is alone can use the whole pool.
+//! Each tenant has a line of items, sorted by key. With the lines `a1 a2 a3` and `b1`, the items
+//! are served in the order `a1 b1 a2 a3`, and `a3` is dropped first. With one line, this is an
+//! ordinary queue. No tenant has a fixed share, so one that is alone can use the whole pool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -73,7 +73,8 @@ struct TrackState {
     limit: Option<usize>,
     /// The end of the track's last attempt, if that attempt failed.
     failed_at: Option<Instant>,
-    /// The only tenant whose attempts have failed since the last success. The others need no back-off.
+    /// The only tenant whose attempts have failed since the last success. The others need no
+    /// back-off.
     failing_tenant: Option<TenantKey>,
 }
 

@@ -310,6 +310,23 @@ fn import_to_cluster(world: &World, acl: &str, out: &str) -> Result<std::process
     Ok(import.args(["--to-cluster", &admin.to_string()]).output()?)
 }
 
+#[test]
+fn an_import_from_emqx_names_the_messages_that_are_no_longer_kept() -> Result<()> {
+    let world = world(&[], "")?;
+    world.write("acl.conf", "{deny, all}.\n")?;
+    let mut import = harness::flotilla(world.broker.admin_addr())?;
+    import.current_dir(world.files.path());
+    let imported = import
+        .args(["import", "emqx", "--acl", "acl.conf", "--out", "new"])
+        .output()?;
+    let notes = String::from_utf8(imported.stderr)?;
+    ensure!(
+        notes.contains("EMQX keeps QoS 0 messages for absent sessions"),
+        "{notes}"
+    );
+    Ok(())
+}
+
 #[tokio::test]
 async fn import_stores_users_and_rules_but_replaces_no_other_rules() -> Result<()> {
     let world = world(&[], "")?;

@@ -1,10 +1,11 @@
 //! An operator's ordinary work opens no tenant to another, and a busy tenant leaves the others
 //! their places.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Cut, LIMIT, Message};
+use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Cut, LIMIT};
 use harness::{ctl, wait_for};
 use serde_json::json;
 use tokio::task::block_in_place;
@@ -34,13 +35,27 @@ async fn a_deletion_revokes_static_tokens_until_they_are_revived_also_after_a_re
     let (broker, operator, customer) = start("")?;
     let admin = broker.admin_addr();
     let watch = customer.follow("/api/v1/watch?filter=%23")?;
+    let before = backup(&broker, "")?;
     let preview = operate(admin, "tenants delete acme")?;
     ensure!(
         preview.contains("the static token `shop`") && status(&customer)? == 200,
         "{preview}"
     );
+    let body = json!({"name": "acme.slow", "password": PASSWORD}).to_string();
+    let mut upload = TcpStream::connect(admin)?;
+    upload.set_read_timeout(Some(LIMIT))?;
+    write!(
+        upload,
+        "POST /api/v1/users HTTP/1.1\r\nHost: node\r\nAuthorization: Bearer {CUSTOMER}\r\nConnection: close\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    )?;
     operate(admin, "tenants delete acme --yes")?;
     operate(admin, "tenants resume acme")?;
+    upload.write_all(body.as_bytes())?;
+    let mut answer = String::new();
+    upload.read_to_string(&mut answer)?;
+    ensure!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     operator.post(
         "/api/v1/publish",
         &json!({"topic": "acme/code", "payload": "4711", "qos": 1}),
@@ -57,6 +72,11 @@ async fn a_deletion_revokes_static_tokens_until_they_are_revived_also_after_a_re
     std::fs::write(&file, backup(&broker, "")?)?;
     operate(restored.admin_addr(), &format!("restore {}", file.display()))?;
     ensure!(status(&old_customer)? == 401);
+
+    ensure!(backup(&broker, "--tenant acme")?.contains("acme/jwt"));
+    std::fs::write(&file, before)?;
+    operate(admin, &format!("restore --only bans --exact {}", file.display()))?;
+    ensure!(status(&customer)? == 401);
 
     let bans = operator.get("/api/v1/bans?filter=shop")?;
     let ban = bans["items"][0]["value"].as_str().context("no ban")?;
@@ -98,6 +118,7 @@ async fn a_deletion_reaches_the_tokens_of_other_nodes_and_the_memory_of_one_that
     let answer = |path| operator.get(path).unwrap_or_default();
     let names_the_user = |path| answer(path).to_string().contains("acme.ida");
     wait_for(async || paths.into_iter().all(names_the_user), LIMIT).await?;
+    ensure!(answer(paths[0])["refused_logins"][0]["user"] == "acme.ida");
     ensure!(status(&customer)? == 200);
 
     cluster.isolate(2, Cut::Silent);
@@ -146,8 +167,11 @@ async fn the_operators_older_sessions_are_neither_shown_nor_counted_nor_saved() 
         json!({"session": {"client_id": client, "session_expiry_s": 3600, "expires_in_s": 3600,
             "next_sequence": 1, "sent_before": 0, "subscriptions": [{"filter": filter, "qos": 1}]}})
     };
-    let older = [session("archive", "#"), session("acme/archive", "+/state")];
-    operator.post("/api/v1/sessions", &json!({"items": older}))?;
+    let older = [session("archive", "#"), session("acme/archive", "#")];
+    operator.post(
+        "/api/v1/sessions",
+        &json!({"backup": "0123456789abcdef", "items": older}),
+    )?;
     for path in ["/api/v1/clients", "/api/v1/subscriptions"] {
         let seen = customer.get(path)?.to_string();
         ensure!(seen.contains("acme/valve") && !seen.contains("archive"), "{seen}");
@@ -178,7 +202,20 @@ async fn the_operators_older_sessions_are_neither_shown_nor_counted_nor_saved() 
             api.post("/api/v1/publish", &command)?["items"][0]["receipts"]["waiting"].take(),
         )
     };
-    ensure!(waiting(&operator)? == 1 && waiting(&customer)? == 0);
+    ensure!(waiting(&operator)? == 2 && waiting(&customer)? == 0);
+
+    // The tenant's client takes the id, and gets neither the others' messages nor their receipts.
+    let other = json!({"topic": "globex/commands/door", "qos": 1});
+    operator.post("/api/v1/publish", &other)?;
+    let mut receipts = operator.follow("/api/v1/watch?filter=$SYS/receipts/dropped/globex/%23")?;
+    let _archive = connect(&broker, OWN, ConnectOptions::v5("archive").persistent()).await?;
+    ensure!(block_in_place(|| receipts.next()).is_some());
+    let is_own = || {
+        customer
+            .get(path)
+            .is_ok_and(|shown| shown["subscriptions"] == json!([]))
+    };
+    wait_for(async || is_own(), LIMIT).await?;
     Ok(())
 }
 
@@ -253,8 +290,6 @@ async fn a_login_passes_the_waiting_logins_of_another_tenant() -> Result<()> {
     let operator = Api::at(broker.admin_addr());
     add_user(&operator, OWN)?;
     add_user(&operator, OTHER)?;
-    let mut known = connect(&broker, OWN, ConnectOptions::v5("known")).await?;
-    known.publish(Message::new("a", "x")).await?;
     let hash = operator.get("/api/v1/users?hashes=true")?["items"][0]["password_hash"].take();
     for number in 0..STORM {
         operator.post(
@@ -278,4 +313,23 @@ async fn a_login_passes_the_waiting_logins_of_another_tenant() -> Result<()> {
         "it has waited for {connections:?} logins"
     );
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_with_an_empty_group_that_has_lost_its_members_is_restored() -> Result<()> {
+    let (broker, operator, _) = start("")?;
+    add_user(&operator, OWN)?;
+    let mut worker = connect(&broker, OWN, ConnectOptions::v5("worker").persistent()).await?;
+    worker.subscribe("$share/g/jobs", 1).await?;
+    operator.post("/api/v1/clients/acme%2Fworker/disconnect?session=end", &json!({}))?;
+    let saved = backup(&broker, "")?;
+    ensure!(
+        saved.contains("$share/g/acme/jobs"),
+        "the group has ended too early for this test"
+    );
+    let (restored, ..) = start("")?;
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("backup.jsonl");
+    std::fs::write(&file, saved)?;
+    operate(restored.admin_addr(), &format!("restore {}", file.display())).map(drop)
 }

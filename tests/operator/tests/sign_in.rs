@@ -197,7 +197,12 @@ async fn a_deletion_revokes_the_earlier_jwts_of_people_and_devices() -> Result<(
     let deleted_s = bans["items"][0]["since_ms"].as_u64().unwrap_or_default() / 1000;
     ensure!(accepted("acme", Some(deleted_s)).await? == [false; 2]);
     ensure!(accepted("acme", None).await? == [false; 2]);
+    ensure!(accepted("acme", Some(deleted_s * 1000)).await? == [false; 2]);
     ensure!(accepted("acme", Some(deleted_s + 1)).await? == [true; 2]);
+    // The ban of an earlier deletion, as a backup has it.
+    let earlier = json!([{"kind": "token", "value": "acme/jwt", "since": deleted_s - 60}]);
+    operator.post("/api/v1/import/bans?replace=true", &earlier)?;
+    ensure!(accepted("acme", Some(deleted_s)).await? == [false; 2]);
     ensure!(accepted("globex", None).await? == [true; 2]);
     Ok(())
 }

@@ -20,8 +20,9 @@ use api::{ListPage, ListQuery, Role, limit_of};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::response::NoContent;
+use broker::auth::revoked_tokens::revoked_ms;
 use cluster::access::{ChangeError, refusal};
-use cluster::proto::ChangeAccess;
+use cluster::proto::{BanKind, ChangeAccess};
 use cluster::{Clock, Cluster, TenantKey};
 use tracing::{info, warn};
 
@@ -95,6 +96,12 @@ impl Lists {
         for ban in &mut change.bans {
             ban.value = bans::shown_value(ban).into_owned();
         }
+        // An older backup must not set the date of a revocation back.
+        change.bans.retain(|ban| {
+            let revoked_ms = || revoked_ms(&self.cluster, &ban.value);
+            ban.kind() != BanKind::Token
+                || revoked_ms() < Some(self.cluster.clock().date_of(ban.since_ms).unix_ms())
+        });
         let now_ms = self.now_ms();
         let around = self.around.clone();
         let affected = self

@@ -169,12 +169,11 @@ pub(crate) async fn client(scope: Scope, this: ThisNode, Path(client): Path<Stri
             "no node with a replica of shard {shard}, which stores the session of `{client}`, responded"
         ))
     })?;
-    let session = session.filter(|session| scope.has_subscriptions(&session.subscriptions));
+    let session = session.filter(|session| scope.has_session(session));
     let mut session = session.ok_or_else(|| unknown_client(&client))?;
     session
         .queue
         .retain(|item| item.topic.as_ref().is_none_or(|topic| scope.has_topic(topic)));
-    session.will.take_if(|will| !scope.has_topic(&will.topic));
     let session_facts = session.facts;
     let node = connected_to(&session_facts);
     let connection_facts = match node {

@@ -1,13 +1,14 @@
-//! The story of a client: its last connections on all nodes, and its dead letters.
+//! The story of a client: its last connections on all nodes, its refused logins and dead letters.
 
 use std::cmp::Reverse;
 
-use api::{PastConnection, Story};
+use api::{PastConnection, RefusalQuery, Story};
 use axum::extract::Path;
 use broker::operator::{Operator, STORY_CONNECTIONS};
 use cluster::{NodeId, proto};
 
 use super::clients::disconnect_view;
+use super::refusals::search_refusals;
 use super::streams::dead_letters_of;
 use super::tree::tenant_advice;
 use crate::error::AdminError;
@@ -22,10 +23,16 @@ pub(crate) async fn client_story(scope: Scope, this: ThisNode, Path(client): Pat
         return Err(refusal);
     }
     let names = MemberNames::of(&operator);
-    let (stories, (dead_letters, is_complete)) = tokio::join!(
+    let search = RefusalQuery {
+        client: Some(client.clone()),
+        ..RefusalQuery::default()
+    };
+    let (stories, (dead_letters, is_complete), refused) = tokio::join!(
         operator.cluster().ops().stories(&client),
-        dead_letters_of(&operator, &scope, &client)
+        dead_letters_of(&operator, &scope, &client),
+        search_refusals(&scope, &this, search)
     );
+    let logins = refused?.items.into_iter().filter(|one| one.action == "connect");
     let parts = stories.found;
     let since_ms = parts.iter().map(|(_, part)| part.since_ms).max().unwrap_or(0);
     let mut connections: Vec<_> = parts.into_iter().flat_map(|(_, part)| part.connections).collect();
@@ -53,6 +60,7 @@ pub(crate) async fn client_story(scope: Scope, this: ThisNode, Path(client): Pat
         connections: views.collect(),
         since_ms: operator.date_of(since_ms).unix_ms(),
         dead_letters,
+        refused_logins: logins.take(STORY_CONNECTIONS).collect(),
         notes,
     }))
 }

@@ -316,7 +316,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             method => {
                 login.username = connect.username.as_ref().map(ToString::to_string);
                 login.clean_start = connect.clean_start;
-                login.tenant = self.node.tenants().line_of(&login);
+                login.tenant = self.node.tenants().line_of(&login, &self.node.cluster);
                 let authenticator = &self.node.authenticator;
                 let judging = if method.is_some() {
                     let token = connect.properties.authentication_data.clone();
@@ -360,7 +360,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         if let Some(tenant) = tenant.as_ref().filter(|_| admission.by == AdmittedBy::Jwt)
             && is_jwt_revoked(&self.node.cluster, tenant.name(), &admission.principal)
         {
-            let detail = "the token has no `iat` after the deletion of its tenant";
+            let detail = "the deletion of its tenant has revoked the token: it needs a later `iat`";
             return Err(refuse(ReasonCode::NotAuthorized, detail));
         }
         let bytes_max = self.live.session.client_id_bytes_max;

@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock};
 use access::{NameSource, Principal};
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
-use cluster::proto::{Amount, TenantSettings};
-use cluster::{Cluster, TenantKey};
+use cluster::proto::{Amount, BanKind, TenantSettings};
+use cluster::{Clock, Cluster, TenantKey};
 use config::{self, CertificateName, Section, TenantSource, WithoutTenant};
 use foldhash::HashMap;
 use mqtt_codec::{Limit, Publication, ReasonCode};
@@ -412,15 +412,27 @@ impl Tenants {
         TopicSpace::new(&self.name_of(claimed).ok()??).ok()
     }
 
-    /// The tenant in whose line a login waits. A claim counts only for a tenant that this node knows.
-    /// Otherwise a stranger would get a line for each name that he invents.
-    pub(crate) fn line_of(&self, login: &Login) -> TenantKey {
+    /// The tenant in whose line a login waits. A claim counts only for a tenant that has had a
+    /// client here, has stored users, or is suspended. Otherwise each invented name would get a line.
+    pub(crate) fn line_of(&self, login: &Login, cluster: &Cluster) -> TenantKey {
         if !self.is_on() {
             return TenantKey::NONE;
         }
+        let is_stored = |name: &str| {
+            let prefix = self.config.load().user_prefix(name);
+            let now_ms = cluster.clock().now_ms();
+            cluster.read_access(|state| {
+                let has_users = |prefix: String| {
+                    let next = state.users().after(&prefix).next();
+                    next.is_some_and(|(user, _)| user.starts_with(&prefix))
+                };
+                prefix.is_some_and(has_users) || state.bans().get(BanKind::Tenant, name, now_ms).is_some()
+            })
+        };
+        let is_known = |name: &str| self.known.lock().by_name.contains_key(name);
         let claimed = self.claimed_space(&login.principal(login.username.clone()));
         let name = claimed.as_ref().map(TopicSpace::name);
-        TenantKey::of(name.filter(|name| self.known.lock().by_name.contains_key(*name)))
+        TenantKey::of(name.filter(|name| is_known(name) || is_stored(name)))
     }
 
     /// Whether a client id in the cluster's view belongs to a tenant's client.

@@ -106,7 +106,7 @@ pub(crate) struct Refusals {
 
 #[derive(Default)]
 struct Recent {
-    /// By their numbers, so that a tenant's newest refusal is its first.
+    /// Sorted by number, so that a tenant's newest refusal is its first.
     lines: FairQueue<TenantKey, Reverse<u64>, Refusal>,
     last_number: u64,
 }

@@ -91,7 +91,8 @@ pub(crate) fn without_backlog(node: &Node) -> Vec<(Arc<str>, Option<GroupLimit>)
         .collect()
 }
 
-/// The quota of streams for the tenant of a group. 0: there is none, or older nodes would ignore it.
+/// The quota of streams for the tenant of a group. 0: there is none, or older nodes would ignore
+/// it.
 pub(crate) fn streams_max(node: &Node, group: &str) -> u32 {
     let space = mqtt_topic::TopicSpace::of_stream(group, &[]);
     let space = space.filter(|_| node.cluster.protocol() >= cluster::protocol::STREAM_QUOTAS);

@@ -1,6 +1,6 @@
 //! Turns a receipt, a shard's record that a message was delivered, was dropped or waits, into JSON
-//! on `$SYS/receipts/EVENT/TOPIC`. It goes to the receiver's tenant, or without a receiver to the
-//! topic's.
+//! on `$SYS/receipts/EVENT/TOPIC`. It goes to the topic's tenant, unless its receiver is not a
+//! client of that tenant.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -23,11 +23,11 @@ const TOPIC_BYTES_MAX: usize = 65_000;
 /// The message for a receipt about `stored`. Its publisher is the receiver, which keeps the
 /// receipts of one device in order in groups and integrations.
 pub(super) fn publication(node: &Node, receipt: &Receipt, stored: &Publication) -> Publication {
-    let (space, client) = match receipt.client.split_once('/') {
-        Some((tenant, client)) if node.tenants().is_on() => (TopicSpace::new(tenant).ok(), client),
-        None if receipt.client.is_empty() && node.tenants().is_on() => {
-            (TopicSpace::containing(&stored.topic), "")
-        }
+    // A session from before tenants were turned on can have a tenant's name, and the topics of others.
+    let of_topic = TopicSpace::containing(&stored.topic).filter(|_| node.tenants().is_on());
+    let (space, client) = match (of_topic, receipt.client.split_once('/')) {
+        (Some(space), Some((tenant, client))) if tenant == space.name() => (Some(space), client),
+        (space, None) if receipt.client.is_empty() => (space, ""),
         _ => (None, &*receipt.client),
     };
     let mut topic = stored.topic.as_str();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Outcome;
-use super::exact::{Removals, SUSPENSION};
+use super::exact::{Removals, guards_tenant};
 use super::scope::Scope;
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
@@ -151,7 +151,7 @@ pub(super) fn restore_list(
         if batch.is_empty() {
             break;
         }
-        let replaces = |entry: &Value| exact.is_some() && list == List::Bans && entry["kind"] != SUSPENSION;
+        let replaces = |entry: &Value| exact.is_some() && list == List::Bans && !guards_tenant(entry);
         for entries in batch.chunk_by(|one, other| replaces(one) == replaces(other)) {
             let query = ImportQuery {
                 replace: replaces(&entries[0]),

@@ -16,8 +16,10 @@ use super::{access, expiry};
 use crate::backup_streams::status_of;
 use crate::{Ctl, items, transfer};
 
-/// The kind of the ban that suspends a tenant.
-pub(super) const SUSPENSION: &str = "tenant";
+/// Whether a ban suspends a tenant, or revokes the tokens of a deleted one. Such a ban stays.
+pub(super) fn guards_tenant(ban: &Value) -> bool {
+    ban["kind"] == "tenant" || ban["kind"] == "token"
+}
 
 #[derive(Default)]
 pub(crate) struct Removals {
@@ -80,7 +82,7 @@ impl Removals {
                 }
             })?;
             for_each_entry(ctl, List::Bans, &scope, |ban| {
-                if ban["kind"] != SUSPENSION && !in_force.contains(&target(ban)) {
+                if !guards_tenant(ban) && !in_force.contains(&target(ban)) {
                     removals.bans.push(target(ban));
                 }
             })?;

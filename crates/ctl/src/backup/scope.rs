@@ -81,7 +81,7 @@ impl Scope {
         match entry["kind"].as_str() {
             None => has_user(&entry["name"]),
             Some("user") => has_user(&entry["value"]),
-            Some("client") => self.has_field(&entry["value"]),
+            Some("client" | "token") => self.has_field(&entry["value"]),
             Some(_) => false,
         }
     }

@@ -201,6 +201,20 @@ async fn answers_are_cached_until_an_operator_clears_them_on_all_nodes() -> Resu
 }
 
 #[tokio::test]
+async fn cached_answers_about_a_deleted_tenant_do_not_open_its_successor() -> Result<()> {
+    let service = permissive().await?;
+    let world = service.world("allow_for = '1h'\n[tenants]\nfrom = ['user']\n")?;
+    let login = ConnectOptions::v5("meter").credentials("acme.anna", b"secret");
+    let probe = async || Client::probe(world.broker.mqtt_addr(), login.clone()).await;
+    ensure!(probe().await? == ReasonCode::Success);
+    ctl(world.broker.admin_addr(), "tenants delete acme --yes", "")?;
+    service.set(Mode::Denying("acme.anna"));
+    ctl(world.broker.admin_addr(), "tenants resume acme", "")?;
+    ensure!(probe().await? == ReasonCode::BadUserNameOrPassword);
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_service_decides_on_automatic_subscriptions_and_streams() -> Result<()> {
     let service = permissive().await?;
     let world = service.world("[mqtt]\nauto_subscribe = ['news', 'private']\n")?;

@@ -131,7 +131,12 @@ fn other_holders(operator: &Operator, config: &Config, space: &TopicSpace) -> Ve
     let mut holders = Vec::new();
     for stream in operator.cluster().streams().all().iter() {
         if !space.owns_stream(&stream.name, &stream.filters) && stream.filters.iter().any(overlaps) {
-            holders.push(format!("its messages in `{}`", stream.name));
+            let warning = if space.contains(&stream.name) {
+                ". The next tenant of this name can read them, so delete that stream"
+            } else {
+                ""
+            };
+            holders.push(format!("its messages in `{}`{warning}", stream.name));
         }
     }
     let declared = config
@@ -172,7 +177,8 @@ fn other_holders(operator: &Operator, config: &Config, space: &TopicSpace) -> Ve
         ),
         (
             true,
-            "rules and bans that name it, its traffic counters, the audit log, and backups",
+            "its messages in streams whose filters were wider once, rules and bans that name it, \
+             its traffic counters, the audit log, and backups",
         ),
     ];
     holders.extend(

@@ -45,13 +45,19 @@ pub(crate) async fn resume_tenant(lists: Lists, Path(tenant): Path<String>) -> C
             "the tenant {tenant:?} is not suspended"
         )));
     };
+    let was_deleted = revoked_ms(&lists.cluster, &jwt_ban(&tenant)).is_some();
+    if was_deleted {
+        // The login service's answers about the old customer must not open the new one. A node that
+        // is silent now keeps them for `auth.http.allow_for` at most.
+        lists.cluster.ops().forget_answers().await;
+    }
     let change = ChangeAccess {
         lifted_bans: vec![suspension],
         ..ChangeAccess::default()
     };
     let mut changed = lists.commit(change).await?;
     info!(target: "audit", event = "tenant resumed", ?tenant);
-    if revoked_ms(&lists.cluster, &jwt_ban(&tenant)).is_some() {
+    if was_deleted {
         changed.0.push(format!(
             "the tokens from before its deletion stay revoked: `flotilla ctl bans --filter {tenant}/` lists them"
         ));

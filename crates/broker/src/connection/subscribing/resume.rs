@@ -139,7 +139,12 @@ impl Subscriptions {
         // would lose those messages.
         let cluster = &handle.node.cluster;
         fault!(cluster.faults(), deletes_denied => return shares.removed.push(name.to_string()));
-        if is_shared && cluster.streams().find(name).is_none() {
+        // A subscription from before tenants were turned on would go on queueing the others' messages.
+        let is_foreign = access
+            .tenant
+            .as_ref()
+            .is_some_and(|tenant| !tenant.space.owns_subscription(name));
+        if is_foreign || is_shared && cluster.streams().find(name).is_none() {
             return shares.removed.push(name.to_string());
         }
         if is_shared {

@@ -18,7 +18,7 @@ pub(super) struct Places(Mutex<Holders>);
 
 #[derive(Default)]
 struct Holders {
-    /// By their numbers, so that a tenant's oldest place is its last.
+    /// Sorted by number, so that a tenant's oldest place is its last.
     lines: FairQueue<TenantKey, Reverse<u64>, CancellationToken>,
     last_number: u64,
 }

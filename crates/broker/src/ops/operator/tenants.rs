@@ -21,7 +21,8 @@ impl Operator {
         self.node.tenants().config()
     }
 
-    /// Tells how to find this node's API tokens of a tenant, so that a deletion at any node revokes them.
+    /// Tells how to find this node's API tokens of a tenant, so that a deletion at any node revokes
+    /// them.
     pub fn report_bound_tokens(&self, list: impl Fn(&str) -> Vec<BoundToken> + Send + 'static) {
         *self.node.audit.bound_tokens.lock() = Box::new(list);
     }

@@ -335,11 +335,15 @@ fn clients_with_subscriptions(slot: &Slot, behind: &str) -> Option<Vec<String>> 
 }
 
 fn keepers(slot: &Slot, of: &KeepersOf) -> Option<Inspected> {
+    let tenant = TopicSpace::containing(&of.prefix);
     let mut clients = Vec::new();
     slot.replica()?.machine.read(|state| {
-        state.keepers(&of.topic, &mut |client| clients.push(client.clone()));
+        state.keepers(&of.topic, &mut |client| {
+            if client.starts_with(&of.prefix) && !is_foreign(state, client, tenant.as_ref()) {
+                clients.push(client.clone());
+            }
+        });
     });
-    clients.retain(|client| client.starts_with(&of.prefix));
     // Sort outside the shard's lock: a broadcast topic has all sessions of the shard.
     clients.sort_unstable();
     clients.dedup();

@@ -29,7 +29,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// The node at which both tenants log in.
 const NODE: usize = 1;
 
-/// What the logins and the target of all nodes have seen.
+/// The observations of the logins and the target, on all nodes.
 #[derive(Default)]
 pub(crate) struct Pools(Mutex<Seen>);
 
