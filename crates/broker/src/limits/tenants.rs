@@ -413,7 +413,7 @@ impl Tenants {
     }
 
     /// The tenant in whose line a login waits. A claim counts only for a tenant that has had a
-    /// client here, has stored users, or is suspended. Otherwise each invented name would get a line.
+    /// client here, has stored users, or is suspended. Otherwise invented names would get lines.
     pub(crate) fn line_of(&self, login: &Login, cluster: &Cluster) -> TenantKey {
         if !self.is_on() {
             return TenantKey::NONE;

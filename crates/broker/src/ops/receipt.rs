@@ -23,7 +23,7 @@ const TOPIC_BYTES_MAX: usize = 65_000;
 /// The message for a receipt about `stored`. Its publisher is the receiver, which keeps the
 /// receipts of one device in order in groups and integrations.
 pub(super) fn publication(node: &Node, receipt: &Receipt, stored: &Publication) -> Publication {
-    // A session from before tenants were turned on can have a tenant's name, and the topics of others.
+    // A session from before tenants were turned on can have a tenant's name, and others' topics.
     let of_topic = TopicSpace::containing(&stored.topic).filter(|_| node.tenants().is_on());
     let (space, client) = match (of_topic, receipt.client.split_once('/')) {
         (Some(space), Some((tenant, client))) if tenant == space.name() => (Some(space), client),

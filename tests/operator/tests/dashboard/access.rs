@@ -108,6 +108,17 @@ async fn users_are_imported_paged_searched_and_exported() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn the_rules_of_a_file_count_as_enforced() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "allow all house/#\n")?;
+    let broker = Broker::with_config(format!("[access]\nrules = {:?}\n", file.path()))?;
+    let browser = browser().await?;
+    let mut page = open(&browser, broker.admin_addr(), "rules").await?;
+    page.expect("enforced from a file").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
 async fn rules_apply_in_their_order_and_concurrent_changes_are_kept() -> Result<()> {
     let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
     let mut page = open(&browser, broker.admin_addr(), "rules").await?;

@@ -56,7 +56,11 @@ async fn five_questions_have_their_answers_on_another_node_and_an_outage_is_mark
         .publish(Message::new("pictures/gate", vec![0xff; 100_000]).qos(1))
         .await?;
 
+    let _similar = Client::connect(cluster.mqtt_addr(0), ConnectOptions::v5("meter-190")).await?;
+
     let mut screens = Screens::open(&browser, &cluster).await?;
+    let found = ["meter-190", "see the last connections of meter-19."];
+    screens.show("search", "clients?filter=meter-19", &found).await?;
     let story = ["No session", "the connection broke", cluster.name(0)];
     screens.show("story", "clients/meter-7", &story).await?;
     screens

@@ -139,7 +139,7 @@ impl Subscriptions {
         // would lose those messages.
         let cluster = &handle.node.cluster;
         fault!(cluster.faults(), deletes_denied => return shares.removed.push(name.to_string()));
-        // A subscription from before tenants were turned on would go on queueing the others' messages.
+        // A subscription from before tenants were turned on would keep queueing others' messages.
         let is_foreign = access
             .tenant
             .as_ref()
