@@ -256,9 +256,7 @@ impl<'a> StreamRestore<'a> {
         };
         let count = request.items.len() as u64;
         let mut restored = 0;
-        // An undeclared group without messages may have lost its members, and begins with the next.
-        let is_needed = request.stream.is_declared || count > 0;
-        if *state == State::Restoring && is_needed {
+        if *state == State::Restoring {
             pace.wait(request.items.len());
             let answer = post(self.ctl, request)?;
             let (next_state, places) = match &answer {

@@ -6,11 +6,13 @@
 
 mod restore;
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use api::{SavedSessionsQuery, SessionLine, routes};
 use config::TimeSpan;
 use serde_json::{Value, json};
+use terminal::plain;
 
 use super::Ctl;
 use super::arguments::{ClientFlags, Noun, SessionsCommand};
@@ -132,8 +134,16 @@ pub(super) fn write(
     for stream in declared {
         backup_streams::back_up(ctl, scope, stream, is_current, lines, &mut streams, &mut progress)?;
     }
-    let count = write_sessions(ctl, scope, query, is_current, lines, &mut progress)?;
+    let (count, groups) = write_sessions(ctl, scope, query, is_current, lines, &mut progress)?;
     for group in undeclared {
+        // It stays for some seconds after its last member, and could not be restored.
+        if !groups.contains(&group.name) {
+            eprintln!(
+                "flotilla: {}: left out, since it has no persistent member any more",
+                plain(&group.name)
+            );
+            continue;
+        }
         backup_streams::back_up(ctl, scope, group, is_current, lines, &mut streams, &mut progress)?;
     }
     lines.write_line(&json!({ "end": end_of(&count, &streams) }))?;
@@ -184,6 +194,7 @@ pub(super) fn head_for(cluster_id: &str, version: u64) -> Value {
     })
 }
 
+/// Also returns the names of the sessions' shared subscriptions.
 fn write_sessions(
     ctl: &Ctl<'_>,
     scope: &Scope,
@@ -191,8 +202,9 @@ fn write_sessions(
     with_dates: bool,
     lines: &mut BackupOutput<'_>,
     progress: &mut Progress,
-) -> anyhow::Result<Count> {
+) -> anyhow::Result<(Count, BTreeSet<String>)> {
     let mut count = Count::default();
+    let mut groups = BTreeSet::new();
     let mut written = Written::default();
     // The messages of a session follow it.
     let mut has_session = false;
@@ -201,6 +213,13 @@ fn write_sessions(
         for line in items(&part) {
             if let Some(session) = line.get("session") {
                 has_session = scope.has_session(session);
+                let subscriptions = session["subscriptions"].as_array().into_iter().flatten();
+                let filters = subscriptions.filter_map(|one| one["filter"].as_str());
+                groups.extend(
+                    filters
+                        .filter(|filter| filter.starts_with("$share/"))
+                        .map(str::to_owned),
+                );
             }
             let message = line.get("message");
             if !has_session || message.is_some_and(|message| !scope.has_field(&message["topic"])) {
@@ -217,7 +236,7 @@ fn write_sessions(
         progress.update(|| format!("writing {}", count.summary()));
         match part["next"].as_str() {
             Some(next) => next.clone_into(&mut query.after),
-            None => return Ok(count),
+            None => return Ok((count, groups)),
         }
     }
 }

@@ -316,15 +316,19 @@ async fn a_login_passes_the_waiting_logins_of_another_tenant() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_with_an_empty_group_that_has_lost_its_members_is_restored() -> Result<()> {
+async fn a_backup_from_just_after_a_group_has_lost_its_members_is_restored() -> Result<()> {
     let (broker, operator, _) = start("")?;
     add_user(&operator, OWN)?;
     let mut worker = connect(&broker, OWN, ConnectOptions::v5("worker").persistent()).await?;
     worker.subscribe("$share/g/jobs", 1).await?;
+    operator.post("/api/v1/publish", &json!({"topic": "acme/jobs", "qos": 1}))?;
     operator.post("/api/v1/clients/acme%2Fworker/disconnect?session=end", &json!({}))?;
     let saved = backup(&broker, "")?;
     ensure!(
-        saved.contains("$share/g/acme/jobs"),
+        operator
+            .get("/api/v1/streams")?
+            .to_string()
+            .contains("$share/g/acme/jobs"),
         "the group has ended too early for this test"
     );
     let (restored, ..) = start("")?;
