@@ -130,7 +130,7 @@ struct PendingConnection<'a, S> {
     /// The client's tenant, once its login has passed.
     tenant: Option<Arc<Tenant>>,
     /// Details of a ban or of a refused login, which only operators may see.
-    private_cause: Option<Cause>,
+    private_cause: Option<Box<Cause>>,
 }
 
 impl<'a, S: Stream> PendingConnection<'a, S> {
@@ -231,7 +231,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let (why, reason_code, detail) = if !node.cluster.is_ready() {
             let detail = match node.cluster.ops().leaving() {
                 LeaveState::Left => {
-                    self.private_cause = Some(Cause::node_left());
+                    self.private_cause = Some(Box::new(Cause::node_left()));
                     HAS_LEFT
                 }
                 LeaveState::Leaving | LeaveState::Staying => "this node is not ready",
@@ -271,7 +271,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         client: Option<&str>,
     ) -> Result<(), Refusal> {
         let ban = bans::find(&self.node.cluster, Some(self.origin.peer.ip()), user, client);
-        self.private_cause = ban.map(|ban| Cause::rejected(Rejected::Banned, ban));
+        self.private_cause = ban.map(|ban| Box::new(Cause::rejected(Rejected::Banned, ban)));
         match self.private_cause {
             Some(_) => Err(Refusal::new(
                 Rejected::Banned,
@@ -316,7 +316,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             method => {
                 login.username = connect.username.as_ref().map(ToString::to_string);
                 login.clean_start = connect.clean_start;
-                login.tenant = self.node.tenants().line_of(&login, &self.node.cluster);
+                let claimed = || login.principal(login.username.clone());
+                login.tenant = self.node.tenants().line_of(claimed, &self.node.cluster);
                 let authenticator = &self.node.authenticator;
                 let judging = if method.is_some() {
                     let token = connect.properties.authentication_data.clone();

@@ -20,7 +20,6 @@ use mqtt_session::ProtocolError;
 use mqtt_topic::{SubscriptionFilter, TopicName, TopicSpace};
 use parking_lot::Mutex;
 
-use crate::auth::Login;
 use crate::limits::owner::Owner;
 use crate::limits::rate_limiter::RateLimiter;
 use crate::limits::refusal::Limited;
@@ -414,7 +413,7 @@ impl Tenants {
 
     /// The tenant in whose line a login waits. A claim counts only for a tenant that has had a
     /// client here, has stored users, or is suspended. Otherwise invented names would get lines.
-    pub(crate) fn line_of(&self, login: &Login, cluster: &Cluster) -> TenantKey {
+    pub(crate) fn line_of(&self, claimed: impl FnOnce() -> Principal, cluster: &Cluster) -> TenantKey {
         if !self.is_on() {
             return TenantKey::NONE;
         }
@@ -430,9 +429,18 @@ impl Tenants {
             })
         };
         let is_known = |name: &str| self.known.lock().by_name.contains_key(name);
-        let claimed = self.claimed_space(&login.principal(login.username.clone()));
+        let claimed = self.claimed_space(&claimed());
         let name = claimed.as_ref().map(TopicSpace::name);
         TenantKey::of(name.filter(|name| is_known(name) || is_stored(name)))
+    }
+
+    /// The quota of streams for a group's tenant. 0: there is none, or older nodes would ignore it.
+    pub(crate) fn streams_max_for(&self, group: &str, cluster: &Cluster) -> u32 {
+        if cluster.protocol() < cluster::protocol::STREAM_QUOTAS {
+            return 0;
+        }
+        let space = TopicSpace::of_stream(group, &[]);
+        space.map_or(0, |space| self.config.load().of(space.name()).streams_max)
     }
 
     /// Whether a client id in the cluster's view belongs to a tenant's client.

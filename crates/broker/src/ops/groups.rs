@@ -83,20 +83,10 @@ pub(crate) fn without_backlog(node: &Node) -> Vec<(Arc<str>, Option<GroupLimit>)
     groups
         .iter()
         .map(|group| {
-            (
-                group.name.clone(),
-                room.limit_for(&group.name, streams_max(node, &group.name)),
-            )
+            let quota = node.tenants().streams_max_for(&group.name, &node.cluster);
+            (group.name.clone(), room.limit_for(&group.name, quota))
         })
         .collect()
-}
-
-/// The quota of streams for the tenant of a group. 0: there is none, or older nodes would ignore
-/// it.
-pub(crate) fn streams_max(node: &Node, group: &str) -> u32 {
-    let space = mqtt_topic::TopicSpace::of_stream(group, &[]);
-    let space = space.filter(|_| node.cluster.protocol() >= cluster::protocol::STREAM_QUOTAS);
-    space.map_or(0, |space| node.tenants().config().of(space.name()).streams_max)
 }
 
 /// Logs the first group that a limit keeps from its backlog. Returns false if there is none.
@@ -121,7 +111,7 @@ async fn open(node: &Node, lacking: &[(Arc<str>, Option<GroupLimit>)]) -> Result
     let streams = node.cluster.streams();
     for (group, _) in lacking.iter().filter(|(_, limit)| limit.is_none()) {
         let mut open = opening(&node.dispatcher, 0);
-        open.tenant_streams_max = streams_max(node, group);
+        open.tenant_streams_max = node.tenants().streams_max_for(group, &node.cluster);
         streams.open_group(group, open).await?;
     }
     Ok(())

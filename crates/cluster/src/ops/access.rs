@@ -52,7 +52,11 @@ impl Ops {
             .bans
             .iter()
             .any(|ban| ban.kind() == cluster_proto::BanKind::Token);
-        if bans_tokens && !self.shards.uses_protocol(crate::protocol::TENANT_DELETIONS) {
+        if bans_tokens
+            && !self
+                .shards
+                .uses_protocol(cluster_state::protocol::TENANT_DELETIONS)
+        {
             return Err(ChangeError::Refused(
                 "bans of tokens need version 0.7.0 on all nodes".to_owned(),
             ));

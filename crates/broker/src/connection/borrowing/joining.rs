@@ -177,7 +177,7 @@ impl Joining {
         let streams = cluster.streams();
         match step {
             Step::Open(name, mut open) => {
-                open.tenant_streams_max = crate::ops::groups::streams_max(&borrower.node, &name);
+                open.tenant_streams_max = borrower.node.tenants().streams_max_for(&name, cluster);
                 streams.open_group(&name, open).await.map(drop)
             }
             Step::Close(stream) => match streams.close(&stream).await {

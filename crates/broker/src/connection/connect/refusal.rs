@@ -77,7 +77,8 @@ impl<S: Stream> PendingConnection<'_, S> {
     pub(super) fn denied(&mut self, denial: Denial, version: ProtocolVersion) -> Refusal {
         self.private_cause = denial
             .cause
-            .map(|cause| Cause::new(cluster::RefusalKind::Login, cause.reason, cause.advice));
+            .map(|cause| Cause::new(cluster::RefusalKind::Login, cause.reason, cause.advice))
+            .map(Box::new);
         let detail = refusal_detail(denial.reason_code);
         if denial.is_own_backoff {
             return Refusal::Answer(
@@ -133,7 +134,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 self.node.logins.refused_at(user, self.origin.peer.ip(), now_s);
             }
         }
-        let cause = self.private_cause.clone();
+        let cause = self.private_cause.as_deref().cloned();
         self.record(cause.unwrap_or_else(|| Cause::connack(why, error)), sent);
     }
 
@@ -193,7 +194,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         | Refusal::Answer(why, ..)
         | Refusal::Temporary(why, ..)) = refusal;
         if let Refusal::Temporary(.., Some(cause)) = &refusal {
-            self.private_cause.get_or_insert(Cause::clone(cause));
+            self.private_cause.get_or_insert_with(|| cause.clone());
         }
         self.node.metrics.rejected(why);
         let traffic = &self.node.metrics.traffic;

@@ -160,7 +160,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let Some(filter) = found else { return Ok(()) };
         let reason = format!("the login service newly denies the stored subscription {filter:?}");
         let advice = "check the service; if it still denies after a minute, the client gets in without it";
-        self.private_cause = Some(Cause::new(RefusalKind::Rule, reason, advice));
+        self.private_cause = Some(Box::new(Cause::new(RefusalKind::Rule, reason, advice)));
         Err(Refusal::undecided(connect.handshake.version))
     }
 
