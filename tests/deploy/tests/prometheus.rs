@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::support::{read, root, run, tool};
 
+const CONFIG: &str = "deploy/prometheus/prometheus.yml";
 /// Time for a change to show in Prometheus.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
@@ -23,10 +24,22 @@ pub(crate) struct Prometheus {
 impl Prometheus {
     /// Starts to scrape all nodes each second.
     pub(crate) fn watch(cluster: &Cluster) -> Result<Self> {
+        Self::start(cluster, &read(CONFIG)?, tempfile::tempdir()?)
+    }
+
+    /// Like `watch`, with the job for tenants that the configuration has as a comment.
+    pub(crate) fn watch_with_tenants(cluster: &Cluster, token: &str) -> Result<Self> {
         let files = tempfile::tempdir()?;
+        std::fs::write(files.path().join("flotilla-read-token"), token)?;
+        let shipped = read(CONFIG)?;
+        let (active, job) = shipped.split_at(shipped.find("  # - job_name").context("no job for tenants")?);
+        Self::start(cluster, &(active.to_owned() + &job.replace("  # ", "  ")), files)
+    }
+
+    fn start(cluster: &Cluster, config: &str, files: TempDir) -> Result<Self> {
         let nodes = cluster.all().into_iter();
         let targets = Vec::from_iter(nodes.map(|node| cluster.admin_addr(node).to_string()));
-        let config = read("deploy/prometheus/prometheus.yml")?
+        let config = config
             .replace("node-1:9100, node-2:9100, node-3:9100", &targets.join(", "))
             .replace("scheme: https", "")
             .replace("tls_config: {ca_file: flotilla-ca.pem}", "")

@@ -200,13 +200,31 @@ fn promtool_accepts_the_names_of_all_metrics() -> Result<()> {
     ignore = "needs prometheus and promtool"
 )]
 async fn every_query_of_the_dashboard_returns_data_for_a_running_cluster() -> Result<()> {
-    let cluster = Cluster::start(ClusterOptions::default())?;
-    let prometheus = Prometheus::watch(&cluster)?;
+    const TOKEN: &str = "operator-0123456789abcdef0123456789";
+    let config = format!(
+        "[admin]\nwrite_tokens = ['{TOKEN}']\n[tenants]\nfrom = ['user']\n\
+         [integrations.copy]\nkind = 'republish'\nfrom = ['+/load/#']\ntopic = '${{topic[0]}}/copy'\n"
+    );
+    let cluster = Cluster::start(ClusterOptions::of(3, config))?;
+    let prometheus = Prometheus::watch_with_tenants(&cluster, TOKEN)?;
+    let ctl = |line: &str| {
+        harness::ctl(
+            cluster.admin_addr(0),
+            &format!("--token {TOKEN} {line}"),
+            "secret",
+        )
+    };
+    ctl("users add acme.ida")?;
+    ctl(&format!(
+        "backup {}",
+        cluster.files().join("backup.jsonl").display()
+    ))?;
 
-    let mut worker = Client::connect(cluster.mqtt_addr(2), ConnectOptions::v5("worker").persistent()).await?;
+    let login = |client: &str| ConnectOptions::v5(client).credentials("acme.ida", b"secret");
+    let mut worker = Client::connect(cluster.mqtt_addr(2), login("worker").persistent()).await?;
     worker.subscribe("$share/workers/load/#", 1).await?;
-    let mut subscriber = Client::connect(cluster.mqtt_addr(0), ConnectOptions::v5("subscriber")).await?;
-    let mut publisher = Client::connect(cluster.mqtt_addr(1), ConnectOptions::v5("publisher")).await?;
+    let mut subscriber = Client::connect(cluster.mqtt_addr(0), login("subscriber")).await?;
+    let mut publisher = Client::connect(cluster.mqtt_addr(1), login("publisher")).await?;
     subscriber.subscribe("load/#", 2).await?;
     for round in 0..30 {
         publisher

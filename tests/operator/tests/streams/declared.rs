@@ -134,17 +134,26 @@ async fn group_shows_its_backlog_and_the_unfinished_messages_of_each_member() {
 
     let mut busy = subscriber(mqtt, "busy\u{1b}[2J", GROUP).await;
     assert_eq!(receive(&mut busy, 1).await, ["1"]);
-    let members = json!([{"client_id": "busy\u{1b}[2J", "unfinished": 2, "declined": 0}]);
-    wait_until(
-        admin,
-        GROUP,
-        json!({"backlog": 2, "finished_total": 1, "members": members}),
-    )
-    .await;
+    wait_until(admin, GROUP, json!({"backlog": 2, "finished_total": 1})).await;
+    let busy_row = "busy\\u001b[2J connected 2 0 0.";
+    let has_aged = async || {
+        let shown = rows(&ctl(&broker, "shares show GROUP"));
+        let row = shown.iter().find(|row| row.starts_with(busy_row));
+        row.is_some_and(|row| row.ends_with('s') && !row.ends_with(" 0s"))
+    };
+    harness::wait_for(has_aged, harness::LIMIT).await.unwrap();
+    let member = wait_until(admin, GROUP, json!({})).await["members"][0].take();
+    let counts = json!([member["client_id"], member["unfinished"], member["declined"]]);
+    assert_eq!(counts, json!(["busy\u{1b}[2J", 2, 0]));
     let shown = rows(&ctl(&broker, "shares show GROUP"));
-    for line in ["backlog 2", "away offline - -", "busy\\u001b[2J connected 2 0"] {
-        assert!(shown.iter().any(|row| row == line), "{line}: {shown:?}");
-    }
+    assert!(shown.iter().any(|row| row == "backlog 2"), "{shown:?}");
+    let [.., worst, absent] = &shown[..] else {
+        panic!("{shown:?}")
+    };
+    assert!(
+        worst.starts_with(busy_row) && absent == "away offline - - - -",
+        "{shown:?}"
+    );
 
     ctl(&broker, "shares declare GROUP");
     wait_until(admin, GROUP, json!({"is_declared": true, "backlog": 2})).await;
