@@ -299,7 +299,7 @@ reload. Messages that arrive before the first declaration are not stored.
 | Nodes have different blocks for one name. | For each key, the last change that a node applies wins. |
 | `flotilla ctl` or the API changes a stream that has a block. | The new value holds until that key changes in the block. |
 | `flotilla ctl` deletes a stream that has a block. | The next reload or start creates it again. Remove the block first. |
-| The node starts with an empty data directory, or with one of version 0.5.0 or older. | It changes no declared stream, even if the block differs. Later changes of the block apply. |
+| The node starts with an empty data directory. | It changes no declared stream, even if the block differs. Later changes of the block apply. |
 
 The node keeps the blocks that it last declared in the file `STREAMS` of its data directory. If a stream
 differs from its block, `declare` warns, and `show` and the dashboard list both values. They compare
