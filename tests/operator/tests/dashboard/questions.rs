@@ -60,7 +60,9 @@ async fn five_questions_have_their_answers_on_another_node_and_an_outage_is_mark
 
     let mut screens = Screens::open(&browser, &cluster).await?;
     let found = ["meter-190", "see the last connections of meter-19."];
-    screens.show("search", "clients?filter=meter-19", &found).await?;
+    screens
+        .show("similar-ids", "clients?filter=meter-19", &found)
+        .await?;
     let story = ["No session", "the connection broke", cluster.name(0)];
     screens.show("story", "clients/meter-7", &story).await?;
     screens
