@@ -49,7 +49,7 @@ pub(crate) struct Caller {
     pub(crate) opening: Arc<Opening>,
 }
 
-/// Facts about a connection that its bytes reveal.
+/// The state of a connection, learned from the bytes that it reads and writes.
 #[derive(Debug, Default)]
 pub(crate) struct Opening {
     /// The listener has a certificate, and the connection has made no TLS handshake.

@@ -14,7 +14,7 @@ pub struct Story {
     pub since_ms: u64,
     /// Up to 20 dead letters that the client has published.
     pub dead_letters: Vec<GroupDeadLetter>,
-    /// Its latest refused logins, newest first.
+    /// The latest refused logins of the client, newest first.
     #[serde(default)]
     pub refused_logins: Vec<crate::RefusalView>,
     /// Missing information, with the reason.

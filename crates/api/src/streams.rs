@@ -155,7 +155,7 @@ pub struct GroupMemberView {
     /// wait for other members.
     #[serde(default)]
     pub declined: u64,
-    /// Messages that it has finished in a second, over the last five to ten.
+    /// Messages finished per second, averaged over the last five to ten seconds.
     #[serde(default)]
     pub finished_per_second: f64,
     /// Time for which it has had its oldest unfinished message. `None`: it has none.

@@ -73,7 +73,8 @@ struct Lane<'a> {
     /// Whether the last attempt tried no message, as when the target is not connected. Borrowing
     /// more would then only take memory.
     is_stalled: bool,
-    /// Whether messages get their tenants. It never changes, since an order key must stay with one.
+    /// Whether the lane marks each message with its tenant. This never changes while the lane runs,
+    /// because all messages of an order key must belong to one tenant.
     names_tenants: bool,
 }
 

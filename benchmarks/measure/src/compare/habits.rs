@@ -31,7 +31,8 @@ const COMPARED_NODES: usize = 3;
 #[derive(clap::Args)]
 #[group(skip)]
 pub(super) struct Options {
-    /// Measures a fleet's habits: all, or those named. Peers are `rabbitmq`, `nats` and other Flotillas.
+    /// Measures a fleet's habits: all, or those named. Peers are `rabbitmq`, `nats` and other
+    /// builds of Flotilla.
     #[arg(long, num_args = 0.., value_delimiter = ',', conflicts_with_all = ["only", "cluster"])]
     habits: Option<Vec<Habit>>,
     /// Sizes of the clusters for --habits, separated by commas.

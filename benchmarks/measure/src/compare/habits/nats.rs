@@ -1,5 +1,5 @@
-//! A NATS cluster on loopback. Its MQTT listener keeps sessions and messages in JetStream, here with
-//! a replica on each node and a sync for each write.
+//! A NATS cluster on loopback. Its MQTT listener keeps sessions and messages in JetStream, here
+//! with a replica on each node and a sync for each write.
 
 use std::fs;
 use std::net::SocketAddr;

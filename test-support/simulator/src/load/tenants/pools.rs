@@ -36,7 +36,7 @@ pub(crate) struct Pools(Mutex<Seen>);
 #[derive(Default)]
 struct Seen {
     greedy_logins: usize,
-    /// For each login of a modest tenant, the number of greedy ones that it has waited for.
+    /// The number of greedy logins that each login of a modest tenant has waited for.
     waits: Vec<usize>,
     slow_requests: usize,
     /// The topics of the modest tenants' alarms.
