@@ -4,3 +4,4 @@ mod crashes;
 mod raft_log;
 mod shrink;
 mod state_store;
+mod volatile;

@@ -209,7 +209,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut strictest_sync = SyncTime::Transient;
+        let mut strictest_sync = SyncTime::Volatile;
         let convert = |entry: Entry| {
             let (sync_time, delays_notices) = match &entry.payload {
                 EntryPayload::Normal(payload) => (payload.sync_time, payload.delays_notices),

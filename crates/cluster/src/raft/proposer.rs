@@ -80,6 +80,8 @@ pub(crate) struct ProposedEntry {
     /// flight to hold only unacknowledged retained messages, or CONNECTs and DISCONNECTs that store
     /// nothing.
     pub(crate) clean_clients: Option<Arc<[String]>>,
+    /// Whether the entry has an unacknowledged retained message, which has to outlast the process.
+    pub(crate) has_late_retained: bool,
     /// Whether all commands have waited for a round, so the leader may gather the entry with
     /// others.
     pub(crate) may_wait: bool,
@@ -508,6 +510,7 @@ impl Proposer {
         } = queue.take_batch();
         let (commands, joins) = commands.finish();
         let is_for_leader = commands.iter().all(is_for_leader);
+        let has_late_retained = commands.iter().any(may_sync_later);
         queue.sequence += 1;
         let number = EntryNumber {
             series: queue.series,
@@ -543,6 +546,7 @@ impl Proposer {
             number,
             encoded,
             clean_clients,
+            has_late_retained,
             may_wait: !skips_round,
             starts_rounds,
             is_for_leader,

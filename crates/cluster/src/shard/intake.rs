@@ -124,12 +124,15 @@ impl Shards {
         let is_transient = entry
             .clean_clients
             .is_some_and(|clients| group.machine.is_transient(&clients));
+        let sync_time = if !is_transient {
+            sync_time_of(entry.may_wait)
+        } else if entry.has_late_retained {
+            SyncTime::Transient
+        } else {
+            SyncTime::Volatile
+        };
         let payload = Payload {
-            sync_time: if is_transient {
-                SyncTime::Transient
-            } else {
-                sync_time_of(entry.may_wait)
-            },
+            sync_time,
             delays_notices: entry.is_for_leader || self.delays_notices(entry.may_wait),
             unread_until: None,
             bytes: stamped(

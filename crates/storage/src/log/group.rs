@@ -75,6 +75,8 @@ struct GroupState {
     appended_bytes: u64,
     /// The engine has all valid entries below this index.
     flushed_next: u64,
+    /// The entries from this index on were reported before their write.
+    reported_from: u64,
     /// Counts truncations. The completed write of an entry from before a truncation does not apply
     /// to later entries.
     generation: u64,
@@ -209,16 +211,37 @@ impl GroupLog {
             memory.appended_bytes += bytes as u64;
             memory.cache.push_back(entry.clone());
         }
+        let sync_time = self.possible_sync_time(&memory, sync_time);
         let kind = Kind::Append {
             group: self.group.clone(),
             entries,
             generation: memory.generation,
-            sync_time: match sync_time {
-                SyncTime::Transient if memory.is_copied => SyncTime::AtOnce,
-                sync_time => sync_time,
-            },
+            sync_time,
         };
+        if sync_time == SyncTime::Volatile {
+            // A failed write ends the log.
+            self.push(memory, kind, Box::new(drop));
+            return flushed(Ok(()));
+        }
+        memory.reported_from = last.index + 1;
         self.push(memory, kind, flushed);
+    }
+
+    /// The wanted time of a sync, or the next earlier one that the log can keep to.
+    fn possible_sync_time(&self, memory: &GroupState, wanted: SyncTime) -> SyncTime {
+        if wanted <= SyncTime::Transient && memory.is_copied {
+            return SyncTime::AtOnce;
+        }
+        // The report of an entry covers all earlier ones.
+        let may_report = || {
+            memory.flushed_next >= memory.reported_from
+                && !memory.removed
+                && self.writer.has_room_for_reported()
+        };
+        if wanted == SyncTime::Volatile && !may_report() {
+            return SyncTime::Transient;
+        }
+        wanted
     }
 
     /// Removes the entries after `last`, or all entries if it is `None`. Has no effect if the log

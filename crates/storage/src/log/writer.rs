@@ -39,10 +39,17 @@ const BATCH_BYTES_MAX: usize = 32 << 10;
 const READERS: usize = 4;
 /// The time for which entries wait to share their sync with those of other groups.
 const SHARING_DELAY: Duration = Duration::from_micros(400);
+/// The time for which entries wait to share their write, if they are reported already.
+const REPORTED_DELAY: Duration = Duration::from_millis(5);
+/// No further entry is reported before its write while this many operations wait.
+const REPORTED_MAX: usize = 256;
 
 /// The time at which appended entries are synced. The variants are in order, from latest to earliest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SyncTime {
+    /// The entries need not even outlast the process, so they are reported before they are written.
+    /// They are transient instead if the disk is behind, or if an earlier entry is not reported yet.
+    Volatile,
     /// The entries need no sync of their own, because nobody is promised that they outlast a power
     /// failure.
     Transient,
@@ -60,8 +67,19 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    fn may_wait(&self) -> bool {
-        matches!(self.kind, Kind::Append { sync_time, .. } if sync_time == SyncTime::WithRound)
+    /// The time for which the writer may wait for further operations.
+    fn delay(&self) -> Duration {
+        match self.kind {
+            Kind::Append {
+                sync_time: SyncTime::Volatile,
+                ..
+            } => REPORTED_DELAY,
+            Kind::Append {
+                sync_time: SyncTime::WithRound,
+                ..
+            } => SHARING_DELAY,
+            _ => Duration::ZERO,
+        }
     }
 }
 
@@ -92,9 +110,11 @@ pub(super) enum Kind {
 
 #[derive(Default)]
 struct Queue {
-    /// Bounded by the callers: a group has only a few entries in flight, and waits for all other
-    /// operations.
+    /// Bounded by `REPORTED_MAX` and by the callers: a group has only a few entries in flight, and
+    /// waits for all other operations.
     waiting: Vec<Operation>,
+    /// The shortest delay of the operations in `waiting`.
+    delay: Duration,
     /// An operation that waits for the next other one, to share its write.
     passenger: Option<Operation>,
     /// Number of operations that were ever queued.
@@ -189,8 +209,12 @@ impl Writer {
         if let Some(reason) = queue.ended {
             return Queued::Refused(operation.flushed, reason);
         }
-        let wakes = queue.waiting.is_empty() || !operation.may_wait();
+        let mut wakes = false;
         for operation in queue.passenger.take().into_iter().chain([operation]) {
+            if queue.waiting.is_empty() || operation.delay() < queue.delay {
+                queue.delay = operation.delay();
+                wakes = true;
+            }
             queue.waiting.push(operation);
             queue.queued += 1;
         }
@@ -210,6 +234,12 @@ impl Writer {
                 Queued::GiveTurn
             }
         }
+    }
+
+    /// Whether a further entry may be reported before it is written.
+    pub(super) fn has_room_for_reported(&self) -> bool {
+        let queue = self.queue.lock();
+        queue.ended.is_none() && queue.waiting.len() < REPORTED_MAX
     }
 
     /// Lets an operation wait for the next other one. It replaces one that waits already.
@@ -323,8 +353,12 @@ impl Writer {
             }
             self.wake.wait(&mut queue);
         }
-        if queue.waiting.iter().all(Operation::may_wait) {
-            self.wake.wait_for(&mut queue, SHARING_DELAY);
+        // An operation with a shorter delay ends the wait, and so does the end of the log.
+        while !queue.delay.is_zero() && queue.ended.is_none() {
+            let delay = queue.delay;
+            if self.wake.wait_for(&mut queue, delay).timed_out() {
+                break;
+            }
         }
         // A failure has taken the operations, if it came meanwhile.
         Some(std::mem::take(&mut queue.waiting)).filter(|operations| !operations.is_empty())
@@ -404,7 +438,7 @@ impl Writer {
                     ..
                 } => {
                     self.append(&mut batch, &mut batch_bytes, group.id(), entries)?;
-                    sync |= *sync_time != SyncTime::Transient
+                    sync |= *sync_time > SyncTime::Transient
                         && (self.sync || self.forced_sync.load(Ordering::Acquire));
                 }
                 Kind::Put { group, key, value } => {
