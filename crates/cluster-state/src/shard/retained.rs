@@ -72,26 +72,33 @@ impl Retained {
 
     pub(crate) fn set(&mut self, publication: Publication, deadlines: &mut Deadlines) {
         let topic: Arc<str> = publication.topic.as_str().into();
-        self.remove(&topic, deadlines);
         self.restore(Arc::clone(&topic), publication, deadlines);
         self.changed.insert(topic);
     }
 
     pub(crate) fn remove(&mut self, topic: &Arc<str>, deadlines: &mut Deadlines) {
-        let Some(old) = self.topics.remove(topic) else {
-            return;
-        };
-        self.bytes -= size_of(&old);
-        self.remove_from_owner(&old);
-        deadlines.cancel(deadline(&old), Due::Retained, topic);
-        self.changed.insert(Arc::clone(topic));
+        if let Some(old) = self.topics.remove(topic) {
+            self.forget(topic, &old, deadlines);
+            self.changed.insert(Arc::clone(topic));
+        }
     }
 
+    /// Adds or replaces a message, without noting the change for the next checkpoint.
     pub(crate) fn restore(&mut self, topic: Arc<str>, publication: Publication, deadlines: &mut Deadlines) {
         self.bytes += size_of(&publication);
         self.add_to_owner(&publication);
-        deadlines.set(deadline(&publication), Due::Retained, &topic);
-        self.topics.insert(topic, Box::new(publication));
+        let due_ms = deadline(&publication);
+        if let Some(old) = self.topics.insert(Arc::clone(&topic), Box::new(publication)) {
+            self.forget(&topic, &old, deadlines);
+        }
+        deadlines.set(due_ms, Due::Retained, &topic);
+    }
+
+    /// Takes a message that has left `topics` out of the counts and the deadlines.
+    fn forget(&mut self, topic: &Arc<str>, old: &Publication, deadlines: &mut Deadlines) {
+        self.bytes -= size_of(old);
+        self.remove_from_owner(old);
+        deadlines.cancel(deadline(old), Due::Retained, topic);
     }
 
     fn add_to_owner(&mut self, publication: &Publication) {

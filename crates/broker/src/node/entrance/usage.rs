@@ -112,23 +112,51 @@ pub(super) struct Usage {
     next_count: tokio::sync::Mutex<Option<Instant>>,
 }
 
+/// The last count of each measure. Totals are found by their kind alone. Their names are empty
+/// strings, which glibc compares very slowly on processors with AVX-512.
+#[derive(Default, Debug)]
+struct Counts {
+    totals: HashMap<i32, Count>,
+    others: HashMap<Measure, Count>,
+    sweep_at: usize,
+}
+
+impl Counts {
+    fn get(&self, measure: &Measure) -> Option<&Count> {
+        if measure.is_total() {
+            return self.totals.get(&measure.kind);
+        }
+        self.others.get(measure)
+    }
+
+    fn get_mut(&mut self, measure: &Measure) -> Option<&mut Count> {
+        if measure.is_total() {
+            return self.totals.get_mut(&measure.kind);
+        }
+        self.others.get_mut(measure)
+    }
+
+    fn record(&mut self, measure: &Measure, count: Count) {
+        if measure.is_total() {
+            self.totals.insert(measure.kind, count);
+            return;
+        }
+        if self.others.len() >= self.sweep_at.max(SWEEP_FROM) {
+            self.others.retain(|_, count| count.at.elapsed() <= AGE_MAX);
+            self.sweep_at = self.others.len() * 2;
+        }
+        self.others.insert(measure.clone(), count);
+    }
+}
+
 #[derive(Default, Debug)]
 struct State {
-    counts: HashMap<Measure, Count>,
-    sweep_at: usize,
+    counts: Counts,
     /// Measures that requests wait for.
     wanted: HashSet<Measure>,
 }
 
 impl State {
-    fn record(&mut self, measure: &Measure, count: Count) {
-        if self.counts.len() >= self.sweep_at.max(SWEEP_FROM) {
-            self.counts.retain(|_, count| count.at.elapsed() <= AGE_MAX);
-            self.sweep_at = self.counts.len() * 2;
-        }
-        self.counts.insert(measure.clone(), count);
-    }
-
     fn is_counted_since(&self, measure: &Measure, since: Instant) -> bool {
         self.counts.get(measure).is_some_and(|count| count.at >= since)
     }
@@ -168,7 +196,7 @@ impl Usage {
         }
         let amount = quota.measure.of_totals(&census.totals());
         let count = Count::new(census.at, amount, Some(census.members.len().max(1) as u64));
-        self.state.lock().record(&quota.measure, count);
+        self.state.lock().counts.record(&quota.measure, count);
         count.has_spare(quota, more)
     }
 
@@ -183,7 +211,10 @@ impl Usage {
         let Some(amount) = cluster.shards().amount_here(measure) else {
             return false;
         };
-        self.state.lock().record(measure, Count::new(now, amount, None));
+        self.state
+            .lock()
+            .counts
+            .record(measure, Count::new(now, amount, None));
         true
     }
 
@@ -213,7 +244,7 @@ impl Usage {
         for (measure, amount) in batch.iter().zip(amounts) {
             let last = || state.counts.get(measure).map(|count| count.amount + count.added);
             let amount = amount.or_else(last).unwrap_or_default();
-            state.record(measure, Count::new(at, amount, nodes));
+            state.counts.record(measure, Count::new(at, amount, nodes));
         }
     }
 
