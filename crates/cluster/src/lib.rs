@@ -37,7 +37,7 @@ pub use base::{
     AckLevel, Config, ConnectionSummary, DIGEST_PREFIX, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute,
     Observer, OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RetainedDone, SessionInfo,
     SessionWaker, ShareStrategy, StartError, StoredLimits, StreamPolicy, searched_user, shown_user,
-    split_at_token,
+    split_at_token, token_digest,
 };
 #[doc(hidden)]
 pub use base::{

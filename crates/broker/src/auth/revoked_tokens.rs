@@ -6,18 +6,15 @@
 use std::collections::BTreeMap;
 
 use access::Principal;
-use aws_lc_rs::digest::{SHA256, digest};
 use cluster::proto::BanKind;
-use cluster::{Clock, Cluster};
+use cluster::{Clock, Cluster, token_digest};
 
 /// The most by which the clock of an issuer may be ahead.
 const AHEAD_MAX_MS: u64 = 60_000;
 
 /// The value of the ban of a tenant's static token.
 pub fn static_token_ban(tenant: &str, secret: &str) -> String {
-    let mut beginning = [0; 16];
-    beginning.copy_from_slice(&digest(&SHA256, secret.as_bytes()).as_ref()[..16]);
-    format!("{tenant}/{:032x}", u128::from_be_bytes(beginning))
+    format!("{tenant}/{}", token_digest(secret))
 }
 
 /// The value of the ban of all JWTs for a tenant that were issued before that ban.

@@ -16,9 +16,7 @@ pub fn shown_user(user: &str) -> Cow<'_, str> {
     let mut shown = String::new();
     let mut rest = user;
     while let Some((before, token, after)) = split_at_token(rest) {
-        let mut beginning = [0; 16];
-        beginning.copy_from_slice(&digest(&SHA256, token.as_bytes()).as_ref()[..16]);
-        shown += &format!("{before}{DIGEST_PREFIX}{:032x}", u128::from_be_bytes(beginning));
+        shown += &format!("{before}{DIGEST_PREFIX}{}", token_digest(token));
         rest = after;
     }
     if shown.is_empty() {
@@ -26,6 +24,13 @@ pub fn shown_user(user: &str) -> Cow<'_, str> {
     } else {
         Cow::Owned(shown + rest)
     }
+}
+
+/// The first half of a token's SHA-256 in hexadecimal, which names the token without revealing it.
+pub fn token_digest(token: &str) -> String {
+    let mut beginning = [0; 16];
+    beginning.copy_from_slice(&digest(&SHA256, token.as_bytes()).as_ref()[..16]);
+    format!("{:032x}", u128::from_be_bytes(beginning))
 }
 
 /// The form of a user name to compare with the `wanted` one, which may be a digest.
