@@ -147,18 +147,12 @@ impl Scope {
         self.check(self.has_client(client), client, "client ids begin with `TENANT/`")
     }
 
-    /// Whether a session is in the scope, given that its client id is. One from before tenants were
-    /// turned on can have any id.
+    /// Whether a session is in the scope, given that its client id is.
     pub(crate) fn has_session(&self, session: &SessionDetails) -> bool {
-        let mut filters = session.subscriptions.iter().map(|one| &one.filter);
-        let has_will = session
-            .will
-            .as_ref()
-            .is_none_or(|will| self.has_topic(&will.topic));
-        has_will
-            && self
-                .tenant()
-                .is_none_or(|space| filters.all(|filter| space.owns_subscription(filter)))
+        let filters = session.subscriptions.iter().map(|one| one.filter.as_str());
+        let will_topic = session.will.as_ref().map(|will| will.topic.as_str());
+        self.tenant()
+            .is_none_or(|space| space.owns_session(filters, will_topic))
     }
 
     /// Like `check_client`, but also refuses a session that is the operator's.

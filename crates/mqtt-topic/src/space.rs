@@ -76,6 +76,17 @@ impl TopicSpace {
         self.contains(shared.map_or(text, |(_, filter)| filter))
     }
 
+    /// Whether a session with these global subscriptions and this will stays within this space. One
+    /// from before tenants were turned on can have any client id.
+    pub fn owns_session<'a>(
+        &self,
+        mut filters: impl Iterator<Item = &'a str>,
+        will_topic: Option<&str>,
+    ) -> bool {
+        filters.all(|filter| self.owns_subscription(filter))
+            && will_topic.is_none_or(|topic| self.contains(topic))
+    }
+
     /// The beginnings of all its global topics. Its client ids begin with the first.
     pub fn prefixes(&self) -> [String; 2] {
         [self.prefix.to_string(), format!("{DOLLAR_BRANCH}{}", self.prefix)]

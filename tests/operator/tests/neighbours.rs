@@ -167,7 +167,9 @@ async fn the_operators_older_sessions_are_neither_shown_nor_counted_nor_saved() 
         json!({"session": {"client_id": client, "session_expiry_s": 3600, "expires_in_s": 3600,
             "next_sequence": 1, "sent_before": 0, "subscriptions": [{"filter": filter, "qos": 1}]}})
     };
-    let older = [session("archive", "#"), session("acme/archive", "#")];
+    let mut with_will = session("acme/archive-alarm", "acme/own");
+    with_will["session"]["will"] = json!({"topic": "globex/alarm", "delay_s": 3000});
+    let older = [session("archive", "#"), session("acme/archive", "#"), with_will];
     operator.post(
         "/api/v1/sessions",
         &json!({"backup": "0123456789abcdef", "items": older}),

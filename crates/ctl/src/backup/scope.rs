@@ -47,17 +47,17 @@ impl Scope {
         self.has(name.as_str().unwrap_or_default())
     }
 
-    /// Whether it has a saved session. One from before tenants were turned on can have any id.
+    /// Whether it has a saved session.
     pub(crate) fn has_session(&self, session: &Value) -> bool {
         let Self::Tenant { space, .. } = self else {
             return true;
         };
-        let is_own = |one: &Value| space.owns_subscription(one["filter"].as_str().unwrap_or_default());
-        let mut subscriptions = session["subscriptions"].as_array().into_iter().flatten();
-        let will = session["will"].get("topic");
-        self.has_field(&session["client_id"])
-            && subscriptions.all(is_own)
-            && will.is_none_or(|topic| self.has_field(topic))
+        let subscriptions = session["subscriptions"].as_array().into_iter().flatten();
+        let filters = subscriptions.map(|one| one["filter"].as_str().unwrap_or_default());
+        let will_topic = session["will"]
+            .get("topic")
+            .map(|topic| topic.as_str().unwrap_or_default());
+        self.has_field(&session["client_id"]) && space.owns_session(filters, will_topic)
     }
 
     pub(crate) fn has_stream(&self, stream: &SavedStream) -> bool {

@@ -170,18 +170,17 @@ pub(super) async fn visit_sessions(
     Some(())
 }
 
-/// Whether a session has a client id of the tenant, but subscribes to topics outside of it. It is
+/// Whether a session has a client id of the tenant, but uses topics outside of it. It is
 /// then the operator's, from before tenants were turned on.
 fn is_foreign(state: &ShardState, client: &str, tenant: Option<&TopicSpace>) -> bool {
     let owner = client.split_once('/').map(|(name, _)| name);
-    tenant
-        .filter(|space| owner == Some(space.name()))
-        .is_some_and(|space| {
-            let subscriptions = state.subscriptions(client);
-            subscriptions
-                .iter()
-                .any(|one| !space.owns_subscription(&one.filter))
-        })
+    let Some(space) = tenant.filter(|space| owner == Some(space.name())) else {
+        return false;
+    };
+    let subscriptions = state.subscriptions(client);
+    let filters = subscriptions.iter().map(|one| &*one.filter);
+    let will_topic = state.will_facts(client).map(|will| will.topic);
+    !space.owns_session(filters, will_topic.as_deref())
 }
 
 async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
