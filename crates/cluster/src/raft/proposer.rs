@@ -80,8 +80,8 @@ pub(crate) struct ProposedEntry {
     /// flight to hold only unacknowledged retained messages, or CONNECTs and DISCONNECTs that store
     /// nothing.
     pub(crate) clean_clients: Option<Arc<[String]>>,
-    /// Whether the entry has an unacknowledged retained message, which has to outlast the process.
-    pub(crate) has_late_retained: bool,
+    /// Whether the entry has to be written before it is applied, even if it needs no sync.
+    pub(crate) is_published: bool,
     /// Whether all commands have waited for a round, so the leader may gather the entry with
     /// others.
     pub(crate) may_wait: bool,
@@ -510,7 +510,7 @@ impl Proposer {
         } = queue.take_batch();
         let (commands, joins) = commands.finish();
         let is_for_leader = commands.iter().all(is_for_leader);
-        let has_late_retained = commands.iter().any(may_sync_later);
+        let is_published = commands.iter().any(is_published);
         queue.sequence += 1;
         let number = EntryNumber {
             series: queue.series,
@@ -546,7 +546,7 @@ impl Proposer {
             number,
             encoded,
             clean_clients,
-            has_late_retained,
+            is_published,
             may_wait: !skips_round,
             starts_rounds,
             is_for_leader,
@@ -618,6 +618,16 @@ fn outlasts_series(command: &ShardCommand) -> bool {
 
 fn may_sync_later(command: &ShardCommand) -> bool {
     matches!(&command.command, Some(Command::Retain(retain)) if retain.may_sync_later)
+}
+
+/// Whether subscribers learn of a command that needs no sync: a retained message, or a CONNECT with
+/// a presence event. The end of the process must not undo what they have seen.
+fn is_published(command: &ShardCommand) -> bool {
+    match &command.command {
+        Some(Command::Connect(connect)) => connect.presence.is_some(),
+        Some(Command::Retain(_)) => true,
+        _ => false,
+    }
 }
 
 /// The client of a CONNECT or DISCONNECT that asks the shard to keep nothing.

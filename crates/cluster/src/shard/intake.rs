@@ -126,7 +126,7 @@ impl Shards {
             .is_some_and(|clients| group.machine.is_transient(&clients));
         let sync_time = if !is_transient {
             sync_time_of(entry.may_wait)
-        } else if entry.has_late_retained {
+        } else if entry.is_published {
             SyncTime::Transient
         } else {
             SyncTime::Volatile
