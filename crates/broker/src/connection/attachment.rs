@@ -28,6 +28,7 @@ pub(super) struct Attachment {
     /// Whether the will is published: always, unless the client disconnects normally.
     /// [MQTT-3.1.2-10]
     publish_will: bool,
+    pub(super) has_will: bool,
     /// Whether the will is on one of `mqtt.will_grace_topics`.
     pub(super) has_will_grace: bool,
     /// The Session Expiry Interval from the client's DISCONNECT, which replaces that of CONNECT.
@@ -60,6 +61,7 @@ impl Attachment {
             subscriptions: Subscriptions::default(),
             session_expiry_interval,
             publish_will: true,
+            has_will: false,
             has_will_grace: false,
             new_expiry: None,
             ending: (DisconnectReason::Unknown, None),

@@ -416,10 +416,11 @@ impl<S: Stream> Connection<S> {
         self.attachment.sent_before = Some(client.session.next_sequence());
         let shared_messages = self.take_shared(&end, left_over).await;
         // The client may reconnect at once, and to another node. Commit the end of this connection
-        // before the last packet, so that its will and acknowledgements are settled by then.
+        // before the last packet, so that its will and acknowledgements are settled by then. On a
+        // single node, only a crash that publishes the will could show the difference.
         let has_left = matches!(&end, End::Left(_) | End::Closed(Close::Moving));
-        let may_move = has_left && !self.client.node.cluster.is_alone();
-        let committed = may_move.then(|| self.attachment.end_committed());
+        let awaits_commit = has_left && (self.attachment.has_will || !self.client.node.cluster.is_alone());
+        let committed = awaits_commit.then(|| self.attachment.end_committed());
         let node = &self.client.node;
         node.closing_connections.fetch_add(1, Relaxed);
         // Frees the client id before the last packet is written.

@@ -93,6 +93,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let persistent = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) =
             self.register(claim, &mut connect, Epoch(connected.epoch), persistent)?;
+        attachment.has_will = connect.will.is_some();
         attachment.has_will_grace = connect.will.as_ref().is_some_and(|will| will.has_grace);
         if asks_service && let Err(refusal) = Box::pin(self.ask_after_claim(&mut connect, &connected)).await {
             // A will with a grace has replaced the earlier one, so it has to stay.
