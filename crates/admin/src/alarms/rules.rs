@@ -449,7 +449,7 @@ pub(super) const RULES: &[Rule] = &[
         test: Test::OlderThan(60.0),
         title: "A message has waited in {subject} for {value} s",
         text: "Its workers are absent, too slow, or do not acknowledge: the group's page lists the worst \
-               one first. An integration is failing, paused or too slow.",
+               one first. If it belongs to an integration, that is failing, paused or too slow.",
         ..POSITIVE
     },
     Rule {

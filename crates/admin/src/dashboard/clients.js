@@ -90,8 +90,8 @@ export function clients(page, query, clientId) {
     heading('Clients', 'Connected clients of all nodes, and offline ones with a persistent session.'),
     welcome,
     behind,
-    list.element,
     story,
+    list.element,
     refused,
   );
   // A search is about particular clients.

@@ -299,7 +299,7 @@ export function storageFacts(one) {
   const keptFor = one.keep_for_seconds ? span(one.keep_for_seconds) : null;
   return {
     Filters: one.filters.length > 0 && filterList(one.filters),
-    Partitions: `${one.partitions}, by ${one.key === 'topic' ? 'topic' : 'publisher'}`,
+    Partitions: `${one.partitions}, by ${one.key === 'topic' ? 'topic' : 'client'}`,
     Stored: `${counted(one.messages, 'message')} (${bytes(one.bytes)})`,
     'Size limit': one.bytes_max ? bytes(one.bytes_max) : 'only the disk',
     'Kept for': isGroup ? `until finished${keptFor ? `, at least ${keptFor}` : ''}` : (keptFor ?? 'no limit'),

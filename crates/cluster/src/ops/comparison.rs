@@ -70,6 +70,11 @@ impl Ops {
         self.settings.lock().own_digest
     }
 
+    /// Whether this node has kept its settings, although its files have changed.
+    pub fn has_failed_reload(&self) -> bool {
+        self.settings.lock().own.has_failed_reload
+    }
+
     pub(super) fn shared_settings(&self) -> SharedSettings {
         self.settings.lock().own.clone()
     }

@@ -106,10 +106,14 @@ const GROUPS: &[UnsupportedKeys] = &[
                auto_subscribe psk_authentication.enable L.psk_ciphers L.enable_ocsp_stapling \
                L.ssl_options.ocsp.enable_ocsp_stapling mqtt.exclusive_subscription mqtt.ignore_loop_deliver \
                mqtt.upgrade_qos mqtt.mqueue_priorities mqtt.message_expiry_interval mqtt.client_attrs_init \
-               retainer.msg_expiry_interval retainer.msg_expiry_interval_override \
                loaded.emqx_psk_file loaded.emqx_coap loaded.emqx_lwm2m \
                loaded.emqx_sn loaded.emqx_stomp loaded.emqx_exproto",
         text: "not supported: clients or services that use this feature need another way",
+    },
+    UnsupportedKeys {
+        severity: Warning,
+        keys: "retainer.msg_expiry_interval retainer.msg_expiry_interval_override",
+        text: "not supported: a retained message expires only if its publisher sets a Message Expiry Interval",
     },
     UnsupportedKeys {
         severity: Warning,

@@ -114,7 +114,19 @@ async fn the_rules_of_a_file_count_as_enforced() -> Result<()> {
     let broker = Broker::with_config(format!("[access]\nrules = {:?}\n", file.path()))?;
     let browser = browser().await?;
     let mut page = open(&browser, broker.admin_addr(), "rules").await?;
-    page.expect("enforced from a file").await
+    page.expect("enforced from a file").await?;
+
+    std::fs::write(&file, "alow all #\n")?;
+    broker.reload()?;
+    let has_failed = || {
+        broker
+            .metric("flotilla_config_last_reload_successful")
+            .is_ok_and(|value| value == 0.0)
+    };
+    harness::wait_for(async || has_failed(), Duration::from_secs(30)).await?;
+    let mut page = open(&browser, broker.admin_addr(), "rules").await?;
+    page.expect("the previous version of the file of rules applies")
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,10 +14,17 @@ use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
 
+const STALE_FILE: &str = "this node has failed to load its changed files, so the previous version of the file \
+    of rules applies: `flotilla ctl config reload` shows the mistakes";
+
 pub(crate) async fn rules(lists: Lists) -> Reply<RulesView> {
     let mut view = list(&lists);
+    let is_file_stale = view.file.is_some() && lists.cluster.ops().has_failed_reload();
     let warned = tokio::task::spawn_blocking(move || {
         view.warnings = rule_warnings::of_text(&view.items.join("\n"), "", lists.around.hazards);
+        if is_file_stale {
+            view.warnings.push(STALE_FILE.to_owned());
+        }
         Json(view)
     });
     warned.await.map_err(AdminError::unavailable)
