@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Cut, LIMIT};
-use harness::{ctl, wait_for};
+use harness::{Message, ctl, wait_for};
 use serde_json::json;
 use tokio::task::block_in_place;
 
@@ -167,9 +167,7 @@ async fn the_operators_older_sessions_are_neither_shown_nor_counted_nor_saved() 
         json!({"session": {"client_id": client, "session_expiry_s": 3600, "expires_in_s": 3600,
             "next_sequence": 1, "sent_before": 0, "subscriptions": [{"filter": filter, "qos": 1}]}})
     };
-    let mut with_will = session("acme/archive-alarm", "acme/own");
-    with_will["session"]["will"] = json!({"topic": "globex/alarm", "delay_s": 3000});
-    let older = [session("archive", "#"), session("acme/archive", "#"), with_will];
+    let older = [session("archive", "#"), session("acme/archive", "#")];
     operator.post(
         "/api/v1/sessions",
         &json!({"backup": "0123456789abcdef", "items": older}),
@@ -218,6 +216,34 @@ async fn the_operators_older_sessions_are_neither_shown_nor_counted_nor_saved() 
             .is_ok_and(|shown| shown["subscriptions"] == json!([]))
     };
     wait_for(async || is_own(), LIMIT).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_session_with_a_will_for_another_tenant_is_not_listed() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    let start = |config: String| {
+        Broker::start(BrokerOptions {
+            config: Some(config),
+            data_dir: Some(files.path().join("data")),
+            ..BrokerOptions::alone()
+        })
+    };
+    let mut broker = start(String::new())?;
+    for (client, topic) in [("acme/own", "acme/alarm"), ("acme/foreign", "globex/alarm")] {
+        let options = ConnectOptions::v5(client).persistent();
+        let options = options.delayed_will(Message::new(topic, "gone"), 600);
+        drop(Client::connect(broker.mqtt_addr(), options).await?);
+    }
+    broker.stop()?;
+
+    let broker = start(format!(
+        "[tenants]\nfrom = ['user']\n[admin]\nwrite_tokens = ['{OPERATOR}', 'tenant={OWN} @shop {CUSTOMER}']\n"
+    ))?;
+    let listed = |token| Api::at(broker.admin_addr()).token(token).get("/api/v1/clients");
+    ensure!(listed(OPERATOR)?.to_string().contains("acme/foreign"));
+    let seen = listed(CUSTOMER)?.to_string();
+    ensure!(seen.contains("acme/own") && !seen.contains("foreign"), "{seen}");
     Ok(())
 }
 
