@@ -44,13 +44,14 @@ pub(super) fn start(program: &Path, nodes: usize) -> Result<Servers> {
     Ok(servers)
 }
 
+/// Each subscription is a consumer, of which a stream has at most 1,000 by default.
 fn config(node: usize, own_protocol: SocketAddr, mqtt: SocketAddr, routes: &[SocketAddr]) -> String {
     let urls = Vec::from_iter(routes.iter().map(|route| format!("\"nats://{route}\""))).join(", ");
     let (route, replicas) = (routes[node], routes.len());
     format!(
         "server_name: node{node}\n\
          listen: \"{own_protocol}\"\n\
-         jetstream {{ store_dir: node{node}, sync_interval: always }}\n\
+         jetstream {{ store_dir: node{node}, sync_interval: always, limits {{ default_max_consumers: -1 }} }}\n\
          cluster {{ name: compared, listen: \"{route}\", routes: [{urls}] }}\n\
          mqtt {{ listen: \"{mqtt}\", stream_replicas: {replicas} }}\n"
     )
