@@ -48,7 +48,7 @@ const REPORTED_MAX: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SyncTime {
     /// The entries need not even outlast the process, so they are reported before they are written.
-    /// They are transient instead if the disk is behind, or if an earlier entry is not reported yet.
+    /// They count as `Transient` while the disk is behind, or an earlier entry awaits its write.
     Volatile,
     /// The entries need no sync of their own, because nobody is promised that they outlast a power
     /// failure.
