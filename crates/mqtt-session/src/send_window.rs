@@ -16,7 +16,8 @@
 //!
 //! A slow line brings acknowledgements in bursts, with seconds between them. A larger window would only
 //! fill its buffers, and lengthen those gaps. So a burst counts as spread over the gap before it, and
-//! after long gaps, the second rule waits longer.
+//! after long gaps, the second rule waits longer. Even the first burst may be late, if the client's TCP
+//! holds small packets back. So the time that a full line takes does not count against the client.
 
 use mqtt_codec::PacketId;
 
@@ -25,6 +26,8 @@ const PERIOD_MIN_MS: u32 = 1000;
 const SILENCE_MS: u64 = 3000;
 /// Twice the longest recent gap is added to that time, up to this gap.
 const GAP_MAX_MS: u32 = 3000;
+/// The buffers of a full line may still hold about this many portions, so the second rule waits for them.
+const BUFFERED_PORTIONS: u64 = 4;
 const DOUBLING_MS: u64 = 800;
 const OPENING_SIZE: u16 = 10;
 const OPENING_MS: u64 = 1000;
@@ -38,10 +41,12 @@ pub(crate) struct SendWindow {
     newest: Option<PacketId>,
     /// Acknowledgements since the last call of `follow`.
     new_acknowledgements: u16,
+    /// PUBRELs of an earlier connection that await their PUBCOMP. These say nothing about the line.
+    repeated_pubrels: u16,
     /// Acknowledgements in the current period, and in the one before it. Each period begins with one.
     in_period: u16,
     in_last_period: u16,
-    /// The time that the client last took from having caught up to its next acknowledgement.
+    /// The longest standstill between the client's last catching up and its next acknowledgement.
     response_ms: u32,
     /// The time of the last acknowledgement, or of a later message to a client that had caught up.
     last_event_ms: u64,
@@ -51,6 +56,8 @@ pub(crate) struct SendWindow {
     longest_gap_ms: u16,
     /// The time at which the second rule applies next, or at which the opening window ends.
     doubles_at_ms: u64,
+    /// Whether the second rule has applied since the last acknowledgement.
+    is_doubling: bool,
     flight: Flight,
 }
 
@@ -72,6 +79,7 @@ impl SendWindow {
             max,
             newest: None,
             new_acknowledgements: 0,
+            repeated_pubrels: 0,
             in_period: 0,
             in_last_period: 0,
             response_ms: 0,
@@ -79,6 +87,7 @@ impl SendWindow {
             period_age_ms: 0,
             longest_gap_ms: 0,
             doubles_at_ms: 0,
+            is_doubling: false,
             flight: Flight::CaughtUp,
         }
     }
@@ -118,9 +127,32 @@ impl SendWindow {
         self.newest = Some(packet_id);
     }
 
+    /// Records that only the PUBREL of the newest message was sent.
+    pub(crate) fn repeated_pubrel(&mut self) {
+        self.repeated_pubrels = self.repeated_pubrels.saturating_add(1);
+    }
+
     pub(crate) fn acknowledged(&mut self, packet_id: PacketId) {
         self.newest.take_if(|newest| *newest == packet_id);
         self.new_acknowledgements = self.new_acknowledgements.saturating_add(1);
+    }
+
+    /// A PUBREC ends a silence, and its PUBCOMP may take as long again. Once the window doubles,
+    /// PUBRECs do not slow that down: a client that waits for a batch sends them too.
+    pub(crate) fn received_pubrec(&mut self, now_ms: u64) {
+        if !self.is_doubling && !self.is_opening() {
+            let gap_ms = now_ms.saturating_sub(self.last_event_ms).min(GAP_MAX_MS.into());
+            self.doubles_at_ms = self.doubles_at_ms.max(now_ms + SILENCE_MS + 2 * gap_ms);
+        }
+    }
+
+    /// Records that a full line has taken a portion of bytes, which took `took_ms`.
+    pub(crate) fn line_moved(&mut self, took_ms: u64, now_ms: u64) {
+        let buffered_ms = BUFFERED_PORTIONS * took_ms.min(GAP_MAX_MS.into());
+        self.doubles_at_ms = self.doubles_at_ms.max(now_ms + buffered_ms);
+        if self.flight == Flight::Unanswered {
+            self.response_ms = self.response_ms.max(self.note_event(now_ms));
+        }
     }
 
     /// Gives the window its largest size until the next acknowledgement.
@@ -138,6 +170,7 @@ impl SendWindow {
             self.flight = Flight::CaughtUp;
         } else if self.flight == Flight::CaughtUp {
             self.flight = Flight::Unanswered;
+            self.response_ms = 0;
             self.note_event(now_ms);
             if !self.is_opening() {
                 self.doubles_at_ms = now_ms + SILENCE_MS;
@@ -154,6 +187,7 @@ impl SendWindow {
         }
         if is_silent {
             self.size = self.size.saturating_mul(2).min(self.max);
+            self.is_doubling = true;
         }
         self.doubles_at_ms = now_ms + DOUBLING_MS;
     }
@@ -172,11 +206,13 @@ impl SendWindow {
     }
 
     fn follow_acknowledgements(&mut self, now_ms: u64) {
-        let gap_ms = self.note_event(now_ms);
+        let mut gap_ms = self.note_event(now_ms);
         if self.flight == Flight::Unanswered {
+            gap_ms = gap_ms.max(self.response_ms);
             self.response_ms = gap_ms;
         }
         self.flight = Flight::Answered;
+        self.is_doubling = false;
         let period_ms = self.response_ms.max(PERIOD_MIN_MS);
         if self.period_age_ms >= period_ms {
             self.period_age_ms = 0;
@@ -186,7 +222,9 @@ impl SendWindow {
         self.longest_gap_ms = self.longest_gap_ms.max(gap_ms.min(GAP_MAX_MS) as u16);
         self.doubles_at_ms = now_ms + SILENCE_MS + 2 * u64::from(self.longest_gap_ms);
 
-        let burst = u64::from(std::mem::take(&mut self.new_acknowledgements));
+        let all = std::mem::take(&mut self.new_acknowledgements);
+        let burst = u64::from(all.saturating_sub(self.repeated_pubrels));
+        self.repeated_pubrels = self.repeated_pubrels.saturating_sub(all);
         let counted = burst * u64::from(period_ms) / u64::from(gap_ms.max(period_ms));
         self.in_period = self.in_period.saturating_add(counted as u16);
         let acknowledged = self.in_period.max(self.in_last_period);
@@ -280,6 +318,60 @@ mod tests {
             _ => 0,
         };
         assert_eq!(most_in_flight(60_000, true, client), 20);
+    }
+
+    /// A window that is sent at time 0, and has made the node wait for its line until `moved_ms`.
+    fn sent_to_a_full_line(took_ms: u64, moved_ms: u64) -> SendWindow {
+        let mut window = SendWindow::new(20, 1024);
+        window.sent(packet_id_of(19));
+        window.follow(0);
+        window.line_moved(took_ms, moved_ms);
+        window
+    }
+
+    #[test]
+    fn a_late_first_burst_from_a_full_line_does_not_open_the_window() {
+        let mut window = sent_to_a_full_line(1200, 2300);
+        assert!(window.doubles_at(20) > Some(5800));
+        for (burst, now_ms) in [(0..9, 5800), (9..19, 10_400)] {
+            burst.for_each(|number| window.acknowledged(packet_id_of(number)));
+            window.follow(now_ms);
+            assert_eq!(window.size(), 20);
+        }
+    }
+
+    #[test]
+    fn a_fast_line_that_was_full_delays_no_doubling() {
+        assert_eq!(sent_to_a_full_line(50, 50).doubles_at(20), Some(SILENCE_MS));
+    }
+
+    #[test]
+    fn a_distant_client_doubles_its_window_although_its_line_was_full() {
+        let mut window = sent_to_a_full_line(1900, 1900);
+        (0..20).for_each(|number| window.acknowledged(packet_id_of(number)));
+        window.follow(1901);
+        assert_eq!((window.size(), window.response_ms), (40, 1900));
+    }
+
+    #[test]
+    fn only_whole_messages_open_the_window() {
+        for (pubrels, size) in [(0, 40), (5, 30), (20, 20)] {
+            let mut window = SendWindow::new(20, 1024);
+            (0..pubrels).for_each(|_| window.repeated_pubrel());
+            (0..20).for_each(|number| window.acknowledged(packet_id_of(number)));
+            window.follow(100);
+            assert_eq!((window.size(), window.repeated_pubrels), (size, 0));
+        }
+    }
+
+    #[test]
+    fn a_pubrec_delays_only_the_first_doubling() {
+        let mut window = sent_to_a_full_line(0, 0);
+        window.received_pubrec(2000);
+        assert_eq!(window.doubles_at(20), Some(9000));
+        window.pass_deadline(true, 9000);
+        window.received_pubrec(9100);
+        assert_eq!(window.doubles_at(40), Some(9000 + DOUBLING_MS));
     }
 
     #[test]

@@ -212,7 +212,10 @@ impl Session {
             Packet::Publish(publish) => return self.publish(publish, out),
             Packet::PubAck(ack) if self.outbound.is_lent(ack.packet_id) => self.outbound.finish_lent(ack),
             Packet::PubAck(ack) => self.acknowledged(&ack, DeliveryStage::AwaitsPubAck)?,
-            Packet::PubRec(ack) => return self.pubrec(&ack, out),
+            Packet::PubRec(ack) => {
+                self.outbound.window.received_pubrec(now_ms);
+                return self.pubrec(&ack, out);
+            }
             Packet::PubRel(ack) => return self.pubrel(ack.packet_id, out),
             Packet::PubComp(ack) => self.acknowledged(&ack, DeliveryStage::AwaitsPubComp)?,
             Packet::Subscribe(packet) => {
@@ -527,6 +530,7 @@ impl Session {
         let packet_id = packet_id_of(sequence);
         self.outbound
             .begin(sequence, packet_id, DeliveryStage::AwaitsPubComp);
+        self.outbound.window.repeated_pubrel();
         self.pubrel_for(packet_id, ReasonCode::Success, out);
     }
 

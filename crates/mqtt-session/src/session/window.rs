@@ -23,6 +23,11 @@ impl Session {
         self.outbound.window.pass_deadline(is_silent, now_ms);
     }
 
+    /// Records that a full line has taken a portion of bytes, which took `took_ms`.
+    pub fn line_moved(&mut self, took_ms: u64, now_ms: u64) {
+        self.outbound.window.line_moved(took_ms, now_ms);
+    }
+
     /// Gives the window its largest size until the next acknowledgement. False: its size is fixed.
     pub fn open_window(&mut self) -> bool {
         self.outbound.window.open();

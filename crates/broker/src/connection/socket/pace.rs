@@ -46,8 +46,13 @@ impl Pace {
         }
     }
 
+    /// The time that the current portion has taken so far.
+    pub(super) fn age_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.began_ms)
+    }
+
     pub(super) fn is_outdated(&self, now_ms: u64) -> bool {
-        now_ms > self.began_ms + VALID_MS
+        self.age_ms(now_ms) > VALID_MS
     }
 
     /// Records a write of at most one portion.
@@ -63,7 +68,7 @@ impl Pace {
     /// Begins the next portion. It grows by half at most, because buffers on the way make a slow
     /// line look fast at first.
     pub(super) fn begin_next(&mut self, now_ms: u64) {
-        let took_ms = now_ms.saturating_sub(self.began_ms).max(1);
+        let took_ms = self.age_ms(now_ms).max(1);
         let carried = u64::from(self.written) * PORTION_MS / took_ms;
         let largest = PORTION_MAX.min(self.portion / 2 * 3);
         *self = Self {

@@ -33,6 +33,7 @@ impl<S: Stream> Socket<S> {
         if !was_full {
             self.pace.offer(waiting, client.steady);
         }
+        let took_ms = self.pace.age_ms(client.steady);
         let sent = self.poll_portions(&mut client.out, client.steady, cx);
         let written = waiting - client.out.len();
         client.trace_written();
@@ -51,6 +52,7 @@ impl<S: Stream> Socket<S> {
             // A full line moves only if the client reads. That counts for its keep alive, because
             // many clients cannot send while they read.
             client.session.data_received(client.steady);
+            client.session.line_moved(took_ms, client.steady);
             self.received_bytes.add(written);
         }
         Ok(written > 0 || was_full != sent.is_pending())
