@@ -96,38 +96,47 @@ fn refusal_alarm(verdict: &Verdict) -> Option<Alarm> {
 }
 
 fn filling_alarm(node: &str, resource: &str, view: &RoomView) -> Option<Alarm> {
-    let left_mib = view.left_bytes >> 20;
+    let is_setting = view.limit.contains('.');
+    let (title, outlook) = match view.state {
+        RoomState::Fine => return None,
+        RoomState::Full => {
+            let hint = match view.limit.as_str() {
+                "file_system" => "The file system takes less than it shows: check its inodes and quotas. ",
+                _ => "",
+            };
+            let title = format!("The {resource} of {node} has no room for more data");
+            (title, hint.to_owned())
+        }
+        RoomState::Filling if is_setting && view.left_bytes == 0 => (
+            format!("{node} has reached {}", view.limit),
+            "Raise that limit, or delete stored data. ".to_owned(),
+        ),
+        state => (
+            format!("The {resource} of {node} is {}", state.as_str()),
+            room_left(view),
+        ),
+    };
+    let text = format!("{outlook}The largest uses: {}.", view.largest_uses(USES_NAMED));
+    Some(alarm(
+        Severity::Warning,
+        "room_filling",
+        "FlotillaRoomFilling",
+        title,
+        text,
+    ))
+}
+
+fn room_left(view: &RoomView) -> String {
     let until = match view.limit.as_str() {
         "" => String::new(),
         mark @ ("tight" | "full") => format!(" until it is {mark}"),
         "file_system" => " until a quota of the file system".to_owned(),
         key => format!(" until {key}"),
     };
-    let left = match (view.state, view.left_s) {
-        (RoomState::Fine, _) => return None,
-        (RoomState::Full, _) if view.limit == "file_system" => {
-            "The file system takes less than it shows: check its inodes and quotas. ".to_owned()
-        }
-        (RoomState::Full, _) => String::new(),
-        (_, None) => format!("{left_mib} MiB are left{until}. "),
-        (_, Some(left_s)) => {
-            format!(
-                "{left_mib} MiB are left{until}: about {} at the present rate. ",
-                in_words(left_s)
-            )
-        }
-    };
-    let state = match view.state {
-        RoomState::Full => "has no room for more data".to_owned(),
-        state => format!("is {}", state.as_str()),
-    };
-    Some(alarm(
-        Severity::Warning,
-        "room_filling",
-        "FlotillaRoomFilling",
-        format!("The {resource} of {node} {state}"),
-        format!("{left}The largest uses: {}.", view.largest_uses(USES_NAMED)),
-    ))
+    let time = view.left_s.map_or(String::new(), |left_s| {
+        format!(": about {} at the present rate", in_words(left_s))
+    });
+    format!("{} MiB are left{until}{time}. ", view.left_bytes >> 20)
 }
 
 fn in_words(seconds: u64) -> String {
@@ -165,6 +174,9 @@ mod tests {
             "900 MiB are left until queues.disk_bytes_max: about 3 hours at the present rate. \
              The largest uses: queues 700 MiB, log 64 MiB."
         );
+        view.left_bytes = 0;
+        let alarm = filling_alarm("n-1", "disk", &view).unwrap();
+        assert_eq!(alarm.title, "n-1 has reached queues.disk_bytes_max");
         view.state = RoomState::Fine;
         assert!(filling_alarm("n-1", "disk", &view).is_none());
     }
