@@ -1,5 +1,6 @@
 //! A gateway sends bursts of retained states and plain events, a few of them large. Its absent back
-//! ends get each acknowledged burst whole and in order, across topics.
+//! ends get each acknowledged burst whole and in order, across topics. Only while room is tight may a
+//! back end above its fair share miss a state, which is acknowledged because it is retained.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,13 +22,22 @@ pub(super) struct Gateway {
     world: Arc<World>,
     root: String,
     stop: watch::Sender<bool>,
-    /// The numbers of the acknowledged messages, in order.
+    /// The numbers of the messages that must arrive, in order.
     publishing: JoinHandle<Vec<usize>>,
 }
 
 fn payload(number: usize) -> String {
     let padding = if number % 101 == 4 { 66_000 } else { 0 };
     number.to_string() + &" ".repeat(padding)
+}
+
+fn is_retained(number: usize) -> bool {
+    number.is_multiple_of(2)
+}
+
+fn is_room_tight(world: &World, node: usize) -> bool {
+    let cluster = world.cluster(node);
+    cluster.is_some_and(|cluster| cluster.room().fair_share().is_some())
 }
 
 fn back_end(root: &str, number: usize) -> ConnectOptions {
@@ -83,8 +93,11 @@ async fn publish(world: Arc<World>, root: String, stopped: watch::Receiver<bool>
     let mut acknowledged = Vec::new();
     let mut first = 0;
     while !*stopped.borrow() {
-        if burst(world.any_node(), &root, first).await.is_ok() {
-            acknowledged.extend(first..first + BURST);
+        let node = world.any_node();
+        let was_tight = is_room_tight(&world, node);
+        if burst(node, &root, first).await.is_ok() {
+            let is_tight = was_tight || is_room_tight(&world, node);
+            acknowledged.extend((first..first + BURST).filter(|number| !(is_tight && is_retained(*number))));
         }
         first += BURST;
         sleep(PAUSE).await;
@@ -97,7 +110,7 @@ async fn burst(node: usize, root: &str, first: usize) -> Result<()> {
     let mut sent = Vec::new();
     for number in first..first + BURST {
         let message = Message::new(&format!("{root}/{}", number % BURST), payload(number)).qos(1);
-        let message = if number.is_multiple_of(2) {
+        let message = if is_retained(number) {
             message.retain()
         } else {
             message
