@@ -25,6 +25,7 @@ use memory::{Pool, Reservation, Turn, Use};
 use metrics::{Histogram, histogram};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
+use storage::SyncTime;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -71,17 +72,22 @@ pub(crate) trait Target: Send + Sync + 'static {
     fn is_alone(&self) -> bool;
 }
 
+/// The terms on which an entry needs no sync.
+#[derive(Clone)]
+pub(crate) struct WithoutSync {
+    /// The shard must store nothing for these clients.
+    pub(crate) clients: Arc<[String]>,
+    pub(crate) sync_time: SyncTime,
+}
+
 /// An entry for the leader of a shard.
 #[derive(Clone)]
 pub(crate) struct ProposedEntry {
     pub(crate) number: EntryNumber,
     pub(crate) encoded: Bytes,
-    /// The entry's clients, if the entry may need no sync. That requires it and all entries in
-    /// flight to hold only unacknowledged retained messages, or CONNECTs and DISCONNECTs that store
-    /// nothing.
-    pub(crate) clean_clients: Option<Arc<[String]>>,
-    /// Whether the entry has to be written before it is applied, even if it needs no sync.
-    pub(crate) is_published: bool,
+    /// Set if the entry may need no sync. That requires it and all entries in flight to hold only
+    /// unacknowledged retained messages, or CONNECTs and DISCONNECTs that store nothing.
+    pub(crate) without_sync: Option<WithoutSync>,
     /// Whether all commands have waited for a round, so the leader may gather the entry with
     /// others.
     pub(crate) may_wait: bool,
@@ -510,7 +516,6 @@ impl Proposer {
         } = queue.take_batch();
         let (commands, joins) = commands.finish();
         let is_for_leader = commands.iter().all(is_for_leader);
-        let is_published = commands.iter().any(is_published);
         queue.sequence += 1;
         let number = EntryNumber {
             series: queue.series,
@@ -530,23 +535,12 @@ impl Proposer {
             downtime: None,
         };
         let encoded = Bytes::from(entry.encode_to_vec());
-        let mut clean_clients = None;
-        if queue
-            .flights
-            .iter()
-            .all(|flight| flight.entry.clean_clients.is_some())
-        {
-            let promised = entry
-                .commands
-                .into_iter()
-                .filter(|command| !may_sync_later(command));
-            clean_clients = promised.map(clean_client).collect();
-        }
+        let mut flights = queue.flights.iter();
+        let follows_no_sync = flights.all(|flight| flight.entry.without_sync.is_some());
         let entry = ProposedEntry {
             number,
             encoded,
-            clean_clients,
-            is_published,
+            without_sync: follows_no_sync.then(|| without_sync(entry.commands)).flatten(),
             may_wait: !skips_round,
             starts_rounds,
             is_for_leader,
@@ -614,6 +608,17 @@ fn outlasts_series(command: &ShardCommand) -> bool {
         command.command,
         Some(Command::Disconnect(_) | Command::TrackRetained(_))
     )
+}
+
+fn without_sync(commands: Vec<ShardCommand>) -> Option<WithoutSync> {
+    let sync_time = if commands.iter().any(is_published) {
+        SyncTime::Transient
+    } else {
+        SyncTime::Volatile
+    };
+    let promised = commands.into_iter().filter(|command| !may_sync_later(command));
+    let clients = promised.map(clean_client).collect::<Option<_>>()?;
+    Some(WithoutSync { clients, sync_time })
 }
 
 fn may_sync_later(command: &ShardCommand) -> bool {

@@ -121,15 +121,9 @@ impl Shards {
         let (Some(group), true) = (slot.led_here(), self.may_write()) else {
             return proposer.finished(number, Err(()));
         };
-        let is_transient = entry
-            .clean_clients
-            .is_some_and(|clients| group.machine.is_transient(&clients));
-        let sync_time = if !is_transient {
-            sync_time_of(entry.may_wait)
-        } else if entry.is_published {
-            SyncTime::Transient
-        } else {
-            SyncTime::Volatile
+        let sync_time = match entry.without_sync {
+            Some(terms) if group.machine.is_transient(&terms.clients) => terms.sync_time,
+            _ => sync_time_of(entry.may_wait),
         };
         let payload = Payload {
             sync_time,
