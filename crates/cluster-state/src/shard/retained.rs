@@ -71,8 +71,7 @@ impl Retained {
     }
 
     pub(crate) fn set(&mut self, publication: Publication, deadlines: &mut Deadlines) {
-        let topic: Arc<str> = publication.topic.as_str().into();
-        self.restore(Arc::clone(&topic), publication, deadlines);
+        let topic = self.restore(publication.topic.as_str().into(), publication, deadlines);
         self.changed.insert(topic);
     }
 
@@ -83,15 +82,30 @@ impl Retained {
         }
     }
 
-    /// Adds or replaces a message, without noting the change for the next checkpoint.
-    pub(crate) fn restore(&mut self, topic: Arc<str>, publication: Publication, deadlines: &mut Deadlines) {
+    /// Adds or replaces a message, without noting the change for the next checkpoint. Returns the
+    /// stored topic, so that all indexes share one copy.
+    pub(crate) fn restore(
+        &mut self,
+        topic: Arc<str>,
+        publication: Publication,
+        deadlines: &mut Deadlines,
+    ) -> Arc<str> {
         self.bytes += size_of(&publication);
         self.add_to_owner(&publication);
         let due_ms = deadline(&publication);
-        if let Some(old) = self.topics.insert(Arc::clone(&topic), Box::new(publication)) {
-            self.forget(&topic, &old, deadlines);
+        let slot = self.topics.entry(topic);
+        let topic = Arc::clone(slot.key());
+        match slot {
+            btree_map::Entry::Vacant(slot) => {
+                slot.insert(Box::new(publication));
+            }
+            btree_map::Entry::Occupied(slot) => {
+                let old = std::mem::replace(slot.into_mut().as_mut(), publication);
+                self.forget(&topic, &old, deadlines);
+            }
         }
         deadlines.set(due_ms, Due::Retained, &topic);
+        topic
     }
 
     /// Takes a message that has left `topics` out of the counts and the deadlines.
