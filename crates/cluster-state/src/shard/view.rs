@@ -322,6 +322,11 @@ impl ShardState {
         self.messages.up_to(index)
     }
 
+    /// The size of all messages that are still referred to.
+    pub fn live_bytes(&self) -> u64 {
+        self.messages.bytes()
+    }
+
     /// The size of the messages after this log index that are still referred to.
     pub fn live_bytes_after(&self, index: u64) -> u64 {
         self.messages.bytes_after(index)

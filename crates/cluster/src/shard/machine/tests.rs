@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use cluster_proto::raft::LogId;
 use cluster_proto::{
-    Connect, NodeId, Publication, ShardCommand, ShardEntry, ShardId, Will, shard_command::Command,
+    Append, Connect, NodeId, Publication, ShardCommand, ShardEntry, ShardId, Subscribe, Subscription, Will,
+    shard_command::Command,
 };
 use cluster_state::Effect;
 use parking_lot::Mutex;
@@ -136,4 +137,45 @@ async fn only_growth_since_the_last_checkpoint_is_unsaved() {
     shard.checkpoint().unwrap();
     assert_eq!(shard.unsaved_growth(), 200);
     assert_eq!(open().unsaved_growth(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_has_left_its_queue_needs_no_room_for_a_checkpoint() {
+    const PICTURE_BYTES: u64 = 100_000;
+    let (_files, cluster) = single_shard().await;
+    let shards = cluster.shards();
+    let log = shards.log.group(9).unwrap();
+    let shard = Shard::open(ShardId(0), 9, shards.context.clone(), log).unwrap();
+    let clean_start = Command::Connect(Connect {
+        client: "recorder".into(),
+        clean_start: true,
+        session_expiry_s: 60,
+        ..Connect::default()
+    });
+    let subscribe = Subscribe {
+        client: "recorder".into(),
+        epoch: 1,
+        subscriptions: vec![Subscription {
+            filter: "pictures".into(),
+            qos: 1,
+            ..Subscription::default()
+        }],
+    };
+    let append = Append {
+        publication: Some(Publication {
+            topic: "pictures".into(),
+            payload: vec![7; PICTURE_BYTES as usize].into(),
+            qos: 1,
+            ..Publication::default()
+        }),
+        ..Append::default()
+    };
+    apply(&shard, 1, clean_start.clone());
+    apply(&shard, 2, Command::Subscribe(subscribe));
+    apply(&shard, 3, Command::Append(append));
+    assert!(shard.unwritten_bytes() > PICTURE_BYTES);
+
+    apply(&shard, 4, clean_start);
+
+    assert!(shard.unwritten_bytes() < PICTURE_BYTES / 10);
 }

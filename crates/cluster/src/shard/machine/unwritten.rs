@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use cluster_proto::shard_response::Response;
 use cluster_proto::{LoggedBody, Publication, ShardCommand, ShardResponse};
-use cluster_state::Effect;
+use cluster_state::{Effect, ShardState};
 
 use super::Shard;
 
@@ -72,7 +72,9 @@ impl Shard {
     /// The size of the next checkpoint: changes of the state, and message bodies that are only in
     /// the log.
     pub(crate) fn unwritten_bytes(&self) -> u64 {
-        self.unwritten_state_bytes() + self.body_bytes.load(Relaxed) + self.unspilled_bytes.load(Relaxed)
+        let logged = self.body_bytes.load(Relaxed) + self.unspilled_bytes.load(Relaxed);
+        // Messages that were delivered meanwhile are never copied out of the log.
+        self.unwritten_state_bytes() + logged.min(self.read(ShardState::live_bytes))
     }
 
     /// The size of the next checkpoint without message bodies, which can wait in the log.
