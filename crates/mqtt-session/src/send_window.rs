@@ -41,8 +41,6 @@ pub(crate) struct SendWindow {
     newest: Option<PacketId>,
     /// Acknowledgements since the last call of `follow`.
     new_acknowledgements: u16,
-    /// PUBRELs of an earlier connection that await their PUBCOMP. These say nothing about the line.
-    repeated_pubrels: u16,
     /// Acknowledgements in the current period, and in the one before it. Each period begins with one.
     in_period: u16,
     in_last_period: u16,
@@ -79,7 +77,6 @@ impl SendWindow {
             max,
             newest: None,
             new_acknowledgements: 0,
-            repeated_pubrels: 0,
             in_period: 0,
             in_last_period: 0,
             response_ms: 0,
@@ -125,11 +122,6 @@ impl SendWindow {
 
     pub(crate) fn sent(&mut self, packet_id: PacketId) {
         self.newest = Some(packet_id);
-    }
-
-    /// Records that only the PUBREL of the newest message was sent.
-    pub(crate) fn repeated_pubrel(&mut self) {
-        self.repeated_pubrels = self.repeated_pubrels.saturating_add(1);
     }
 
     pub(crate) fn acknowledged(&mut self, packet_id: PacketId) {
@@ -222,9 +214,7 @@ impl SendWindow {
         self.longest_gap_ms = self.longest_gap_ms.max(gap_ms.min(GAP_MAX_MS) as u16);
         self.doubles_at_ms = now_ms + SILENCE_MS + 2 * u64::from(self.longest_gap_ms);
 
-        let all = std::mem::take(&mut self.new_acknowledgements);
-        let burst = u64::from(all.saturating_sub(self.repeated_pubrels));
-        self.repeated_pubrels = self.repeated_pubrels.saturating_sub(all);
+        let burst = u64::from(std::mem::take(&mut self.new_acknowledgements));
         let counted = burst * u64::from(period_ms) / u64::from(gap_ms.max(period_ms));
         self.in_period = self.in_period.saturating_add(counted as u16);
         let acknowledged = self.in_period.max(self.in_last_period);
@@ -351,17 +341,6 @@ mod tests {
         (0..20).for_each(|number| window.acknowledged(packet_id_of(number)));
         window.follow(1901);
         assert_eq!((window.size(), window.response_ms), (40, 1900));
-    }
-
-    #[test]
-    fn only_whole_messages_open_the_window() {
-        for (pubrels, size) in [(0, 40), (5, 30), (20, 20)] {
-            let mut window = SendWindow::new(20, 1024);
-            (0..pubrels).for_each(|_| window.repeated_pubrel());
-            (0..20).for_each(|number| window.acknowledged(packet_id_of(number)));
-            window.follow(100);
-            assert_eq!((window.size(), window.repeated_pubrels), (size, 0));
-        }
     }
 
     #[test]

@@ -530,7 +530,6 @@ impl Session {
         let packet_id = packet_id_of(sequence);
         self.outbound
             .begin(sequence, packet_id, DeliveryStage::AwaitsPubComp);
-        self.outbound.window.repeated_pubrel();
         self.pubrel_for(packet_id, ReasonCode::Success, out);
     }
 
