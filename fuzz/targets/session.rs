@@ -87,6 +87,9 @@ fn answer(session: &mut Session, action: Action, now_ms: u64, out: &mut WriteQue
                 session.publish_done(packet_id, ReasonCode::Success, out);
             }
         }
+        Action::UnknownAlias(packet_id) | Action::Overrun(packet_id) => {
+            session.publish_done(packet_id, ReasonCode::UnspecifiedError, out);
+        }
         Action::Release(packet_id) => session.released(packet_id, out),
         Action::StorePubRec(sequence) => session.pubrec_stored(sequence, out),
         Action::Refused(_) => {}

@@ -28,6 +28,11 @@ const TOOL_LINTS: [(&str, &str); 3] = [
 pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
     let mut skipped = Vec::new();
     let mut clippy = cargo_job("clippy", "clippy --workspace --all-targets --locked");
+    // No other check of CI compiles the fuzz targets. Any path keeps libFuzzer itself from being built.
+    clippy
+        .command
+        .args(["--features", "fuzz/libfuzzer"])
+        .env("CUSTOM_LIBFUZZER_PATH", "unused/libfuzzer.a");
     if tools::find("libssl").and(tools::find("pkg-config")).is_some() {
         clippy.command.args(["--features", &KAFKA.join(",")]);
         let host = step::host()?;
