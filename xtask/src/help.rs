@@ -51,8 +51,8 @@ ci
 
 full [PART..]
   Installs tools, and runs these parts, or all: long, variants, seeds, five-nodes,
-  upgrade, kubernetes, kafka, libraries, packages, browser, hostile, field,
-  fleet, fuzz
+  upgrade, kubernetes, kafka, servers, libraries, packages, browser, hostile,
+  year, field, fleet, fuzz
 
 tools [NAME..]
   Installs these tools of the tests, or all of them.
