@@ -3,7 +3,7 @@
 # Linked statically. It uses glibc, not musl, like the binaries measured in docs/reference/benchmarks.md.
 # Do not run it outside the image: a static glibc crashes on a module in /etc/nsswitch.conf.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 # Git commit for the metric flotilla_build_info. Set it with:
 #   --build-arg FLOTILLA_COMMIT="$(git rev-parse HEAD)"

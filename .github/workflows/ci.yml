@@ -11,7 +11,7 @@ permissions:
 
 env:
   # Pinned, because each version of Rust brings new lints.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   ci:

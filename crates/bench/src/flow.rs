@@ -77,7 +77,7 @@ impl Flow {
     pub(crate) fn finish_part(&self, sequence: u64) {
         let finished = self
             .slot(sequence)
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |slot| {
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |slot| {
                 (slot >> PARTS_BITS == sequence && slot & PARTS_MASK > 0).then(|| slot - 1)
             });
         let is_last = finished.is_ok_and(|before| before & PARTS_MASK == 1);

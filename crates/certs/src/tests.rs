@@ -34,9 +34,7 @@ impl Fixture {
             folder: TempDir::new().unwrap(),
             now: OffsetDateTime::now_utc(),
         };
-        fixture
-            .run("create --node n=10.0.0.1,n.example --client a b")
-            .unwrap();
+        fixture.succeed("create --node n=10.0.0.1,n.example --client a b");
         fixture
     }
 
@@ -44,6 +42,10 @@ impl Fixture {
         let words = ["certs", "--dir", self.folder.path().to_str().unwrap()];
         let parsed = CommandLine::try_parse_from(words.into_iter().chain(line.split(' ')))?;
         run_at(&parsed.arguments, self.now)
+    }
+
+    fn succeed(&self, line: &str) {
+        assert_eq!(self.run(line).unwrap(), ExitCode::SUCCESS, "{line}");
     }
 
     fn assert_refused(&self, line: &str, expected: &str) {
@@ -78,7 +80,7 @@ impl Fixture {
     /// Runs a command, and returns the files that it has changed or added.
     fn changed_by(&self, line: &str) -> Vec<String> {
         let before = self.files();
-        self.run(line).unwrap();
+        self.succeed(line);
         let changed = self
             .files()
             .into_iter()
@@ -195,7 +197,7 @@ fn an_authority_is_never_replaced() {
 #[test]
 fn wrong_arguments_change_nothing() {
     let certs = Fixture::new();
-    certs.run("create --client n").unwrap();
+    certs.succeed("create --client n");
     for (line, expected) in [
         ("create --client c ../ca", "not a valid name"),
         ("create --host mqtt.example:8883", "without scheme and port"),
@@ -243,7 +245,7 @@ fn client_names_are_read_from_a_table_of_users() {
 #[test]
 fn renewal_takes_due_certificates_and_keeps_their_length() {
     let mut certs = Fixture::new();
-    certs.run("create --client short --days 40").unwrap();
+    certs.succeed("create --client short --days 40");
     fs::remove_file(certs.path("clients/short.key")).unwrap();
     assert!(certs.changed_by("renew --within 30d").is_empty());
     certs.now += Duration::days(10);
@@ -267,9 +269,9 @@ fn expired_authorities_are_renewed_with_their_keys() {
         certs.changed_by("renew ca nodes-ca"),
         ["ca.pem", "nodes-ca.pem", "revoked.pem"]
     );
-    certs.run("renew").unwrap();
+    certs.succeed("renew");
     assert!(certs.admits("ca.pem", "clients/a.pem"));
-    assert_eq!(certs.run("list").unwrap(), ExitCode::SUCCESS);
+    certs.succeed("list");
 }
 
 #[test]
@@ -277,12 +279,12 @@ fn revocation_covers_earlier_certificates_and_lasts() {
     let certs = Fixture::new();
     let versions = ["first", "second", "third"];
     for version in versions {
-        certs.run("renew a").unwrap();
+        certs.succeed("renew a");
         certs.copy("clients/a.pem", version);
     }
     assert_eq!(versions.map(|file| certs.admits("ca.pem", file)), [true; 3]);
     for line in ["revoke a", "revoke b", "renew ca"] {
-        certs.run(line).unwrap();
+        certs.succeed(line);
         assert_eq!(
             versions.map(|file| certs.admits("ca.pem", file)),
             [false; 3],

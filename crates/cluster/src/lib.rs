@@ -32,6 +32,9 @@ pub mod access {
     pub use cluster_state::access::*;
 }
 
+// Only the features of its dependencies are needed.
+use shared_features as _;
+
 pub use base::times::{ANNOUNCE_TIMEOUT, BEAT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP, TAKEOVER_WAIT};
 pub use base::{
     AckLevel, Config, ConnectionSummary, DIGEST_PREFIX, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute,

@@ -12,7 +12,7 @@ use terminal::{cell, facts, span, table};
 
 use super::arguments::{ClientFlags, ClientsCommand, Noun};
 use super::list::{fetch_all, print_notes};
-use super::{Ctl, parse, refusals, story, success_body, typed};
+use super::{Ctl, parse, refusals, story, success, success_body, typed};
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> anyhow::Result<ExitCode> {
     let Some(command) = noun.command() else {
@@ -105,7 +105,7 @@ fn behind(ctl: &Ctl<'_>, limit: u16) -> anyhow::Result<ExitCode> {
 fn retire(ctl: &Ctl<'_>, client: &str, parts: &Retire) -> anyhow::Result<ExitCode> {
     let reply = ctl.ask_json(routes::retire(client, parts))?;
     if ctl.is_json() {
-        return ctl.write_json(&reply.json);
+        return ctl.write_json(&reply.json).map(success);
     }
     let retired = reply.typed()?;
     ctl.write(&facts(&[
@@ -205,7 +205,7 @@ fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
     if ctl.is_json() {
         json["refusals"] = refused.into();
         json["story"] = story;
-        return ctl.write_json(&json);
+        return ctl.write_json(&json).map(success);
     }
     let mut known = client_facts(&detail.session, detail.connection.as_ref());
     known.extend(detail.will.as_ref().map(|will| ("will", will_text(will))));

@@ -13,7 +13,7 @@ use terminal::{cell, facts, span, table};
 use super::dead_letters::{self, DeadLettersCommand};
 use super::search::{self, SearchFlags};
 use super::streams::{self, rate, report_incomplete, storage_facts, timestamp, total};
-use super::{Ctl, shares, typed};
+use super::{Ctl, shares, success, typed};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IntegrationsCommand {
@@ -181,7 +181,7 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
         .get(0)
         .context("the node's response has no integration")?;
     if ctl.is_json() {
-        return ctl.write_json(json);
+        return ctl.write_json(json).map(success);
     }
     let one: IntegrationView = typed(json)?;
     let stream = &one.stream;
@@ -230,7 +230,7 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
     ]);
     known.extend(storage_facts(stream));
     known.extend(one.hints.iter().map(|hint| ("hint", cell(hint))));
-    ctl.write(&facts(&known))
+    ctl.write(&facts(&known)).map(success)
 }
 
 fn message_facts(title: &'static str, message: &RetriedMessage) -> [(&'static str, String); 5] {
@@ -250,9 +250,10 @@ fn skip(ctl: &Ctl<'_>, name: &str, id: Option<String>) -> anyhow::Result<ExitCod
     };
     let reply = ctl.ask_json(routes::skip_message(&request))?;
     if ctl.is_json() {
-        return ctl.write_json(&reply.json);
+        return ctl.write_json(&reply.json).map(success);
     }
     ctl.write(&facts(&message_facts("skipped message", &reply.typed()?)))
+        .map(success)
 }
 
 fn try_message(ctl: &Ctl<'_>, message: &TrialMessage) -> anyhow::Result<ExitCode> {

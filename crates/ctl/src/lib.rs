@@ -158,7 +158,9 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             Some(ConfigCommand::Reload) => node::reload(&ctl),
         },
         CtlAbout::Certificates(_) => node::certificates(&ctl),
-        CtlAbout::Api => ctl.write_json(&ctl.ask_json(routes::openapi())?.json),
+        CtlAbout::Api => ctl
+            .write_json(&ctl.ask_json(routes::openapi())?.json)
+            .map(success),
     }
 }
 
@@ -278,10 +280,11 @@ impl<'a> Ctl<'a> {
         } else {
             "done\n"
         })
+        .map(success)
     }
 
     /// Prints the form that `--output` asks for.
-    fn print(&self, json: &impl Serialize, text: &str) -> anyhow::Result<ExitCode> {
+    fn print(&self, json: &impl Serialize, text: &str) -> anyhow::Result<()> {
         if self.is_json() {
             self.write_json(json)
         } else {
@@ -289,20 +292,24 @@ impl<'a> Ctl<'a> {
         }
     }
 
-    fn write_json(&self, value: &impl Serialize) -> anyhow::Result<ExitCode> {
+    fn write_json(&self, value: &impl Serialize) -> anyhow::Result<()> {
         self.write(&(serde_json::to_string_pretty(value)? + "\n"))
     }
 
     /// Prints text, escaped for a terminal. A pipe gets a payload as it is, unless it is in JSON.
-    fn write(&self, text: &str) -> anyhow::Result<ExitCode> {
+    fn write(&self, text: &str) -> anyhow::Result<()> {
         let text = if self.is_json() || io::stdout().is_terminal() {
             terminal::plain_lines(text)
         } else {
             text.into()
         };
-        io::stdout().write_all(text.as_bytes())?;
-        Ok(ExitCode::SUCCESS)
+        Ok(io::stdout().write_all(text.as_bytes())?)
     }
+}
+
+/// The exit code of a command that has printed its answer.
+fn success((): ()) -> ExitCode {
+    ExitCode::SUCCESS
 }
 
 /// A response of the type `R`. Its JSON is passed on unchanged, since a newer node may send more

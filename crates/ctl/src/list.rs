@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use terminal::{plain, table};
 
-use super::{Ctl, refusals, typed};
+use super::{Ctl, refusals, success, typed};
 
 /// Items that are printed together. Their columns are aligned.
 const PART_ITEMS: usize = 10_000;
@@ -131,7 +131,7 @@ impl<T: DeserializeOwned> Listed<T> {
 
     fn print_json(mut self, ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
         if self.cursor.left == 0 {
-            return ctl.write_json(&json!(self));
+            return ctl.write_json(&json!(self)).map(success);
         }
         let mut lead = "{\"items\":[";
         while !self.items.is_empty() {

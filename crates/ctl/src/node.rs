@@ -6,7 +6,7 @@ use api::{CertificateView, Items, LeaveState, LogLevel, NodeView, ReloadView, ro
 use serde_json::json;
 use terminal::{cell, facts, plain, span, table};
 
-use super::{Ctl, exit_code};
+use super::{Ctl, exit_code, success};
 
 pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     ctl.show(routes::node(), |node: &NodeView| {
@@ -71,7 +71,7 @@ pub(super) fn config(ctl: &Ctl<'_>, set: bool) -> anyhow::Result<ExitCode> {
         [key, cell(&one.value), cell(&one.origin)]
     });
     let text = table(["KEY", "VALUE", "SOURCE"], rows.collect());
-    ctl.print(&json!(settings), &text)
+    ctl.print(&json!(settings), &text).map(success)
 }
 
 /// Triggers a reload, and prints the changed files and keys.

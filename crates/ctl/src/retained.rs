@@ -12,7 +12,7 @@ use super::list::fetch_all;
 use super::progress::Progress;
 use super::search::preview;
 use super::streams::timestamp;
-use super::{Ctl, backup, deletion};
+use super::{Ctl, backup, deletion, success};
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) -> anyhow::Result<ExitCode> {
     let Some(command) = noun.command() else {
@@ -95,7 +95,7 @@ fn delete(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {
     let topic = topic.to_owned();
     ctl.send(routes::delete_retained(&OneTopic { topic }))?;
     if has_warned() && !ctl.is_json() {
-        return ctl.write("nothing deleted\n");
+        return ctl.write("nothing deleted\n").map(success);
     }
     ctl.done()
 }

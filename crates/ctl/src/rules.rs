@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::backup_streams::status_of;
 use super::transfer::{self, ExportFlags, ImportFlags};
-use super::{Ctl, Refused};
+use super::{Ctl, Refused, success};
 use access_lists::rules;
 use terminal::{cell, plain, span, table};
 
@@ -113,7 +113,7 @@ fn store(ctl: &Ctl<'_>, rules: &RulesView, dry_run: DryRun) -> anyhow::Result<Ex
 fn list(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     let rules = ctl.ask(routes::rules())?;
     if ctl.is_json() {
-        return ctl.write_json(&json!(rules));
+        return ctl.write_json(&json!(rules)).map(success);
     }
     ctl.write(&numbered(&rules.items))?;
     print_warnings(&rules.warnings);
@@ -164,10 +164,11 @@ fn fetch_version(ctl: &Ctl<'_>, revision: Option<u64>) -> anyhow::Result<(RulesV
 
 fn show_version(ctl: &Ctl<'_>, revision: Option<u64>) -> anyhow::Result<ExitCode> {
     match fetch_version(ctl, revision)? {
-        (version, _) if ctl.is_json() => ctl.write_json(&json!(version)),
-        (version, _) if version.enabled => ctl.write(&numbered(&version.items)),
-        _ => ctl.write("the rules were switched off\n"),
+        (version, _) if ctl.is_json() => ctl.write_json(&json!(version))?,
+        (version, _) if version.enabled => ctl.write(&numbered(&version.items))?,
+        _ => ctl.write("the rules were switched off\n")?,
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn roll_back(ctl: &Ctl<'_>, revision: Option<u64>, dry_run: DryRun) -> anyhow::Result<ExitCode> {

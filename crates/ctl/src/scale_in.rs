@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::{MemberStatus, ScaleIn, ScaleInState, TargetSize, routes};
 
-use super::{Ctl, exit_code};
+use super::{Ctl, exit_code, success};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -19,7 +19,7 @@ pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Res
         .map(|member| format!("would leave: {}\n", describe(member)));
     let lines = warning(&found) + &lines.collect::<String>();
     let text = format!("{lines}{} of {} nodes would stay\n", found.to, found.members);
-    ctl.print(&found, &text)
+    ctl.print(&found, &text).map(success)
 }
 
 /// Removes nodes until `to` are left. Prints a line after each change; with JSON output, prints

@@ -8,13 +8,13 @@ use api::{Rewind, StreamDeclaration, StreamKind, StreamView, TopicQuery, routes}
 use clap::Subcommand;
 use terminal::{cell, facts, span, table};
 
-use super::Ctl;
 use super::arguments::Noun;
 use super::dead_letters::{self, DeadLettersCommand};
 use super::list::fetch_all;
 use super::search::{self, SearchFlags};
 use super::streams::{self, GroupName, StorageFlags, StreamFlags};
 use super::streams::{rate, storage_facts, timestamp, total, whole_seconds};
+use super::{Ctl, success};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SharesCommand {
@@ -192,7 +192,7 @@ pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<Exit
     let (name, to) = (name.to_owned(), to.to_owned());
     let reply = ctl.ask_json(routes::rewind_group(&Rewind { name, to }))?;
     if ctl.is_json() {
-        return ctl.write_json(&reply.json);
+        return ctl.write_json(&reply.json).map(success);
     }
     let rewound = reply.typed()?;
     let time = timestamp(rewound.to_ms);
@@ -203,4 +203,5 @@ pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<Exit
     ctl.write(&format!(
         "the group continues with the messages from {time} on\nskipped: {skipped}\n"
     ))
+    .map(success)
 }

@@ -7,10 +7,10 @@ use api::{Belongings, DeletionStep, Suspend, TenantView, TenantsQuery, Volume, r
 use clap::{Args, Subcommand};
 use terminal::{cell, plain, table};
 
-use super::Ctl;
 use super::arguments::{Noun, Paging};
 use super::list::fetch_all;
 use super::streams::timestamp;
+use super::{Ctl, success};
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct TenantFlags {
@@ -189,7 +189,7 @@ fn delete(ctl: &Ctl<'_>, tenant: &str, is_confirmed: bool) -> anyhow::Result<Exi
             "would delete {}{leaves}Nothing has changed. To delete, add --yes.\n",
             summary(&preview.removes)
         );
-        return ctl.print(&preview, &text);
+        return ctl.print(&preview, &text).map(success);
     }
     let mut all = Belongings::default();
     loop {
@@ -203,13 +203,11 @@ fn delete(ctl: &Ctl<'_>, tenant: &str, is_confirmed: bool) -> anyhow::Result<Exi
         all.streams.extend(removed.streams);
         if is_done {
             let text = format!("deleted {}{leaves}The tenant stays suspended.\n", summary(&all));
-            return ctl.print(
-                &DeletionStep {
-                    removed: all,
-                    is_done,
-                },
-                &text,
-            );
+            let step = DeletionStep {
+                removed: all,
+                is_done,
+            };
+            return ctl.print(&step, &text).map(success);
         }
     }
 }

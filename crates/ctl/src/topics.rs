@@ -7,9 +7,9 @@ use api::{
 };
 use terminal::{cell, plain};
 
-use super::Ctl;
 use super::arguments::{RouteFlags, SubscriptionFlags};
 use super::list::fetch_all;
+use super::{Ctl, success};
 
 pub(super) fn subscriptions(ctl: &Ctl<'_>, flags: &SubscriptionFlags) -> anyhow::Result<ExitCode> {
     let query = TopicQuery {
@@ -69,7 +69,7 @@ pub(super) fn explain(
         user,
     }))?;
     if ctl.is_json() {
-        return ctl.write_json(&reply.json);
+        return ctl.write_json(&reply.json).map(success);
     }
     let explained = reply.typed()?;
     if let Some(problem) = &explained.problem {
@@ -80,7 +80,7 @@ pub(super) fn explain(
         lines.push("no subscription matches the topic".to_owned());
     }
     lines.extend(destination_lines(&explained));
-    ctl.write(&(lines.join("\n") + "\n"))
+    ctl.write(&(lines.join("\n") + "\n")).map(success)
 }
 
 /// The decision of the access rules on publishing a message.

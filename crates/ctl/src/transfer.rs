@@ -11,7 +11,6 @@ use api::{Format, ImportQuery, List, ListQuery, RulesView, UserRequest, routes};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::Ctl;
 use super::arguments::ProgressFlag;
 use super::backup::exact::Removals;
 use super::backup::restore::{self, RestoreFlags};
@@ -21,6 +20,7 @@ use super::backup_output::BackupOutput;
 use super::login_time;
 use super::progress::Progress;
 use super::rules::{preview, print_warnings};
+use super::{Ctl, success};
 use access_lists::export::Export;
 use access_lists::{bans, rule_warnings, rules, users};
 
@@ -206,7 +206,9 @@ fn check_rules(ctl: &Ctl<'_>, lines: Vec<String>) -> anyhow::Result<ExitCode> {
         eprintln!("the effect on clients is unknown: {error:#}");
     });
     if ctl.is_json() {
-        return ctl.write_json(&json!({"valid": count, "imported": 0, "preview": preview.ok()}));
+        return ctl
+            .write_json(&json!({"valid": count, "imported": 0, "preview": preview.ok()}))
+            .map(success);
     }
     ctl.write(&format!("rules: {count} valid, 0 imported\n"))?;
     preview.map_or(Ok(ExitCode::SUCCESS), |preview| preview::print(ctl, &preview))

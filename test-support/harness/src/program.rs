@@ -33,9 +33,8 @@ pub fn flotilla(admin: SocketAddr) -> Result<Command> {
 }
 
 fn build_beside_test() -> Result<PathBuf> {
-    // A test is `TARGET/PROFILE/deps/NAME`.
     let test = std::env::current_exe().context("finding the test executable")?;
-    let folder = test.ancestors().nth(2).context("the folder of the test")?;
+    let folder = cargo::profile_folder(&test).context("the folder of the test")?;
     if std::env::var_os(PROGRAM_IS_BUILT).is_none() {
         let status = build_command(folder)?
             .status()

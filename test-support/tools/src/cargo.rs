@@ -1,5 +1,6 @@
-//! Runs Cargo from a task or a test that Cargo has started.
+//! Runs Cargo from a task or a test that Cargo has started, and finds what it has built.
 
+use std::path::Path;
 use std::process::Command;
 
 /// Environment variable by which `cargo xtask` tells tests that it has built `flotilla` for them.
@@ -22,5 +23,29 @@ pub fn hide_own_package(command: &mut Command) {
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") || text == "OUT_DIR" {
             command.env_remove(&name);
         }
+    }
+}
+
+/// The folder `TARGET/PROFILE` above a test's executable or a build script's `OUT_DIR`. Both are in
+/// `TARGET/PROFILE/build/PACKAGE/HASH/out`.
+pub fn profile_folder(built: &Path) -> Option<&Path> {
+    let out = built.ancestors().find(|folder| folder.ends_with("out"))?;
+    let build = out
+        .ancestors()
+        .nth(3)
+        .filter(|folder| folder.ends_with("build"))?;
+    build.parent()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If Cargo moved its files, tests would miss their tools and be ignored.
+    #[test]
+    fn the_folder_of_the_profile_is_found_from_a_test() {
+        let test = std::env::current_exe().unwrap();
+        assert!(profile_folder(&test).unwrap().join(".cargo-lock").exists());
+        assert_eq!(profile_folder("/build/out/debug/deps/test".as_ref()), None);
     }
 }

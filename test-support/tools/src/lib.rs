@@ -36,9 +36,8 @@ pub fn tool(name: &str) -> PathBuf {
 /// A name is unknown, or the build's output folder cannot be written.
 pub fn ignore_missing(names: &[&str]) {
     let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
-    // OUT_DIR is `target/PROFILE/build/PACKAGE/out`.
-    let target = out.ancestors().nth(4).expect("OUT_DIR lies in the target folder");
-    let tools = target.join("tools");
+    let profile = cargo::profile_folder(&out).expect("OUT_DIR lies in the target folder");
+    let tools = profile.with_file_name("tools");
     let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
     println!(
         "cargo::rustc-check-cfg=cfg(missing, values({}))",

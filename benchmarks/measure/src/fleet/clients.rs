@@ -130,7 +130,7 @@ fn sender_of(scene: &Scene, message: &Publication) -> Result<usize> {
 pub(super) fn run_worker(scene: &Scene, number: usize) {
     let name = format!("worker-{number}");
     let mut is_subscribed = false;
-    for turn in number.. {
+    for turn in number..usize::MAX {
         sleep(INTERVAL);
         let Ok(ready) = scene.ready_node(turn) else {
             continue;

@@ -38,6 +38,7 @@ impl Shards {
     }
 
     /// Reads queues of one shard. Returns as soon as one is ready, or after `LOAD_TIMEOUT`.
+    #[expect(clippy::result_large_err, reason = "the error is the answer to the call")]
     async fn read_queues(&self, requests: &[FetchQueue]) -> Result<Vec<Fetched>, call_response::Body> {
         let slot = requests
             .first()

@@ -104,6 +104,7 @@ impl Shards {
 
     /// The group of a shard that this node leads, once it has applied everything committed before
     /// the call. The error is the answer to the node that asked.
+    #[expect(clippy::result_large_err, reason = "the error is the answer to the call")]
     pub(crate) async fn readable_leader(
         &self,
         shard: u32,

@@ -8,8 +8,8 @@ use api::{Opening, Original, routes};
 use clap::Args;
 
 use super::archive::Archive;
-use crate::Ctl;
 use crate::arguments::duration;
+use crate::{Ctl, success};
 
 /// The flags of a restore into a cluster that waits for it.
 #[derive(Debug, Default, Args)]
@@ -43,6 +43,7 @@ pub(crate) struct OpenFlags {
 pub(crate) fn run(ctl: &Ctl<'_>, flags: &OpenFlags) -> anyhow::Result<ExitCode> {
     let (state, text) = open(ctl, flags.replace, flags.will_wait)?;
     ctl.print(&serde_json::json!({"cluster": state}), text)
+        .map(success)
 }
 
 /// Checks the cluster's state before a restore. A waiting one is told whose sessions it gets.

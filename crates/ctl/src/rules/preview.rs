@@ -8,13 +8,13 @@ use serde_json::Value;
 use terminal::{cell, table};
 
 use crate::list::print_notes;
-use crate::{Ctl, Refused, typed};
+use crate::{Ctl, Refused, success, typed};
 
 /// Prints the effect of these rules. `None`: the rules are switched off.
 pub(super) fn show(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<ExitCode> {
     let preview = fetch(ctl, items)?;
     if ctl.is_json() {
-        ctl.write_json(&preview)
+        ctl.write_json(&preview).map(success)
     } else {
         print(ctl, &preview)
     }

@@ -69,7 +69,7 @@ pub(super) fn decode_index(index: &[u8], mut offset: u32, places: &mut Vec<Place
     if crc32fast::hash(covered) != u32::from_be_bytes(*checksum) {
         return None;
     }
-    for entry in covered.chunks_exact(ENTRY_BYTES).rev() {
+    for entry in covered.as_chunks::<ENTRY_BYTES>().0.iter().rev() {
         let key = *entry.first_chunk()?;
         let length = u32::from_be_bytes(*entry.last_chunk()?);
         offset = offset

@@ -232,7 +232,7 @@ impl Sources {
 }
 
 async fn produce(world: Arc<World>, name: u64, ledger: Arc<Mutex<Ledger>>) {
-    for number in 0.. {
+    for number in 0..usize::MAX {
         let topic = number / VALUES_PER_TOPIC;
         let value = format!("{name} {number}");
         let key = (!is_unfit(number)).then(|| format!("orders/{name}/{topic}"));

@@ -162,7 +162,7 @@ async fn hoard(world: Arc<World>, tenant: String) {
         let packet_id = client.send_publish(file.clone().qos(2)).await?;
         client.expect_pubrec(packet_id.context("no packet id")?).await
     };
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let will = Message::new(&format!("gone/{number}"), [0; WILL_BYTES]).retain();
         let options = login(&tenant, &format!("uploader {number}"))
             .persistent()

@@ -80,7 +80,7 @@ impl Wills {
 
 async fn come_and_go(world: Arc<World>, run: Run, topic: String) {
     let mut devices = JoinSet::new();
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let (node, run, topic) = (world.any_node(), run.clone(), topic.clone());
         devices.spawn(async move {
             let will = Message::new(&topic, payload_of(number)).qos(2);
@@ -98,7 +98,7 @@ async fn come_and_go(world: Arc<World>, run: Run, topic: String) {
 
 async fn come_and_return(world: Arc<World>, run: Run, topic: String) {
     let mut devices = JoinSet::new();
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let device = GracedDevice {
             world: world.clone(),
             run: run.clone(),

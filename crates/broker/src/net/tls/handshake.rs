@@ -118,7 +118,8 @@ impl ProducesTickets for Handshake {
         }
         let count = usize::from(rest.try_get_u8().ok()?);
         let (positions, encoded) = rest.split_at_checked(count * 4)?;
-        let presented = positions.chunks_exact(4).map(|mut position| {
+        let presented = positions.as_chunks::<4>().0.iter().map(|position| {
+            let mut position = position.as_slice();
             let start = usize::from(position.get_u16());
             let length = usize::from(position.get_u16());
             Some(CertificateDer::from(encoded.get(start..start + length)?.to_vec()))
