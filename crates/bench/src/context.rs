@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use flotilla_client::net::{Target, TlsOptions};
-use rand::Rng;
+use rand::RngExt;
 use rustls::ClientConfig;
 
 use crate::args::{Args, Scenario};

@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn random_streams_agree_with_a_simple_count() {
-        use rand::{Rng, SeedableRng, rngs::SmallRng};
+        use rand::{RngExt, SeedableRng, rngs::SmallRng};
         for seed in 0..200 {
             let mut random = SmallRng::seed_from_u64(seed);
             let published = random.random_range(1..60);

@@ -9,7 +9,7 @@ use bytestring::ByteString;
 use flotilla_client::net::Target;
 use mqtt_codec::{Packet, ProtocolVersion, Publication, QoS, ReasonCode};
 use mqtt_topic::TopicName;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::client::{Client, Identity, first_packet_id};
 

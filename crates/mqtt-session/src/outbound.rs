@@ -41,7 +41,7 @@ pub struct Delivery {
     /// Published.
     pub retain: bool,
     /// Identifiers of all matching subscriptions.
-    pub subscription_ids: SmallVec<[u32; 2]>,
+    pub subscription_ids: SmallVec<u32, 2>,
     /// Expiry in milliseconds since the Unix epoch.
     pub expires_at: Option<u64>,
     /// The shared subscription that selected this client. Another member gets the message if this

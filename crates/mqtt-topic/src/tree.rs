@@ -153,12 +153,12 @@ impl<V> FilterTree<V> {
             return;
         }
         // Levels are short, so a plain scan beats the `memchr` of a single `char`.
-        let levels: SmallVec<[u32; 16]> = topic
+        let levels: SmallVec<u32, 16> = topic
             .split(['/'])
             .map(|level| self.levels.find(level).unwrap_or(NONE))
             .collect();
         let dollar = topic.starts_with('$');
-        let mut open: SmallVec<[(u32, u32); 32]> = SmallVec::new();
+        let mut open: SmallVec<(u32, u32), 32> = SmallVec::new();
         open.push((ROOT, 0));
         while let Some((place, depth)) = open.pop() {
             let node = &self.nodes[place as usize];

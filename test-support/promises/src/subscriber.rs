@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use harness::Client;
 use mqtt_codec::{Packet, ProtocolVersion, Publish, QoS};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

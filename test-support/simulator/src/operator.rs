@@ -21,7 +21,7 @@ use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
 use promises::Stream;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 pub use sickness::Sickness;
@@ -318,7 +318,7 @@ impl Operator {
     /// Up to `count` different nodes, in random order.
     fn pick(&mut self, count: usize) -> Vec<usize> {
         let nodes = self.world.installed();
-        nodes.choose_multiple(&mut self.random, count).copied().collect()
+        nodes.sample(&mut self.random, count).copied().collect()
     }
 
     /// Any node but these.

@@ -11,7 +11,7 @@ use cluster::{Cluster, NodeId, RecoverError};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 

@@ -10,7 +10,7 @@ use harness::{Broker, BrokerOptions, number_from_env};
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
 use promises::{Clients, Run, Stream, look};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;

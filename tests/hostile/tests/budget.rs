@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, Message, number_from_env};
 use mqtt_codec::ReasonCode;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 

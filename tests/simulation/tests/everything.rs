@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use broker::config::AckLevel;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use simulator::Procedure::{self, ChangeFactor, Grow, PowerLoss, Suffer, Trouble};
 use simulator::Sickness::{self, *};
 use simulator::{

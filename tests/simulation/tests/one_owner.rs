@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{ConnectOptions, Message};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use simulator::{Fault, Options, World, connect, for_seeds, is_caught, run};
 use tokio::time::timeout;
 

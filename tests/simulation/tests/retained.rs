@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use broker::config::AckLevel;
 use harness::{ConnectOptions, Message};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, look, run, trouble};
 use tokio::time::sleep;
 

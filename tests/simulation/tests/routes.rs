@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use simulator::{
     Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, patterns_are_found, run,
     subscribe_to_many,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use simulator::{Fault, Options, World, for_seeds, is_caught, run, wait_until};
 use tokio::time::{Instant, sleep};
 

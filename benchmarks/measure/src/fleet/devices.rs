@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use mqtt_codec::{Packet, Publish, ReasonCode};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::checks::{Incident, Incidents, REPORTS_MAX};
 use super::packets::{self, BROADCAST_TOPIC, DUP, RETAIN};

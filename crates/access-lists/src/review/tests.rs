@@ -12,7 +12,7 @@ use cluster_state::{ApplyContext, MetaState};
 use mqtt_topic::{TopicFilter, TopicName};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 
@@ -105,7 +105,8 @@ impl World {
     fn rules(&mut self) -> Option<String> {
         let lines =
             (0..self.one(&[1, 4, 6])).map(|_| self.line(&["allow", "allow", "deny", "deny", "group"]));
-        Some(lines.collect()).filter(|_| self.random.random_ratio(3, 4))
+        let rules = lines.collect();
+        self.random.random_ratio(3, 4).then_some(rules)
     }
 
     /// A command that an operator gives in order to take something away.

@@ -51,7 +51,7 @@ struct Minute {
 struct Table {
     total: Amount,
     /// Most names are short enough to need no allocation.
-    names: HashMap<SmallVec<[u8; 48]>, Tally>,
+    names: HashMap<SmallVec<u8, 48>, Tally>,
     /// The most that a dropped name may have had.
     dropped: Amount,
 }

@@ -91,7 +91,7 @@ impl RoutingResult {
 /// The answer of one destination for a batch.
 struct DestinationAnswer {
     reply: Reply,
-    messages: SmallVec<[usize; 4]>,
+    messages: SmallVec<usize, 4>,
     untaken: Untaken<usize>,
 }
 

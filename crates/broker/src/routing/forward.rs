@@ -39,7 +39,7 @@ pub(crate) struct NodeBatch<T> {
     /// Route of the last message. The same route means the same topic.
     route: Option<Arc<Route>>,
     /// The caller's identifiers, such as packet ids, of the messages that await the node's answer.
-    pub(crate) tickets: SmallVec<[T; 4]>,
+    pub(crate) tickets: SmallVec<T, 4>,
     /// Messages of shared subscriptions. If the node dies before it has them, other members get
     /// them.
     pub(crate) handovers: Vec<Handover>,
@@ -48,7 +48,7 @@ pub(crate) struct NodeBatch<T> {
 /// The work that remains when a batch is answered. It runs at most once.
 struct PendingAnswer<T, A> {
     handovers: Vec<Handover>,
-    tickets: SmallVec<[T; 4]>,
+    tickets: SmallVec<T, 4>,
     answer: A,
 }
 
@@ -115,7 +115,7 @@ impl<T: Send + 'static> NodeBatch<T> {
     /// Sends the batch. `answer` is called once, unless no publish waits for it.
     pub(crate) fn send<A>(self, dispatcher: &Arc<Dispatcher>, lane: &str, answer: A)
     where
-        A: FnOnce(SmallVec<[T; 4]>, Reply) + Send + 'static,
+        A: FnOnce(SmallVec<T, 4>, Reply) + Send + 'static,
     {
         let Self {
             node,
@@ -175,7 +175,7 @@ impl<T: Send + 'static> NodeBatch<T> {
 impl<T, A> PendingAnswer<T, A>
 where
     T: Send + 'static,
-    A: FnOnce(SmallVec<[T; 4]>, Reply) + Send + 'static,
+    A: FnOnce(SmallVec<T, 4>, Reply) + Send + 'static,
 {
     fn settle(self, dispatcher: Arc<Dispatcher>, result: Result<(), ProposeError>) {
         let Self {
@@ -288,7 +288,7 @@ mod tests {
         let waiting = PendingAnswer {
             handovers: vec![kept("a", "1"), kept("a", "2")],
             tickets: SmallVec::from_iter([7]),
-            answer: move |tickets: SmallVec<[i32; 4]>, reply| {
+            answer: move |tickets: SmallVec<i32, 4>, reply| {
                 sender.send((tickets.to_vec(), reply)).unwrap();
             },
         };
@@ -305,7 +305,7 @@ mod tests {
         let waiting = PendingAnswer {
             handovers: Vec::new(),
             tickets: SmallVec::from_iter([7]),
-            answer: move |_: SmallVec<[i32; 4]>, reply| sender.send(reply).unwrap(),
+            answer: move |_: SmallVec<i32, 4>, reply| sender.send(reply).unwrap(),
         };
         waiting.settle(Arc::clone(&node.dispatcher), Err(ProposeError::Gone));
         assert_eq!(answer.await.unwrap(), Ok(Decision::Taken));

@@ -46,7 +46,7 @@ pub(crate) struct Handover {
     pub(crate) publisher: Arc<str>,
     pub(crate) source: Option<OutboxId>,
     /// Members that could not take it.
-    pub(crate) except: SmallVec<[ByteString; 1]>,
+    pub(crate) except: SmallVec<ByteString, 1>,
     /// The number of times that a hand-over has forwarded the message to another node.
     pub(crate) hops: u32,
 }
@@ -96,7 +96,7 @@ pub(crate) fn choose(
 
 /// Returns the members that still look connected, although their sessions in `shard` say otherwise.
 /// A message that one of them has left behind should go to another member.
-pub(crate) fn gone(dispatcher: &Dispatcher, group: &ShareGroup, shard: ShardId) -> SmallVec<[ByteString; 1]> {
+pub(crate) fn gone(dispatcher: &Dispatcher, group: &ShareGroup, shard: ShardId) -> SmallVec<ByteString, 1> {
     let is_connected = |client: &str| {
         let session = dispatcher.cluster.sessions().session_info(client);
         session.is_some_and(|session| session.connected)

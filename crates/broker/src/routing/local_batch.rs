@@ -25,7 +25,7 @@ const LATENCY_SAMPLE_BATCHES: u32 = 64;
 /// Consecutive messages of one publisher for the same subscribers, and the receivers to be woken.
 #[derive(Default, Debug)]
 pub(crate) struct LocalBatch {
-    current: Option<(Arc<Route>, SmallVec<[LiveMessage; 1]>)>,
+    current: Option<(Arc<Route>, SmallVec<LiveMessage, 1>)>,
     pub(crate) wakers: Vec<Waker>,
     pub(crate) follows: Option<Follows>,
     position: Position,
@@ -162,7 +162,7 @@ impl LocalBatch {
 }
 
 /// Drops QoS 0 messages because memory is used up.
-fn shed(dispatcher: &Dispatcher, route: &Route, messages: &mut SmallVec<[LiveMessage; 1]>) {
+fn shed(dispatcher: &Dispatcher, route: &Route, messages: &mut SmallVec<LiveMessage, 1>) {
     let before = messages.len();
     messages.retain(|message| message.qos > QoS::AtMostOnce);
     let dropped = (before - messages.len()) * route.subscribers.len();

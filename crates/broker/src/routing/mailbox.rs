@@ -38,7 +38,7 @@ pub(crate) struct DeliveryOptions {
     pub(crate) qos: QoS,
     pub(crate) no_local: bool,
     pub(crate) retain_as_published: bool,
-    pub(crate) subscription_ids: SmallVec<[u32; 2]>,
+    pub(crate) subscription_ids: SmallVec<u32, 2>,
 }
 
 /// The connection that takes over a client id.
@@ -75,7 +75,7 @@ pub(crate) enum Event {
     DeliverOne(Box<Delivery>),
     /// A shard or node has answered publishes of this client: it has accepted them, or failed.
     Committed {
-        packet_ids: SmallVec<[PacketId; 4]>,
+        packet_ids: SmallVec<PacketId, 4>,
         reply: Reply,
         /// Publishes that no queue there has taken.
         untaken: Untaken<PacketId>,

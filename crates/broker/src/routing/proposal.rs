@@ -45,7 +45,7 @@ pub(crate) enum Uptake {
 }
 
 /// The messages of a batch that a destination has not taken.
-pub(crate) type Untaken<T> = SmallVec<[(T, Uptake); 2]>;
+pub(crate) type Untaken<T> = SmallVec<(T, Uptake), 2>;
 
 impl Uptake {
     fn of_response(response: &ShardResponse) -> Self {
@@ -70,10 +70,10 @@ impl Uptake {
 #[derive(Debug)]
 pub(crate) struct AckTracker<T> {
     /// The caller's identifier of each message.
-    pub(crate) tickets: SmallVec<[T; 4]>,
+    pub(crate) tickets: SmallVec<T, 4>,
     /// The indexes of each ticket's commands, and whether its message also goes directly to
     /// connections, without the shard.
-    parts: SmallVec<[(Range<usize>, bool); 4]>,
+    parts: SmallVec<(Range<usize>, bool), 4>,
     /// Number of QoS 0 messages for streams, which have no ticket.
     unawaited: usize,
     /// Messages for members of shared subscriptions, with the index of their command. If the shard

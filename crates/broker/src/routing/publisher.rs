@@ -100,8 +100,8 @@ struct PendingRoute<T> {
     message: LiveMessage,
     ticket: T,
     source: Option<OutboxId>,
-    shards: SmallVec<[ShardId; 4]>,
-    nodes: SmallVec<[NodeId; 4]>,
+    shards: SmallVec<ShardId, 4>,
+    nodes: SmallVec<NodeId, 4>,
     /// A member of a shared subscription on this node has it.
     is_taken: bool,
 }
@@ -552,7 +552,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         dispatcher: &Dispatcher,
         pending: &mut PendingRoute<T>,
         route: &GroupRoute,
-        mut gone: SmallVec<[ByteString; 1]>,
+        mut gone: SmallVec<ByteString, 1>,
     ) {
         let group = &route.members;
         if pending

@@ -77,11 +77,11 @@ struct Batch {
     is_repeated: bool,
     /// Whether the proposals go out at once, instead of waiting to be sent together with others.
     is_urgent: bool,
-    shards: SmallVec<[ShardId; 4]>,
+    shards: SmallVec<ShardId, 4>,
     /// Number of shards that have not answered.
     unstored: usize,
     /// Shards that failed to store their part, and why.
-    failed: SmallVec<[(ShardId, Reply); 1]>,
+    failed: SmallVec<(ShardId, Reply), 1>,
     routed: oneshot::Sender<Routed>,
     /// Keeps other publishers from claiming the topics until the destinations have answered.
     turn: Option<TopicTurn>,
@@ -258,7 +258,7 @@ fn publish_in_turn(
     }
     let order = &dispatcher.retained_order;
     let proposing = order.proposing.lock();
-    let shards: SmallVec<[ShardId; 4]> = commands.iter().map(|(shard, ..)| *shard).collect();
+    let shards: SmallVec<ShardId, 4> = commands.iter().map(|(shard, ..)| *shard).collect();
     let id = order.enter(Batch {
         messages: published,
         is_repeated,

@@ -480,6 +480,6 @@ fn merge_options(one: &DeliveryOptions, other: &DeliveryOptions) -> Arc<Delivery
     grant.qos = grant.qos.max(other.qos);
     grant.no_local |= other.no_local;
     grant.retain_as_published |= other.retain_as_published;
-    grant.subscription_ids.extend_from_slice(&other.subscription_ids);
+    grant.subscription_ids.extend(&other.subscription_ids);
     Arc::new(grant)
 }

@@ -15,7 +15,7 @@ use config::SharedStrategy;
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use smallvec::SmallVec;
 
 use crate::routing::mailbox::{DeliveryOptions, Mailbox};
@@ -280,7 +280,7 @@ impl ShareGroup {
         shard: ShardId,
         this_node: NodeId,
         is_connected: impl Fn(&str) -> bool,
-    ) -> SmallVec<[ByteString; 1]> {
+    ) -> SmallVec<ByteString, 1> {
         let members = self.members.lock();
         let mut gone = SmallVec::new();
         let mut has_other = false;
@@ -399,7 +399,7 @@ impl ShareGroup {
                 && !choice.except.contains(&member.client)
                 && member.may_receive(choice.topic)
         };
-        let mut candidates: SmallVec<[&Member; 16]> = members.list.iter().filter(able).collect();
+        let mut candidates: SmallVec<&Member, 16> = members.list.iter().filter(able).collect();
         if choice.prefer_connected && candidates.iter().any(|member| member.is_connected(node)) {
             candidates.retain(|member| member.is_connected(node));
         }

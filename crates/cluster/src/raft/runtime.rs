@@ -7,8 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::Either;
 use openraft::async_runtime::{AsyncRuntime, Instant};
 use openraft::{OptionalSend, TokioRuntime};
-use openraft_rand::SeedableRng;
-use openraft_rand::rngs::SmallRng;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use crate::base::simulation_env;
 

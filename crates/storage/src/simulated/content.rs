@@ -1,7 +1,7 @@
 //! Content of a simulated file: the version that readers see, the version on the disk, and the
 //! changes between them.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// File content. Bytes between the end of `written` and `length` are zeros.

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use raft_engine::env::WriteExt;
-use rand::Rng;
+use rand::RngExt;
 use tempfile::TempDir;
 
 use super::disk::Disk;

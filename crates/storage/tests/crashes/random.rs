@@ -7,7 +7,7 @@ use std::path::Path;
 use super::node::{GROUPS, Node, Step};
 use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Performs every kind of operation. Files fill up and are removed.
 fn run_script(node: &mut Node) {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use cluster_proto::{ForwardMessage, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, copy, duplex, split};
 use transport::{
     BoxFuture, Channel, Incoming, Io, LANE_BYTES_MAX, LANE_BYTES_REFUSED, MESSAGE_BYTES_MAX, MemoryNet,

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use promises::oracle::{Broken, Promise};
 use promises::{Publisher, Run, number_of};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use cluster::proto::{DeclareStream, PartitionFacts};
 use harness::{Client, ConnectOptions, Message};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use promises::{number_of, payload_of};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster::{Cluster, Hold};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::{Operator, PATIENCE};

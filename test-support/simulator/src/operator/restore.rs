@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use cluster::{Hold, RecoverError};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::{Operator, PATIENCE};

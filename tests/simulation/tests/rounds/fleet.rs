@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use simulator::{connect_at_last, wait_until};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

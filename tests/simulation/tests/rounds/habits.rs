@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use simulator::{NodeRecorder, Options, World, connect, for_seeds_up_to, is_caught, run};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 

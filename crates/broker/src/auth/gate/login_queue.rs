@@ -44,7 +44,7 @@ pub(super) struct LoginKeys {
     login: Option<Key>,
     /// The address alone and the user name alone, with high limits, because honest clients share
     /// them.
-    shared: SmallVec<[Key; 2]>,
+    shared: SmallVec<Key, 2>,
 }
 
 impl LoginKeys {

@@ -45,7 +45,7 @@ pub(super) struct LiveOrder {
     asked_before: u64,
     /// The last answer for each publishing node, as (node, time, end). All messages that the node
     /// had proposed by that time are before that end of the queue.
-    ends: SmallVec<[(NodeId, Instant, u64); 3]>,
+    ends: SmallVec<(NodeId, Instant, u64), 3>,
     /// Number of messages that have entered a queue in memory.
     entered: u64,
     /// Bloom filter of the topics of the shared messages in that queue.

@@ -38,7 +38,7 @@ impl Node {
         let limits = &self.cluster_limits();
         let lacks_room = self.refuses_state().is_some();
         let retained = messages.iter().filter(|message| message.gets_retained());
-        let retained: smallvec::SmallVec<[_; 1]> = retained.map(|message| &message.publication).collect();
+        let retained: smallvec::SmallVec<_, 1> = retained.map(|message| &message.publication).collect();
         let timers: Vec<_> = messages.iter().filter_map(|message| message.as_timer()).collect();
         let quotas = self.storage_quotas(limits);
         let may_retain = timers.iter().any(|new| new.timer.retain);

@@ -60,7 +60,7 @@ pub(crate) struct Arrival {
 /// Consecutive messages of one publisher for the same receivers, which share the batch.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    pub(crate) messages: SmallVec<[LiveMessage; 1]>,
+    pub(crate) messages: SmallVec<LiveMessage, 1>,
     /// Memory of the batch, counted as if it did not share the publisher's read buffer.
     pub(crate) bytes: usize,
     /// Highest and lowest QoS of the messages.
@@ -82,7 +82,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(crate) fn new(messages: SmallVec<[LiveMessage; 1]>, measured_from: Option<Instant>) -> Self {
+    pub(crate) fn new(messages: SmallVec<LiveMessage, 1>, measured_from: Option<Instant>) -> Self {
         let size = |message: &LiveMessage| message.publication.size() + MESSAGE_OVERHEAD;
         let qos = messages
             .iter()
