@@ -37,12 +37,6 @@ pub(crate) fn installed(name: &str) -> Result<PathBuf> {
     find(name).with_context(|| format!("{name} is still missing after its installation"))
 }
 
-/// Installs a tool into `target/tools`, where it wins over another version in the `PATH`.
-pub(crate) fn installed_locally(name: &str) -> Result<PathBuf> {
-    in_own_folder(name)?;
-    installed(name)
-}
-
 /// The path of a tool, if it is installed.
 pub(crate) fn find(name: &str) -> Option<PathBuf> {
     test_tools::find(name, &folder())
@@ -114,7 +108,7 @@ fn in_own_folder(name: &str) -> Result<()> {
         Source::Machine | Source::Debian(_) => return Ok(()),
         Source::Python(package) => python_package(package, &folder),
         Source::MicroPython(packages) => micropython_packages(name, packages, &folder),
-        Source::Npm(package) => npm_package(package, &folder),
+        Source::Npm(packages) => npm_packages(packages, &folder),
         Source::Conda(package) => conda_package(package, &folder),
         Source::Maven(artifacts) => maven_artifacts(artifacts, &folder),
         Source::Go(packages) => go_packages(packages, &folder),
@@ -161,12 +155,12 @@ fn micropython_packages(module: &str, packages: &str, folder: &Path) -> Result<(
     Ok(())
 }
 
-fn npm_package(package: &str, folder: &Path) -> Result<()> {
+fn npm_packages(packages: &str, folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder)?;
     std::fs::write(folder.join("package.json"), "{\"private\": true}\n")?;
     let mut npm = Command::new("npm");
-    npm.args("install --no-audit --no-fund --loglevel=error --omit=optional".split(' '));
-    step::run(package, npm.arg(package).current_dir(folder))
+    npm.args("install --no-audit --no-fund --loglevel=error".split(' '));
+    step::run(packages, npm.args(packages.split(' ')).current_dir(folder))
 }
 
 fn conda_package(package: &str, folder: &Path) -> Result<()> {
@@ -209,7 +203,7 @@ fn go_program(module: &str, folder: &Path) -> Result<()> {
 fn go_packages(packages: &str, folder: &Path) -> Result<()> {
     let mut go = Command::new(installed("go")?);
     std::fs::create_dir_all(folder)?;
-    std::fs::write(folder.join("go.mod"), "module tools\n")?;
+    std::fs::write(folder.join("go.mod"), "module tools\n\ngo 1.27\n")?;
     go.arg("get").args(packages.split(' '));
     step::run(packages, go.current_dir(folder))
 }
