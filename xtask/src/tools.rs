@@ -107,7 +107,7 @@ fn in_own_folder(name: &str) -> Result<()> {
     let result = match catalog::known(name).source {
         Source::Machine | Source::Debian(_) => return Ok(()),
         Source::Python(package) => python_package(package, &folder),
-        Source::MicroPython(packages) => micropython_packages(name, packages, &folder),
+        Source::MicroPython(packages) => micropython_packages(packages, &folder),
         Source::Npm(packages) => npm_packages(packages, &folder),
         Source::Conda(package) => conda_package(package, &folder),
         Source::Maven(artifacts) => maven_artifacts(artifacts, &folder),
@@ -132,25 +132,29 @@ fn python_package(packages: &str, folder: &Path) -> Result<()> {
     step::run(packages, pip.args(packages.split(' ')))
 }
 
-/// These packages have no build script. So pip only unpacks them, and then reports an error.
-fn micropython_packages(module: &str, packages: &str, folder: &Path) -> Result<()> {
+/// pip cannot install these packages, because they have no build script. It only tells where their
+/// archives are. The package `micropython-A.B` has the module `A/B.py`.
+fn micropython_packages(packages: &str, folder: &Path) -> Result<()> {
     python_package("pip", folder)?;
-    std::fs::create_dir_all(folder.join(module))?;
     for package in packages.split(' ') {
-        let unpacked = folder.join(package);
-        std::fs::create_dir_all(&unpacked)?;
+        let (name, version) = package.split_once("==").context("expected NAME==VERSION")?;
+        let archive = format!("{name}-{version}.tar.gz");
         let mut pip = Command::new(folder.join("bin/python"));
-        pip.args("-m pip download --no-clean --no-deps --no-build-isolation --no-input".split(' '));
         let output = pip
-            .arg(package)
-            .env("TMPDIR", &unpacked)
-            .current_dir(&unpacked)
+            .args(["-m", "pip", "index", "versions", "-vv", name])
             .output()?;
-        let pattern = format!("*/micropython-*/{module}/*.py");
-        let mut find = Command::new("find");
-        let files = step::output_of(find.arg(&unpacked).args(["-type", "f", "-path", &pattern]))?;
-        ensure!(!files.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
-        step::output_of(Command::new("cp").args(files.lines()).arg(folder.join(module)))?;
+        let log = String::from_utf8_lossy(&output.stdout);
+        let link = log.split([' ', '#']).find(|word| word.ends_with(&archive));
+        let link = link.with_context(|| format!("pip does not find {archive}"))?;
+        let mut curl = Command::new(installed("curl")?);
+        step::output_of(curl.args(["-fsSLo", &archive, link]).current_dir(folder))?;
+        let module = name.trim_start_matches("micropython-").replace('.', "/");
+        let mut tar = Command::new("tar");
+        tar.args(["-xf", &archive, "--strip-components=1"]);
+        step::output_of(
+            tar.arg(format!("{name}-{version}/{module}.py"))
+                .current_dir(folder),
+        )?;
     }
     Ok(())
 }
