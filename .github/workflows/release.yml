@@ -19,10 +19,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
-      - name: Install llvm-profdata, and the tools for arm64
+      - name: Install the tools for arm64
         run: |
           rustup update stable
-          rustup component add llvm-tools
           rustup target add aarch64-unknown-linux-gnu
           sudo apt-get update
           sudo apt-get install --yes binutils-aarch64-linux-gnu libc6-arm64-cross qemu-user

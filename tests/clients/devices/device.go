@@ -86,11 +86,9 @@ func connectMqtt5(server *url.URL, filter, clientID string) publisher {
 		SessionExpiryInterval: 3600,
 		OnConnectionUp:        func(client *autopaho.ConnectionManager, _ *paho.Connack) { go subscribe(client) },
 		OnConnectError:        failed,
-		ClientConfig: paho.ClientConfig{
-			ClientID:          clientID,
-			OnPublishReceived: []func(paho.PublishReceived) (bool, error){report},
-			OnClientError:     failed,
-		},
+		ClientID:              clientID,
+		OnPublishReceived:     []func(paho.PublishReceived) (bool, error){report},
+		OnClientError:         failed,
 	})
 	if err != nil {
 		log.Fatal(err)

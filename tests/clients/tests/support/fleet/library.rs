@@ -128,12 +128,17 @@ pub(crate) fn lint_device_programs() -> Result<()> {
     mypy.arg("--untyped-calls-exclude=paho");
     run(mypy.arg("--python-executable").arg(tool("paho")).arg(source("")))?;
 
-    let modules = folder_of("mqttjs");
+    // TypeScript looks for modules only in the folders above a program.
+    let copies = tempfile::tempdir()?;
+    std::os::unix::fs::symlink(folder_of("mqttjs"), copies.path().join("node_modules"))?;
     let mut tsc = Command::new(tool("tsc"));
-    tsc.args("--noEmit --allowJs --checkJs --strict --skipLibCheck --module node16 --baseUrl .".split(' '));
-    run(tsc
-        .args(["device.js", "field/with_mqttjs.js"].map(source))
-        .current_dir(modules))
+    tsc.args("--noEmit --allowJs --checkJs --skipLibCheck --module nodenext --types node".split(' '));
+    for program in ["device.js", "field/with_mqttjs.js"] {
+        let copy = program.replace('/', "-");
+        std::fs::copy(source(program), copies.path().join(&copy))?;
+        tsc.arg(copy);
+    }
+    run(tsc.arg("--strict").current_dir(&copies))
 }
 
 /// A folder of the recent Mosquitto's installation.
