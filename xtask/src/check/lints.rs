@@ -44,7 +44,7 @@ pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
     } else {
         skipped.push(lacking("clippy for Kafka", "libssl pkg-config"));
     }
-    clippy.command.args(["--", "-D", "warnings"]);
+    clippy.command.args(["--", "-D", "warnings", "--cfg=fuzzing"]);
     let mut docs = cargo_job("rustdoc", "doc --workspace --no-deps --locked");
     docs.command.env("RUSTDOCFLAGS", "-D warnings");
     let mut jobs = vec![cargo_job("rustfmt", "fmt --all --check"), clippy, docs];
