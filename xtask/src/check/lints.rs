@@ -1,6 +1,7 @@
 //! The checks of the source code: format, dependencies, clippy, documentation and the dashboard's
 //! scripts.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -28,11 +29,6 @@ const TOOL_LINTS: [(&str, &str); 3] = [
 pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
     let mut skipped = Vec::new();
     let mut clippy = cargo_job("clippy", "clippy --workspace --all-targets --locked");
-    // No other check of CI compiles the fuzz targets. Any path keeps libFuzzer itself from being built.
-    clippy
-        .command
-        .args(["--features", "fuzz/libfuzzer"])
-        .env("CUSTOM_LIBFUZZER_PATH", "unused/libfuzzer.a");
     if tools::find("libssl").and(tools::find("pkg-config")).is_some() {
         clippy.command.args(["--features", &KAFKA.join(",")]);
         let host = step::host()?;
@@ -44,7 +40,7 @@ pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
     } else {
         skipped.push(lacking("clippy for Kafka", "libssl pkg-config"));
     }
-    clippy.command.args(["--", "-D", "warnings", "--cfg=fuzzing"]);
+    add_fuzz_targets(&mut clippy.command).args(["-D", "warnings"]);
     let mut docs = cargo_job("rustdoc", "doc --workspace --no-deps --locked");
     docs.command.env("RUSTDOCFLAGS", "-D warnings");
     let mut jobs = vec![cargo_job("rustfmt", "fmt --all --check"), clippy, docs];
@@ -55,6 +51,14 @@ pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
         }
     }
     Ok((jobs, skipped))
+}
+
+/// Lets clippy see the fuzz targets, which no other check of CI compiles. Further arguments go to the
+/// compiler.
+fn add_fuzz_targets(clippy: &mut Command) -> &mut Command {
+    // Any path keeps libFuzzer itself from being built.
+    clippy.env("CUSTOM_LIBFUZZER_PATH", "unused/libfuzzer.a");
+    clippy.args(["--features", "fuzz/libfuzzer", "--", "--cfg=fuzzing"])
 }
 
 fn lacking(lint: &str, tools: &str) -> EndedJob {
@@ -70,7 +74,7 @@ fn lacking(lint: &str, tools: &str) -> EndedJob {
 /// `cargo xtask fix`. Clippy runs first, because its fixes need formatting.
 pub(crate) fn fix() -> Result<()> {
     let clippy = "clippy --workspace --all-targets --fix --allow-dirty --allow-staged";
-    step::run("clippy --fix", cargo().args(clippy.split(' ')))?;
+    step::run("clippy --fix", add_fuzz_targets(cargo().args(clippy.split(' '))))?;
     step::run("format", cargo().args(["fmt", "--all"]))
 }
 
