@@ -145,7 +145,8 @@ fn micropython_packages(packages: &str, folder: &Path) -> Result<()> {
             .output()?;
         let log = String::from_utf8_lossy(&output.stdout);
         let link = log.split([' ', '#']).find(|word| word.ends_with(&archive));
-        let link = link.with_context(|| format!("pip does not find {archive}"))?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let link = link.with_context(|| format!("pip does not find {archive}\n{errors}"))?;
         let mut curl = Command::new(installed("curl")?);
         step::output_of(curl.args(["-fsSLo", &archive, link]).current_dir(folder))?;
         let module = name.trim_start_matches("micropython-").replace('.', "/");
