@@ -24,9 +24,7 @@ const FOUND: &str = "found";
 /// The program is missing although the test was not ignored: it was removed after the build.
 pub fn tool(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap_or_default();
-    let mut folders = test.ancestors().map(|folder| folder.join("tools"));
-    let tools = folders.find(|tools| tools.join(FOUND).exists());
-    let found = find(name, &tools.unwrap_or_default());
+    let found = find(name, &tools_folder(&test).unwrap_or_default());
     found.unwrap_or_else(|| panic!("{name} is missing: `cargo xtask tools {name}` installs it"))
 }
 
@@ -36,8 +34,7 @@ pub fn tool(name: &str) -> PathBuf {
 /// A name is unknown, or the build's output folder cannot be written.
 pub fn ignore_missing(names: &[&str]) {
     let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
-    let profile = cargo::profile_folder(&out).expect("OUT_DIR lies in the target folder");
-    let tools = profile.with_file_name("tools");
+    let tools = tools_folder(&out).expect("OUT_DIR lies in the target folder");
     let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
     println!(
         "cargo::rustc-check-cfg=cfg(missing, values({}))",
@@ -52,6 +49,11 @@ pub fn ignore_missing(names: &[&str]) {
     create_once(&found).expect("target/tools can be written");
     println!("cargo::rerun-if-changed={}", found.display());
     println!("cargo::rerun-if-env-changed=PATH");
+}
+
+/// The folder `target/tools` of a test's executable or a build script's `OUT_DIR`.
+fn tools_folder(built: &Path) -> Option<PathBuf> {
+    Some(cargo::profile_folder(built)?.with_file_name("tools"))
 }
 
 /// Lists the tools that are installed now. After a change, the next build decides anew which tests
