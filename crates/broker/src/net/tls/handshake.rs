@@ -118,10 +118,9 @@ impl ProducesTickets for Handshake {
         }
         let count = usize::from(rest.try_get_u8().ok()?);
         let (positions, encoded) = rest.split_at_checked(count * 4)?;
-        let presented = positions.as_chunks::<4>().0.iter().map(|position| {
-            let mut position = position.as_slice();
-            let start = usize::from(position.get_u16());
-            let length = usize::from(position.get_u16());
+        let (numbers, _) = positions.as_chunks::<2>();
+        let presented = numbers.as_chunks::<2>().0.iter().map(|position| {
+            let [start, length] = position.map(|number| usize::from(u16::from_be_bytes(number)));
             Some(CertificateDer::from(encoded.get(start..start + length)?.to_vec()))
         });
         let presented = presented.collect::<Option<Vec<_>>>()?;
