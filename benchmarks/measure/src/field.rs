@@ -90,10 +90,10 @@ async fn measure(cases: &[Case], brokers: &[Broker; 2], length: Duration) -> Res
     for (delay_s, &case) in (0..).zip(cases) {
         let mut runs = [Vec::new(), Vec::new()];
         for (runs, broker) in runs.iter_mut().zip(brokers) {
-            for &first_break_s in case.network.first_breaks_s {
+            for &interval_s in case.network.break_intervals_s {
                 number += 1;
                 let run = Run::prepare(case, broker, number).await?;
-                runs.push(run.measure(Duration::from_secs(first_break_s), length));
+                runs.push(run.measure(Duration::from_secs(interval_s), length));
             }
         }
         comparisons.push(async move {

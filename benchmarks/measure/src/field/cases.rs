@@ -12,19 +12,23 @@ pub(super) struct Network {
     pub(super) shape: Shape,
     pub(super) messages: usize,
     pub(super) message_bytes: usize,
-    /// One run for each of these times. On a slow line, the cost of a break depends much on its moment.
-    pub(super) first_breaks_s: &'static [u64],
+    /// One run for each of these times between two breaks.
+    pub(super) break_intervals_s: &'static [u64],
 }
+
+/// On a slow line, acknowledgements come in a cycle of up to 15 s, and the cost of a break depends much on
+/// its moment in that cycle. With one interval, all connections would break at the same moment.
+const SPREAD_INTERVALS_S: &[u64] = &[54, 57, 60, 63, 66];
 
 #[rustfmt::skip]
 const NETWORKS: [Network; 4] = [
-    Network { name: "NB-IoT", messages: 1000, message_bytes: 1000, first_breaks_s: &[20, 27, 34],
+    Network { name: "NB-IoT", messages: 1000, message_bytes: 1000, break_intervals_s: SPREAD_INTERVALS_S,
               shape: Shape { kbit: 20, round_trip_ms: 1500, buffer_bytes: 16_000 } },
-    Network { name: "2G", messages: 1000, message_bytes: 4000, first_breaks_s: &[20, 27, 34],
+    Network { name: "2G", messages: 1000, message_bytes: 4000, break_intervals_s: SPREAD_INTERVALS_S,
               shape: Shape { kbit: 80, round_trip_ms: 600, buffer_bytes: 32_000 } },
-    Network { name: "satellite", messages: 10_000, message_bytes: 200, first_breaks_s: &[20],
+    Network { name: "satellite", messages: 10_000, message_bytes: 200, break_intervals_s: &[60],
               shape: Shape { kbit: 256, round_trip_ms: 700, buffer_bytes: 64_000 } },
-    Network { name: "LTE", messages: 10_000, message_bytes: 1000, first_breaks_s: &[20],
+    Network { name: "LTE", messages: 10_000, message_bytes: 1000, break_intervals_s: &[60],
               shape: Shape { kbit: 2000, round_trip_ms: 100, buffer_bytes: 128_000 } },
 ];
 

@@ -14,7 +14,6 @@ use super::line::Line;
 use super::results::Moved;
 use crate::server::Server;
 
-const BREAK_INTERVAL: Duration = Duration::from_secs(60);
 /// The time between two looks at what has arrived.
 const LOOK: Duration = Duration::from_millis(500);
 
@@ -55,17 +54,17 @@ impl<'a> Run<'a> {
         })
     }
 
-    pub(super) async fn measure(mut self, first_break: Duration, length: Duration) -> Result<Moved> {
+    pub(super) async fn measure(mut self, break_interval: Duration, length: Duration) -> Result<Moved> {
         let mut device = self.start_device()?;
         let began = Instant::now();
-        let mut next_break = first_break;
+        let mut next_break = break_interval / 3;
         let mut emptied_after = None;
         let last_line = format!("\n{}\n", self.case.network.messages - 1);
         while began.elapsed() < length {
             sleep(LOOK).await;
             if self.case.has_breaks && began.elapsed() >= next_break {
                 self.line.interrupt();
-                next_break += BREAK_INTERVAL;
+                next_break += break_interval;
             }
             if emptied_after.is_none() && fs::read_to_string(&device.log)?.contains(&last_line) {
                 emptied_after = Some(began.elapsed());
