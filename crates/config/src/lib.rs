@@ -244,7 +244,7 @@ section! {
         /// Further messages wait in the queue.
         in_flight_max: u16 = 1024, 1 => 65_535;
         /// The same at first, for a client that states no Receive Maximum, such as any with MQTT 3.
-        /// Its window then follows its acknowledgements, between this and `in_flight_max`. See
+        /// Its window then follows its acknowledgements, up to `in_flight_max`. See
         /// `docs/operation/slow-devices.md`.
         in_flight_min: u16 = 20, 1 => 65_535;
         /// Topic aliases that a client may use (Topic Alias Maximum in CONNACK), and that the

@@ -18,6 +18,11 @@
 //! fill its buffers, and lengthen those gaps. So a burst counts as spread over the gap before it, and
 //! after long gaps, the second rule waits longer. Even the first burst may be late, if the client's TCP
 //! holds small packets back. So the time that a full line takes does not count against the client.
+//!
+//! A *thin* line is still slow after its first round trip, unlike one that is only long. The smallest
+//! window takes many seconds on it, and may overflow its buffers. Each loss holds up the messages behind
+//! it. So that window is a quarter smaller, and the period is the line's round trip, without the wait in
+//! its buffers.
 
 use mqtt_codec::PacketId;
 
@@ -28,6 +33,8 @@ const SILENCE_MS: u64 = 3000;
 const GAP_MAX_MS: u32 = 3000;
 /// The buffers of a full line may still hold about this many portions, so the second rule waits for them.
 const BUFFERED_PORTIONS: u64 = 4;
+/// A portion takes at least this long on a thin line, which has about 50 kbit/s or less.
+const THIN_PORTION_MS: u64 = 250;
 const DOUBLING_MS: u64 = 800;
 const OPENING_SIZE: u16 = 10;
 const OPENING_MS: u64 = 1000;
@@ -56,6 +63,9 @@ pub(crate) struct SendWindow {
     doubles_at_ms: u64,
     /// Whether the second rule has applied since the last acknowledgement.
     is_doubling: bool,
+    is_opening: bool,
+    /// A line counts as thin until the client is idle for a period, or the second rule applies.
+    has_thin_line: bool,
     flight: Flight,
 }
 
@@ -85,27 +95,26 @@ impl SendWindow {
             longest_gap_ms: 0,
             doubles_at_ms: 0,
             is_doubling: false,
+            is_opening: false,
+            has_thin_line: false,
             flight: Flight::CaughtUp,
         }
     }
 
     /// Begins with the opening window, unless the size is fixed.
     pub(crate) fn begin_opening(&mut self, now_ms: u64) {
-        if !self.is_fixed() {
-            self.size = self.min.min(OPENING_SIZE);
+        if !self.is_fixed() && self.min > OPENING_SIZE {
+            self.size = OPENING_SIZE;
+            self.is_opening = true;
             self.prolong_opening(now_ms);
         }
     }
 
     /// Keeps the opening window, if it still applies, for another `OPENING_MS`.
     pub(crate) fn prolong_opening(&mut self, now_ms: u64) {
-        if self.is_opening() {
+        if self.is_opening {
             self.doubles_at_ms = now_ms + OPENING_MS;
         }
-    }
-
-    fn is_opening(&self) -> bool {
-        self.size < self.min
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -132,7 +141,7 @@ impl SendWindow {
     /// A PUBREC ends a silence, and its PUBCOMP may take as long again. Once the window doubles,
     /// PUBRECs do not slow that down: a client that waits for a batch sends them too.
     pub(crate) fn received_pubrec(&mut self, now_ms: u64) {
-        if !self.is_doubling && !self.is_opening() {
+        if !self.is_doubling && !self.is_opening {
             let gap_ms = now_ms.saturating_sub(self.last_event_ms).min(GAP_MAX_MS.into());
             self.doubles_at_ms = self.doubles_at_ms.max(now_ms + SILENCE_MS + 2 * gap_ms);
         }
@@ -142,7 +151,8 @@ impl SendWindow {
     pub(crate) fn line_moved(&mut self, took_ms: u64, now_ms: u64) {
         let buffered_ms = BUFFERED_PORTIONS * took_ms.min(GAP_MAX_MS.into());
         self.doubles_at_ms = self.doubles_at_ms.max(now_ms + buffered_ms);
-        if self.flight == Flight::Unanswered {
+        if self.flight == Flight::Unanswered && !self.has_thin_line {
+            self.has_thin_line = self.response_ms >= PERIOD_MIN_MS && took_ms >= THIN_PORTION_MS;
             self.response_ms = self.response_ms.max(self.note_event(now_ms));
         }
     }
@@ -150,6 +160,7 @@ impl SendWindow {
     /// Gives the window its largest size until the next acknowledgement.
     pub(crate) fn open(&mut self) {
         self.size = self.max;
+        self.is_opening = false;
     }
 
     /// Applies the first rule.
@@ -161,25 +172,37 @@ impl SendWindow {
         if self.newest.is_none() {
             self.flight = Flight::CaughtUp;
         } else if self.flight == Flight::CaughtUp {
-            self.flight = Flight::Unanswered;
-            self.response_ms = 0;
-            self.note_event(now_ms);
-            if !self.is_opening() {
-                self.doubles_at_ms = now_ms + SILENCE_MS;
-            }
+            self.begin_flight(now_ms);
+        }
+    }
+
+    fn begin_flight(&mut self, now_ms: u64) {
+        self.flight = Flight::Unanswered;
+        let idle_ms = self.note_event(now_ms);
+        self.has_thin_line &= idle_ms < self.response_ms;
+        if self.has_thin_line {
+            self.doubles_at_ms = now_ms + self.patience_ms();
+            return;
+        }
+        self.response_ms = 0;
+        if !self.is_opening {
+            self.size = self.size.max(self.min);
+            self.doubles_at_ms = now_ms + SILENCE_MS;
         }
     }
 
     /// Applies the second rule, once the time of `doubles_at` has come.
     pub(crate) fn pass_deadline(&mut self, is_silent: bool, now_ms: u64) {
-        if is_silent && self.is_opening() {
+        if is_silent && self.is_opening {
             self.size = self.min;
+            self.is_opening = false;
             self.doubles_at_ms = (now_ms + DOUBLING_MS).max(self.last_event_ms + SILENCE_MS);
             return;
         }
         if is_silent {
             self.size = self.size.saturating_mul(2).min(self.max);
             self.is_doubling = true;
+            self.has_thin_line = false;
         }
         self.doubles_at_ms = now_ms + DOUBLING_MS;
     }
@@ -199,12 +222,13 @@ impl SendWindow {
 
     fn follow_acknowledgements(&mut self, now_ms: u64) {
         let mut gap_ms = self.note_event(now_ms);
-        if self.flight == Flight::Unanswered {
+        if self.flight == Flight::Unanswered && !self.has_thin_line {
             gap_ms = gap_ms.max(self.response_ms);
             self.response_ms = gap_ms;
         }
         self.flight = Flight::Answered;
         self.is_doubling = false;
+        self.is_opening = false;
         let period_ms = self.response_ms.max(PERIOD_MIN_MS);
         if self.period_age_ms >= period_ms {
             self.period_age_ms = 0;
@@ -212,13 +236,26 @@ impl SendWindow {
             self.in_last_period = std::mem::take(&mut self.in_period);
         }
         self.longest_gap_ms = self.longest_gap_ms.max(gap_ms.min(GAP_MAX_MS) as u16);
-        self.doubles_at_ms = now_ms + SILENCE_MS + 2 * u64::from(self.longest_gap_ms);
+        self.doubles_at_ms = now_ms + self.patience_ms();
 
         let burst = u64::from(std::mem::take(&mut self.new_acknowledgements));
         let counted = burst * u64::from(period_ms) / u64::from(gap_ms.max(period_ms));
         self.in_period = self.in_period.saturating_add(counted as u16);
         let acknowledged = self.in_period.max(self.in_last_period);
-        self.size = acknowledged.saturating_mul(2).clamp(self.min, self.max);
+        self.size = acknowledged.saturating_mul(2).clamp(self.smallest(), self.max);
+    }
+
+    fn smallest(&self) -> u16 {
+        if self.has_thin_line && !self.is_fixed() {
+            self.min - self.min / 4
+        } else {
+            self.min
+        }
+    }
+
+    /// The silence after which the second rule applies.
+    fn patience_ms(&self) -> u64 {
+        SILENCE_MS + 2 * u64::from(self.longest_gap_ms)
     }
 }
 
@@ -310,6 +347,13 @@ mod tests {
         assert_eq!(most_in_flight(60_000, true, client), 20);
     }
 
+    /// Acknowledges this many of the oldest messages, and returns the size of the window.
+    fn size_after(window: &mut SendWindow, burst: u64, now_ms: u64) -> usize {
+        (0..burst).for_each(|number| window.acknowledged(packet_id_of(number)));
+        window.follow(now_ms);
+        window.size()
+    }
+
     /// A window that is sent at time 0, and has made the node wait for its line until `moved_ms`.
     fn sent_to_a_full_line(took_ms: u64, moved_ms: u64) -> SendWindow {
         let mut window = SendWindow::new(20, 1024);
@@ -323,11 +367,69 @@ mod tests {
     fn a_late_first_burst_from_a_full_line_does_not_open_the_window() {
         let mut window = sent_to_a_full_line(1200, 2300);
         assert!(window.doubles_at(20) > Some(5800));
-        for (burst, now_ms) in [(0..9, 5800), (9..19, 10_400)] {
-            burst.for_each(|number| window.acknowledged(packet_id_of(number)));
-            window.follow(now_ms);
-            assert_eq!(window.size(), 20);
+        for (burst, now_ms) in [(9, 5800), (10, 10_400)] {
+            assert_eq!(size_after(&mut window, burst, now_ms), 20);
         }
+    }
+
+    /// A window between these sizes, on a line with a round trip of two seconds that is then still slow.
+    fn sent_to_a_thin_line(min: u16, max: u16) -> SendWindow {
+        let mut window = SendWindow::new(min, max);
+        window.sent(packet_id_of(19));
+        window.follow(0);
+        window.line_moved(2000, 2000);
+        window.line_moved(600, 2600);
+        window
+    }
+
+    #[test]
+    fn uneven_bursts_from_a_thin_line_keep_the_window_below_its_usual_minimum() {
+        let mut window = sent_to_a_thin_line(20, 1024);
+        for (burst, now_ms) in [(11, 6000), (10, 10_300), (6, 14_100), (13, 19_000), (6, 21_500)] {
+            assert_eq!(size_after(&mut window, burst, now_ms), 15, "{now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_long_line_that_moves_quickly_after_its_round_trip_is_not_thin() {
+        let mut window = sent_to_a_full_line(2000, 2000);
+        window.line_moved(100, 2100);
+        assert_eq!(size_after(&mut window, 19, 6000), 38);
+    }
+
+    /// A window on a thin line whose client has caught up at 8 s, and is sent more at `sent_ms`.
+    fn sent_to_a_thin_line_again(sent_ms: u64) -> SendWindow {
+        let mut window = sent_to_a_thin_line(20, 1024);
+        assert_eq!(size_after(&mut window, 20, 8000), 15);
+        window.sent(packet_id_of(99));
+        window.follow(sent_ms);
+        window
+    }
+
+    #[test]
+    fn a_line_stays_thin_if_its_client_catches_up_for_a_moment() {
+        let mut window = sent_to_a_thin_line_again(8010);
+        assert_eq!(window.doubles_at(15), Some(8010 + 9000));
+        assert_eq!(size_after(&mut window, 12, 16_500), 15);
+    }
+
+    #[test]
+    fn a_line_is_measured_anew_after_an_idle_period() {
+        let mut window = sent_to_a_thin_line_again(60_000);
+        assert_eq!(window.size(), 20);
+        assert_eq!(size_after(&mut window, 20, 62_500), 40);
+    }
+
+    #[test]
+    fn a_client_on_a_thin_line_keeps_the_window_that_its_batches_need() {
+        let mut window = sent_to_a_thin_line_again(8010);
+        window.pass_deadline(true, 17_010);
+        assert_eq!(size_after(&mut window, 30, 20_000), 60);
+    }
+
+    #[test]
+    fn a_thin_line_does_not_change_a_fixed_window() {
+        assert_eq!(size_after(&mut sent_to_a_thin_line(20, 20), 10, 6000), 20);
     }
 
     #[test]
