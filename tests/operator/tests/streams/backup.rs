@@ -143,24 +143,33 @@ async fn backlog_of_an_undeclared_group_is_restored_into_a_cluster() {
     assert_eq!(receive(&mut worker, 2500).await, expected);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn reader_of_a_restored_stream_resumes_unless_its_partitions_differ() {
-    let old = start();
-    ctl(&old, "streams declare audit orders/#");
+/// Declares the stream `audit`, and lets `reader` read the first of its two messages.
+async fn read_one_of_two(old: &Broker) {
+    ctl(old, "streams declare audit orders/#");
     let mut reader = subscriber(old.mqtt_addr(), "reader", "$stream/audit").await;
     publish(old.mqtt_addr(), &["1"]).await;
     assert_eq!(receive(&mut reader, 1).await, ["1"]);
     reader.disconnect().await.unwrap();
     publish(old.mqtt_addr(), &["2"]).await;
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_of_a_restored_stream_resumes() {
+    let old = start();
+    read_one_of_two(&old).await;
     let new = start();
     restore(new.admin_addr(), &ctl(&old, "sessions backup")).unwrap();
     let mut reader = connect(new.mqtt_addr(), "reader").await;
     assert_eq!(receive(&mut reader, 1).await, ["2"]);
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_of_a_restored_stream_starts_again_if_its_partitions_differ() {
+    let old = start_alone();
+    read_one_of_two(&old).await;
     // With one partition, the messages of the other three have moved.
     publish_numbers(&old, 100);
-    let merged = start();
+    let merged = start_alone();
     ctl(&merged, "streams declare audit orders/# --partitions 1");
     restore(merged.admin_addr(), &ctl(&old, "sessions backup")).unwrap();
     let mut reader = connect(merged.mqtt_addr(), "reader").await;
