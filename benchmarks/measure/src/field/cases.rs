@@ -16,8 +16,8 @@ pub(super) struct Network {
     pub(super) break_intervals_s: &'static [u64],
 }
 
-/// On a slow line, acknowledgements come in a cycle of up to 15 s, and the cost of a break depends much on
-/// its moment in that cycle. With one interval, all connections would break at the same moment.
+/// The cost of a break depends on its moment in a slow line's cycle of acknowledgements, which takes
+/// up to 15 s. With one interval, all connections would break at the same moment.
 const SPREAD_INTERVALS_S: &[u64] = &[54, 57, 60, 63, 66];
 
 #[rustfmt::skip]
