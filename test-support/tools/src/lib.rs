@@ -6,6 +6,7 @@
 pub mod cargo;
 pub mod catalog;
 pub mod http;
+pub mod ldd;
 
 use std::fs::File;
 use std::net::TcpListener;

@@ -94,17 +94,7 @@ fn cross_root(cpu: &str) -> String {
 
 fn own_libraries(program: &Path) -> Result<Vec<(PathBuf, PathBuf)>> {
     let listed = step::output_of(Command::new("ldd").arg(program))?;
-    Ok(listed.lines().filter_map(library_of).collect())
-}
-
-/// The file in a line of `ldd`, and its path in an image. The loader keeps its path. Libraries go to
-/// `lib`, since an image has no cache that would name another folder, such as that of a newer GCC.
-fn library_of(line: &str) -> Option<(PathBuf, PathBuf)> {
-    match Vec::from_iter(line.split_whitespace())[..] {
-        [name, "=>", file, _] if file.starts_with('/') => Some((file.into(), Path::new("lib").join(name))),
-        [loader, _] => Some((loader.into(), loader.strip_prefix('/')?.into())),
-        _ => None,
-    }
+    Ok(test_tools::ldd::files_for_image(&listed))
 }
 
 fn cross_libraries(program: &Path, cpu: &str) -> Result<Vec<(PathBuf, PathBuf)>> {
@@ -159,21 +149,6 @@ fn readelf(part: &str, program: &Path) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_image_has_each_library_where_its_loader_looks() {
-        let listed = "linux-vdso.so.1 (0x1)\n\
-                      libgcc_s.so.1 => /opt/compiler/libgcc_s.so.1 (0x2)\n\
-                      /lib64/ld-linux-x86-64.so.2 (0x3)";
-        let expected = [
-            ("/opt/compiler/libgcc_s.so.1", "lib/libgcc_s.so.1"),
-            ("/lib64/ld-linux-x86-64.so.2", "lib64/ld-linux-x86-64.so.2"),
-        ];
-        assert_eq!(
-            Vec::from_iter(listed.lines().filter_map(library_of)),
-            expected.map(|(file, path)| (file.into(), path.into()))
-        );
-    }
 
     #[test]
     fn glibc_versions_are_compared_as_numbers() {

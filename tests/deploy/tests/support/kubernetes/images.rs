@@ -31,14 +31,9 @@ fn import(sandbox: &Sandbox, name: &str, program: &Path, settings: &Value) -> Re
     sandbox.query("mkdir -p image/files/usr/bin image/files/var/lib/flotilla")?;
     fs::copy(program, sandbox.path(&inside))?;
     let libraries = sandbox.query(&format!("ldd {inside}"))?;
-    for line in libraries.lines() {
-        // The image has no cache that would show its loader the other folders of this machine.
-        let arguments = match Vec::from_iter(line.split_whitespace())[..] {
-            [name, "=>", library, _] => format!("{library} image/files/usr/lib/{name}"),
-            [loader, _] if loader.starts_with('/') => format!("{loader} image/files{loader}"),
-            _ => continue,
-        };
-        sandbox.query(&format!("install -D {arguments}"))?;
+    for (file, path) in test_tools::ldd::files_for_image(&libraries) {
+        let (file, path) = (file.display(), path.display());
+        sandbox.query(&format!("install -D {file} image/files/{path}"))?;
     }
     sandbox.query("tar -C image/files --owner=65532 --group=65532 --mode=a+rX -cf image/layer .")?;
     let digest = sandbox.query("openssl sha256 -r image/layer | cut -c-64")?;
