@@ -74,7 +74,7 @@ fn the_usual_commands_share_one_build_of_the_broker() -> Result<()> {
         ensure!(
             again.is_empty(),
             "`cargo {command}` ({arguments}) compiles the broker again. Add the features that differ to \
-             crates/shared-features/Cargo.toml:\n{again}"
+             crates/support/shared-features/Cargo.toml:\n{again}"
         );
     }
     let without_shared_features = compiled_again(&broker, "-p storage")?;
@@ -92,11 +92,11 @@ fn cargo_build_makes_only_the_product() -> Result<()> {
         .filter_map(toml::Value::as_str)
     {
         ensure!(
-            member == "crates/*" || member.starts_with("tests/"),
+            member.starts_with("crates/") || member.starts_with("tests/"),
             "{member} must not be a default member"
         );
     }
-    for manifest in manifests("tests")? {
+    for manifest in manifests("tests") {
         let source = manifest.with_file_name("src");
         ensure!(
             !source.exists(),
@@ -109,7 +109,7 @@ fn cargo_build_makes_only_the_product() -> Result<()> {
 
 #[test]
 fn a_commit_or_an_edit_of_the_manual_rebuilds_no_library() -> Result<()> {
-    for manifest in manifests("crates")? {
+    for manifest in manifests("crates") {
         let source = manifest.with_file_name("src");
         if !source.join("lib.rs").exists() {
             continue;

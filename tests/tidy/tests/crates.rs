@@ -2,7 +2,7 @@
 //! Cargo.toml.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
@@ -41,12 +41,15 @@ const OWNED: [(&str, &str); 4] = [
 
 /// A crate as described by its Cargo.toml, identified by the name of its folder.
 struct Crate {
+    path: PathBuf,
     package: String,
     dependencies: BTreeSet<String>,
 }
 
 /// One row of the table.
 struct Row {
+    /// The folder below `crates` that contains the crate.
+    group: String,
     name: String,
     duty: String,
     may_use: Vec<String>,
@@ -54,8 +57,9 @@ struct Row {
 
 #[test]
 fn the_table_lists_every_crate_with_its_duty() {
-    let listed: BTreeSet<String> = table().unwrap().into_iter().map(|row| row.name).collect();
-    let real: BTreeSet<String> = crates().unwrap().into_keys().collect();
+    let path = |row: Row| root().join("crates").join(row.group).join(row.name);
+    let listed: BTreeSet<PathBuf> = table().unwrap().into_iter().map(path).collect();
+    let real: BTreeSet<PathBuf> = crates().unwrap().into_values().map(|real| real.path).collect();
     assert_eq!(
         listed, real,
         "left: the table in ARCHITECTURE.md, right: the folders in crates/"
@@ -78,6 +82,15 @@ fn crates_may_use_only_crates_in_rows_above() {
             );
         }
     }
+}
+
+/// So the order of the rows holds for the folders, too.
+#[test]
+fn the_rows_of_a_folder_stand_together() {
+    let mut groups: Vec<String> = table().unwrap().into_iter().map(|row| row.group).collect();
+    groups.dedup();
+    let distinct: BTreeSet<&String> = groups.iter().collect();
+    assert_eq!(groups.len(), distinct.len(), "{groups:?}");
 }
 
 #[test]
@@ -141,8 +154,9 @@ fn pure_crates_do_not_use_clocks_files_or_sockets() {
         "SystemTime",
         "std::env",
     ];
+    let crates = crates().unwrap();
     for folder in PURE {
-        for file in support::files(&root().join("crates").join(folder).join("src"), "rs") {
+        for file in support::files(&crates[folder].path.join("src"), "rs") {
             let text = std::fs::read_to_string(&file).unwrap();
             for word in impure {
                 assert!(
@@ -158,7 +172,7 @@ fn pure_crates_do_not_use_clocks_files_or_sockets() {
 #[test]
 fn all_packages_use_the_lints_and_versions_of_the_workspace() {
     for folder in ["benchmarks", "crates", "test-support", "tests"] {
-        for manifest in manifests(folder).unwrap() {
+        for manifest in manifests(folder) {
             let text = std::fs::read_to_string(&manifest).unwrap();
             let parsed: toml::Table = text.parse().unwrap();
             let lints = parsed.get("lints").and_then(|lints| lints.get("workspace"));
@@ -197,7 +211,7 @@ fn all_packages_use_the_lints_and_versions_of_the_workspace() {
 /// to build.
 #[test]
 fn exactly_the_libraries_with_unit_tests_are_built_as_tests() -> Result<()> {
-    for manifest in [manifests("crates")?, manifests("test-support")?].concat() {
+    for manifest in [manifests("crates"), manifests("test-support")].concat() {
         let source = manifest.with_file_name("src");
         if !source.join("lib.rs").exists() {
             continue;
@@ -219,25 +233,17 @@ fn exactly_the_libraries_with_unit_tests_are_built_as_tests() -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn manifests(folder: &str) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(root().join(folder))? {
-        let manifest = entry?.path().join("Cargo.toml");
-        if manifest.exists() {
-            found.push(manifest);
-        }
-    }
-    found.sort();
-    Ok(found)
+pub(crate) fn manifests(folder: &str) -> Vec<PathBuf> {
+    let mut found = support::files(&root().join(folder), "toml");
+    found.retain(|file| file.ends_with("Cargo.toml"));
+    found
 }
 
 fn crates() -> Result<BTreeMap<String, Crate>> {
     let mut found = BTreeMap::new();
-    for manifest in manifests("crates")? {
-        let folder = manifest
-            .parent()
-            .and_then(Path::file_name)
-            .context("the manifest has no folder")?;
+    for manifest in manifests("crates") {
+        let path = manifest.parent().context("the manifest has no folder")?;
+        let folder = path.file_name().context("the folder has no name")?;
         let parsed: toml::Table = std::fs::read_to_string(&manifest)?.parse()?;
         let package = parsed["package"]["name"]
             .as_str()
@@ -251,6 +257,7 @@ fn crates() -> Result<BTreeMap<String, Crate>> {
         found.insert(
             folder.to_string_lossy().into_owned(),
             Crate {
+                path: path.to_owned(),
                 package,
                 dependencies,
             },
@@ -271,11 +278,14 @@ fn table() -> Result<Vec<Row>> {
 
 fn row(line: &str) -> Row {
     let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-    let [name, duty, may_use] = cells[..] else {
+    let [path, duty, may_use] = cells[..] else {
         panic!("expected three cells: {line}")
     };
+    let path = path.trim_matches('`');
+    let (group, name) = path.split_once('/').unwrap_or(("", path));
     Row {
-        name: name.trim_matches('`').to_owned(),
+        group: group.to_owned(),
+        name: name.to_owned(),
         duty: duty.to_owned(),
         may_use: may_use
             .split(", ")

@@ -103,7 +103,7 @@ fn layers(name: &str) -> Result<Vec<String>> {
 
 /// Modules of a crate without those that only tests compile: path and file.
 fn modules(name: &str) -> Vec<(Vec<String>, PathBuf)> {
-    let source = root().join("crates").join(name).join("src");
+    let source = root().join("crates").join(name).join(name).join("src");
     let module = |file: PathBuf| {
         let path = file.strip_prefix(&source).ok()?.with_extension("");
         let mut names: Vec<String> = path

@@ -23,15 +23,15 @@ fn lines(folders: &[&str]) -> Vec<String> {
 
 #[test]
 fn every_fault_switch_is_one_marked_line_that_a_simulation_uses() {
-    let table = read_to_string(root().join("crates/cluster/src/base/fault_injection.rs")).unwrap();
+    let table = read_to_string(root().join("crates/cluster/cluster/src/base/fault_injection.rs")).unwrap();
     let (_, table) = table.split_once("\nflags! {").unwrap();
     let flags = table.lines().filter(|line| !line.contains("//"));
     let flags: Vec<&str> = flags.filter_map(|line| line.trim().strip_suffix(',')).collect();
     assert!(!flags.is_empty());
     let product = lines(&[
-        "crates/cluster/src",
-        "crates/broker/src",
-        "crates/integrations/src",
+        "crates/cluster/cluster/src",
+        "crates/broker/broker/src",
+        "crates/broker/integrations/src",
     ]);
     let marked: Vec<&String> = product
         .iter()

@@ -20,9 +20,9 @@ const TOOL_LINTS: [(&str, &str); 3] = [
     ("cargo-deny", "--locked check bans licenses sources"),
     (
         "eslint",
-        "--config crates/admin/eslint.config.cjs --max-warnings 0 crates/admin/src/dashboard",
+        "--config crates/operator/admin/eslint.config.cjs --max-warnings 0 crates/operator/admin/src/dashboard",
     ),
-    ("tsc", "--project crates/admin"),
+    ("tsc", "--project crates/operator/admin"),
 ];
 
 /// One job for each lint that can run, and the results of those that lack a tool.

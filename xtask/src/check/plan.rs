@@ -182,7 +182,7 @@ pub(crate) static FULL: [Part; 16] = [
         tests: &[
             "tests/integrations::kafka::",
             "tests/clients::manual::kafka_",
-            "crates/integrations::kafka::",
+            "crates/broker/integrations::kafka::",
         ],
         ..EMPTY
     },
@@ -392,15 +392,18 @@ mod tests {
 
     /// Otherwise `ci` would leave out tests that `cargo test` does not run.
     #[test]
-    fn the_first_part_has_the_default_members() {
-        let member = |pattern: &&str| {
-            pattern
-                .strip_suffix("::")
-                .map_or(format!("{pattern}*"), str::to_owned)
-        };
-        let members: Vec<String> = TEST.tests.iter().map(member).collect();
-        let line = format!("default-members = {members:?}");
-        assert!(include_str!("../../../Cargo.toml").contains(&line), "{line}");
+    fn the_first_part_has_the_default_members() -> anyhow::Result<()> {
+        let arguments = ["metadata", "--no-deps", "--format-version=1"];
+        let metadata = crate::step::output_of(crate::step::cargo().args(arguments))?;
+        let metadata: serde_json::Value = serde_json::from_str(&metadata)?;
+        let defaults = metadata["workspace_default_members"].as_array().unwrap();
+        for package in metadata["packages"].as_array().unwrap() {
+            let manifest = std::path::Path::new(package["manifest_path"].as_str().unwrap());
+            let folder = manifest.parent().unwrap().strip_prefix(crate::step::root())?;
+            let is_listed = is_default_member(folder.to_str().unwrap());
+            assert_eq!(is_listed, defaults.contains(&package["id"]), "{folder:?}");
+        }
+        Ok(())
     }
 
     #[test]

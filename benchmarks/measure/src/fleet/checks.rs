@@ -173,9 +173,12 @@ mod tests {
                 .filter(|line| is_alarming(line, needs_lease))
                 .count()
         };
-        assert_eq!(count("crates/cluster/src/membership/actions.rs", true), 2);
-        assert_eq!(count("crates/cluster/src/membership/actions.rs", false), 0);
-        assert_eq!(count("crates/command-line/src/start.rs", false), 1);
+        assert_eq!(count("crates/cluster/cluster/src/membership/actions.rs", true), 2);
+        assert_eq!(
+            count("crates/cluster/cluster/src/membership/actions.rs", false),
+            0
+        );
+        assert_eq!(count("crates/program/command-line/src/start.rs", false), 1);
     }
 
     #[test]

@@ -25,7 +25,7 @@ fn every_link_leads_to_a_served_page_and_heading() {
             assert_served(link, path);
         }
     }
-    let dashboard = concat!(env!("CARGO_MANIFEST_DIR"), "/../admin/src/dashboard");
+    let dashboard = concat!(env!("CARGO_MANIFEST_DIR"), "/../operator/admin/src/dashboard");
     for entry in std::fs::read_dir(dashboard).unwrap().map(Result::unwrap) {
         let script = std::fs::read_to_string(entry.path()).unwrap();
         for link in script.split('\'').filter(|text| text.starts_with("/docs/")) {

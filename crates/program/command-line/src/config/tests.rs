@@ -697,7 +697,7 @@ fn output_names_origins_and_is_a_valid_configuration() {
 
 #[test]
 fn documented_reference_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/configuration.md");
     if std::env::var_os("FLOTILLA_UPDATE").is_some() {
         std::fs::write(&path, reference()).unwrap();
     }

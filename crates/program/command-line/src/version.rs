@@ -21,7 +21,7 @@ mod tests {
     /// An error that names a needed protocol or layout thereby names a version.
     #[test]
     fn the_latest_protocol_and_layout_have_a_version_of_their_own() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operation/upgrades.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/operation/upgrades.md");
         let page = std::fs::read_to_string(path).unwrap();
         let rows = page
             .lines()

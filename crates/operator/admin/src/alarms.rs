@@ -467,7 +467,7 @@ mod tests {
         let alarms = of(&node, &cluster, shards, &numbers, Vec::new());
         for alarm in &alarms {
             let page = format!(
-                "{}/../../docs{}.md",
+                "{}/../../../docs{}.md",
                 env!("CARGO_MANIFEST_DIR"),
                 alarm.runbook_url
             );

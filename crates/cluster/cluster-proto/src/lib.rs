@@ -14,12 +14,12 @@ mod size;
 mod streams;
 mod words;
 mod v1 {
-    include!("../../../proto/generated/messages.rs");
+    include!("../../../../proto/generated/messages.rs");
 }
 
 /// Records on a node's own disk.
 pub mod raft {
-    include!("../../../proto/generated/raft.rs");
+    include!("../../../../proto/generated/raft.rs");
 
     /// The path that generated code of other packages uses.
     pub mod v1 {

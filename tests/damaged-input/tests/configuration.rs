@@ -2,7 +2,7 @@
 //! never panic.
 //!
 //! The fuzzer tests the same code in a build of its own (`fuzz/targets`); this test runs the real
-//! program. `FLOTILLA_MUTATION_SECONDS` sets the duration, and `FLOTILLA_MUTATION_SEED` repeats a
+//! program. `FLOTILLA_DAMAGE_SECONDS` sets the duration, and `FLOTILLA_DAMAGE_SEED` repeats a
 //! run.
 
 use std::path::Path;
@@ -48,9 +48,9 @@ const WORDS: [&str; 20] = [
 
 #[test]
 fn a_damaged_configuration_is_refused_and_never_panics() -> Result<()> {
-    let seconds = number_from_env("FLOTILLA_MUTATION_SECONDS")?.unwrap_or(SECONDS);
-    let seed = number_from_env("FLOTILLA_MUTATION_SEED")?.unwrap_or_else(|| rand::rng().random());
-    println!("repeat with FLOTILLA_MUTATION_SEED={seed}");
+    let seconds = number_from_env("FLOTILLA_DAMAGE_SECONDS")?.unwrap_or(SECONDS);
+    let seed = number_from_env("FLOTILLA_DAMAGE_SEED")?.unwrap_or_else(|| rand::rng().random());
+    println!("repeat with FLOTILLA_DAMAGE_SEED={seed}");
     let mut random = SmallRng::seed_from_u64(seed);
     let program = program()?;
     let folder = tempfile::tempdir()?;

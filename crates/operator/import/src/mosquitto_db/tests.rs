@@ -5,7 +5,7 @@ use super::*;
 
 /// Written by Mosquitto 2.0.11. The client `away` is offline, `on` has not finished two QoS 2
 /// deliveries, and `pub` has not released a message.
-const REAL: &[u8] = include_bytes!("../../../../fuzz/seeds/mosquitto_db/sessions");
+const REAL: &[u8] = include_bytes!("../../../../../fuzz/seeds/mosquitto_db/sessions");
 
 fn changed(offset: usize, bytes: &[u8]) -> Vec<u8> {
     let mut file = REAL.to_vec();

@@ -39,7 +39,7 @@ mod generated {
         clippy::all,
         reason = "generated; the comments are in the .proto files"
     )]
-    include!("../../../proto/generated/service.rs");
+    include!("../../../../proto/generated/service.rs");
 }
 
 pub use answers::Reply;

@@ -2,8 +2,8 @@
 
 use super::rules::{RULES, Rule, Subject, Test};
 
-const ALERTS: &str = include_str!("../../../../deploy/prometheus/alerts.yml");
-const METRICS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
+const ALERTS: &str = include_str!("../../../../../deploy/prometheus/alerts.yml");
+const METRICS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/metrics.md");
 /// The source of the alarms about the cluster's state. It names the runbook of each.
 const STATE_ALARMS: &str = concat!(include_str!("../alarms.rs"), include_str!("room.rs"));
 

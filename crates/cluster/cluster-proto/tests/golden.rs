@@ -43,7 +43,7 @@ fn wholes() -> Vec<(&'static str, Recode)> {
 }
 
 fn pool() -> DescriptorPool {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../proto");
     let files = std::fs::read_dir(&folder).unwrap();
     let files: Vec<_> = files
         .map(|file| file.unwrap().path())
