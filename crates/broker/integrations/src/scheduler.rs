@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use cluster::TenantKey;
 use config::OrderBy;
-use foldhash::{HashMap, HashSet};
+use hash_maps::{HashMap, HashSet};
 use tokio::time::Instant;
 
 use crate::attempt::{Batch, Track, order_key};

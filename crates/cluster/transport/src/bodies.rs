@@ -29,7 +29,7 @@ pub(crate) struct Bodies {
     runtime: Handle,
     /// All peers understand cuts.
     is_enabled: AtomicBool,
-    hasher: foldhash::fast::RandomState,
+    hasher: hash_maps::fast::RandomState,
     /// The bodies with the times of their last use, the oldest first. There are at most 544.
     kept: Mutex<VecDeque<(Arc<Body>, Instant)>>,
 }
@@ -47,7 +47,7 @@ impl Bodies {
         Self {
             runtime,
             is_enabled: AtomicBool::new(false),
-            hasher: foldhash::fast::RandomState::default(),
+            hasher: hash_maps::fast::RandomState::default(),
             kept: Mutex::default(),
         }
     }

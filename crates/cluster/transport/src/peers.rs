@@ -89,7 +89,7 @@ pub struct LaneStats {
 }
 
 type Introduce = Arc<dyn Fn() -> Introduction + Send + Sync>;
-type Nodes = RwLock<foldhash::HashMap<NodeId, Arc<Node>>>;
+type Nodes = RwLock<hash_maps::HashMap<NodeId, Arc<Node>>>;
 
 /// The other nodes. Clones share the same state. When the last one is dropped, all waiting requests
 /// fail with `Gone`.

@@ -82,7 +82,7 @@ impl TlsSettings {
             server: Arc::new(server),
             client: Arc::new(client),
             verifier,
-            fingerprint: foldhash::fast::FixedState::default().hash_one((&ca, &certificate, &key)),
+            fingerprint: hash_maps::fast::FixedState::default().hash_one((&ca, &certificate, &key)),
         })
     }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use hash_maps::HashMap;
 
 /// Numbers for level texts.
 ///

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use smallvec::SmallVec;
 
 use crate::TopicFilter;

@@ -4,7 +4,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use foldhash::{HashMap, HashMapExt};
+use hash_maps::{HashMap, HashMapExt};
 
 /// Settings of the back-off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

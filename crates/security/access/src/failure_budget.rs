@@ -7,7 +7,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use foldhash::{HashMap, HashMapExt};
+use hash_maps::{HashMap, HashMapExt};
 
 use crate::backoff::Key;
 

@@ -2,7 +2,7 @@
 
 use std::hash::Hash;
 
-use foldhash::HashMap;
+use hash_maps::HashMap;
 
 /// A map that keeps its most recently inserted entries. When it is full, the older half is dropped.
 pub struct RecentMap<K, V> {

@@ -1,13 +1,13 @@
-//! foldhash, with seeds that a simulation can repeat. The other crates import it as `foldhash`.
+//! foldhash, with seeds that a simulation can repeat.
 //!
 //! foldhash derives its seeds from memory addresses, which change with each process and each build.
 //! With debug assertions, they come from the system's random numbers instead, which the simulator
 //! replaces. A release build gets foldhash as it is.
 
+#[cfg(not(debug_assertions))]
+pub use foldhash::*;
 #[cfg(debug_assertions)]
 pub use repeatable::*;
-#[cfg(not(debug_assertions))]
-pub use upstream_foldhash::*;
 
 #[cfg(debug_assertions)]
 #[allow(missing_docs, reason = "foldhash documents the items of the same names")]
@@ -33,12 +33,12 @@ mod repeatable {
     }
 
     pub mod fast {
-        pub use upstream_foldhash::fast::FixedState;
+        pub use foldhash::fast::FixedState;
         pub type RandomState = super::Seeded<FixedState>;
     }
 
     pub mod quality {
-        pub use upstream_foldhash::quality::FixedState;
+        pub use foldhash::quality::FixedState;
         pub type RandomState = super::Seeded<FixedState>;
     }
 

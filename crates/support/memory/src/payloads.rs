@@ -5,8 +5,8 @@ use std::hash::BuildHasher;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use foldhash::HashMap;
-use foldhash::fast::RandomState;
+use hash_maps::HashMap;
+use hash_maps::fast::RandomState;
 use parking_lot::Mutex;
 
 use crate::pool::{Pool, Reservation};

@@ -4,9 +4,9 @@
 //! background: if it lasts 60 s, the first message after 40 s asks again. An expired decision never
 //! allows a message. `steady` is the node's monotonic time in milliseconds.
 
-use foldhash::{HashMap, HashSet};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use hash_maps::{HashMap, HashSet};
 use mqtt_codec::QoS;
 use mqtt_topic::{SubscriptionFilter, TopicName};
 use tokio_util::task::AbortOnDropHandle;

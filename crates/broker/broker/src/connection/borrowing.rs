@@ -24,8 +24,8 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use cluster::proto::{StreamPosition, StreamRecord};
-use foldhash::HashMap;
 use futures_util::future::BoxFuture;
+use hash_maps::HashMap;
 use mqtt_codec::PacketId;
 use mqtt_session::Subscription;
 

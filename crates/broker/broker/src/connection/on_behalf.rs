@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use cluster::proto::ChangeSubscription;
-use foldhash::HashSet;
+use hash_maps::HashSet;
 use mqtt_codec::{
     PacketId, ReasonCode, RetainHandling, Subscribe, SubscribeFilter, SubscriptionOptions, Unsubscribe,
 };

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::backoff::Key;
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use parking_lot::Mutex;
 
 /// Scope in which connections are counted.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use memory::{Account, Pool, Reservation, Use};
 use mqtt_codec::{Publication, QoS};
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! Rate limit usage of disconnected clients. Reconnecting does not reset a client's rate limits.
 
 use bytestring::ByteString;
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use parking_lot::Mutex;
 
 /// Maximum number of clients remembered. Beyond it, further clients start with unused rate limits

@@ -14,7 +14,7 @@ use bytestring::ByteString;
 use cluster::proto::{Amount, BanKind, TenantSettings};
 use cluster::{Clock, Cluster, TenantKey};
 use config::{self, CertificateName, Section, TenantSource, WithoutTenant};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use mqtt_codec::{Limit, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
 use mqtt_topic::{SubscriptionFilter, TopicName, TopicSpace};

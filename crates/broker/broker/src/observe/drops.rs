@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cluster::RefusalKind;
 use cluster::proto::{Refusal, words};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use mqtt_codec::QoS;
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use foldhash::quality::FixedState;
+use hash_maps::quality::FixedState;
 
 /// The size of each table. Colliding clients replace each other, so a large fleet is sampled.
 const SLOTS: usize = 16_384;

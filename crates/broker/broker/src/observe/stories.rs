@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use cluster::proto::{DisconnectReason, LastDisconnect, PastConnection, Story};
 use cluster::{Epoch, NodeId};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use parking_lot::Mutex;
 
 use super::refusals::beginning;

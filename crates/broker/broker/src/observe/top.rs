@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use cluster::proto::{self, Amount, NamedAmount, Shares};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 

@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use cluster::proto::{OutboxDone, OutboxGaps, Publication};
 use cluster::{OUTBOX_BATCH_MAX, OutboxKind, OutboxMessage, ProposeError, RoundRole, ShardId, fault};
-use foldhash::{HashMap, HashSet};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use hash_maps::{HashMap, HashSet};
 use tokio::sync::Mutex;
 use tokio::time::MissedTickBehavior;
 use tracing::warn;

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use hash_maps::HashMap;
 
 use crate::limits::queue_memory::{QueueMemory, SHARE_BYTES};
 use crate::routing::mailbox::{Mailbox, Waiting};

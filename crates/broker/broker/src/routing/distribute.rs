@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use cluster::proto::{Fence, Login, ShardResponse, shard_command::Command};
 use cluster::{ProposeError, RoundRole};
-use foldhash::{HashMap, HashMapExt};
+use hash_maps::{HashMap, HashMapExt};
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 use smallvec::SmallVec;

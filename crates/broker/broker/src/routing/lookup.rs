@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use foldhash::{HashMap, HashSet};
+use hash_maps::{HashMap, HashSet};
 use mqtt_topic::TopicName;
 
 use crate::routing::dispatcher::Dispatcher;

@@ -19,8 +19,8 @@ use bytestring::ByteString;
 use cluster::proto::{ClientsAt, SlowSubscriber};
 use cluster::{Ended, Epoch};
 use config::Protocol;
-use foldhash::HashMap;
-use foldhash::quality::RandomState;
+use hash_maps::HashMap;
+use hash_maps::quality::RandomState;
 use mqtt_codec::ProtocolVersion;
 use parking_lot::{Mutex, MutexGuard};
 

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use cluster::proto::{self, RetainedMessage, ShardCommand, ShardResponse, shard_command::Command};
 use cluster::{ForwardedRetained, NodeId, ProposeError, RetainedDone, RoundRole, ShardId, TopicTurn};
-use foldhash::HashMap;
 use futures_util::future::{Either, join_all};
+use hash_maps::HashMap;
 use mqtt_codec::QoS;
 use parking_lot::Mutex;
 use smallvec::SmallVec;

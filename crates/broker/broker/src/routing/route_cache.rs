@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use mqtt_topic::{ChangeStamp, FilterChanges, TopicName};
 
 use crate::routing::router::Route;

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use cluster::proto::Stream;
 use cluster::{Cluster, Destinations, NodeId, NodeRoute, ShardId};
-use foldhash::{HashMap, HashMapExt};
+use hash_maps::{HashMap, HashMapExt};
 use mqtt_codec::QoS;
 use mqtt_topic::{FilterChanges, FilterTree, TopicFilter, TopicName};
 use parking_lot::RwLock;

@@ -5,8 +5,8 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 use broker::operator::NewMessage;
-use foldhash::quality::FixedState;
-use foldhash::{HashMap, HashSet};
+use hash_maps::quality::FixedState;
+use hash_maps::{HashMap, HashSet};
 use mqtt_codec::Publication;
 use tokio::time::Instant;
 

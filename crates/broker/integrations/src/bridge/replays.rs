@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use broker::operator::NewMessage;
 use cluster::proto::Publication;
-use foldhash::HashMap;
 use futures_util::future::join_all;
+use hash_maps::HashMap;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 

@@ -55,7 +55,7 @@ impl BatchScheduler {
             return None;
         }
         let keys = self.entries.iter().map(|entry| entry.key);
-        let last_of: foldhash::HashMap<u32, usize> = keys.zip(0..).collect();
+        let last_of: hash_maps::HashMap<u32, usize> = keys.zip(0..).collect();
         let (_, key, _) = self
             .due_retries(now)
             .filter(|(place, key, retry)| retry.failure.kind.is_ambiguous() && last_of[key] > *place)

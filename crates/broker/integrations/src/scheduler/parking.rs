@@ -18,7 +18,7 @@
 use std::time::Duration;
 
 use cluster::Offsets;
-use foldhash::HashSet;
+use hash_maps::HashSet;
 use tokio::time::Instant;
 
 use super::{BatchScheduler, Entry, HeldKeys};

@@ -313,7 +313,7 @@ pub(crate) struct Sessions {
     names: BTreeMap<Arc<str>, SessionId>,
     /// A copy of `names` for fast look-ups: in a large tree, each comparison misses the CPU cache.
     /// Its order differs between replicas, so it is never iterated.
-    index: foldhash::HashMap<Arc<str>, SessionId>,
+    index: hash_maps::HashMap<Arc<str>, SessionId>,
     /// Number of sessions by the part of their client id before the first slash. Sessions without a
     /// slash are not counted.
     spaces: BTreeMap<Box<str>, u64>,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{NodeId, ShardId};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use cluster_proto::raft::Vote;
 use cluster_proto::{LogIndex, NodeId, ReadIndexAnswer, ShardId};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use storage::{GroupLog, Note, RaftLog};
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_proto::{Incarnation, NodeId};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -14,8 +14,8 @@ use cluster_proto::{
     RaiseProtocol, ShardId, failed::Reason, meta_command::Command,
 };
 use cluster_state::MetaState;
-use foldhash::HashMap;
 use futures_util::future::BoxFuture;
+use hash_maps::HashMap;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use prost::Message;

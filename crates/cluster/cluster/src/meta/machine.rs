@@ -21,7 +21,7 @@ use bytes::Bytes;
 use cluster_proto::raft as proto;
 use cluster_proto::{Incarnation, LogIndex, MetaCommand, NodeId, ShardId, ShareMember, meta_command};
 use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use mqtt_topic::FilterChanges;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;

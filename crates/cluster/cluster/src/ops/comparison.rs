@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{AskSettings, NodeId, SharedSetting, SharedSettings};
-use foldhash::quality::FixedState;
 use futures_util::future::join_all;
+use hash_maps::quality::FixedState;
 use prost::Message;
 use tokio::time::Instant;
 

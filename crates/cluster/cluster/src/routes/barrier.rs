@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{Barrier, LogIndex, NodeId};
-use foldhash::HashMap;
 use futures_util::future::try_join_all;
+use hash_maps::HashMap;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

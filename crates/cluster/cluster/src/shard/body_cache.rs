@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use cluster_proto::{Publication, ShardId};
 use cluster_state::MessageId;
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use memory::{Account, COPIED_BYTES_MAX, Pool, Reservation, SESSION_READ_BYTES, Use};
 use parking_lot::Mutex;
 

@@ -38,8 +38,8 @@ use cluster_proto::{
     shard_command,
 };
 use cluster_state::{ApplyContext, Effect, EndReason, EntryKind, OutboxMarks, ShardState, StreamDrop};
-use foldhash::{HashMap, HashSet};
 use futures_util::future::BoxFuture;
+use hash_maps::{HashMap, HashSet};
 use memory::SESSION_READ_BYTES;
 use mqtt_topic::FilterChanges;
 use parking_lot::Mutex;

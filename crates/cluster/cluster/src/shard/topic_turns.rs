@@ -15,8 +15,8 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use cluster_proto::ClaimTopics;
-use foldhash::HashMap;
-use foldhash::fast::FixedState;
+use hash_maps::HashMap;
+use hash_maps::fast::FixedState;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};

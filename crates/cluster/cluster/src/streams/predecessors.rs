@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use cluster_proto::{ReadOpenKeys, Records, ShardId, Stream, StreamRecord, partition_request::Request};
 use cluster_state::Offsets;
-use foldhash::HashSet;
+use hash_maps::HashSet;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -1,7 +1,7 @@
 //! Circuit breaker for the authentication service. After repeated failures it pauses the requests.
 //! The pauses grow with the outage, so that they never make a short one much longer.
 
-use foldhash::HashSet;
+use hash_maps::HashSet;
 
 /// Maximum number of remembered users with failed requests. Failures of further ones all count.
 const FAILED_USERS_MAX: usize = 10_000;

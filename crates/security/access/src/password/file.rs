@@ -1,7 +1,7 @@
 //! Password files, and the responses for user names that are not in them.
 
 use aws_lc_rs::{digest, hmac};
-use foldhash::{HashMap, HashMapExt};
+use hash_maps::{HashMap, HashMapExt};
 
 use super::hash::{ArgonCost, PasswordHash};
 use crate::LineError;

@@ -1,6 +1,6 @@
 //! Replaces hashes in a password file, and leaves everything else as it is.
 
-use foldhash::HashMap;
+use hash_maps::HashMap;
 
 use super::PasswordHash;
 use super::file::is_comment;

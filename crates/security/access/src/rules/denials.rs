@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use foldhash::HashMap;
+use hash_maps::HashMap;
 
 use super::condition::Condition;
 use super::permissions::overlaps;

@@ -15,7 +15,7 @@ mod template;
 mod tenants;
 mod words;
 
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use mqtt_topic::TopicName;
 
 use crate::{LineError, Principal};

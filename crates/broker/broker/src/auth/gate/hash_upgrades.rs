@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use access::password::{HashUpgrade, PasswordFile, PasswordHash, with_upgrades};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tracing::info;

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use cluster::proto::{self, Publication, ShardCommand, partition_command::Action, shard_response::Response};
 use cluster::{ProposeError, ShardId, fault};
-use foldhash::HashSet;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
+use hash_maps::HashSet;
 use mqtt_session::Delivery;
 
 use super::membership::Membership;

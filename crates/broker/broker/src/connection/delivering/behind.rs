@@ -6,7 +6,7 @@
 //! strategy does not tie a message to one member.
 
 use config::SharedStrategy;
-use foldhash::HashSet;
+use hash_maps::HashSet;
 use mqtt_codec::QoS;
 use mqtt_session::Delivery;
 

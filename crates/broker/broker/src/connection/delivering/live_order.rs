@@ -14,9 +14,9 @@ use std::task::{Context, Poll};
 
 use cluster::proto::Publication;
 use cluster::{NodeId, name_hash};
-use foldhash::HashMap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use hash_maps::HashMap;
 use mqtt_codec::QoS;
 use mqtt_session::{Delivery, DeliveryOutcome};
 use smallvec::SmallVec;

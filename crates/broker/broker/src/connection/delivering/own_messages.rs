@@ -13,9 +13,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cluster::{Queued, fault, name_hash};
-use foldhash::HashSet;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use hash_maps::HashSet;
 use mqtt_codec::QoS;
 use mqtt_session::Delivery;
 

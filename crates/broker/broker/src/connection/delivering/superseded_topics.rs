@@ -6,8 +6,8 @@
 
 use std::hash::BuildHasher;
 
-use foldhash::HashMap;
-use foldhash::fast::FixedState;
+use hash_maps::HashMap;
+use hash_maps::fast::FixedState;
 
 use crate::observe::metrics::{Metrics, Overtaking};
 

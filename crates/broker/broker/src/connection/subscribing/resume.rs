@@ -9,7 +9,7 @@ use access::rules::Coverage;
 use bytestring::ByteString;
 use cluster::fault;
 use cluster::proto::{self, Connected, RetainedPosition, StreamPosition, shard_command::Command};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use mqtt_codec::{QoS, RetainHandling, SubscriptionOptions};
 use mqtt_session::{StreamChoice, Subscription};
 use mqtt_topic::SubscriptionFilter;

@@ -2,7 +2,7 @@
 //! commands, because the whole shard waits while a command is applied.
 
 use cluster::proto::{self, shard_command::Command, shard_response::Response};
-use foldhash::HashSet;
+use hash_maps::HashSet;
 
 use crate::connection::handle::SessionHandle;
 

@@ -1,7 +1,7 @@
 //! UNSUBSCRIBE: filters are removed from the session's shard, then from the router.
 
 use bytestring::ByteString;
-use foldhash::HashSet;
+use hash_maps::HashSet;
 use mqtt_codec::{ReasonCode, Unsubscribe};
 use mqtt_topic::SubscriptionFilter;
 

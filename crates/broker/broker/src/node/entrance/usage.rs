@@ -12,7 +12,7 @@ use std::time::Duration;
 use cluster::Cluster;
 use cluster::proto::{Amount, Measure, measure::Kind};
 use config::Limits;
-use foldhash::{HashMap, HashSet};
+use hash_maps::{HashMap, HashSet};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::{Keepers, Subscription};
-use foldhash::HashMap;
 use futures_util::future::join_all;
+use hash_maps::HashMap;
 use mqtt_topic::{SubscriptionFilter, TopicName, TopicSpace};
 use parking_lot::Mutex;
 use serde::Deserialize;

@@ -11,8 +11,8 @@ use cluster::proto::{
     Size, Tracking, rejected::Reason, session_part::Part, shard_command::Command, shard_response::Response,
 };
 use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced};
-use foldhash::HashMap;
 use futures_util::future::join_all;
+use hash_maps::HashMap;
 use memory::COPIED_BYTES_MAX;
 use mqtt_codec::{DecodeLimits, Publication};
 use mqtt_topic::{SubscriptionFilter, TopicName};

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use cluster::{Offsets, OutboxKind, OutboxMessage, ShardId, Shards, key_of};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use mqtt_topic::TopicName;
 use tokio::time::{Instant, sleep};
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use cluster::{OutboxMessage, ShardId, name_hash, shard_of};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 
 /// Maximum size of a part, which is one log entry, unless a single message is larger.
 const PART_BYTES_MAX: usize = 1 << 20;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cluster_proto::Publication;
 use cluster_state::{MessageId, QueueItem};
-use foldhash::HashMap;
+use hash_maps::HashMap;
 use memory::SESSION_READ_BYTES;
 use parking_lot::Mutex;
 use storage::StorageError;

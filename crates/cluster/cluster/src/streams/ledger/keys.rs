@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_state::Offsets;
 use cluster_state::placement::rank;
-use foldhash::{HashMap, HashSet};
+use hash_maps::{HashMap, HashSet};
 
 use super::member::Member;
 use super::roster::Roster;
