@@ -1,4 +1,4 @@
-# Image with a single static binary: docker build -f deploy/Dockerfile -t flotilla:0.7.0 .
+# Image with a single static binary: docker build -f deploy/Dockerfile -t flotilla:0.8.0 .
 #
 # Linked statically. It uses glibc, not musl, like the binaries measured in docs/reference/benchmarks.md.
 # Do not run it outside the image: a static glibc crashes on a module in /etc/nsswitch.conf.

@@ -1,13 +1,13 @@
 # Test setup with three nodes, HAProxy, Prometheus with the alert rules, and Grafana with the
 # dashboard:
-#   docker build -f deploy/Dockerfile -t flotilla:0.7.0 . && docker compose -f deploy/compose/docker-compose.yml up
+#   docker build -f deploy/Dockerfile -t flotilla:0.8.0 . && docker compose -f deploy/compose/docker-compose.yml up
 #
 # All ports are published on the loopback address only, since clients are not authenticated. The
 # nodes use a separate network without encryption.
 version: "3.8"
 
 x-node: &node
-  image: flotilla:0.7.0
+  image: flotilla:0.8.0
   restart: unless-stopped
   # Longer than node.stop_timeout.
   stop_grace_period: 45s

@@ -9,7 +9,7 @@ use crate::step::{self, cargo};
 use crate::{check, flags, release};
 
 /// The commit of the last release, from which `cargo xtask full` upgrades.
-pub(crate) const LAST_RELEASE: &str = "96bb66f4";
+pub(crate) const LAST_RELEASE: &str = "4628fdb6";
 /// Environment variable that gives the tests the program of the older version.
 pub(crate) const OLD_PROGRAM: &str = "FLOTILLA_OLD_PROGRAM";
 /// Environment variable with the commit of that version, for its chart.

@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -78,9 +78,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -98,9 +98,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/configmap.yaml
@@ -112,9 +112,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
   annotations:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false
@@ -157,9 +157,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
 data:
   replicaCount: "3"
 ---
@@ -174,9 +174,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -200,9 +200,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -224,9 +224,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -248,9 +248,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: ws
 spec:
   type: ClusterIP
@@ -272,9 +272,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
   annotations:
     checksum/pods: 4b01f998d3e0bf9a6b5fd9071cc2b5241511d21a3707c678ea0fb8883fcb54d5
 spec:
@@ -333,7 +333,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.7.0
+          image: flotilla:0.8.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -454,9 +454,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -481,9 +481,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
@@ -525,9 +525,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -546,9 +546,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
@@ -593,9 +593,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -616,9 +616,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -653,7 +653,7 @@ spec:
     - --admin=flotilla-admin:9100
     - --mqtt=flotilla-mqtt:1883
     - --topic=flotilla-smoke-test
-    image: flotilla:0.7.0
+    image: flotilla:0.8.0
     imagePullPolicy: IfNotPresent
     name: smoke-test
     resources:
@@ -690,9 +690,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -727,7 +727,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: secret
-          image: flotilla:0.7.0
+          image: flotilla:0.8.0
           imagePullPolicy: IfNotPresent
           args:
           - create-secret
@@ -765,9 +765,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.7.0
+    helm.sh/chart: flotilla-0.8.0
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
@@ -802,7 +802,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: flotilla
-          image: flotilla:0.7.0
+          image: flotilla:0.8.0
           imagePullPolicy: IfNotPresent
           args:
           - prepare-upgrade

@@ -211,6 +211,8 @@ backup:
   timeZone: Etc/UTC
   ## @param backup.keep Number of backups to keep. The volume needs room for one more
   keep: 7
+  ## @param backup.alertAfter Age of the last complete backup from which an alert fires, such as `15m`; empty: as before, and 26 hours at first
+  alertAfter: ""
   ## @param backup.timeoutSeconds Time after which a backup is stopped, so that the next one can start
   timeoutSeconds: 21600
   ## @param backup.existingClaim Claim for the backups; empty: the chart creates one, which `helm uninstall` leaves in place
@@ -227,7 +229,13 @@ backup:
   restoreId: ""
   ## @param backup.restoreAllTimers Also restore timers that may have fired or been cancelled
   restoreAllTimers: false
-## @extra recover.from Ordinals of the pods whose claims survive. Only for `helm template` (docs/operation/backup.md)
+  ## @param backup.restoreReplaces A new cluster replaces the original, which must be gone: it takes its names in Kafka and at bridged brokers, and publishes its wills. Otherwise it is a copy
+  restoreReplaces: false
+  ## @param backup.restoreWillWait Time after which a replacement publishes the retained wills of clients that have not returned; empty: 10 minutes
+  restoreWillWait: ""
+  ## @param backup.restoreRewindsKafka Move consumers back to the saved offsets in Kafka
+  restoreRewindsKafka: false
+## @extra recover.from Ordinals of the pods whose claims survive. Only for `helm template` (docs/operation/recovery.md)
 ## @extra recover.into Ordinal of a lost pod, which gets a new claim for the merged data
 
 ## @section Image

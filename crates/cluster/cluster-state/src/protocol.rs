@@ -28,11 +28,11 @@ pub const RESTORES: u32 = 9;
 /// Data of earlier versions still opens. Such a cluster runs its Raft groups and its membership
 /// only, until all members have run a later version or were removed by an operator. Commands
 /// that it could propose meanwhile must wait for this version, so that it can still be downgraded.
-pub const OLDEST: u32 = 8;
+pub const OLDEST: u32 = 9;
 
 /// The latest version that this program supports. A cluster uses a version once every member
 /// supports it. From then on it refuses older nodes, because they would apply the log differently.
 ///
 /// Add a version for each command or field that older nodes would ignore, and name it above.
 /// Propose the command only if `MetaGroup::uses_protocol` is true for that name.
-pub const LATEST: u32 = 9;
+pub const LATEST: u32 = 10;
